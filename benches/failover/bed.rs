@@ -16,7 +16,7 @@ use vip_lab::topology::{Part, Way};
 use vip_lab::{lifecycle, ns};
 
 use crate::held;
-use crate::plan::{CROWD, Fault, Group, Profile, System};
+use crate::plan::{CROWD, EC2_IDLE_TIMEOUT, Fault, Group, Profile, System};
 
 /// How often the client opens a new connection.
 const EVERY: Duration = Duration::from_millis(5);
@@ -47,6 +47,7 @@ impl Bed {
             path: env!("CARGO_BIN_EXE_vipd").into(),
             profile,
             ec2_tls: matches!(group.system, System::Vipd(profile) if profile.is_over_tls()),
+            ec2_idle_timeout: group.is_rested().then_some(EC2_IDLE_TIMEOUT),
             sets: sets(group),
             ..Vipd::default()
         };

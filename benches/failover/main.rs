@@ -172,7 +172,8 @@ impl Bench<'_> {
     /// Measures everything in one lab.
     fn measure(&mut self, group: &Group) {
         let first = self.results.cases.len();
-        self.results.cases.extend(group.faults.iter().map(|fault| Case::new(group, *fault, self.plan.runs)));
+        let runs = self.plan.runs_of(group);
+        self.results.cases.extend(group.faults.iter().map(|fault| Case::new(group, *fault, runs)));
         if let Err(error) = self.lab(group, first) {
             self.wrong(group, &error);
         }
@@ -190,7 +191,7 @@ impl Bench<'_> {
             self.progress.done += settle + watch;
         }
         let mut errors = 0;
-        for number in 1..=self.plan.runs {
+        for number in 1..=self.plan.runs_of(group) {
             for nth in 0..group.faults.len() {
                 if self.run(&bed, daemons.as_mut(), group, first + nth, number) {
                     continue;

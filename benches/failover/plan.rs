@@ -81,7 +81,7 @@ pub enum Profile {
     HttpCheckAlone,
     /// Balanced, with EC2 called over TLS, as in AWS.
     Ec2OverTls,
-    /// Balanced, after a quiet time in which all connections to EC2 but one were closed.
+    /// Balanced, after a quiet time in which EC2 has closed the idle connections.
     Rested,
     /// The same over TLS.
     Ec2OverTlsRested,
@@ -99,11 +99,6 @@ impl Profile {
 
     pub fn is_over_tls(self) -> bool {
         matches!(self, Self::Ec2OverTls | Self::Ec2OverTlsRested)
-    }
-
-    /// How long nothing happens before each fault.
-    pub fn rest(self) -> Duration {
-        if matches!(self, Self::Rested | Self::Ec2OverTlsRested) { REST } else { Duration::ZERO }
     }
 }
 
@@ -193,7 +188,11 @@ impl Group {
 
     /// How long nothing happens before each fault.
     pub fn rest(&self) -> Duration {
-        if let System::Vipd(profile) = self.system { profile.rest() } else { Duration::ZERO }
+        if self.is_rested() { REST } else { Duration::ZERO }
+    }
+
+    pub fn is_rested(&self) -> bool {
+        matches!(self.system, System::Vipd(Profile::Rested | Profile::Ec2OverTlsRested))
     }
 }
 
@@ -216,10 +215,14 @@ pub const TABLES: usize = 3;
 pub const MANY_TABLES: usize = 50;
 /// How long a lab and its daemons take to come to order.
 pub const LAB_UP: Duration = Duration::from_secs(5);
-/// After a rest the next owner has one connection to EC2. With so many tables it may have to open many more.
+/// After a rest the next owner has at most one connection to EC2, and it needs one for each table.
 const TABLES_AFTER_REST: usize = 25;
-/// vipd closes a connection to EC2 that it has not used for 90 seconds.
-const REST: Duration = Duration::from_secs(100);
+/// In the rested labs EC2 closes idle connections this soon. Otherwise each run would have to wait for 90 seconds, until
+/// vipd closes them.
+pub const EC2_IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
+const REST: Duration = Duration::from_secs(4);
+/// The two rested labs need more runs: they differ by a few milliseconds, and single runs vary by more.
+pub const RESTED_RUNS_FACTOR: usize = 6;
 /// A round trip to a slow EC2 endpoint.
 const SLOW_EC2_MS: u64 = 150;
 
@@ -292,12 +295,17 @@ impl Plan {
         LANES.into_iter().chain([System::Yardstick]).map(Group::at_rest).collect()
     }
 
+    /// How often each fault of `group` is made.
+    pub fn runs_of(&self, group: &Group) -> usize {
+        if group.is_rested() { self.runs * RESTED_RUNS_FACTOR } else { self.runs }
+    }
+
     pub fn takes(&self) -> Duration {
         self.groups.iter().map(|group| self.group_takes(group)).sum()
     }
 
     pub fn group_takes(&self, group: &Group) -> Duration {
-        let runs = u32::try_from(self.runs * group.faults.len()).unwrap_or(u32::MAX);
+        let runs = u32::try_from(self.runs_of(group) * group.faults.len()).unwrap_or(u32::MAX);
         let idle = if group.idle { self.settle + self.watch } else { Duration::ZERO };
         LAB_UP + group.run_takes() * runs + idle
     }

@@ -22,7 +22,7 @@ pub struct Results {
     pub took_s: u64,
     /// How much of the processors' time other machines on the same hardware took meanwhile, in percent.
     pub stolen_percent: f64,
-    /// How many runs were planned for each case.
+    /// How many runs were asked for. `Case::planned` may be more.
     pub runs: usize,
     pub machine: Machine,
     pub cases: Vec<Case>,

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use vip_lab::load::Spread;
 
-use crate::plan::{Fault, LANES};
+use crate::plan::{Fault, LANES, RESTED_RUNS_FACTOR};
 use crate::results::{Case, PHASES, Results, replace};
 
 /// The text between these two lines of PERFORMANCE.md is replaced.
@@ -308,7 +308,9 @@ fn varied(results: &Results) -> String {
         "One thing varied at a time. The client's own route table is the first of the list; *last table*: from the\n\
          fault until the last one named the new owner, as EC2 executed it. *Route*: vipd's own account of all swaps,\n\
          whose goal with 50 tables is two round trips to EC2. An EC2 that adds 150 ms executes a call after\n\
-         half of it, and the client is served from then on.\n\n{}",
+         half of it, and the client is served from then on. *Rested*: EC2 has closed the idle connections before the\n\
+         fault; these rows have {} runs.\n\n{}",
+        results.runs * RESTED_RUNS_FACTOR,
         table(&head, &rows)
     )
 }

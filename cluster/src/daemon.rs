@@ -14,7 +14,6 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::{Mutex, Notify};
-use tokio_rustls::TlsAcceptor;
 
 use crate::clock::{boot_ns, unix_ms};
 use crate::control::{Program, Reply, Request, Target};
@@ -25,6 +24,7 @@ use crate::ec2::state::{Mode, State};
 use crate::imds::Imds;
 use crate::ns;
 use crate::serve;
+use crate::serve::Options;
 use crate::spec::{EC2_ADDRESS, EC2_PORT, IMDS_ADDRESS, PROXY_PORT, Spec};
 use crate::supervise::{Running, Supervisor};
 use crate::tls;
@@ -54,10 +54,11 @@ async fn serve(spec: Spec) -> anyhow::Result<()> {
     let state = State::new(spec.clone(), Fib::open()?, boot_ns()).await?;
     let ec2 = Ec2::new(state, Calls::new(Some(&spec.dir.join("calls.jsonl")))?);
     let imds = Imds::new(spec.clone());
-    let ec2_tls = spec.vipd.ec2_tls.then(|| tls::acceptor(&spec.dir)).transpose()?;
-    listen(SocketAddr::from((EC2_ADDRESS, EC2_PORT)), ec2_tls, ec2.clone().router()).await?;
-    listen(SocketAddr::from((EC2_ADDRESS, PROXY_PORT)), None, ec2.clone().proxy()).await?;
-    listen(SocketAddr::from((IMDS_ADDRESS, 80)), None, imds.clone().router()).await?;
+    let tls = spec.vipd.ec2_tls.then(|| tls::acceptor(&spec.dir)).transpose()?;
+    let ec2_options = Options { tls, idle_timeout: spec.vipd.ec2_idle_timeout };
+    listen(SocketAddr::from((EC2_ADDRESS, EC2_PORT)), ec2_options, ec2.clone().router()).await?;
+    listen(SocketAddr::from((EC2_ADDRESS, PROXY_PORT)), Options::default(), ec2.clone().proxy()).await?;
+    listen(SocketAddr::from((IMDS_ADDRESS, 80)), Options::default(), imds.clone().router()).await?;
     let control = UnixListener::bind(spec.control_socket()).context("cannot bind the control socket")?;
     let daemon = Arc::new(Daemon {
         spec,
@@ -87,9 +88,9 @@ async fn serve(spec: Spec) -> anyhow::Result<()> {
     }
 }
 
-async fn listen(address: SocketAddr, tls: Option<TlsAcceptor>, router: Router) -> anyhow::Result<()> {
+async fn listen(address: SocketAddr, options: Options, router: Router) -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot bind {address}"))?;
-    tokio::spawn(serve::http(listener, tls, router));
+    tokio::spawn(serve::http(listener, options, router));
     Ok(())
 }
 

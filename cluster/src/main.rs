@@ -124,6 +124,7 @@ fn spec(name: &str, dir: &Path, up: Up) -> anyhow::Result<Spec> {
         heartbeat_ms: up.heartbeat,
         election_ms: up.election,
         ec2_tls: up.ec2_tls,
+        ec2_idle_timeout: None,
         endpoint_url: up.endpoint_url,
         enis,
         route_tables: up.route_table,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::extract::ConnectInfo;
 use axum::{Extension, Router};
 use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -16,9 +16,16 @@ use tokio_rustls::TlsAcceptor;
 /// The pause after a connection that could not be accepted. There are no descriptors left then, and that passes.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Serves until it is dropped, by HTTPS if there is `tls`. Handlers find the caller's address as
-/// `ConnectInfo<SocketAddr>`.
-pub async fn http(listener: TcpListener, tls: Option<TlsAcceptor>, router: Router) {
+/// The default is plain HTTP, on connections that only the client closes.
+#[derive(Clone, Default)]
+pub struct Options {
+    pub tls: Option<TlsAcceptor>,
+    /// How long a connection may be without a request.
+    pub idle_timeout: Option<Duration>,
+}
+
+/// Serves until it is dropped. Handlers find the caller's address as `ConnectInfo<SocketAddr>`.
+pub async fn http(listener: TcpListener, options: Options, router: Router) {
     loop {
         let (stream, source) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -30,10 +37,10 @@ pub async fn http(listener: TcpListener, tls: Option<TlsAcceptor>, router: Route
         };
         let _ = stream.set_nodelay(true);
         let service = TowerToHyperService::new(router.clone().layer(Extension(ConnectInfo(source))));
-        let tls = tls.clone();
+        let Options { tls, idle_timeout } = options.clone();
         tokio::spawn(async move {
             let mut http = http1::Builder::new();
-            http.half_close(true);
+            http.half_close(true).timer(TokioTimer::new()).header_read_timeout(idle_timeout);
             // A broken connection concerns only the caller.
             let _ = match tls {
                 None => http.serve_connection(TokioIo::new(stream), service).await,
@@ -52,10 +59,23 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use axum::body::Bytes;
-    use tokio::io::AsyncWriteExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
     use super::*;
+
+    #[tokio::test]
+    async fn an_idle_connection_is_closed_after_its_answer() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: ec2\r\n\r\n").await.unwrap();
+        let options = Options { tls: None, idle_timeout: Some(Duration::from_millis(100)) };
+        tokio::spawn(http(listener, options, Router::new()));
+        let mut answer = String::new();
+        let closed = stream.read_to_string(&mut answer);
+        tokio::time::timeout(Duration::from_secs(10), closed).await.unwrap().unwrap();
+        assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    }
 
     #[tokio::test]
     async fn what_arrived_whole_is_carried_out_though_its_sender_has_hung_up() {
@@ -69,7 +89,7 @@ mod tests {
         let router = Router::new().fallback(move |body: Bytes| async move {
             counter.fetch_add(body.len(), Ordering::SeqCst);
         });
-        tokio::spawn(http(listener, None, router));
+        tokio::spawn(http(listener, Options::default(), router));
         let carried_out = async {
             while read.load(Ordering::SeqCst) < 5 {
                 tokio::time::sleep(Duration::from_millis(5)).await;

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
@@ -117,6 +118,8 @@ pub struct Vipd {
     /// Whether the lab's EC2 speaks HTTPS.
     #[serde(default)]
     pub ec2_tls: bool,
+    /// After how long the lab's EC2 closes an idle connection. By default it never does.
+    pub ec2_idle_timeout: Option<Duration>,
     /// `[aws] endpoint_url` in place of the lab's own.
     pub endpoint_url: Option<String>,
     /// `[aws] eni` by member, in place of IMDS.

@@ -44,7 +44,8 @@ async fn requests_and_answers_agree_with_the_published_model() {
     state.propagate("rtb-0c", "192.168.77.10/32", Some("eni-0c".into())).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}/", listener.local_addr().unwrap());
-    tokio::spawn(serve::http(listener, None, Ec2::new(state, Calls::new(None).unwrap()).router()));
+    let router = Ec2::new(state, Calls::new(None).unwrap()).router();
+    tokio::spawn(serve::http(listener, serve::Options::default(), router));
 
     let actions: BTreeMap<_, _> = ACTIONS.into_iter().collect();
     let given = serde_json::json!({"endpoint": endpoint, "actions": actions, "requests": REQUESTS});

@@ -30,7 +30,7 @@ async fn endpoint_with(tables: usize) -> (Arc<Ec2>, SocketAddr) {
     let ec2 = Ec2::new(state, Calls::new(None).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(serve::http(listener, None, ec2.clone().router()));
+    tokio::spawn(serve::http(listener, serve::Options::default(), ec2.clone().router()));
     (ec2, address)
 }
 

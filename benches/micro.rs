@@ -186,6 +186,7 @@ impl Member {
                 | Effect::RenewAddress(_)
                 | Effect::LimitAddress(..)
                 | Effect::Relay(_)
+                | Effect::Preconnect(_)
                 | Effect::DryRun(_)
                 | Effect::Transfer(_)
                 | Effect::Campaign { .. }

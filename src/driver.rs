@@ -335,6 +335,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 });
             }
             Effect::ReadRoutes => self.read_routes(),
+            Effect::Preconnect(swaps) => self.adapters.cloud.preconnect(swaps),
             Effect::Swap(swap, permit) => self.swap(swap, permit),
             Effect::DryRun(swap) => self.dry_run(swap),
             Effect::AddAddress(vip, permit) => {

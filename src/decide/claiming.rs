@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::candidates::TargetFilter;
 use super::leaving::HandoverReason;
 use super::owning::{Marks, Owning};
+use super::plan::Budget;
 use super::proposal::Proposal;
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Stage};
 use crate::ledger::{Claim, Command};
@@ -98,6 +99,13 @@ impl Engine {
         };
         out.push(claiming.claim.propose(now.time, claim));
         Stage::Claiming(claiming)
+    }
+
+    /// Opens connections for the first swaps of a claim, so that their handshakes run during the election.
+    pub(super) fn preconnect(&self, out: &mut Vec<Effect>) {
+        if self.ineligible().is_none() {
+            out.push(Effect::Preconnect(self.managed_routes().len().min(Budget::BURST as usize)));
+        }
     }
 
     /// Whether a report of the owner may still come. Only a leader that has followed nobody since its start waits for

@@ -318,6 +318,8 @@ pub enum Effect {
     /// Append an entry to the log. `Event::ProposalFailed` reports a failure; otherwise the ledger shows the entry.
     Propose(Command),
     ReadRoutes,
+    /// Open connections to EC2 for this many swaps. It sends no request, so it needs no permit.
+    Preconnect(usize),
     Swap(Swap, Permit),
     /// Ask EC2 whether this member may make the swap, without making it.
     DryRun(Swap),

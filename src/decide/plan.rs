@@ -156,7 +156,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    const BURST: u32 = 50;
+    pub const BURST: u32 = 50;
     const EVERY: Duration = Duration::from_millis(200);
 
     /// Starts with the whole burst.

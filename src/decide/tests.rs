@@ -10,6 +10,7 @@ mod invariants;
 mod leader_died;
 mod membership;
 mod orders;
+mod preconnect;
 mod random;
 mod reaching;
 mod recall;

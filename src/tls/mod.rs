@@ -8,7 +8,7 @@
 //!               '-connect(ExpectedPeer)--> a stream to the expected member, or an error
 //! ```
 //!
-//! `conn/roles.rs` decides what a principal may do.
+//! `conn/roles.rs` decides what a principal may do. `public.rs` is the exception to all this: it is for EC2.
 
 mod credentials;
 mod error;
@@ -16,6 +16,8 @@ mod expiry;
 mod identity;
 mod material;
 mod pem;
+#[cfg(feature = "aws")]
+mod public;
 mod shown;
 mod verify;
 mod wire;
@@ -26,6 +28,8 @@ pub use expiry::{Lifetime, Told, Worry, worries};
 pub use identity::{Identity, IdentityError, Port, Principal, Role};
 pub use material::{Files, Material};
 pub use pem::{Block, PemError, certificates, private_key};
+#[cfg(feature = "aws")]
+pub use public::{PublicClient, public_client};
 pub use shown::{Described, Revoked, ShowError, describe, next_update, revoked};
 pub use verify::ExpectedPeer;
 pub use wire::Wire;

@@ -123,7 +123,7 @@ mod tests {
             .region(aws_sdk_ec2::config::Region::new("eu-west-1"))
             .credentials_provider(aws_sdk_ec2::config::Credentials::new("id", "secret", None, None, "test"))
             .endpoint_url(format!("http://ec2.invalid:{port}"))
-            .http_client(crate::vpc::http::http_client(&resolver))
+            .http_client(crate::vpc::pool::Pool::new(resolver, crate::tls::public_client(), LONGEST))
             .build();
         let call = aws_sdk_ec2::Client::from_conf(config).describe_route_tables().send();
         tokio::select! {

@@ -11,7 +11,7 @@ use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_sdk_ec2::Client;
 use aws_sdk_ec2::config::retry::RetryConfig;
 use aws_sdk_ec2::config::timeout::TimeoutConfig;
-use aws_sdk_ec2::config::{SharedCredentialsProvider, StalledStreamProtectionConfig};
+use aws_sdk_ec2::config::{SharedCredentialsProvider, SharedHttpClient, StalledStreamProtectionConfig};
 use aws_sdk_ec2::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_ec2::operation::RequestId;
 use aws_sdk_ec2::operation::describe_route_tables::DescribeRouteTablesOutput;
@@ -22,10 +22,9 @@ use futures_util::future::{join_all, try_join_all};
 
 use super::call::{Call, ClockOffset};
 use super::credentials::Fetched;
-use super::dns::Resolver;
 use super::door::Door;
 use super::errors::{Attempt, Effect, Failure};
-use super::http::{IDLE_MAX, client_by, http_client};
+use super::http::{IDLE_MAX, Network};
 use super::imds::Cidr;
 use super::proxy::{Proxy, Reached};
 use super::{
@@ -126,12 +125,11 @@ pub struct Ec2 {
     vpc: OnceLock<String>,
     region: Option<String>,
     endpoint: String,
-    resolver: Resolver,
+    network: Network,
     timeout: Duration,
     read_deadline: Duration,
     on_request: OnRequest,
     clock: Arc<ClockOffset>,
-    proxy: Option<Arc<Proxy>>,
 }
 
 impl Ec2 {
@@ -148,26 +146,24 @@ impl Ec2 {
             Some(region) => region.clone(),
             None => imds::region(None).await?,
         };
-        let resolver = Resolver::default();
         let proxy = Some(config).filter(|c| c.use_proxy).and_then(|_| Proxy::of_environment()).map(Arc::new);
-        let http = match &proxy {
-            Some(proxy) => client_by(Arc::clone(proxy), &resolver),
-            None => http_client(&resolver),
-        };
+        let network = Network::new(proxy, config.attempt_timeout);
         let own = aws_config::defaults(BehaviorVersion::latest())
             .region(Region::new(region))
-            .http_client(http)
+            .http_client(network.credentials_client())
             .identity_cache(IdentityCache::lazy().buffer_time(RENEW_BEFORE).build())
             .load()
             .await;
         let own = fetched(own);
-        let Some(role) = &config.assume_role_arn else {
-            return Ok(Ec2 { resolver, proxy, ..Self::with_config(&own, config, cluster, member, vips) });
-        };
         let external_id = config.assume_role_external_id.as_deref();
-        let assumed = assume(own.clone(), role, external_id, cluster, member).await;
-        let ec2 = Self::with_config(&assumed, config, cluster, member, vips);
-        Ok(Ec2 { own: client(&own, config, &resolver), resolver, proxy, ..ec2 })
+        let for_tables = match &config.assume_role_arn {
+            Some(role) => assume(own.clone(), role, external_id, cluster, member).await,
+            None => own.clone(),
+        };
+        let http = network.ec2_client();
+        let for_tables = for_tables.into_builder().http_client(http.clone()).build();
+        let ec2 = Self::new(network, &for_tables, config, cluster, member, vips);
+        Ok(Ec2 { own: client(&own, config, http), ..ec2 })
     }
 
     /// Uses the region and credentials of `sdk`, and its HTTP client if it has one. Its timeouts and retries are
@@ -179,10 +175,20 @@ impl Ec2 {
         member: &Name,
         vips: &[Vip],
     ) -> Ec2 {
+        Self::new(Network::new(None, config.attempt_timeout), sdk, config, cluster, member, vips)
+    }
+
+    fn new(
+        network: Network,
+        sdk: &SdkConfig,
+        config: &AwsConfig,
+        cluster: &Name,
+        member: &Name,
+        vips: &[Vip],
+    ) -> Ec2 {
         let region = sdk.region().map(ToString::to_string);
         let named = region.as_deref().unwrap_or("no region");
-        let resolver = Resolver::default();
-        let client = client(sdk, config, &resolver);
+        let client = client(sdk, config, sdk.http_client().unwrap_or_else(|| network.ec2_client()));
         Ec2 {
             own: client.clone(),
             client,
@@ -193,12 +199,11 @@ impl Ec2 {
             vpc: OnceLock::new(),
             endpoint: config.endpoint_url.clone().unwrap_or_else(|| format!("the EC2 endpoint of {named}")),
             region,
-            resolver,
+            network,
             timeout: config.attempt_timeout,
             read_deadline: READ_DEADLINE,
             on_request: Arc::new(|_| {}),
             clock: Arc::default(),
-            proxy: None,
         }
     }
 
@@ -237,12 +242,12 @@ impl Ec2 {
 
     /// How EC2 and STS were asked last, where the environment names a proxy for them.
     pub fn reached(&self) -> Vec<Reached> {
-        self.proxy.as_ref().map(|proxy| proxy.reached()).unwrap_or_default()
+        self.network.reached()
     }
 
     /// Resolves the names of the endpoints again, so that a failover does not have to.
     pub async fn refresh_addresses(&self) {
-        self.resolver.refresh().await;
+        self.network.resolver.refresh().await;
     }
 
     pub fn region(&self) -> Option<&str> {
@@ -521,6 +526,12 @@ impl Cloud for Ec2 {
             Err(failure) => Err(failure.error),
         }
     }
+
+    fn preconnect(&self, swaps: usize) {
+        if self.network.is_direct() {
+            self.network.pool.preconnect(swaps);
+        }
+    }
 }
 
 /// The tables that are read.
@@ -613,7 +624,7 @@ fn literal(value: &str) -> String {
     text
 }
 
-fn client(sdk: &SdkConfig, config: &AwsConfig, resolver: &Resolver) -> Client {
+fn client(sdk: &SdkConfig, config: &AwsConfig, http: SharedHttpClient) -> Client {
     let timeouts = TimeoutConfig::builder()
         .connect_timeout(config.attempt_timeout)
         .operation_attempt_timeout(config.attempt_timeout)
@@ -622,7 +633,7 @@ fn client(sdk: &SdkConfig, config: &AwsConfig, resolver: &Resolver) -> Client {
         .retry_config(RetryConfig::disabled())
         .stalled_stream_protection(StalledStreamProtectionConfig::disabled())
         .timeout_config(timeouts)
-        .http_client(sdk.http_client().unwrap_or_else(|| http_client(resolver)));
+        .http_client(http);
     if let Some(url) = &config.endpoint_url {
         builder = builder.endpoint_url(url);
     }

@@ -4,8 +4,8 @@
 //! hole 5). hyper's HTTP/1 client writes a request's head into its own buffer, polls the body, and only then flushes
 //! (hyper 1, `proto/h1/dispatch.rs`, `poll_write`). So if the first poll fails, not even the head leaves.
 //!
-//! With HTTP/2 the head could leave first. EC2 speaks HTTP/1.1, and everything that an EC2 request asks for, even its
-//! action, is in its body.
+//! With HTTP/2 the head could leave first. vipd offers it only behind a proxy, and EC2 speaks HTTP/1.1. Besides,
+//! everything that an EC2 request asks for, even its action, is in its body.
 
 use std::pin::Pin;
 use std::sync::Arc;

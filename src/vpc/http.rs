@@ -18,7 +18,9 @@ use aws_smithy_types::body::SdkBody;
 use http_body_util::{BodyExt as _, Limited};
 
 use super::dns::Resolver;
-use super::proxy::{Proxy, ProxyClient};
+use super::pool::Pool;
+use super::proxy::{Proxy, ProxyClient, Reached};
+use crate::tls;
 
 /// The longest answer that is read. A route is about 300 bytes of XML, and a table has up to 2000 routes. After a
 /// longer answer the adapter asks for fewer tables (`ec2::PAGE_SIZES`).
@@ -34,20 +36,52 @@ pub(super) const IDLE_MAX: usize = 64;
 /// that time, so one connection is always open.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A new client with its own connections, which uses no proxy. It keeps connections apart by connect and read timeout
-/// (aws-smithy-http-client's `CacheKey`), so only calls with the same timeouts share connections.
-pub fn http_client(resolver: &Resolver) -> SharedHttpClient {
-    bounded(direct(resolver))
+/// How a member reaches AWS.
+#[derive(Clone, Debug)]
+pub struct Network {
+    pub(super) resolver: Resolver,
+    proxy: Option<Arc<Proxy>>,
+    /// The connections to EC2 that do not go through the proxy.
+    pub(super) pool: Pool,
 }
 
-/// A client as from [`http_client`], except that EC2 and STS are asked as `proxy` says.
-pub fn client_by(proxy: Arc<Proxy>, resolver: &Resolver) -> SharedHttpClient {
-    bounded(SharedHttpClient::new(ProxyClient {
-        direct: direct(resolver),
-        resolver: resolver.clone(),
-        proxy,
-        connectors: Mutex::default(),
-    }))
+impl Network {
+    pub fn new(proxy: Option<Arc<Proxy>>, connect_timeout: Duration) -> Self {
+        let resolver = Resolver::default();
+        let pool = Pool::new(resolver.clone(), tls::public_client(), connect_timeout);
+        Self { resolver, proxy, pool }
+    }
+
+    pub fn ec2_client(&self) -> SharedHttpClient {
+        bounded(self.with_proxy(SharedHttpClient::new(self.pool.clone())))
+    }
+
+    /// A client for IMDS and STS, with its own connections.
+    pub(super) fn credentials_client(&self) -> SharedHttpClient {
+        bounded(self.with_proxy(direct(&self.resolver)))
+    }
+
+    /// How EC2 and STS were asked last, where a proxy is set for them.
+    pub(super) fn reached(&self) -> Vec<Reached> {
+        self.proxy.as_ref().map(|proxy| proxy.reached()).unwrap_or_default()
+    }
+
+    /// Whether EC2 has accepted a direct connection, and the next call uses no proxy.
+    pub fn is_direct(&self) -> bool {
+        let Some(host) = self.pool.host() else { return false };
+        !self.reached().iter().any(|way| way.host == host && way.past.is_none())
+    }
+
+    fn with_proxy(&self, direct: SharedHttpClient) -> SharedHttpClient {
+        let Some(proxy) = self.proxy.clone() else { return direct };
+        let resolver = self.resolver.clone();
+        SharedHttpClient::new(ProxyClient { direct, resolver, proxy, connectors: Mutex::default() })
+    }
+}
+
+/// A client for IMDS, with its own connections. It uses no proxy.
+pub fn http_client(resolver: &Resolver) -> SharedHttpClient {
+    bounded(direct(resolver))
 }
 
 fn direct(resolver: &Resolver) -> SharedHttpClient {

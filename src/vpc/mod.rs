@@ -40,9 +40,13 @@ pub mod imds;
 #[cfg(feature = "aws")]
 pub mod own_interface;
 #[cfg(feature = "aws")]
+pub mod pool;
+#[cfg(feature = "aws")]
 pub mod proxy;
 #[cfg(feature = "aws")]
 mod routes;
+#[cfg(feature = "aws")]
+mod spares;
 #[cfg(feature = "aws")]
 pub mod unmanaged;
 #[cfg(feature = "aws")]
@@ -60,4 +64,7 @@ pub trait Cloud: Send + Sync + 'static {
 
     /// Asks whether the swap would be allowed (`DryRun`), once, without making it. Needs no permit.
     fn dry_run(&self, swap: Swap, stamp: Stamp) -> impl Future<Output = Result<(), CloudError>> + Send;
+
+    /// Begins to open connections for this many swaps, and returns at once. Sends no request, so it needs no permit.
+    fn preconnect(&self, swaps: usize);
 }

@@ -1,6 +1,7 @@
 //! Keeps what a failover needs at hand: EC2's addresses, and as many open connections as `aws.warm_connections` says.
 //!
-//! The reads of the routes (`decide`) keep the credentials fresh and one connection open.
+//! The reads of the routes (`decide`) keep the credentials fresh and one connection open. An election opens more
+//! (`spares.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,8 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
-use vipd::vpc::dns::Resolver;
-use vipd::vpc::http::client_by;
+use vipd::vpc::http::Network;
 use vipd::vpc::proxy::Proxy;
 
 use super::fake_http::{Asked, Reply, status, xml};
@@ -11,8 +10,9 @@ use super::*;
 
 /// EC2 at `url`, asked as `proxy` says.
 fn ec2_by(proxy: &Arc<Proxy>, url: String) -> Ec2 {
-    let sdk = sdk().into_builder().http_client(client_by(Arc::clone(proxy), &Resolver::default())).build();
-    ec2_with(&sdk, &config(url))
+    let config = config(url);
+    let http = Network::new(Some(Arc::clone(proxy)), config.attempt_timeout).ec2_client();
+    ec2_with(&sdk().into_builder().http_client(http).build(), &config)
 }
 
 fn proxy(at: &Fake, except: &str) -> Arc<Proxy> {
@@ -84,4 +84,22 @@ async fn for_https_a_tunnel_is_asked_for() {
     assert_eq!((tunnel.method.as_str(), tunnel.path.as_str()), ("CONNECT", ec2.addr.to_string().as_str()));
     assert!(error.to_string().contains(&format!("by the proxy http://{}", between.addr)), "{error}");
     assert!(!error.to_string().contains("secret"), "{error}");
+}
+
+/// An election opens connections only while this holds.
+#[tokio::test]
+async fn the_network_is_direct_only_while_calls_bypass_the_proxy() {
+    let (ec2, between) = (Fake::start(|_| xml(REPLACED)).await, Fake::start(|_| Reply::Close).await);
+    let config = config(format!("http://{}", ec2.addr));
+    let network = Network::new(Some(proxy(&between, "")), config.attempt_timeout);
+    let asked = ec2_with(&sdk().into_builder().http_client(network.ec2_client()).build(), &config);
+    assert!(!network.is_direct());
+    try_swap(&asked).await;
+    assert!(matches!(try_swap(&asked).await, Outcome::Done { .. }));
+    assert!(network.is_direct());
+    ec2.answer(|_| Reply::Close);
+    for _ in 0..3 {
+        try_swap(&asked).await;
+    }
+    assert!(!network.is_direct(), "three failures lead back to the proxy");
 }

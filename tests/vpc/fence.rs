@@ -1,19 +1,19 @@
 //! F-a and F-b: what leaves, and when nothing does.
 
-use aws_smithy_http_client::tls::{Provider, rustls_provider::CryptoMode};
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns};
 use tokio::sync::Semaphore;
 use vipd::decide::Fenced;
 use vipd::vpc::CloudError;
+use vipd::vpc::pool::Pool;
 
 use super::fake_http::{Asked, Reply, xml};
 use super::*;
 
 /// A resolver that says when it was asked and answers when it is told to.
 #[derive(Clone, Debug)]
-struct SlowDns {
-    asked: Arc<Semaphore>,
-    go: Arc<Semaphore>,
+pub struct SlowDns {
+    pub asked: Arc<Semaphore>,
+    pub go: Arc<Semaphore>,
 }
 
 impl ResolveDns for SlowDns {
@@ -29,9 +29,7 @@ impl ResolveDns for SlowDns {
 /// An `Ec2` whose first connection waits for the resolver.
 fn slow(fake: &Fake, timeout: Duration) -> (Ec2, SlowDns) {
     let dns = SlowDns { asked: Arc::new(Semaphore::new(0)), go: Arc::new(Semaphore::new(0)) };
-    let client = aws_smithy_http_client::Builder::new()
-        .tls_provider(Provider::Rustls(CryptoMode::Ring))
-        .build_with_resolver(dns.clone());
+    let client = Pool::new(dns.clone(), vipd::tls::public_client(), Duration::from_secs(10));
     let mut config = config(format!("http://ec2.test:{}", fake.addr.port()));
     config.attempt_timeout = timeout;
     (ec2_with(&sdk().into_builder().http_client(client).build(), &config), dns)

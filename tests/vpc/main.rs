@@ -4,6 +4,7 @@
 
 mod answers;
 mod by_proxy;
+mod connections;
 mod fake_http;
 mod fence;
 mod instance;

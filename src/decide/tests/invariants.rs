@@ -63,7 +63,7 @@ impl World {
                 }
                 // One at a time: the next one comes when this one has ended.
                 Effect::Change(change) => assert_eq!(self.change.replace(change.clone()), None),
-                Effect::Report(_) => {}
+                Effect::Preconnect(_) | Effect::Report(_) => {}
             }
         }
     }

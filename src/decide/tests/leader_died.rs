@@ -23,7 +23,7 @@ fn asks_about(w: &mut World, term: u64) -> Option<u64> {
     first
 }
 
-fn follower(change: impl FnOnce(&mut Setup)) -> World {
+pub(super) fn follower(change: impl FnOnce(&mut Setup)) -> World {
     let mut w = World::with(change);
     w.follow(1, Some(B));
     w

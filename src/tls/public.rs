@@ -1,0 +1,25 @@
+//! TLS to servers outside the group, which prove their DNS name by a CA that the host trusts.
+
+use std::sync::{Arc, LazyLock};
+
+use rustls::{ClientConfig, RootCertStore};
+
+use super::verify::provider;
+
+pub type PublicClient = Arc<ClientConfig>;
+
+/// The settings for connections to EC2: TLS 1.2 or 1.3, and the host's CA certificates. `SSL_CERT_FILE` and
+/// `SSL_CERT_DIR` name other ones. The first call reads the files.
+pub fn public_client() -> PublicClient {
+    static CONFIG: LazyLock<PublicClient> = LazyLock::new(|| {
+        let mut roots = RootCertStore::empty();
+        // The SDK reads the same files for STS, and logs those that it cannot read.
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        #[allow(clippy::expect_used, reason = "it depends on no input")]
+        let builder = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .expect("ring has cipher suites for TLS 1.2 and 1.3");
+        Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
+    });
+    Arc::clone(&CONFIG)
+}

@@ -60,18 +60,13 @@ pub(super) async fn hold_resets(port: u16, vips: &[Vip], lifetime: Duration) -> 
 }
 
 /// The MAC addresses of the members whose kernels have answered the last probe.
-pub(super) fn answers(port: u16) -> io::Result<BTreeSet<Vec<u8>>> {
+pub(super) async fn answers(port: u16) -> io::Result<BTreeSet<Vec<u8>>> {
     let set = in_set(port, rules::ANSWERS);
-    let mut answers = BTreeSet::new();
-    list(NFT_MSG_GETSETELEM, NFPROTO_NETDEV, &set, |kind, part| {
-        if kind == NFT_MSG_NEWSETELEM {
-            let elements =
-                values(part, NFTA_SET_ELEM_LIST_ELEMENTS).flat_map(|list| values(list, NFTA_LIST_ELEM));
-            let keys = elements.flat_map(|element| values(element, NFTA_SET_ELEM_KEY));
-            answers.extend(keys.flat_map(|key| values(key, NFTA_DATA_VALUE)).map(<[u8]>::to_vec));
-        }
-    })?;
-    Ok(answers)
+    let parts = list(NFT_MSG_GETSETELEM, NFT_MSG_NEWSETELEM, NFPROTO_NETDEV, &set).await?;
+    let lists = parts.iter().flat_map(|part| values(part, NFTA_SET_ELEM_LIST_ELEMENTS));
+    let elements = lists.flat_map(|list| values(list, NFTA_LIST_ELEM));
+    let keys = elements.flat_map(|element| values(element, NFTA_SET_ELEM_KEY));
+    Ok(keys.flat_map(|key| values(key, NFTA_DATA_VALUE)).map(<[u8]>::to_vec).collect())
 }
 
 /// Sends one message of each kind for all flows, as one transaction of nftables.

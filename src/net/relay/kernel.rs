@@ -88,7 +88,7 @@ impl KernelRelay {
 pub async fn remove_all() -> Result<(), RelayError> {
     let devices = device::all().await?;
     // Without nftables there are no tables.
-    let tables = tables().unwrap_or_default();
+    let tables = tables().await.unwrap_or_default();
     let of_tables = tables.iter().filter_map(|table| rules::port(table));
     let ports: BTreeSet<u16> = devices.into_iter().map(|(port, _)| port).chain(of_tables).collect();
     let mut outcome = Ok(());
@@ -102,7 +102,7 @@ pub async fn remove_all() -> Result<(), RelayError> {
 /// later.
 async fn remove(port: u16) -> Result<(), RelayError> {
     let table = rules::table(port);
-    let has_tables = tables().is_ok_and(|tables| tables.contains(&table));
+    let has_tables = tables().await.is_ok_and(|tables| tables.contains(&table));
     if has_tables {
         nft::run(rules::remove(port)).await?;
     }
@@ -246,7 +246,7 @@ impl Relay for KernelRelay {
         if others.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let answers = elements::answers(self.0.port()).map_err(failed)?;
+        let answers = elements::answers(self.0.port()).await.map_err(failed)?;
         let has_answered = |name: &Name| answers.contains(&device::mac(name)[..]);
         Ok(others.into_iter().map(|Peer { name, .. }| (name.clone(), has_answered(&name))).collect())
     }
@@ -335,7 +335,7 @@ impl Inner {
         let now = Instant::now();
         // Packets may still come that an earlier process forwarded.
         let before = state.installed.take().map(|installed| installed.device);
-        let was_there = before.is_some() || count_rules(&table).is_ok_and(|rules| rules > 0);
+        let was_there = before.is_some() || count_rules(&table).await.is_ok_and(|rules| rules > 0);
         if was_there {
             state.restoring = Some(now + RESTORING);
             state.resets_held = state.resets_held.max(state.restoring);
@@ -351,8 +351,9 @@ impl Inner {
         nft::run(self.rules(state).install(&outside, segments, &gates, resets_held)).await?;
         device::set_up(device).await?;
         self.restore_flows(state).await?;
-        let rules =
-            count_rules(&table).map_err(|source| RelayError::Io { what: "listing the rules", source })?;
+        let rules = count_rules(&table)
+            .await
+            .map_err(|source| RelayError::Io { what: "listing the rules", source })?;
         state.installed = Some(Installed { device, outside, rules });
         Ok(())
     }
@@ -399,13 +400,13 @@ impl Inner {
     async fn is_intact(&self, state: &State) -> Result<bool, RelayError> {
         let Some(installed) = &state.installed else { return Ok(false) };
         let port = self.port();
-        Ok(self.has_rules(installed)
+        Ok(self.has_rules(installed).await
             && device::find(port).await? == Some(installed.device)
             && outside(&device::name(port)).await? == installed.outside)
     }
 
-    fn has_rules(&self, installed: &Installed) -> bool {
-        count_rules(&rules::table(self.port())).is_ok_and(|rules| rules == installed.rules)
+    async fn has_rules(&self, installed: &Installed) -> bool {
+        count_rules(&rules::table(self.port())).await.is_ok_and(|rules| rules == installed.rules)
     }
 
     /// Removes what this cluster's vipd has made for other peer ports, before its configuration was changed. Other
@@ -489,7 +490,7 @@ impl Inner {
         let mut state = self.state.lock().await;
         let intact = match &state.installed {
             _ if state.others.is_empty() => Ok(true),
-            Some(installed) if look == Look::Rules => Ok(self.has_rules(installed)),
+            Some(installed) if look == Look::Rules => Ok(self.has_rules(installed).await),
             _ => self.is_intact(&state).await,
         };
         let restored = match intact {

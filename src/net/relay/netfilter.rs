@@ -83,42 +83,40 @@ impl Batch {
     }
 }
 
-/// How many rules the two tables of this name have. The kernel answers at once.
-pub(super) fn count_rules(table: &str) -> io::Result<usize> {
+/// How many rules the two tables of this name have.
+pub(super) async fn count_rules(table: &str) -> io::Result<usize> {
     let mut rules = 0;
     for family in [NFPROTO_NETDEV, NFPROTO_INET] {
         let mut name = Vec::new();
         attribute(&mut name, NFTA_RULE_TABLE, &text(table));
-        list(NFT_MSG_GETRULE, family, &name, |kind, _| rules += usize::from(kind == NFT_MSG_NEWRULE))?;
+        rules += list(NFT_MSG_GETRULE, NFT_MSG_NEWRULE, family, &name).await?.len();
     }
     Ok(rules)
 }
 
 /// The names of all tables of this host.
-pub(super) fn tables() -> io::Result<BTreeSet<String>> {
-    let mut tables = BTreeSet::new();
-    list(NFT_MSG_GETTABLE, NFPROTO_UNSPEC, &[], |kind, table| {
-        if kind == NFT_MSG_NEWTABLE {
-            let names = values(table, NFTA_TABLE_NAME).filter_map(|name| name.strip_suffix(&[0]));
-            tables.extend(names.map(|name| String::from_utf8_lossy(name).into_owned()));
-        }
-    })?;
-    Ok(tables)
+pub(super) async fn tables() -> io::Result<BTreeSet<String>> {
+    let tables = list(NFT_MSG_GETTABLE, NFT_MSG_NEWTABLE, NFPROTO_UNSPEC, &[]).await?;
+    let names = tables.iter().flat_map(|table| values(table, NFTA_TABLE_NAME));
+    let names = names.filter_map(|name| name.strip_suffix(&[0]));
+    Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
 }
 
-/// Asks for a list, and passes the type and the attributes of each answer on.
-pub(super) fn list(
-    what: u16,
-    family: u8,
-    attributes: &[u8],
-    mut each: impl FnMut(u16, &[u8]),
-) -> io::Result<()> {
+/// Sends the request `what`, and returns the attributes of each answer of the type `item`.
+pub(super) async fn list(what: u16, item: u16, family: u8, attributes: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let mut request = Vec::new();
     message(&mut request, what, NLM_F_REQUEST | NLM_F_DUMP, [family, 0, 0, 0], attributes);
-    ask(&request, |kind, body| {
-        each(kind, body.get(FAMILY..).unwrap_or_default());
-        kind == NLMSG_DONE
-    })
+    let read = move || {
+        let mut items = Vec::new();
+        ask(&request, |kind, body| {
+            if kind == item {
+                items.push(body.get(FAMILY..).unwrap_or_default().to_vec());
+            }
+            kind == NLMSG_DONE
+        })?;
+        Ok(items)
+    };
+    tokio::task::spawn_blocking(read).await?
 }
 
 /// The value of each attribute of this kind.
@@ -140,7 +138,11 @@ pub(super) fn text(text: &str) -> Vec<u8> {
 
 /// Sends a request and passes the type and the body of each answer on, until `each` says that it was the last one or
 /// there is no more: the kernel has answered when the request is sent.
+///
+/// It must not run on the main thread, even for a read. Closing the socket waits for nftables' commit lock
+/// (`nft_rcv_nl_event`), and on a busy host that can take longer than a lease.
 fn ask(request: &[u8], mut each: impl FnMut(u16, &[u8]) -> bool) -> io::Result<()> {
+    fault!("relay.netfilter");
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.set_non_blocking(true)?;

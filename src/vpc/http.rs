@@ -23,7 +23,7 @@ use super::proxy::{Proxy, ProxyClient, Reached};
 use crate::tls;
 
 /// The longest answer that is read. A route is about 300 bytes of XML, and a table has up to 2000 routes. After a
-/// longer answer the adapter asks for fewer tables (`ec2::PAGE_SIZES`).
+/// longer answer the adapter asks for fewer tables (`tables::PAGE_SIZES`).
 pub const ANSWER_MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// The longest answer that becomes part of the next request. IMDS's tokens have 56 bytes, and IAM's names at most 64.

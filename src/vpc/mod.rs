@@ -48,6 +48,8 @@ mod routes;
 #[cfg(feature = "aws")]
 mod spares;
 #[cfg(feature = "aws")]
+mod tables;
+#[cfg(feature = "aws")]
 pub mod unmanaged;
 #[cfg(feature = "aws")]
 mod user_agent;

@@ -1,0 +1,87 @@
+//! Which route tables vipd manages, and which requests find them.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use aws_sdk_ec2::types::{Filter, RouteTable};
+
+use crate::clock;
+use crate::config::AwsConfig;
+use crate::model::{RouteTableId, Time};
+
+/// How many tables a page has. 100 is EC2's maximum. The pages get smaller after an answer that is longer than
+/// `ANSWER_MAX_BYTES`, or that does not arrive in time. Five, EC2's minimum, fit even with 1000 IPv4 and 1000 IPv6
+/// routes each, which are EC2's quotas for one table.
+pub(super) const PAGE_SIZES: [i32; 3] = [100, 25, 5];
+/// How long smaller pages are used. They take more calls, and EC2 may have been slow for a moment only.
+const SMALL_PAGES_FOR: Duration = Duration::from_secs(600);
+/// How many tables one filter names. EC2 accepts 200 values.
+const IDS_MAX: usize = 100;
+
+/// The tables that are read.
+pub(super) struct Tables {
+    pub(super) listed: Vec<RouteTableId>,
+    tag: Option<(String, String)>,
+    /// The size of smaller pages, and since when they are used.
+    small_pages: Mutex<Option<(i32, Time)>>,
+}
+
+impl Tables {
+    pub(super) fn of(config: &AwsConfig) -> Self {
+        let (listed, tag) = (config.route_tables.clone(), config.route_table_tag.clone());
+        Self { listed, tag, small_pages: Mutex::default() }
+    }
+
+    pub(super) fn page_size(&self) -> i32 {
+        let [largest, ..] = PAGE_SIZES;
+        let small = *self.small_pages.lock().unwrap_or_else(PoisonError::into_inner);
+        small
+            .filter(|(_, since)| clock::now().since(*since) < SMALL_PAGES_FOR)
+            .map_or(largest, |(size, _)| size)
+    }
+
+    /// Makes the next pages smaller, because pages of `size` are too large. False if `size` is already the smallest.
+    pub(super) fn shrink_pages(&self, size: i32) -> bool {
+        let Some(next) = PAGE_SIZES.into_iter().find(|known| *known < size) else { return false };
+        // Reads in parallel may have shrunk them further.
+        if next < self.page_size() {
+            *self.small_pages.lock().unwrap_or_else(PoisonError::into_inner) = Some((next, clock::now()));
+        }
+        true
+    }
+
+    /// Whether vipd manages the table.
+    pub(super) fn has(&self, table: &RouteTable) -> bool {
+        let is_listed = self.listed.iter().any(|id| table.route_table_id() == Some(id.as_str()));
+        let is_tagged = self.tag.as_ref().is_some_and(|(key, value)| {
+            table.tags().iter().any(|tag| tag.key() == Some(key) && tag.value() == Some(value))
+        });
+        is_listed || is_tagged
+    }
+
+    /// The filters that find all tables. A read by id would fail if a listed table no longer exists.
+    pub(super) fn filters(&self) -> Vec<Filter> {
+        let by_id = self.listed.chunks(IDS_MAX).map(|ids| {
+            let ids = ids.iter().map(ToString::to_string).collect();
+            Filter::builder().name("route-table-id").set_values(Some(ids)).build()
+        });
+        let by_tag = self
+            .tag
+            .iter()
+            .map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(literal(value)).build());
+        by_id.chain(by_tag).collect()
+    }
+}
+
+/// A filter value that matches only itself. `*` and `?` are wildcards, and `\` escapes them (EC2 User Guide, "Filter
+/// resources using the CLI").
+pub(super) fn literal(value: &str) -> String {
+    let mut text = String::with_capacity(value.len());
+    for c in value.chars() {
+        if matches!(c, '*' | '?' | '\\') {
+            text.push('\\');
+        }
+        text.push(c);
+    }
+    text
+}

@@ -27,7 +27,7 @@ use super::errors::{Attempt, Effect, Failure};
 use super::http::{IDLE_MAX, Network};
 use super::imds::Cidr;
 use super::proxy::{Proxy, Reached};
-use super::tables::{PAGE_SIZES, Tables, literal};
+use super::tables::{PAGE_SIZES, Tables, literal, of_vpc};
 use super::{
     Cloud, CloudError, ObservedRoutes, Outcome, Stamp, Swap, UnmanagedRoute, Verb, imds, routes, user_agent,
 };
@@ -259,10 +259,10 @@ impl Ec2 {
         self.clock.signature_behind()
     }
 
-    /// Reads what the doctor needs to know about the route tables, with the same requests as `read_routes`.
+    /// Reads what the doctor needs to know about the route tables. It also finds tagged tables of other VPCs.
     pub async fn survey(&self, stamp: Stamp) -> Result<Vec<TableFacts>, CloudError> {
         let chosen = self.tables_now();
-        let found = self.read_all(&chosen, chosen.filters(), stamp).await?;
+        let found = self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
         let mut all: Vec<TableFacts> = Vec::new();
         for table in found.iter().filter_map(|table| routes::facts(table, &self.vips)) {
             if all.iter().all(|known| known.id != table.id) {
@@ -276,12 +276,11 @@ impl Ec2 {
     pub async fn unmanaged_routes(&self, stamp: Stamp) -> Result<Vec<UnmanagedRoute>, CloudError> {
         let chosen = self.tables_now();
         if self.vpc.get().is_none() {
-            self.read_all(&chosen, chosen.filters(), stamp).await?;
+            self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
         }
         // Without a managed table there is no VPC to look in.
         let Some(vpc) = self.vpc.get() else { return Ok(Vec::new()) };
-        let of_vpc = Filter::builder().name("vpc-id").values(literal(vpc)).build();
-        let found = self.read_all(&chosen, vec![of_vpc], stamp).await?;
+        let found = self.in_time(self.read(&chosen, of_vpc(vpc), stamp)).await?;
         let unmanaged = found.iter().filter(|table| !chosen.has(table));
         Ok(unmanaged.flat_map(|table| routes::unmanaged(table, &self.vips)).collect())
     }
@@ -374,24 +373,36 @@ impl Ec2 {
         self.run(&call, request.send()).await
     }
 
-    /// The tables that match one of `filters`. Some may be in the result twice. Fails after `read_deadline`.
-    async fn read_all(
-        &self,
-        tables: &Tables,
-        filters: Vec<Filter>,
-        stamp: Stamp,
-    ) -> Result<Vec<RouteTable>, CloudError> {
-        let reads = filters.into_iter().map(|filter| self.read(tables, filter, stamp));
-        match tokio::time::timeout(self.read_deadline, try_join_all(reads)).await {
-            Ok(found) => {
-                let found: Vec<RouteTable> = found?.into_iter().flatten().collect();
-                if let Some(vpc) = found.iter().find_map(RouteTable::vpc_id) {
-                    self.vpc.get_or_init(|| vpc.to_owned());
+    /// Ends `read` with an error after `read_deadline`.
+    async fn in_time<T>(&self, read: impl Future<Output = Result<T, CloudError>>) -> Result<T, CloudError> {
+        let slow = CloudError::SlowRead { action: DESCRIBE, seconds: self.read_deadline.as_secs() };
+        tokio::time::timeout(self.read_deadline, read).await.unwrap_or(Err(slow))
+    }
+
+    /// Reads the managed tables with as few requests as possible.
+    async fn read_managed(&self, tables: &Tables, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
+        if let Some(whole_vpc) = tables.whole_vpc() {
+            match self.page(whole_vpc, tables.page_size(), None, stamp).await {
+                Ok(page) if next_token(&page).is_none() => {
+                    return Ok(tables.select(page.route_tables.unwrap_or_default()));
                 }
-                Ok(found)
+                Ok(_first_of_several) => tables.note_vpc_too_large(),
+                Err(failure) if failure.is_page_too_large() => tables.note_vpc_too_large(),
+                Err(failure) => return Err(failure.error),
             }
-            Err(_) => Err(CloudError::SlowRead { action: DESCRIBE, seconds: self.read_deadline.as_secs() }),
         }
+        self.read_by_id_and_tag(tables, stamp).await
+    }
+
+    /// A table that is listed and tagged is in the result twice.
+    async fn read_by_id_and_tag(&self, tables: &Tables, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
+        let reads = tables.filters().into_iter().map(|filter| self.read(tables, filter, stamp));
+        let found: Vec<RouteTable> = try_join_all(reads).await?.into_iter().flatten().collect();
+        tables.note_found(&found);
+        if let Some(vpc) = found.iter().find_map(RouteTable::vpc_id) {
+            self.vpc.get_or_init(|| vpc.to_owned());
+        }
+        Ok(found)
     }
 
     /// Reads all pages of one filter. If a page is too long or too slow, it starts again with smaller pages.
@@ -415,8 +426,8 @@ impl Ec2 {
         let mut token = None;
         for _ in 0..PAGES_MAX {
             let page = self.page(filter.clone(), size, token, stamp).await?;
+            token = next_token(&page).map(str::to_owned);
             tables.extend(page.route_tables.unwrap_or_default());
-            token = page.next_token.filter(|token| !token.is_empty());
             if token.is_none() {
                 return Ok(tables);
             }
@@ -488,7 +499,7 @@ impl Cloud for Ec2 {
     async fn read_routes(&self, stamp: Stamp) -> Result<ObservedRoutes, CloudError> {
         fault!(wait "vpc.look");
         let tables = self.tables_now();
-        let found = self.read_all(&tables, tables.filters(), stamp).await?;
+        let found = self.in_time(self.read_managed(&tables, stamp)).await?;
         routes::observed_routes(&tables.listed, &self.vips, found)
     }
 
@@ -525,6 +536,11 @@ impl Cloud for Ec2 {
             self.network.pool.preconnect(swaps);
         }
     }
+}
+
+/// `None` on the last page.
+fn next_token(page: &DescribeRouteTablesOutput) -> Option<&str> {
+    page.next_token().filter(|token| !token.is_empty())
 }
 
 /// EC2's request ids are UUIDs. A longer text is not one, and is kept out of the log, whose entries are bounded.

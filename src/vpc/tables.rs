@@ -1,6 +1,6 @@
 //! Which route tables vipd manages, and which requests find them.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use aws_sdk_ec2::types::{Filter, RouteTable};
@@ -13,10 +13,12 @@ use crate::model::{RouteTableId, Time};
 /// `ANSWER_MAX_BYTES`, or that does not arrive in time. Five, EC2's minimum, fit even with 1000 IPv4 and 1000 IPv6
 /// routes each, which are EC2's quotas for one table.
 pub(super) const PAGE_SIZES: [i32; 3] = [100, 25, 5];
-/// How long smaller pages are used. They take more calls, and EC2 may have been slow for a moment only.
-const SMALL_PAGES_FOR: Duration = Duration::from_secs(600);
+/// How long smaller answers are asked for. They take more calls, and EC2 may have been slow for a moment only.
+const SMALLER_FOR: Duration = Duration::from_secs(600);
 /// How many tables one filter names. EC2 accepts 200 values.
 const IDS_MAX: usize = 100;
+/// How many routes the unmanaged tables of a VPC may have if every read includes them. That is about 300 KiB of XML.
+const UNMANAGED_ROUTES_MAX: usize = 1_000;
 
 /// The tables that are read.
 pub(super) struct Tables {
@@ -24,20 +26,28 @@ pub(super) struct Tables {
     tag: Option<(String, String)>,
     /// The size of smaller pages, and since when they are used.
     small_pages: Mutex<Option<(i32, Time)>>,
+    /// The VPC that has all of them, once a read by id and by tag has shown that.
+    vpc: OnceLock<String>,
+    /// When that VPC last proved too large to be read as a whole.
+    vpc_too_large: Mutex<Option<Time>>,
 }
 
 impl Tables {
     pub(super) fn of(config: &AwsConfig) -> Self {
         let (listed, tag) = (config.route_tables.clone(), config.route_table_tag.clone());
-        Self { listed, tag, small_pages: Mutex::default() }
+        Self {
+            listed,
+            tag,
+            small_pages: Mutex::default(),
+            vpc: OnceLock::new(),
+            vpc_too_large: Mutex::default(),
+        }
     }
 
     pub(super) fn page_size(&self) -> i32 {
         let [largest, ..] = PAGE_SIZES;
         let small = *self.small_pages.lock().unwrap_or_else(PoisonError::into_inner);
-        small
-            .filter(|(_, since)| clock::now().since(*since) < SMALL_PAGES_FOR)
-            .map_or(largest, |(size, _)| size)
+        small.filter(|(_, since)| clock::now().since(*since) < SMALLER_FOR).map_or(largest, |(size, _)| size)
     }
 
     /// Makes the next pages smaller, because pages of `size` are too large. False if `size` is already the smallest.
@@ -71,6 +81,43 @@ impl Tables {
             .map(|(key, value)| Filter::builder().name(format!("tag:{key}")).values(literal(value)).build());
         by_id.chain(by_tag).collect()
     }
+
+    /// Notes which tables [`filters`](Self::filters) have found.
+    pub(super) fn note_found(&self, found: &[RouteTable]) {
+        let Some(vpc) = found.first().and_then(RouteTable::vpc_id) else { return };
+        if found.iter().all(|table| table.vpc_id() == Some(vpc)) {
+            self.vpc.get_or_init(|| vpc.to_owned());
+        }
+    }
+
+    /// A filter for the whole VPC, if that saves a request. EC2 combines filters by AND, so no other single request
+    /// finds both the listed and the tagged tables.
+    pub(super) fn whole_vpc(&self) -> Option<Filter> {
+        let takes_two_requests = self.tag.is_some() && !self.listed.is_empty();
+        let too_large = *self.vpc_too_large.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_too_large = too_large.is_some_and(|at| clock::now().since(at) < SMALLER_FOR);
+        if !takes_two_requests || is_too_large {
+            return None;
+        }
+        self.vpc.get().map(|vpc| of_vpc(vpc))
+    }
+
+    /// Picks the managed tables from all tables of the VPC.
+    pub(super) fn select(&self, all: Vec<RouteTable>) -> Vec<RouteTable> {
+        let (managed, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|table| self.has(table));
+        if others.iter().map(|table| table.routes().len()).sum::<usize>() > UNMANAGED_ROUTES_MAX {
+            self.note_vpc_too_large();
+        }
+        managed
+    }
+
+    pub(super) fn note_vpc_too_large(&self) {
+        *self.vpc_too_large.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::now());
+    }
+}
+
+pub(super) fn of_vpc(vpc: &str) -> Filter {
+    Filter::builder().name("vpc-id").values(literal(vpc)).build()
 }
 
 /// A filter value that matches only itself. `*` and `?` are wildcards, and `\` escapes them (EC2 User Guide, "Filter

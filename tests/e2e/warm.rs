@@ -105,7 +105,9 @@ fn a_table_that_a_tag_names_is_known_before_the_owner_dies() {
 #[test]
 fn a_group_at_rest_reads_its_routes_twelve_times_a_minute_and_renews_its_credentials_early() {
     const LIFETIME: Duration = Duration::from_secs(250);
-    let lab = Lab::up_with("rest", &["--no-vipd", "--tables", "25"]);
+    // A list and a tag together are the hardest case: EC2 has no filter for both.
+    let tag = "aws.route_table_tag=\"vipd:own=yes\"";
+    let lab = Lab::up_with("rest", &["--no-vipd", "--tables", "25", "--set", tag]);
     lab.ok(&["imds", "--lifetime", &LIFETIME.as_secs().to_string()]);
     lab.ok(&["start", "all", "--only", "vipd"]);
     let owner = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();

@@ -8,6 +8,7 @@ mod connections;
 mod fake_http;
 mod fence;
 mod instance;
+mod listed_and_tagged;
 mod mutated;
 #[path = "../common/random.rs"]
 mod random;

@@ -41,7 +41,7 @@ async fn every_request_carries_its_term_and_claim() {
     }
 }
 
-fn table(id: &str, routes: &str) -> String {
+pub fn table(id: &str, routes: &str) -> String {
     format!(
         "<item><routeTableId>{id}</routeTableId><vpcId>vpc-1</vpcId><routeSet><item>\
          <destinationCidrBlock>10.0.0.0/16</destinationCidrBlock><gatewayId>local</gatewayId>\
@@ -49,11 +49,11 @@ fn table(id: &str, routes: &str) -> String {
     )
 }
 
-fn route(field: &str, cidr: &str, target: &str, state: &str) -> String {
+pub fn route(field: &str, cidr: &str, target: &str, state: &str) -> String {
     format!("<item><{field}>{cidr}</{field}>{target}<state>{state}</state></item>")
 }
 
-fn tables(tables: &[String], next: &str) -> Reply {
+pub fn tables(tables: &[String], next: &str) -> Reply {
     let tables = tables.concat();
     xml(format!(
         "<DescribeRouteTablesResponse xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\">\

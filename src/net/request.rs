@@ -1,7 +1,9 @@
 //! Requests to the kernel. Each one has its own socket and one deadline.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
@@ -12,6 +14,8 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkInfo};
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use rtnetlink::{IpVersion, RouteMessageBuilder};
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
 
 use super::NetError;
 use super::error::{Asked, is_absent, is_there};
@@ -25,21 +29,39 @@ const DEADLINE: Duration = Duration::from_secs(1);
 /// A lifetime that never ends (INFINITY_LIFE_TIME in net/addrconf.h).
 const FOREVER: u32 = u32::MAX;
 
+/// The thread that sends the requests. The kernel executes a request within `sendmsg`, and waits there for the RTNL lock
+/// even if the socket is non-blocking. On the main thread that would stop the heartbeats. A single thread keeps the
+/// order: a request that has missed its deadline takes effect before any later one.
+static SENDER: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+    Builder::new_multi_thread().worker_threads(1).thread_name("netlink").enable_io().build()
+});
+
 /// Does `work` with a socket of its own, within the deadline. A socket costs a few microseconds. A shared one would
 /// need state for answers that never arrived, and would have to be opened again when it breaks.
 pub(super) async fn ask<T, F>(work: impl FnOnce(Handle) -> F) -> Result<T, NetError>
 where
     F: Future<Output = Result<T, NetError>>,
 {
+    fault!(wait "net.socket", error(e) => return Err(NetError::Socket(e)));
+    let sender = SENDER.as_ref().map_err(|error| NetError::Socket(error.kind().into()))?;
     // `_unasked` has to live until the end. Without this receiver the connection ends with its last handle, which can
     // be before the answer.
-    fault!(wait "net.socket", error(e) => return Err(NetError::Socket(e)));
-    let (connection, handle, _unasked) = rtnetlink::new_connection().map_err(NetError::Socket)?;
+    let (connection, handle, _unasked) = {
+        let _on_its_reactor = sender.enter();
+        rtnetlink::new_connection().map_err(NetError::Socket)?
+    };
+    let send = async {
+        fault!("net.send");
+        connection.await;
+    };
+    // Dropping the set ends the task, and with it the requests that have not been sent.
+    let mut sending = JoinSet::new();
+    sending.spawn_on(send, sender.handle());
     let asked = async {
         tokio::select! {
             biased;
             answer = work(handle) => answer,
-            () = connection => Err(NetError::Closed),
+            _ = sending.join_next() => Err(NetError::Closed),
         }
     };
     tokio::time::timeout(DEADLINE, asked).await.unwrap_or(Err(NetError::Timeout(DEADLINE)))

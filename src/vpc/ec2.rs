@@ -26,6 +26,7 @@ use super::door::Door;
 use super::errors::{Attempt, Effect, Failure};
 use super::http::{IDLE_MAX, Network};
 use super::imds::Cidr;
+use super::offload::Offload;
 use super::proxy::{Proxy, Reached};
 use super::tables::{PAGE_SIZES, Tables, literal, of_vpc};
 use super::{
@@ -119,6 +120,7 @@ pub struct Ec2 {
     region: Option<String>,
     endpoint: String,
     network: Network,
+    offload: Offload,
     timeout: Duration,
     read_deadline: Duration,
     on_request: OnRequest,
@@ -193,6 +195,7 @@ impl Ec2 {
             endpoint: config.endpoint_url.clone().unwrap_or_else(|| format!("the EC2 endpoint of {named}")),
             region,
             network,
+            offload: Offload::default(),
             timeout: config.attempt_timeout,
             read_deadline: READ_DEADLINE,
             on_request: Arc::new(|_| {}),
@@ -370,7 +373,12 @@ impl Ec2 {
         let call = self.call(DESCRIBE, stamp);
         let request = self.client.describe_route_tables().filters(filter).max_results(size);
         let request = request.set_next_token(token).customize().interceptor(call.clone());
-        self.run(&call, request.send()).await
+        let send = async {
+            let answer = request.send().await;
+            fault!("vpc.parsed");
+            answer
+        };
+        self.run(&call, self.offload.run(send)).await
     }
 
     /// Ends `read` with an error after `read_deadline`.

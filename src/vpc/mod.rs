@@ -38,6 +38,8 @@ pub mod http;
 #[cfg(feature = "aws")]
 pub mod imds;
 #[cfg(feature = "aws")]
+mod offload;
+#[cfg(feature = "aws")]
 pub mod own_interface;
 #[cfg(feature = "aws")]
 pub mod pool;

@@ -22,6 +22,7 @@ mod clients;
 mod fault;
 mod lab;
 mod load;
+mod stalls;
 mod status;
 #[path = "../common/tool.rs"]
 mod tool;

@@ -504,22 +504,3 @@ fn moves_by(reason: Reason, many: usize) {
     load.end(&lab, &owner).assert_none_failed(&what, &owner);
     lab.assert_fenced();
 }
-
-/// Every request to nftables waits for its commit lock, which another thread or program may hold.
-#[test]
-fn a_blocked_nftables_does_not_cost_the_owner_its_lease() {
-    const LONGER_THAN_A_LEASE_NS: u64 = 3_000_000_000;
-    let lab = Lab::up_faulty("nftlock");
-    let owner = lab.steady();
-    let claim = || lab.status(&owner).map(|status| (status.term, status.epoch));
-    let before = claim();
-    lab.arm(&owner, "relay.netfilter", "stall");
-    let end_ns = lab.hit(&owner, "relay.netfilter", 1).at_boot_ns + LONGER_THAN_A_LEASE_NS;
-    until("the owner answers after a lease has passed", BOUND, || {
-        claim()?;
-        holds(lab.now_ns() >= end_ns, || "too early".to_owned())
-    });
-    assert_eq!(claim(), before);
-    lab.release(&owner, "relay.netfilter");
-    assert_eq!(lab.steady(), owner);
-}

@@ -1,0 +1,115 @@
+//! Runs the SDK's work for a request beside the event loop.
+//!
+//! The SDK parses an answer within one poll of the request's future. Each route takes about 10 µs, so a page of large
+//! route tables can take longer than a lease. Only the polls run on another thread. Connections and timers stay on the
+//! caller's runtime, so that later swaps are still written on the thread that closes the gate.
+
+use std::future::pending;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+
+use tokio::sync::Notify;
+
+/// Polls futures on a thread of the blocking pool.
+#[derive(Debug, Default)]
+pub(super) struct Offload {
+    /// Allows one poll at a time, so that 50 parallel reads do not start 50 threads.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Offload {
+    /// Runs `future` to its end. It must not block, and it is dropped if this call is.
+    pub(super) async fn run<F>(&self, future: F) -> F::Output
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let task = Arc::new(Task { future: Mutex::new(Some(Box::pin(future))) });
+        let _cancel = CancelOnDrop(&task);
+        let woken = Arc::new(Woken::default());
+        loop {
+            let (task, waker) = (Arc::clone(&task), Waker::from(Arc::clone(&woken)));
+            let polled = {
+                let _turn = self.turn.lock().await;
+                tokio::task::spawn_blocking(move || task.poll(&waker)).await
+            };
+            match polled {
+                Ok(Poll::Ready(output)) => return output,
+                Ok(Poll::Pending) => woken.0.notified().await,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // The runtime is ending, and this task with it.
+                Err(_) => pending().await,
+            }
+        }
+    }
+}
+
+struct Task<F> {
+    /// `None` once it is cancelled.
+    future: Mutex<Option<Pin<Box<F>>>>,
+}
+
+impl<F: Future> Task<F> {
+    fn poll(&self, waker: &Waker) -> Poll<F::Output> {
+        let mut future = self.future.lock().unwrap_or_else(PoisonError::into_inner);
+        future.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(&mut Context::from_waker(waker)))
+    }
+}
+
+/// Waits for a poll in progress, and prevents further ones. A timer panics if it is polled after its runtime has ended.
+struct CancelOnDrop<'a, F>(&'a Task<F>);
+
+impl<F> Drop for CancelOnDrop<'_, F> {
+    fn drop(&mut self) {
+        self.0.future.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+}
+
+#[derive(Default)]
+struct Woken(Notify);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::thread;
+    use std::time::Duration;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_future_runs_on_another_thread_and_its_tasks_on_this_one() {
+        let threads = async {
+            let of_task = tokio::spawn(async { thread::current().id() }).await.unwrap();
+            (thread::current().id(), of_task)
+        };
+        let (of_future, of_task) = Offload::default().run(threads).await;
+        assert_ne!(of_future, thread::current().id());
+        assert_eq!(of_task, thread::current().id());
+    }
+
+    #[tokio::test]
+    async fn no_poll_outlasts_a_cancellation() {
+        static ENDED: AtomicBool = AtomicBool::new(false);
+        let (begun, has_begun) = oneshot::channel();
+        let slow_poll = async move {
+            begun.send(()).unwrap();
+            thread::sleep(Duration::from_millis(100));
+            ENDED.store(true, Ordering::SeqCst);
+            pending::<()>().await;
+        };
+        let offload = Offload::default();
+        tokio::select! {
+            () = offload.run(slow_poll) => panic!("it never ends"),
+            _ = has_begun => {}
+        }
+        assert!(ENDED.load(Ordering::SeqCst));
+    }
+}

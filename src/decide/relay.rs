@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::address::ANSWERS_FOR;
-use super::{Effect, Engine, Now, Role, Stage};
+use super::{Effect, Engine, Now, Peer, Role, Stage};
 use crate::ledger::{Kind, Ledger};
 use crate::model::{Epoch, Name, RouteKey, Term, Time};
 use crate::mutant::{self, Mutant};
@@ -38,6 +38,11 @@ const HOLDS_RESETS_AFTER_FAILOVER: Duration = Duration::from_millis(500);
 
 /// How long before the retry of a failed swap this member begins to hold resets back.
 const HOLDS_RESETS_AHEAD: Duration = Duration::from_secs(1);
+
+/// How long a former owner goes on serving after its HAProxy has become unhealthy. A stall of half a second is enough
+/// for that verdict, and an address that was given up does not come back. Clients of a dead HAProxy do not wait for this
+/// time: its kernel resets them.
+const STALL_GRACE: Duration = Duration::from_millis(1_500);
 
 /// What the relay's task is to do on this member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -115,6 +120,8 @@ pub(super) struct Relay {
     hold_resets: Option<Time>,
     /// The first term in which this process heard a leader or led. Moves of later terms were made while it ran.
     first_term: Option<Term>,
+    /// When this member last served as a former owner with a working HAProxy. `None` if it does not serve now.
+    last_healthy: Option<Time>,
 }
 
 impl Relay {
@@ -262,8 +269,9 @@ impl Engine {
             let is_able = peer.relay.as_ref().is_some_and(|relay| relay.problem.is_none());
             !peer.reachable || (is_able && !self.relay.view.cut_off.contains(owner))
         });
+        let may_recover = self.relay.last_healthy.is_some_and(|at| now.since(at) < STALL_GRACE);
         let serves = !self.addresses.is_empty()
-            && !self.health.is_unhealthy()
+            && (!self.health.is_unhealthy() || may_recover)
             && self.ineligible_apart_from_drain().is_none();
         let takes_part = self.relay.view.problem.is_none() && self.raft.removed.is_none() && owner_takes_part;
         (owner != me && serves && takes_part).then_some(former.until)
@@ -281,7 +289,10 @@ impl Engine {
         match self.peers.get(name) {
             // EC2 drops its answers, with or without vipd. A drained member does not report that here.
             Some(peer) if peer.ineligible.is_some() => false,
-            Some(peer) if peer.reachable => peer.answers_clients(),
+            Some(peer) if peer.reachable => {
+                // It reports its connections for as long as it waits for a stalled HAProxy.
+                peer.answers_clients() || (peer.has_addresses && has_connections(peer))
+            }
             // Its vipd may have been stopped. HAProxy and the address do without it.
             Some(_) | None => true,
         }
@@ -294,6 +305,7 @@ impl Engine {
         if self.raft.heard.is_some() || self.raft.role == Role::Leader {
             self.relay.first_term.get_or_insert(self.raft.term);
         }
+        self.note_health(now);
         self.note_claim(now);
         self.note_swaps(now, out);
         let report_to = self.report_target(now);
@@ -346,6 +358,14 @@ impl Engine {
         formers.into_iter().map(|(name, former)| (name.clone(), former.until)).collect()
     }
 
+    fn note_health(&mut self, now: Time) {
+        if self.relays_until(now).is_none() {
+            self.relay.last_healthy = None;
+        } else if !self.health.is_unhealthy() {
+            self.relay.last_healthy = Some(now);
+        }
+    }
+
     /// Under a new claim of this member resets are held back for a while, if a former owner has connections.
     fn note_claim(&mut self, now: Time) {
         let me = &self.settings.me;
@@ -353,11 +373,7 @@ impl Engine {
         let Some(claim) = newest.filter(|claim| Some(claim.epoch) != self.relay.claimed) else { return };
         let has_reported = |name: &Name| self.relay.view.known.contains_key(name);
         let is_planned = claim.kind == Kind::Switchover && claim.previous.as_ref().is_some_and(has_reported);
-        let reports = |name: &Name| {
-            let relay =
-                self.peers.get(name).filter(|peer| peer.reachable).and_then(|peer| peer.relay.as_ref());
-            relay.is_some_and(|relay| relay.open > 0)
-        };
+        let reports = |name: &Name| self.peers.get(name).is_some_and(|p| p.reachable && has_connections(p));
         let others_serve = self.forward_targets(now).iter().any(|(name, _)| reports(name));
         let hold = match (is_planned, others_serve) {
             (true, _) => Some(HOLDS_RESETS),
@@ -390,4 +406,9 @@ impl Engine {
             self.relay.hold_resets = Some(now + hold);
         }
     }
+}
+
+/// Whether the member reports that it still serves connections as a former owner.
+fn has_connections(peer: &Peer) -> bool {
+    peer.relay.as_ref().is_some_and(|relay| relay.open > 0)
 }

@@ -1,12 +1,13 @@
 //! A planned move resets no connection.
 
-use std::net::UdpSocket;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use vip_lab::load::held::{Clients, Seen};
 
 use crate::clients::Expect as _;
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, text, until};
 use crate::status::others;
 
 /// As many clients as each test has.
@@ -230,6 +231,40 @@ fn a_former_owner_that_dies_leaves_nobody_waiting() {
     std::thread::sleep(Duration::from_secs(12));
     clients.end().unwrap().assert_all_were_told("the zone is cut off");
     lab.ok(&["heal", "all"]);
+}
+
+#[test]
+fn a_former_owners_connections_outlast_a_stall_of_haproxy_but_not_a_freeze() {
+    let lab = Lab::up("formerstall");
+    let first = lab.relay_is_ready();
+    let to = others(&first)[0];
+    let clients = lab.clients(CLIENTS);
+    let mut idle = lab.within("client", || TcpStream::connect((VIP, 8080))).unwrap();
+    idle.set_read_timeout(Some(TOLD_WITHIN)).unwrap();
+    // This client sends nothing into the freeze. It asks between the steps, because HAProxy closes it after five idle
+    // seconds.
+    let mut is_answered = || {
+        idle.write_all(b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n").unwrap();
+        idle.read(&mut [0; 1024]).map(|length| length > 0).map_err(|error| error.kind())
+    };
+    assert_eq!(is_answered(), Ok(true));
+    lab.move_to(to);
+    lab.still_serves(to, &first, CLIENTS + 1);
+    assert_eq!(is_answered(), Ok(true));
+    // By now it keeps its address only for these connections.
+    std::thread::sleep(LATER);
+    let verdicts = || lab.vipd_log(&first).matches("HAProxy is unhealthy").count();
+    let before = verdicts();
+    lab.ok(&["freeze", &first, "--only", "haproxy"]);
+    until("the stall is noticed", BOUND, || holds(verdicts() > before, || lab.vipd_log(&first)));
+    lab.ok(&["continue", &first, "--only", "haproxy"]);
+    assert_eq!(is_answered(), Ok(true));
+    end_later(clients).assert_none_broke("a stall of the former owner's HAProxy");
+
+    lab.ok(&["freeze", &first, "--only", "haproxy"]);
+    lab.address_goes(&first);
+    assert_eq!(is_answered(), Err(ErrorKind::ConnectionReset));
+    lab.ok(&["continue", &first, "--only", "haproxy"]);
 }
 
 /// Packets are lost that the new owner forwards. Its TCP port answers all the time.

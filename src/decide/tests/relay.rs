@@ -189,6 +189,41 @@ fn a_former_owner_keeps_its_address_while_a_few_packets_are_lost() {
 }
 
 #[test]
+fn a_former_owner_keeps_its_connections_while_haproxy_stalls_briefly() {
+    let mut w = World::former();
+    for _ in 0..3 {
+        w.unhealthy();
+        w.run(ms(1_400));
+        assert_eq!(w.engine.relay_report(w.now).map(|report| report.open), Some(5));
+        w.event(Event::Health(Health::Healthy));
+        w.run(ms(100));
+    }
+    assert_eq!(w.present.len(), 1);
+}
+
+#[test]
+fn an_owner_that_leaves_because_of_haproxy_keeps_no_connection() {
+    let mut w = owner();
+    w.open_and_reported(5, "b");
+    w.unhealthy();
+    w.moves_to_b();
+    assert_eq!(w.engine.relay_report(w.now).map(|report| report.open), Some(0));
+}
+
+#[test]
+fn the_owner_forwards_to_a_stalled_haproxy_until_its_member_gives_up() {
+    let mut w = third_owner();
+    for (open, forwards_to) in [(3, ["c", "b"].as_slice()), (0, &["c"])] {
+        w.peer("b", |p| {
+            takes_part(p);
+            p.health = Health::Unhealthy("no answer".into());
+            p.relay = Some(RelayReport { problem: None, open });
+        });
+        assert_eq!(w.forwards_to(), forwards_to);
+    }
+}
+
+#[test]
 fn at_the_limit_the_address_goes_whatever_is_open() {
     let mut w = World::former();
     w.run_by(LIMIT - secs(4), ms(100));

@@ -161,6 +161,9 @@ fn sets(group: &Group) -> Vec<String> {
     if group.system == System::Vipd(Profile::HttpCheckAlone) {
         sets.push("health.haproxy_socket=".to_owned());
     }
+    if group.is_warm() {
+        sets.push(format!("aws.warm_connections={}", group.tables));
+    }
     if group.idle {
         return sets;
     }

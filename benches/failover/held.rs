@@ -1,5 +1,6 @@
 //! Connections that are open when the VIP moves, as browsers and connection pools keep them.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
@@ -31,9 +32,13 @@ pub struct Held {
     pub open: usize,
     /// They were reset or closed, or the last request on them got no answer.
     pub lost: usize,
+    /// The lost connections that ended, by the kind of error. The others got no answer.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub broken: BTreeMap<String, usize>,
     /// 99 of 100 new connections were answered as fast, from the fault on. Infinite if more than one of 100 failed.
     pub new_p99_ms: f64,
-    /// The least that was left of the old owner's lease before the move, or of the new owner's after it.
+    /// The least that was left of the old owner's lease before the move, or of the new owner's until the connections
+    /// were closed.
     pub lowest_lease_ms: Option<f64>,
 }
 
@@ -49,6 +54,7 @@ impl Held {
         Self {
             open: seen.opened,
             lost: lost(seen),
+            broken: seen.broken.clone(),
             new_p99_ms: took.get((took.len() * 99).div_ceil(100).saturating_sub(1)).copied().unwrap_or(0.0),
             lowest_lease_ms,
         }

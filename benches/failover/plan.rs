@@ -85,6 +85,8 @@ pub enum Profile {
     Rested,
     /// The same over TLS.
     Ec2OverTlsRested,
+    /// Over TLS, with a connection for each table kept open by `aws.warm_connections`.
+    Ec2OverTlsWarm,
 }
 
 impl Profile {
@@ -98,7 +100,7 @@ impl Profile {
     }
 
     pub fn is_over_tls(self) -> bool {
-        matches!(self, Self::Ec2OverTls | Self::Ec2OverTlsRested)
+        matches!(self, Self::Ec2OverTls | Self::Ec2OverTlsRested | Self::Ec2OverTlsWarm)
     }
 }
 
@@ -138,6 +140,7 @@ impl System {
             Self::Vipd(Profile::Ec2OverTls) => "balanced, EC2 over TLS",
             Self::Vipd(Profile::Rested) => "balanced, rested",
             Self::Vipd(Profile::Ec2OverTlsRested) => "balanced, EC2 over TLS, rested",
+            Self::Vipd(Profile::Ec2OverTlsWarm) => "balanced, EC2 over TLS, warm",
             Self::Keepalived(Tuning::Default) => "default",
             Self::Keepalived(Tuning::Tuned) => "tuned",
             Self::Yardstick => "alone, two calls each 30 ms",
@@ -194,6 +197,10 @@ impl Group {
     pub fn is_rested(&self) -> bool {
         matches!(self.system, System::Vipd(Profile::Rested | Profile::Ec2OverTlsRested))
     }
+
+    pub fn is_warm(&self) -> bool {
+        self.system == System::Vipd(Profile::Ec2OverTlsWarm)
+    }
 }
 
 impl fmt::Display for Group {
@@ -221,7 +228,7 @@ const TABLES_AFTER_REST: usize = 25;
 /// vipd closes them.
 pub const EC2_IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const REST: Duration = Duration::from_secs(4);
-/// The two rested labs need more runs: they differ by a few milliseconds, and single runs vary by more.
+/// The rested and warm labs need more runs: they differ by a few milliseconds, and single runs vary by more.
 pub const RESTED_RUNS_FACTOR: usize = 6;
 /// A round trip to a slow EC2 endpoint.
 const SLOW_EC2_MS: u64 = 150;
@@ -250,7 +257,7 @@ impl Plan {
         let by_http = System::Vipd(Profile::HttpCheckAlone);
         groups.push(Group::new(by_http, 0, TABLES, &[HaproxyKilled, HaproxyFrozen]));
         groups.push(Group::new(System::Vipd(Profile::Ec2OverTls), 0, TABLES, &[OwnerKilled, Transfer]));
-        for profile in [Profile::Rested, Profile::Ec2OverTlsRested] {
+        for profile in [Profile::Rested, Profile::Ec2OverTlsRested, Profile::Ec2OverTlsWarm] {
             groups.push(Group::new(System::Vipd(profile), 0, TABLES_AFTER_REST, &[OwnerKilled]));
         }
         groups.push(Group::new(balanced, SLOW_EC2_MS, TABLES, &Fault::ALL));
@@ -297,7 +304,7 @@ impl Plan {
 
     /// How often each fault of `group` is made.
     pub fn runs_of(&self, group: &Group) -> usize {
-        if group.is_rested() { self.runs * RESTED_RUNS_FACTOR } else { self.runs }
+        if group.is_rested() || group.is_warm() { self.runs * RESTED_RUNS_FACTOR } else { self.runs }
     }
 
     pub fn takes(&self) -> Duration {

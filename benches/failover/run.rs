@@ -71,8 +71,13 @@ impl Run {
                 if held == CROWD {
                     leases.extend(daemons.lowest_lease_ms(bed, to)?);
                 }
+                let seen = open.end()?;
+                // Closing a crowd loads the owner most. If that has cost it the VIP, `put_in_order` reports it.
+                if held == CROWD && bed.routed_to()?.as_ref() == Some(to) {
+                    leases.extend(daemons.lowest_lease_ms(bed, to)?);
+                }
                 let lowest = leases.into_iter().reduce(f64::min);
-                Some(Held::new(&open.end()?, &samples, since_ns, lowest))
+                Some(Held::new(&seen, &samples, since_ns, lowest))
             }
             _ => None,
         };
@@ -110,6 +115,9 @@ impl Run {
         let Some(to) = &self.to else {
             bail!("nobody had the VIP and served the client within {} s", PATIENCE.as_secs());
         };
+        if let Some(other) = bed.routed_to()?.filter(|routed| routed != to) {
+            bail!("the VIP moved a second time, from {to} to {other}");
+        }
         let mended = daemons.mended();
         // This is a second client. The first one's last requests have ended, so the member that comes back answers none
         // of them.

@@ -309,7 +309,7 @@ fn varied(results: &Results) -> String {
          fault until the last one named the new owner, as EC2 executed it. *Route*: vipd's own account of all swaps,\n\
          whose goal with 50 tables is two round trips to EC2. An EC2 that adds 150 ms executes a call after\n\
          half of it, and the client is served from then on. *Rested*: EC2 has closed the idle connections before the\n\
-         fault; these rows have {} runs.\n\n{}",
+         fault. *Warm*: `aws.warm_connections` keeps one open for each table. These rows have {} runs.\n\n{}",
         results.runs * RESTED_RUNS_FACTOR,
         table(&head, &rows)
     )

@@ -93,11 +93,13 @@ async fn hold(
     let slots = Arc::new(Semaphore::new(AT_ONCE));
     let (answered, mut answers) = mpsc::unbounded_channel();
     let mut connections = JoinSet::new();
-    for _ in 0..plan.count {
+    for n in 1..=plan.count {
+        // Spreads the requests over the interval, so that some are on their way at any time.
+        let first_rest = plan.every.mul_f64(n as f64 / plan.count as f64);
         let (slots, answered, stop) = (slots.clone(), answered.clone(), stop.clone());
         connections.spawn(async move {
             let mut client = Client::default();
-            let ended = client.live(plan, &slots, answered, stop).await;
+            let ended = client.live(plan, first_rest, &slots, answered, stop).await;
             (client, ended)
         });
     }
@@ -134,6 +136,7 @@ impl Client {
     async fn live(
         &mut self,
         plan: Plan,
+        mut rest: Duration,
         slots: &Semaphore,
         answered: mpsc::UnboundedSender<()>,
         mut stop: watch::Receiver<bool>,
@@ -147,7 +150,7 @@ impl Client {
             tokio::select! {
                 _ = stop.changed() => break,
                 ended = end_of(&stream) => return Err(ended),
-                () = tokio::time::sleep(plan.every) => {}
+                () = tokio::time::sleep(rest) => rest = plan.every,
             }
             let asked = Instant::now();
             let answer = self.ask(&mut stream);

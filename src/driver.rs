@@ -36,7 +36,7 @@ use crate::metrics::Metrics;
 use crate::model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRoute};
 use crate::model::{Health, Incarnation, Member, Name, Vip};
 use crate::mutant::{self, Mutant};
-use crate::net::Interface;
+use crate::net::{Interface, NetError};
 use crate::raft::{Group, Heard};
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
@@ -341,21 +341,21 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Effect::AddAddress(vip, permit) => {
                 let (net, events) = (self.adapters.addresses.clone(), self.adapters.events.clone());
                 runtime::spawn(async move {
-                    let error = net.add(vip, &permit).await.err().map(|error| error.to_string());
-                    if let Some(error) = &error {
+                    let result = net.add(vip, &permit).await;
+                    if let Err(error) = &result {
                         tracing::error!(%vip, %error, "the address could not be added");
                     }
-                    let _ = events.send(Event::AddressTried { vip, error }).await;
+                    let _ = events.send(address_event(vip, result)).await;
                 });
             }
             Effect::RemoveAddress(vip) => {
                 let (net, events) = (self.adapters.addresses.clone(), self.adapters.events.clone());
                 runtime::spawn(async move {
-                    let error = net.remove(vip).await.err().map(|error| error.to_string());
-                    if let Some(error) = &error {
+                    let result = net.remove(vip).await;
+                    if let Err(error) = &result {
                         tracing::error!(%vip, %error, "the address could not be removed");
                     }
-                    let _ = events.send(Event::AddressTried { vip, error }).await;
+                    let _ = events.send(address_event(vip, result)).await;
                 });
             }
             Effect::RenewAddress(vip) => {
@@ -369,11 +369,11 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Effect::LimitAddress(vip, lifetime) => {
                 let (net, events) = (self.adapters.addresses.clone(), self.adapters.events.clone());
                 runtime::spawn(async move {
-                    let error = net.limit(vip, lifetime).await.err().map(|error| error.to_string());
-                    if let Some(error) = &error {
+                    let result = net.limit(vip, lifetime).await;
+                    if let Err(error) = &result {
                         tracing::warn!(%vip, %error, "the address's lifetime could not be limited");
                     }
-                    let _ = events.send(Event::AddressTried { vip, error }).await;
+                    let _ = events.send(address_event(vip, result)).await;
                 });
             }
             Effect::Relay(plan) => drop(self.adapters.relay.send_replace(plan)),
@@ -574,6 +574,14 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 /// Whether this is the answer to a heartbeat, which renews the lease and changes nothing else that is shown.
 fn is_answer(event: &Event) -> bool {
     matches!(event, Event::Acknowledged { .. })
+}
+
+/// The event that ends an attempt to change an address.
+fn address_event(vip: Vip, result: Result<(), NetError>) -> Event {
+    match result {
+        Err(error @ NetError::Timeout(_)) => Event::AddressTimedOut { vip, error: error.to_string() },
+        result => Event::AddressTried { vip, error: result.err().map(|error| error.to_string()) },
+    }
 }
 
 /// Returns when the gate is no longer open for `permit`'s term and claim. The gate's deadline moves on with each

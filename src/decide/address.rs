@@ -175,6 +175,7 @@ impl Engine {
         let Some(trying) = self.addresses.attempts.get_mut(&vip) else { return };
         if error.is_none() {
             trying.again = trying.again.min(now.time + TRY_FAILED);
+            trying.refusals = 0;
             match trying.attempt {
                 Attempt::Add => self.addresses.note_life(vip, Life::Lasting),
                 Attempt::Limit => {
@@ -198,6 +199,17 @@ impl Engine {
             let mut vips = before.map_or_else(BTreeSet::new, |before| before.vips);
             vips.insert(vip);
             self.addresses.refused = Some(Refused { at: now.time, lasts, why, vips });
+        }
+    }
+
+    /// A late kernel counts as a refusal only if the address is missing, because only then do clients get no answer.
+    pub(super) fn on_address_timed_out(&mut self, now: Now, vip: Vip, error: String) {
+        if !self.addresses.present.contains(&vip) {
+            return self.on_address_tried(now, vip, Some(error));
+        }
+        if self.addresses.attempts.get(&vip).is_some_and(|trying| trying.attempt == Attempt::Limit) {
+            // The limit may still take effect, so an owner has to add the address again.
+            self.addresses.life.remove(&vip);
         }
     }
 

@@ -208,6 +208,11 @@ pub enum Event {
         vip: Vip,
         error: Option<String>,
     },
+    /// The kernel has not answered such an attempt in time. It may still carry it out.
+    AddressTimedOut {
+        vip: Vip,
+        error: String,
+    },
     /// Why the kernel would refuse the IPv6 VIPs; `None` if it would accept them.
     AddressesBlocked(Option<String>),
     /// What the relay's task has found.

@@ -238,6 +238,7 @@ impl Engine {
             Event::Health(health) => self.health = health,
             Event::Addresses(present) => self.on_addresses(now, present, out),
             Event::AddressTried { vip, error } => self.on_address_tried(now, vip, error),
+            Event::AddressTimedOut { vip, error } => self.on_address_timed_out(now, vip, error),
             Event::AddressesBlocked(why) => self.addresses.on_blocked(why),
             Event::Relay(view) => self.relay.on_view(view),
             Event::Peer(name, peer) => self.on_peer_report(now, name, peer),

@@ -3,17 +3,21 @@
 use crate::fault::vipd_faults;
 use crate::lab::{BOUND, Lab, holds, until};
 
-const LONGER_THAN_A_LEASE_NS: u64 = 3_000_000_000;
+/// Longer than a lease, and than three requests to the kernel that time out.
+const STALL_NS: u64 = 5_000_000_000;
 
-/// Blocks the thread that reaches `point` on the owner. `trigger` makes the owner get there.
-fn the_owner_outlasts_a_stall(name: &str, point: &str, trigger: impl FnOnce(&Lab, &str)) {
-    let lab = Lab::up_with(name, &["--vipd", vipd_faults().to_str().unwrap(), "--set", "aws.reconcile_s=1"]);
+/// Blocks the thread that reaches `point` on the owner. The settings make the owner get there each second.
+fn the_owner_outlasts_a_stall(name: &str, point: &str) {
+    let program = vipd_faults();
+    let lab = Lab::up_with(
+        name,
+        &["--vipd", program.to_str().unwrap(), "--set", "aws.reconcile_s=1", "--set", "vip.lifetime_s=30"],
+    );
     let owner = lab.steady();
     let claim = || lab.status(&owner).map(|status| (status.term, status.epoch));
     let before = claim();
     lab.arm(&owner, point, "stall");
-    trigger(&lab, &owner);
-    let end_ns = lab.hit(&owner, point, 1).at_boot_ns + LONGER_THAN_A_LEASE_NS;
+    let end_ns = lab.hit(&owner, point, 1).at_boot_ns + STALL_NS;
     until("the owner answers after a lease has passed", BOUND, || {
         claim()?;
         holds(lab.now_ns() >= end_ns, || "too early".to_owned())
@@ -23,22 +27,19 @@ fn the_owner_outlasts_a_stall(name: &str, point: &str, trigger: impl FnOnce(&Lab
     assert_eq!(lab.steady(), owner);
 }
 
-/// Every request to nftables waits for its commit lock. The owner makes one each second.
+/// Every request to nftables waits for its commit lock, which another thread or program may hold.
 #[test]
 fn a_blocked_nftables_does_not_cost_the_owner_its_lease() {
-    the_owner_outlasts_a_stall("nftlock", "relay.netfilter", |_, _| {});
+    the_owner_outlasts_a_stall("nftlock", "relay.netfilter");
 }
 
-/// Requests about interfaces wait for the RTNL lock. The owner makes them after each change of an address.
+/// Requests about interfaces and addresses wait for the RTNL lock.
 #[test]
 fn a_blocked_rtnetlink_does_not_cost_the_owner_its_lease() {
-    the_owner_outlasts_a_stall("rtnllock", "net.send", |lab, owner| {
-        lab.inside(owner, &["ip", "address", "add", "127.0.0.9/32", "dev", "lo"]);
-    });
+    the_owner_outlasts_a_stall("rtnllock", "net.send");
 }
 
-/// The owner reads the routes each second here.
 #[test]
 fn parsing_a_large_answer_of_ec2_does_not_cost_the_owner_its_lease() {
-    the_owner_outlasts_a_stall("parsing", "vpc.parsed", |_, _| {});
+    the_owner_outlasts_a_stall("parsing", "vpc.parsed");
 }

@@ -327,6 +327,34 @@ fn fault_87_an_owner_whose_address_is_refused_does_not_wait_for_min_hold() {
     assert_eq!(w.transfers().first(), Some(&B));
 }
 
+/// An owner with `vip.lifetime_s`, whose next attempts end with these events. Returns whether it counts as unhealthy.
+fn is_unhealthy_after(present: &[Vip], ends: &[&Event]) -> bool {
+    let mut w = World::steady_with(|s| s.refresh_address = Some(secs(1)));
+    w.hands.address = false;
+    w.addresses(present);
+    for end in ends {
+        w.run(secs(1));
+        assert!(!std::mem::take(&mut w.trying).is_empty());
+        w.event((*end).clone());
+    }
+    w.engine.fitness().is_unhealthy()
+}
+
+#[test]
+fn a_late_kernel_makes_the_owner_unhealthy_only_if_its_address_is_missing() {
+    let late = Event::AddressTimedOut { vip: vip(), error: "no answer".into() };
+    assert!(!is_unhealthy_after(&[vip()], &[&late; 5]));
+    assert!(is_unhealthy_after(&[], &[&late; 3]));
+}
+
+#[test]
+fn only_refusals_in_a_row_count() {
+    let refused = Event::AddressTried { vip: vip(), error: Some("no memory".into()) };
+    let done = Event::AddressTried { vip: vip(), error: None };
+    assert!(!is_unhealthy_after(&[vip()], &[&refused, &refused, &done, &refused]));
+    assert!(is_unhealthy_after(&[vip()], &[&refused; 3]));
+}
+
 #[test]
 fn a_host_that_was_repaired_may_own_again_at_once() {
     let mut w = World::steady();

@@ -339,6 +339,20 @@ fn the_address_is_made_to_last_after_a_limit_that_is_under_way() {
 }
 
 #[test]
+fn the_address_is_made_to_last_after_a_limit_that_timed_out() {
+    let mut w = owner();
+    w.moves_to_b();
+    w.hands.address = false;
+    w.run(ms(1_100));
+    assert!(matches!(std::mem::take(&mut w.trying)[..], [Effect::LimitAddress(..)]));
+    w.event(Event::AddressTimedOut { vip: vip(), error: "no answer".into() });
+    w.forget();
+    w.comes_back();
+    w.run(secs(1));
+    assert_eq!(w.told(is_add).len(), 1);
+}
+
+#[test]
 fn the_address_is_made_to_last_if_it_hands_over_again_at_once() {
     let mut w = owner();
     w.moves_to_b();

@@ -395,6 +395,7 @@ impl Ec2 {
                     return Ok(tables.select(page.route_tables.unwrap_or_default()));
                 }
                 Ok(_first_of_several) => tables.note_vpc_too_large(),
+                Err(Failure { error: CloudError::Timeout { .. }, .. }) => tables.note_vpc_too_slow(),
                 Err(failure) if failure.is_page_too_large() => tables.note_vpc_too_large(),
                 Err(failure) => return Err(failure.error),
             }

@@ -28,20 +28,14 @@ pub(super) struct Tables {
     small_pages: Mutex<Option<(i32, Time)>>,
     /// The VPC that has all of them, once a read by id and by tag has shown that.
     vpc: OnceLock<String>,
-    /// When that VPC last proved too large to be read as a whole.
-    vpc_too_large: Mutex<Option<Time>>,
+    /// Until when that VPC is not read as a whole.
+    avoid_vpc: Mutex<Option<Time>>,
 }
 
 impl Tables {
     pub(super) fn of(config: &AwsConfig) -> Self {
         let (listed, tag) = (config.route_tables.clone(), config.route_table_tag.clone());
-        Self {
-            listed,
-            tag,
-            small_pages: Mutex::default(),
-            vpc: OnceLock::new(),
-            vpc_too_large: Mutex::default(),
-        }
+        Self { listed, tag, small_pages: Mutex::default(), vpc: OnceLock::new(), avoid_vpc: Mutex::default() }
     }
 
     pub(super) fn page_size(&self) -> i32 {
@@ -94,9 +88,8 @@ impl Tables {
     /// finds both the listed and the tagged tables.
     pub(super) fn whole_vpc(&self) -> Option<Filter> {
         let takes_two_requests = self.tag.is_some() && !self.listed.is_empty();
-        let too_large = *self.vpc_too_large.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_too_large = too_large.is_some_and(|at| clock::now().since(at) < SMALLER_FOR);
-        if !takes_two_requests || is_too_large {
+        let avoid_until = *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner);
+        if !takes_two_requests || avoid_until.is_some_and(|until| clock::now() < until) {
             return None;
         }
         self.vpc.get().map(|vpc| of_vpc(vpc))
@@ -111,8 +104,13 @@ impl Tables {
         managed
     }
 
+    /// This holds until the tables are configured again. A VPC rarely shrinks, and each new try would delay a read.
     pub(super) fn note_vpc_too_large(&self) {
-        *self.vpc_too_large.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::now());
+        *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(Time::MAX);
+    }
+
+    pub(super) fn note_vpc_too_slow(&self) {
+        *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::now() + SMALLER_FOR);
     }
 }
 

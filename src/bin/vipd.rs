@@ -119,7 +119,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
-    // One thread is enough. The work is small, and nothing on this thread blocks: the store's flusher has its own.
+    // One thread is enough. The work is small, and whatever blocks runs on other threads (docs/decisions/0007).
     // Waking another thread would cost more than the work.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {

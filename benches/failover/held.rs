@@ -139,9 +139,11 @@ pub fn serve_crowd(bed: &Bed) -> anyhow::Result<()> {
             let file = bed.spec.member_dir(zone).join(format!("crowd-{port}.cfg"));
             std::fs::write(&file, crowd_config(&zone.member, port))?;
             let mut command = Command::new(&bed.spec.haproxy);
-            command.args(["-D", "-f"]).arg(&file).stdin(Stdio::null());
+            // HAProxy warns about the limit on open files, which `crowd_config` sets on purpose.
+            let log = file.with_extension("log");
+            command.args(["-D", "-f"]).arg(&file).stdin(Stdio::null()).stderr(std::fs::File::create(&log)?);
             let started = ns::within(&zone.ns, || Ok(command.status()?))?;
-            ensure!(started.success(), "HAProxy does not start with {}", file.display());
+            ensure!(started.success(), "HAProxy does not start: {}", std::fs::read_to_string(&log)?);
         }
     }
     Ok(())

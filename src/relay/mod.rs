@@ -84,7 +84,8 @@ struct Exchange<R> {
     kernel: R,
     plan: watch::Receiver<RelayPlan>,
     view: watch::Sender<RelayView>,
-    known: Mutex<Known>,
+    /// Use it only through [`with_known`](Self::with_known).
+    known: Arc<tokio::sync::Mutex<Known>>,
     /// Members whose connections are forwarded although this member does not own yet, each until when. The owner that
     /// is about to hand over comes first, then those for which it forwards.
     announced: Mutex<Vec<(Name, Time)>>,
@@ -95,7 +96,7 @@ struct Exchange<R> {
 /// Runs until the process ends.
 pub async fn run<R: Relay>(settings: Settings, group: Group, kernel: R, channels: Channels) {
     let Channels { plan, view } = channels;
-    let (known, announced, forwarding) = (Mutex::default(), Mutex::default(), tokio::sync::Mutex::default());
+    let (known, announced, forwarding) = (Arc::default(), Mutex::default(), tokio::sync::Mutex::default());
     let exchange = Arc::new(Exchange { settings, group, kernel, plan, view, known, announced, forwarding });
     // Weak: the group holds the handler, and the exchange holds the group.
     let weak = Arc::downgrade(&exchange);
@@ -134,6 +135,19 @@ impl<R: Relay> Exchange<R> {
             change(view);
             *view != before
         });
+    }
+
+    /// Does `work` on the reported connections. One report can add or remove 100 000, so it runs beside the event loop.
+    async fn with_known<T: Send + 'static>(&self, work: impl FnOnce(&mut Known) -> T + Send + 'static) -> T {
+        let mut known = Arc::clone(&self.known).lock_owned().await;
+        // The lock comes back to this task, so that no later report can overtake it on its way to the kernel.
+        let (_known, outcome) = runtime::compute(move || {
+            fault!("relay.known");
+            let outcome = work(&mut known);
+            (known, outcome)
+        })
+        .await;
+        outcome
     }
 
     /// Sets the relay up at the start and whenever the members or their addresses change.
@@ -230,10 +244,9 @@ impl<R: Relay> Exchange<R> {
             if passed_on.contains(of) {
                 continue;
             }
-            let (flows, ends) = {
-                let known = lock(&self.known);
-                (known.flows(of), known.address_ends(of))
-            };
+            let former = of.clone();
+            let (flows, ends) =
+                self.with_known(move |known| (known.flows(&former), known.address_ends(&former))).await;
             // At least a millisecond, since zero means without an end.
             let left = ends.map(|end| end.since(clock::now()).max(Duration::from_millis(1)));
             let list = List { of, flows, before_move: true, address_lasts: left.unwrap_or_default() };
@@ -304,22 +317,24 @@ impl<R: Relay> Exchange<R> {
         let is_other = |name: &Name| *name != self.settings.me;
         // This member's own connections, as another one has them, are here already.
         let Some(of) = part.member.parse::<Name>().ok().filter(is_other) else { return answer };
-        let changes = lock(&self.known).take(clock::now(), &of, &part, &self.settings.vips);
+        let (before_move, is_new_list) = (part.before_move, part.part == 1);
+        let (now, former, vips) = (clock::now(), of.clone(), self.settings.vips.clone());
+        let (changes, counts) =
+            self.with_known(move |known| (known.take(now, &former, &part, &vips), known.counts())).await;
         let Some(Changes { opened, closed, left_out }) = changes else {
             return proto::RelayResponse { resend: true, ..answer };
         };
         if left_out > 0 {
             tracing::warn!(member = %of, left_out, "too many open connections: some are reset when they need this member");
         }
-        let counts = lock(&self.known).counts();
         self.note(|view| view.known = counts);
         let mut outcome = self.take_over(&of, opened, closed).await;
-        if outcome.is_ok() && part.before_move {
-            outcome = self.expect_move(&of, part.part == 1).await;
+        if outcome.is_ok() && before_move {
+            outcome = self.expect_move(&of, is_new_list).await;
         }
         if let Err(error) = outcome {
             // The next report begins with the whole list.
-            lock(&self.known).forget(&of);
+            self.with_known(move |known| known.forget(&of)).await;
             return proto::RelayResponse { problem: error.to_string(), ..answer };
         }
         answer
@@ -441,7 +456,7 @@ impl<R: Relay> Exchange<R> {
 
     async fn forget_old(&self, now: Time, plan: &RelayPlan) {
         let kept = plan.forward.iter().map(|(name, _)| name.clone()).collect();
-        let old = lock(&self.known).drop_old(now, FORWARDS_ALONE, &kept);
+        let old = self.with_known(move |known| known.drop_old(now, FORWARDS_ALONE, &kept)).await;
         for name in &old {
             if let Err(error) = self.kernel.forget(name).await {
                 tracing::warn!(%error, member = %name, "its connections could not be forgotten");
@@ -450,7 +465,7 @@ impl<R: Relay> Exchange<R> {
             self.forwarding.lock().await.retain(|(forwarded, _)| forwarded != name);
         }
         if !old.is_empty() {
-            let counts = lock(&self.known).counts();
+            let counts = self.with_known(|known| known.counts()).await;
             self.note(|view| view.known = counts);
         }
     }

@@ -202,7 +202,7 @@ impl Engine {
         }
     }
 
-    /// A late kernel counts as a refusal only if the address is missing, because only then do clients get no answer.
+    /// A timeout counts as a refusal only if the address is missing, because only then do clients get no answer.
     pub(super) fn on_address_timed_out(&mut self, now: Now, vip: Vip, error: String) {
         if !self.addresses.present.contains(&vip) {
             return self.on_address_tried(now, vip, Some(error));

@@ -403,7 +403,7 @@ impl Ec2 {
         self.read_by_id_and_tag(tables, stamp).await
     }
 
-    /// A table that is listed and tagged is in the result twice.
+    /// Reads the listed and the tagged tables in parallel. A table that is both is in the result twice.
     async fn read_by_id_and_tag(&self, tables: &Tables, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
         let reads = tables.filters().into_iter().map(|filter| self.read(tables, filter, stamp));
         let found: Vec<RouteTable> = try_join_all(reads).await?.into_iter().flatten().collect();

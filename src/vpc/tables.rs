@@ -95,7 +95,7 @@ impl Tables {
         self.vpc.get().map(|vpc| of_vpc(vpc))
     }
 
-    /// Picks the managed tables from all tables of the VPC.
+    /// Picks the managed tables from all tables of the VPC, and notes if the others are too large.
     pub(super) fn select(&self, all: Vec<RouteTable>) -> Vec<RouteTable> {
         let (managed, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|table| self.has(table));
         if others.iter().map(|table| table.routes().len()).sum::<usize>() > UNMANAGED_ROUTES_MAX {
@@ -104,11 +104,13 @@ impl Tables {
         managed
     }
 
-    /// This holds until the tables are configured again. A VPC rarely shrinks, and each new try would delay a read.
+    /// Stops reading the whole VPC until the tables are configured again. A VPC rarely shrinks, and each new try would
+    /// delay a read.
     pub(super) fn note_vpc_too_large(&self) {
         *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(Time::MAX);
     }
 
+    /// Stops reading the whole VPC for a while only, because any request can time out.
     pub(super) fn note_vpc_too_slow(&self) {
         *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::now() + SMALLER_FOR);
     }

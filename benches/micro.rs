@@ -113,6 +113,7 @@ impl Member {
                 denied: BTreeMap::new(),
                 says: None,
                 relay: None,
+                disk: None,
             };
             this.event(Event::Peer(parsed::<Name>(name), peer));
         }

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub mod disk;
 mod member;
 pub mod route;
 
+pub use disk::{Disk, DiskProblem};
 pub use member::{Member, USUAL_PRIORITY};
 
 /// A point on `CLOCK_BOOTTIME`, which goes on while the machine is suspended (clock_gettime(2)). Only `clock.rs` reads

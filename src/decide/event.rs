@@ -10,8 +10,8 @@ use crate::decide::relay::{RelayPlan, RelayReport, RelayView};
 use crate::ledger::{Command, Kind, Ledger, Phases};
 use crate::model::route::{CloudError, ObservedRoutes, Outcome, Swap};
 use crate::model::{
-    EniId, Epoch, Health, Incarnation, Member, Name, OnQuorumLoss, RouteKey, RouteTableId, Term, Time, Vip,
-    WallMs,
+    Disk, DiskProblem, EniId, Epoch, Health, Incarnation, Member, Name, OnQuorumLoss, RouteKey, RouteTableId,
+    Term, Time, Vip, WallMs,
 };
 
 /// Settings from the configuration file and the host. Only those in [`Tunable`] change while vipd runs.
@@ -171,6 +171,8 @@ pub struct Peer {
     pub says: Option<(Incarnation, Member)>,
     /// Its part in the relay; `None` if its version or its file has none.
     pub relay: Option<RelayReport>,
+    /// What is wrong with its disk; `None` if nothing is, or if its version does not say.
+    pub disk: Option<DiskProblem>,
 }
 
 impl Peer {
@@ -201,6 +203,8 @@ pub enum Event {
     /// The proposal failed, as far as is known. The entry may still appear in the log.
     ProposalFailed(Command),
     Health(Health),
+    /// The newest measurement of this member's disk.
+    Disk(Disk),
     /// The VIPs that are on the interface.
     Addresses(BTreeSet<Vip>),
     /// An attempt to add, remove or limit an address has ended. `error` is the kernel's reason if it refused.

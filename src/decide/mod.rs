@@ -59,7 +59,7 @@ pub use promise::{AppendVerdict, GIVE_UP, Promise};
 pub use relay::{HOLDS_RESETS_BEFORE, RelayPlan, RelayReport, RelayView, Remaining};
 
 use crate::ledger::Ledger;
-use crate::model::{Epoch, Health, Incarnation, Name, Term, Time, Vip};
+use crate::model::{Disk, Epoch, Health, Incarnation, Name, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 use address::Addresses;
 use candidates::PastLeaders;
@@ -85,6 +85,7 @@ pub struct Engine {
     ledger: Arc<Ledger>,
     applied: u64,
     health: Health,
+    disk: Disk,
     /// Why EC2 would not deliver the VIP's packets to this member's network interface.
     eni_problem: Option<String>,
     /// Why the VIP cannot be put on its interface: the host has none of that name.
@@ -142,6 +143,7 @@ impl Engine {
             ledger: Arc::default(),
             applied: 0,
             health: Health::NotChecked,
+            disk: Disk::default(),
             eni_problem: None,
             without_interface: None,
             peers: BTreeMap::new(),
@@ -236,6 +238,7 @@ impl Engine {
             }
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
             Event::Health(health) => self.health = health,
+            Event::Disk(disk) => self.disk = disk,
             Event::Addresses(present) => self.on_addresses(now, present, out),
             Event::AddressTried { vip, error } => self.on_address_tried(now, vip, error),
             Event::AddressTimedOut { vip, error } => self.on_address_timed_out(now, vip, error),
@@ -365,6 +368,10 @@ impl Engine {
 
     pub fn health(&self) -> &Health {
         &self.health
+    }
+
+    pub fn disk(&self) -> &Disk {
+        &self.disk
     }
 
     pub fn peers(&self) -> &BTreeMap<Name, Peer> {

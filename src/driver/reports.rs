@@ -9,7 +9,7 @@ use crate::model::{Name, RouteTableId};
 use crate::net::Interface;
 use crate::proto;
 use crate::raft::SILENT_AFTER;
-use crate::rpc::status::{read_health, read_member};
+use crate::rpc::status::{read_disk, read_health, read_member};
 use crate::vpc::Cloud;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -46,6 +46,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     .collect(),
                 says: read_member(member),
                 relay: member.relay.as_ref().map(read_relay),
+                disk: read_disk(member).and_then(|disk| disk.problem()),
             };
             if self.last_reports.get(name) != Some(&peer) {
                 self.last_reports.insert(name.clone(), peer.clone());

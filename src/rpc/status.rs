@@ -14,7 +14,8 @@ use crate::decide::{Engine, Permission, Role, Waits};
 use crate::ledger::{Move, Phases};
 use crate::model::route::UnmanagedRoute;
 use crate::model::{
-    EniId, Health, Incarnation, Member, Name, Observed, RouteKey, RouteTableId, Time, WallMs, cut, truncate,
+    Disk, EniId, Health, Incarnation, Member, Name, Observed, RouteKey, RouteTableId, Time, WallMs, cut,
+    truncate,
 };
 use crate::proto;
 use crate::raft::Heard;
@@ -80,6 +81,15 @@ pub fn read_health(member: &proto::Member) -> Health {
         "unhealthy" => Health::Unhealthy(member.health_reason.clone()),
         _ => Health::Unknown(member.health_reason.clone()),
     }
+}
+
+/// Reads the state of the disk from a report. `None` if the member's version reports none.
+pub fn read_disk(member: &proto::Member) -> Option<Disk> {
+    Some(Disk {
+        sync: Duration::try_from_secs_f64(member.disk_sync_ms? / 1000.0).unwrap_or_default(),
+        pending: Duration::from_millis(member.disk_pending_ms.unwrap_or_default()),
+        free_bytes: member.disk_free_bytes,
+    })
 }
 
 /// Reads a member's incarnation from its report, and the member as its own file describes it.
@@ -155,6 +165,9 @@ impl View<'_> {
             relay: self.relay(),
             resets_connections: None,
             unfit: None,
+            disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
+            disk_pending_ms: Some(millis(d.disk().pending)),
+            disk_free_bytes: d.disk().free_bytes,
         }
     }
 

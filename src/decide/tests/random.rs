@@ -251,6 +251,7 @@ impl Chaos {
             denied: dice.one_in(8).then(|| (table("rtb-2"), "no".to_owned())).into_iter().collect(),
             says: dice.one_in(2).then(|| (dice.pick(&[B, C]), member("b", dice.pick(&[90, 150]) as u32))),
             relay: dice.one_in(2).then(|| RelayReport { problem: None, open: dice.below(3) }),
+            disk: None,
         };
         let who = dice.pick(&["b", "c"]);
         self.w.event(Event::Peer(name(who), peer));

@@ -81,6 +81,7 @@ pub fn healthy() -> Peer {
         denied: Default::default(),
         says: None,
         relay: None,
+        disk: None,
     }
 }
 

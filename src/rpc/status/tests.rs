@@ -141,6 +141,7 @@ impl Scene {
             denied: BTreeMap::new(),
             says: None,
             relay: None,
+            disk: None,
         };
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), peer));

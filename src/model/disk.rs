@@ -1,0 +1,59 @@
+//! The state of the disk that holds a member's data directory.
+
+use std::fmt;
+use std::time::Duration;
+
+/// A vote is synced before it is answered, so syncs of this length delay every election.
+pub const SLOW_SYNC: Duration = Duration::from_millis(100);
+
+/// A sync that has not ended after this time counts as hung.
+pub const STALLED_SYNC: Duration = Duration::from_secs(2);
+
+/// A disk with less free space counts as full. Any log file takes that much within moments.
+pub const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
+
+/// What a member has measured of its disk. The default is a disk without a problem.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Disk {
+    /// How long syncs take. It is the shortest of the last few, so that a single slow one does not count.
+    pub sync: Duration,
+    /// How long the pending sync has waited; zero if there is none.
+    pub pending: Duration,
+    /// The free space of the file system; `None` if it is not known.
+    pub free_bytes: Option<u64>,
+}
+
+/// Why a disk endangers the next failover.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskProblem {
+    /// Every sync takes at least this long.
+    Slow(Duration),
+    /// Only this many bytes are free.
+    Full(u64),
+    /// A sync has not ended for this long. The member can neither vote nor store a log entry.
+    Stalled(Duration),
+}
+
+impl Disk {
+    /// The worst problem of this disk.
+    pub fn problem(&self) -> Option<DiskProblem> {
+        if self.pending >= STALLED_SYNC {
+            return Some(DiskProblem::Stalled(self.pending));
+        }
+        if let Some(free) = self.free_bytes.filter(|free| *free < FULL_BELOW_BYTES) {
+            return Some(DiskProblem::Full(free));
+        }
+        (self.sync >= SLOW_SYNC).then_some(DiskProblem::Slow(self.sync))
+    }
+}
+
+impl fmt::Display for DiskProblem {
+    /// A clause about a member, such as "its disk is full (0 KiB free)".
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Slow(sync) => write!(f, "its disk is slow (a sync takes {} ms)", sync.as_millis()),
+            Self::Full(free) => write!(f, "its disk is full ({} KiB free)", free / 1024),
+            Self::Stalled(pending) => write!(f, "its disk hangs (a sync has waited {} s)", pending.as_secs()),
+        }
+    }
+}

@@ -114,6 +114,7 @@ impl Member {
                 says: None,
                 relay: None,
                 disk: None,
+                healthy_peers: Default::default(),
             };
             this.event(Event::Peer(parsed::<Name>(name), peer));
         }

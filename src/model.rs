@@ -325,6 +325,9 @@ pub enum Health {
     Unhealthy(String),
     /// Not known (yet), with the reason. It never causes an owner to hand over.
     Unknown(String),
+    /// Nobody has listened on HAProxy's socket since vipd started. Either HAProxy has not started, or the path is wrong.
+    /// Users see it as unknown. An owner hands over to a member that is known to be healthy.
+    Absent(String),
     /// No check is configured, so the member always counts as healthy.
     #[default]
     NotChecked,
@@ -333,6 +336,11 @@ pub enum Health {
 impl Health {
     pub fn is_unhealthy(&self) -> bool {
         matches!(self, Health::Unhealthy(_))
+    }
+
+    /// Whether the checks have no verdict.
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Health::Unknown(_) | Health::Absent(_))
     }
 }
 

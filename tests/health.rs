@@ -136,7 +136,7 @@ fn config(socket: Option<&Path>, http: Option<String>) -> HealthConfig {
 async fn becomes(shown: &mut Shown, what: &str, is: impl Fn(&Health) -> bool) -> String {
     let seen = timeout(BOUND, shown.wait_for(|health| is(health))).await.map(|seen| seen.unwrap().clone());
     match seen {
-        Ok(Health::Unhealthy(why) | Health::Unknown(why)) => why,
+        Ok(Health::Unhealthy(why) | Health::Unknown(why) | Health::Absent(why)) => why,
         Ok(Health::Healthy | Health::NotChecked) => String::new(),
         Err(_) => panic!("wanted {what}, shown {:?}", *shown.borrow()),
     }
@@ -152,8 +152,12 @@ async fn unhealthy(shown: &mut Shown) -> String {
 
 /// Waits for an Unknown that comes from a probe.
 async fn unknown(shown: &mut Shown) -> String {
-    becomes(shown, "unknown", |health| matches!(health, Health::Unknown(why) if why != "not checked yet"))
-        .await
+    becomes(
+        shown,
+        "unknown",
+        |health| matches!(health, Health::Unknown(why) | Health::Absent(why) if why != "not checked yet"),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

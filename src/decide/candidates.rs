@@ -60,7 +60,7 @@ impl HealthRank {
     pub(super) fn of(health: &Health) -> Self {
         match health {
             Health::Healthy | Health::NotChecked => HealthRank::Healthy,
-            Health::Unknown(_) => HealthRank::Unknown,
+            Health::Unknown(_) | Health::Absent(_) => HealthRank::Unknown,
             Health::Unhealthy(_) => HealthRank::Unhealthy,
         }
     }
@@ -146,7 +146,7 @@ impl Engine {
         let name = || name.clone();
         let unhealthy = match &peer.health {
             Health::Unhealthy(why) => Some(Refusal::Unhealthy(name(), why.clone())),
-            Health::Healthy | Health::NotChecked | Health::Unknown(_) => None,
+            Health::Healthy | Health::NotChecked | Health::Unknown(_) | Health::Absent(_) => None,
         };
         let cut_off = peer.cut_off.as_ref().map(|why| Refusal::CutOff(name(), why.clone()));
         let denied = peer.denied.values().next().map(|why| Refusal::Denied(name(), why.clone()));
@@ -244,6 +244,11 @@ impl Engine {
             |objection: &Refusal| matches!(objection, Refusal::Unhealthy(..)) && self.peer_serves_some(name);
         let mut objections = self.objections(name).into_iter().filter(|objection| !is_partial(objection));
         objections.find(|objection| !self.tolerates(&TargetFilter::Fit, objection)).map(|why| why.to_string())
+    }
+
+    /// The other members that report to this one, are healthy, and may own the VIP.
+    pub fn healthy_peers(&self) -> impl Iterator<Item = &Name> {
+        self.peers.keys().filter(|name| self.fits(name, &TargetFilter::Healthy))
     }
 
     /// Whether `name` can own now or in a moment.

@@ -71,7 +71,7 @@ impl Engine {
             return self.own(now, Box::new(owning), out);
         }
         // The log may still have the handover that chose this member.
-        let may_be_chosen = self.applied < claiming.log_end && matches!(self.fitness(), Health::Unknown(_));
+        let may_be_chosen = self.applied < claiming.log_end && self.fitness().is_unknown();
         if !claiming.claim.is_due(now.time) || self.may_learn_of_owner(now, &claiming) || may_be_chosen {
             return Stage::Claiming(claiming);
         }
@@ -149,8 +149,8 @@ impl Engine {
         // if the previous owner chose it as the target.
         let poor_health = match self.fitness() {
             Health::Healthy | Health::NotChecked => None,
-            Health::Unknown(_) if self.was_chosen() => None,
-            Health::Unknown(why) => Some((why, TargetFilter::Healthy)),
+            Health::Unknown(_) | Health::Absent(_) if self.was_chosen() => None,
+            Health::Unknown(why) | Health::Absent(why) => Some((why, TargetFilter::Healthy)),
             Health::Unhealthy(why) => Some((why, self.healthier())),
         };
         let reasons = [self.prefers_reaching(), self.prefers_permitted(), poor_health];

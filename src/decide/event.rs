@@ -173,6 +173,8 @@ pub struct Peer {
     pub relay: Option<RelayReport>,
     /// What is wrong with its disk; `None` if nothing is, or if its version does not say.
     pub disk: Option<DiskProblem>,
+    /// The members that report to it, are healthy, and may own the VIP.
+    pub healthy_peers: BTreeSet<Name>,
 }
 
 impl Peer {

@@ -24,6 +24,8 @@ impl Engine {
             Some("it does not vote yet".to_owned())
         } else if !hears_quorum {
             Some("no majority acknowledges a leader that it hears".to_owned())
+        } else if let Some(problem) = self.disk.problem() {
+            Some(problem.to_string())
         } else if is_quarantined {
             Some("it has just started, and votes in a moment".to_owned())
         } else {
@@ -49,7 +51,9 @@ impl Engine {
         }
         match self.fitness() {
             Health::Unhealthy(why) => return Some(format!("it is unhealthy: {why}")),
-            Health::Unknown(why) => return Some(format!("its health is not known: {why}")),
+            Health::Unknown(why) | Health::Absent(why) => {
+                return Some(format!("its health is not known: {why}"));
+            }
             Health::Healthy | Health::NotChecked => {}
         }
         if let Some(why) = self.ineligible_apart_from_drain() {

@@ -70,7 +70,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         match newer {
             Health::Healthy => tracing::info!("HAProxy is healthy"),
             Health::Unhealthy(why) => tracing::warn!(%why, "HAProxy is unhealthy"),
-            Health::Unknown(why) => tracing::warn!(%why, "whether HAProxy is healthy is not known"),
+            Health::Unknown(why) | Health::Absent(why) => {
+                tracing::warn!(%why, "whether HAProxy is healthy is not known");
+            }
             Health::NotChecked => {}
         }
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::Driver;
 use crate::clock;
 use crate::decide::Role;
-use crate::model::Health;
 use crate::net::Interface;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::relay::{has_relay, targets};
@@ -31,11 +30,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         m.is_owner.set(i64::from(owns));
         m.lifelines.set(i64::try_from(self.adapters.group.lifelines()).unwrap_or(i64::MAX));
         m.has_leader.set(i64::from(has_leader));
-        m.serving(
-            !d.health().is_unhealthy(),
-            !matches!(d.health(), Health::Unknown(_)),
-            d.ineligible().is_none(),
-        );
+        m.serving(!d.health().is_unhealthy(), !d.health().is_unknown(), d.ineligible().is_none());
         m.is_witness.set(i64::from(self.adapters.config.config.is_witness()));
         m.paused.set(i64::from(d.ledger().paused.is_some()));
         m.config_refused.set(i64::from(self.adapters.config.refused.is_some()));

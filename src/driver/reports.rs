@@ -47,6 +47,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 says: read_member(member),
                 relay: member.relay.as_ref().map(read_relay),
                 disk: read_disk(member).and_then(|disk| disk.problem()),
+                healthy_peers: member.healthy_peers.iter().filter_map(|name| name.parse().ok()).collect(),
             };
             if self.last_reports.get(name) != Some(&peer) {
                 self.last_reports.insert(name.clone(), peer.clone());

@@ -15,7 +15,7 @@ pub(super) enum Probe {
     /// A wrong answer, or none in time. `fall` of them in a row are needed for a verdict.
     Failed(String),
     /// Nobody listens, and a second attempt right afterwards found nobody either. If the process was seen alive before,
-    /// it has died. If it never was, this says nothing.
+    /// it has died. If it never was, it has not started, or the path is wrong.
     Absent(String),
     /// Like `Absent`, but on a port that should be served. If the process was never seen alive, this is a failure like
     /// others.
@@ -35,8 +35,8 @@ pub(super) enum Probe {
 ///       +----------------------- Failed x fall -------------------+
 /// ```
 ///
-/// Refused counts as Absent or Failed. Absent does not change Unjudged. Mute and Silent change nothing, but the verdict
-/// is Unknown until the next other probe.
+/// Refused counts as Absent or Failed. Absent does not change Unjudged, and Mute and Silent change nothing. But until
+/// the next other probe the verdict is Absent or Unknown.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Judge {
     rise: u32,
@@ -48,8 +48,8 @@ pub(super) struct Judge {
     seen_alive: bool,
     /// Whether `Down` follows from a proven death, and not from wrong or missing answers.
     is_dead: bool,
-    /// Why nothing can be said now.
-    mute: Option<String>,
+    /// The verdict while the newest probe proves nothing.
+    mute: Option<Health>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -86,19 +86,17 @@ impl Judge {
             Probe::Silent(why) => {
                 self.seen_alive = true;
                 self.run = 0;
-                self.mute = Some(why);
+                self.mute = Some(Health::Unknown(why));
             }
             // This also resets the count of failures. The process that failed is gone, and was never seen alive.
-            Probe::Absent(why) | Probe::Mute(why) => {
-                self.run = 0;
-                self.mute = Some(why);
-            }
+            Probe::Absent(why) => (self.run, self.mute) = (0, Some(Health::Absent(why))),
+            Probe::Mute(why) => (self.run, self.mute) = (0, Some(Health::Unknown(why))),
         }
     }
 
     pub(super) fn verdict(&self) -> Health {
         match (&self.mute, &self.standing) {
-            (Some(why), _) => Health::Unknown(why.clone()),
+            (Some(verdict), _) => verdict.clone(),
             (None, Standing::Unjudged) => Health::Unknown(NOT_YET.to_owned()),
             (None, Standing::Up) => Health::Healthy,
             (None, Standing::Down(why)) => Health::Unhealthy(why.clone()),
@@ -135,7 +133,7 @@ impl Judge {
                 if self.run >= self.fall {
                     self.down(why);
                 } else if self.standing == Standing::Unjudged {
-                    self.mute = Some(why);
+                    self.mute = Some(Health::Unknown(why));
                 }
             }
             Standing::Down(_) => self.down(why),
@@ -167,12 +165,13 @@ impl Verdict {
     pub(super) fn doubt(&self) -> Option<&str> {
         match &self.health {
             Health::Unhealthy(why) | Health::Unknown(why) if why != NOT_YET => Some(why),
+            Health::Absent(why) => Some(why),
             Health::Unhealthy(_) | Health::Unknown(_) | Health::Healthy | Health::NotChecked => None,
         }
     }
 }
 
-/// Combines all checks: unhealthy if one says so, else healthy if one says so, else unknown.
+/// Combines all checks: unhealthy if one says so, else healthy if one says so, else absent or unknown.
 pub(super) fn combine(verdicts: &[Verdict]) -> Health {
     let mut sick = Vec::new();
     let mut unknown = Vec::new();
@@ -181,7 +180,7 @@ pub(super) fn combine(verdicts: &[Verdict]) -> Health {
         match &verdict.health {
             Health::Unhealthy(why) if verdict.is_weak && healthy => unknown.push(why.as_str()),
             Health::Unhealthy(why) => sick.push(why.as_str()),
-            Health::Unknown(why) => unknown.push(why.as_str()),
+            Health::Unknown(why) | Health::Absent(why) => unknown.push(why.as_str()),
             Health::Healthy | Health::NotChecked => {}
         }
     }
@@ -190,6 +189,8 @@ pub(super) fn combine(verdicts: &[Verdict]) -> Health {
         Health::Unhealthy(sick.join("; "))
     } else if healthy {
         Health::Healthy
+    } else if verdicts.iter().any(|verdict| matches!(verdict.health, Health::Absent(_))) {
+        Health::Absent(unknown.join("; "))
     } else if !unknown.is_empty() {
         Health::Unknown(unknown.join("; "))
     } else {

@@ -86,7 +86,7 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Health> {
                     if newer != wanted {
                         wanted = newer;
                         verdicts = spawn(&wanted);
-                        let judged = verdicts.wait_for(|health| !matches!(health, Health::Unknown(_)));
+                        let judged = verdicts.wait_for(|health| !health.is_unknown());
                         let _ = tokio::time::timeout(FIRST_VERDICT, judged).await;
                         verdicts.mark_changed();
                     }

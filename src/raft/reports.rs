@@ -49,7 +49,8 @@ pub(super) struct TooLong {
 }
 
 fn check(report: &proto::Member) -> Result<(), TooLong> {
-    let lists = [&report.configured_vips, &report.configured_tables, &report.restart_for];
+    let lists =
+        [&report.configured_vips, &report.configured_tables, &report.restart_for, &report.healthy_peers];
     let parts = report.rights.len() + lists.map(Vec::len).iter().sum::<usize>();
     let bytes = report.encoded_len();
     if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }

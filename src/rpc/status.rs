@@ -70,13 +70,14 @@ pub fn health(health: &Health) -> (&'static str, &str) {
         Health::Healthy => (HEALTHY, ""),
         Health::NotChecked => (HEALTHY, "not checked"),
         Health::Unhealthy(why) => ("unhealthy", why),
-        Health::Unknown(why) => ("unknown", why),
+        Health::Unknown(why) | Health::Absent(why) => ("unknown", why),
     }
 }
 
 /// Reads the health from a report.
 pub fn read_health(member: &proto::Member) -> Health {
     match member.health.as_str() {
+        _ if member.haproxy_absent => Health::Absent(member.health_reason.clone()),
         HEALTHY => Health::Healthy,
         "unhealthy" => Health::Unhealthy(member.health_reason.clone()),
         _ => Health::Unknown(member.health_reason.clone()),
@@ -165,6 +166,8 @@ impl View<'_> {
             relay: self.relay(),
             resets_connections: None,
             unfit: None,
+            haproxy_absent: matches!(d.health(), Health::Absent(_)),
+            healthy_peers: d.healthy_peers().map(ToString::to_string).collect(),
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),
             disk_free_bytes: d.disk().free_bytes,

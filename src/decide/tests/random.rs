@@ -252,6 +252,7 @@ impl Chaos {
             says: dice.one_in(2).then(|| (dice.pick(&[B, C]), member("b", dice.pick(&[90, 150]) as u32))),
             relay: dice.one_in(2).then(|| RelayReport { problem: None, open: dice.below(3) }),
             disk: None,
+            healthy_peers: Default::default(),
         };
         let who = dice.pick(&["b", "c"]);
         self.w.event(Event::Peer(name(who), peer));

@@ -82,6 +82,7 @@ pub fn healthy() -> Peer {
         says: None,
         relay: None,
         disk: None,
+        healthy_peers: Default::default(),
     }
 }
 

@@ -16,7 +16,7 @@ fn letter(health: &Health) -> char {
     match health {
         Health::Healthy => 'H',
         Health::Unhealthy(_) => 'U',
-        Health::Unknown(_) => '?',
+        Health::Unknown(_) | Health::Absent(_) => '?',
         Health::NotChecked => '-',
     }
 }
@@ -164,4 +164,15 @@ fn together_the_worst_word_counts_and_unknown_is_no_word() {
     ] {
         assert_eq!(combine(&[silence.clone(), strong(&other)]), both, "{other:?}");
     }
+}
+
+#[test]
+fn a_socket_that_never_existed_is_absent_unless_another_check_passes() {
+    let mut judge = Judge::new(1, 1);
+    judge.note(Probe::Absent("no such file".into()));
+    let absent = Verdict { health: judge.verdict(), is_weak: false };
+    assert_eq!(combine(std::slice::from_ref(&absent)), Health::Absent("no such file".into()));
+    assert_eq!(combine(&[absent, Verdict { health: Health::Healthy, is_weak: false }]), Health::Healthy);
+    judge.note(Probe::Mute("permission denied".into()));
+    assert_eq!(judge.verdict(), Health::Unknown("permission denied".into()));
 }

@@ -142,6 +142,7 @@ impl Scene {
             says: None,
             relay: None,
             disk: None,
+            healthy_peers: Default::default(),
         };
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), peer));

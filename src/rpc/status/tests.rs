@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::problems::{deaf, forgotten_order};
 use super::*;
 use crate::decide::{Event, Now, Peer, RaftView, Settings};
 use crate::ledger::{Claim, Kind, Ledger, MOVES_KEPT, REQUEST_IDS_KEPT};

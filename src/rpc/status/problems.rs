@@ -1,0 +1,223 @@
+//! The lines of `status` that begin with `!`: what is wrong, and what to do about it.
+
+use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy};
+use crate::clock;
+use crate::model::{Name, WallMs, cut, truncate};
+use crate::proto;
+use crate::rpc::config_drift::differences;
+use crate::tls::Lifetime;
+
+impl View<'_> {
+    /// Whether a member's reports arrive although it acknowledges nothing.
+    fn reports_only(&self, name: &str) -> bool {
+        let heard =
+            name.parse().is_ok_and(|name| self.engine.peers().get(&name).is_some_and(|p| p.reachable));
+        heard && name.parse().is_ok_and(|name| !self.engine.acknowledges(&name))
+    }
+
+    /// What is wrong, the worst first: what keeps clients from the VIP now, then what the next failover would meet.
+    pub(super) fn problems(&self, members: &[proto::Member], vips: &[proto::VipRoutes]) -> Vec<String> {
+        let owner = self.engine.ledger().owner().map(Name::as_str);
+        let is_paused = self.engine.ledger().paused.is_some();
+        // Without a quorum this member cannot know whether the owner serves.
+        let forgotten = self.has_quorum().then(|| forgotten_order(members, owner, is_paused)).flatten();
+        let mut problems: Vec<String> = forgotten.into_iter().collect();
+        let (unread, wrong) = self.routes_out_of_sync(vips);
+        problems.extend(wrong);
+        if let Some(why) = self.engine.nobody_may_own() {
+            problems.push(format!("no member may own, so the last claim stands: {}", truncate(&why)));
+        }
+        let (owners, others): (Vec<_>, Vec<_>) = members.iter().partition(|m| Some(m.name.as_str()) == owner);
+        problems.extend(owners.into_iter().chain(others).filter_map(|m| self.trouble(m)));
+        for (route, times) in self.engine.contended() {
+            problems.push(format!(
+                "{} in {} was changed by someone else {times} times within a minute: it is put right ever more \
+                 slowly; CloudTrail names who, a few minutes later: aws cloudtrail lookup-events --start-time $(date -ud \
+                 '-20 min' +%FT%TZ) --lookup-attributes AttributeKey=EventName,AttributeValue=ReplaceRoute --query \
+                 \"Events[? ! contains(CloudTrailEvent, ' vipd/')].CloudTrailEvent\"",
+                route.vip, route.table
+            ));
+        }
+        problems.extend(differences(members).iter().map(|d| format!("{d}; {}", d.remedy())));
+        problems.extend(unread);
+        problems
+    }
+
+    /// The routes that have not been read, and those that are missing or lead elsewhere.
+    fn routes_out_of_sync(&self, vips: &[proto::VipRoutes]) -> (Vec<String>, Vec<String>) {
+        if vips.iter().all(|v| v.routes.is_empty()) {
+            let why =
+                self.engine.read_error().unwrap_or("no route table was found: check aws.route_table_tag");
+            return (vec![], vec![format!("no route is managed: {why}")]);
+        }
+        let said = |vip: &proto::VipRoutes, route: &proto::Route| {
+            let why = if route.error.is_empty() { String::new() } else { format!(": {}", route.error) };
+            let target = route.target.as_deref().unwrap_or("nothing");
+            format!("{} in {} points at {target} ({}){why}", vip.address, route.route_table, route.state)
+        };
+        let routes = vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
+        let (unread, wrong): (Vec<_>, Vec<_>) =
+            routes.filter(|(_, route)| !route.in_sync).partition(|(_, route)| route.state == "unknown");
+        let all = |routes: Vec<(&proto::VipRoutes, &proto::Route)>| {
+            routes.into_iter().map(|(vip, route)| said(vip, route)).collect()
+        };
+        (all(unread), all(wrong))
+    }
+
+    /// What is wrong with a member, and what to do there.
+    fn trouble(&self, m: &proto::Member) -> Option<String> {
+        let may_not_own = || format!("{} may not own: {}", m.name, cut(&m.not_eligible, DENIAL_MAX));
+        if !m.reachable && self.is_outside() {
+            return None;
+        }
+        if !m.reachable && self.reports_only(&m.name) {
+            if !m.not_eligible.is_empty() {
+                return Some(may_not_own());
+            }
+            return Some(deaf(m));
+        }
+        if !m.reachable && !self.has_quorum() {
+            // It may be this member that is cut off, and a host that is replaced now takes its vote along.
+            return Some(format!(
+                "{} does not answer; leave it as it is if its vipctl status shows a group",
+                m.name
+            ));
+        }
+        if !m.reachable {
+            return Some(format!(
+                "{0} does not answer: systemctl restart vipd there. If the host is lost, a new one at the same address joins \
+                 by itself; at another address: vipctl member replace {0} --peer HOST:PORT",
+                m.name
+            ));
+        }
+        if m.health != HEALTHY && !m.witness {
+            let reason = truncate(&m.health_reason);
+            let look = if is_of_haproxy(&reason) { "; systemctl status haproxy there says more" } else { "" };
+            return Some(format!("{} is {}: {reason}{look}", m.name, truncate(&m.health)));
+        }
+        if !m.not_eligible.is_empty() && !m.witness {
+            return Some(may_not_own());
+        }
+        if !m.cloud_error.is_empty() {
+            return Some(format!("{} does not reach EC2: {}", m.name, cut(&m.cloud_error, DENIAL_MAX)));
+        }
+        let denied = m.rights.iter().find(|right| !right.allowed)?;
+        Some(format!("{} owns only where no other can: {}", m.name, cut(&denied.error, DENIAL_MAX)))
+    }
+    /// openraft waits one heartbeat for the answer to an append. A slower member acknowledges nothing, so it forms no
+    /// quorum with this one.
+    pub(super) fn too_far(&self, m: &proto::Member) -> Option<String> {
+        let (round_trip, waits) =
+            (m.round_trip_least_ms?, self.config.timing.heartbeat.as_secs_f64() * 1000.0);
+        (round_trip >= waits).then(|| {
+            format!(
+                "a round trip from {} to {} takes {round_trip:.0} ms, and the timings wait {waits:.0} ms for an \
+                 answer: repair the network, or raise raft.heartbeat_ms and raft.election_ms above it",
+                self.config.member, m.name
+            )
+        })
+    }
+
+    /// Says that this host is not a member yet, and what it takes.
+    pub(super) fn outside(&self) -> String {
+        if self.not_taken_in.is_empty() {
+            return format!(
+                "{0} is not a member of the group yet, and no leader has answered it: vipctl status on another member says \
+                 whether there is one, and vipctl member add {0} --peer HOST:PORT there takes this host in",
+                self.config.member
+            );
+        }
+        format!("{}; until then this host is not a member", self.not_taken_in)
+    }
+}
+
+/// Names a member whose reports arrive, and whose peer port the leader does not reach.
+pub(super) fn deaf(m: &proto::Member) -> String {
+    let (host, port) = m.peer.rsplit_once(':').unwrap_or((&m.peer, ""));
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    format!(
+        "{} reports, but acknowledges nothing that the leader sends, so that it does not count for the quorum: open its peer \
+         port {} to the other members (nc -zv {host} {port} from another member shows whether it is)",
+        m.name, m.peer
+    )
+}
+
+/// Whether a problem says what to type.
+pub(super) fn names_a_command(problem: &str) -> bool {
+    ["vipctl ", "systemctl ", "aws ec2 ", "aws cloudtrail ", "nc "].iter().any(|tool| problem.contains(tool))
+}
+
+/// Names a member that could serve while no other does, and the order of an operator that keeps the VIP from it.
+pub(super) fn forgotten_order(
+    members: &[proto::Member],
+    owner: Option<&str>,
+    is_paused: bool,
+) -> Option<String> {
+    let serves =
+        |m: &&proto::Member| m.reachable && m.health == HEALTHY && m.not_eligible.is_empty() && !m.witness;
+    // An owner whose health is not known may serve.
+    let may_serve = |m: &proto::Member| m.reachable && m.health != "unhealthy" && m.not_eligible.is_empty();
+    let owner = members.iter().find(|m| Some(m.name.as_str()) == owner).filter(|m| !may_serve(m))?;
+    let could = |m: &proto::Member| format!("nobody serves the VIP, and {} could: ", m.name);
+    if let Some(free) = members.iter().filter(serves).find(|m| !m.drained) {
+        // The VIP moves there by itself, unless the group is paused. From an owner that is dead it moves all the same.
+        let is_held = is_paused && owner.reachable;
+        return is_held.then(|| format!("{}the group is paused; vipctl resume", could(free)));
+    }
+    let drained = members.iter().find(serves)?;
+    Some(format!("{}an operator has drained it; vipctl undrain {}", could(drained), drained.name))
+}
+
+/// Says that the VIP will move, and what it waits for.
+pub(super) fn held(w: &proto::Waiting, me: &Name) -> String {
+    let left = w.left_ms.div_ceil(1000);
+    format!(
+        "the VIP waits {left} s on {me} (policy.min_hold_s) before it goes back to {}: {}; vipctl transfer-leader --to {} \
+         moves it now",
+        w.to,
+        truncate(&w.reason),
+        w.to
+    )
+}
+
+/// Names a member that an unfinished change has left as a learner.
+pub(super) fn lingers(m: &proto::Member) -> Option<String> {
+    let age = m.learner_for_s?;
+    Some(format!(
+        "{} is a learner for {age} s, and no change is under way: vipctl member promote {}, or vipctl member remove {}",
+        m.name, m.name, m.name
+    ))
+}
+
+/// Problems with a member's file. The member goes on with its old configuration.
+pub(super) fn of_its_file(m: &proto::Member) -> Vec<String> {
+    let mut said = Vec::new();
+    if !m.config_refused.is_empty() {
+        said.push(format!(
+            "{} goes on with its old configuration: {}; correct the file there, then systemctl reload vipd",
+            m.name,
+            truncate(&m.config_refused)
+        ));
+    }
+    if !m.restart_for.is_empty() {
+        said.push(format!(
+            "{}: what its file says of {} takes a restart: systemctl restart vipd there, on the owner last",
+            m.name,
+            truncate(&m.restart_for.join(", "))
+        ));
+    }
+    said
+}
+
+/// Warns of a certificate that expires soon, measured by how long it lives.
+pub(super) fn expiry(m: &proto::Member) -> Option<String> {
+    let at = |text: &str| {
+        let ms = text.parse::<jiff::Timestamp>().ok()?.as_millisecond();
+        u64::try_from(ms).ok().map(WallMs)
+    };
+    let until = at(m.certificate_expires.as_deref()?)?;
+    // A member of an earlier version does not say: its certificate is taken for one that lives long.
+    let from = m.certificate_from.as_deref().and_then(at).unwrap_or(WallMs(0));
+    let (lifetime, now) = (Lifetime { from, until }, clock::wall());
+    lifetime.warning(now).map(|_| lifetime.renewal(&m.name, now))
+}

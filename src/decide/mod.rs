@@ -229,6 +229,7 @@ impl Engine {
                     out.push(Effect::Report(Notice::Orders { drained, paused }));
                 }
                 self.raft.last_index = self.raft.last_index.max(index);
+                self.routes.on_applied(now.time, &self.ledger, &ledger);
                 self.record_losses(now.time, &ledger);
                 self.relay.note_moves(now, &ledger, self.settings.relay_limit);
                 if ledger.owner() != Some(&self.settings.me) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::owning::SIGNATURE_LIVES;
 use super::plan::{in_sync, plan};
 use super::{Effect, Engine, Now, Stage};
+use crate::ledger::Ledger;
 use crate::model::route::{CloudError, ObservedRoutes, READ_DEADLINE, ROUTES_MAX};
 use crate::model::{RouteKey, RouteTableId, Time};
 use crate::mutant::{self, Mutant};
@@ -31,6 +32,8 @@ const READ_LOST: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5))
 pub(super) struct Routes {
     /// The newest successful read, and when it began.
     observed: Option<(Time, ObservedRoutes)>,
+    /// When this member learned of the newest claim, or that its move has reached every table.
+    moved: Time,
     /// When the read in progress began.
     asked: Option<Time>,
     /// When the next read is due.
@@ -46,6 +49,7 @@ impl Routes {
     pub(super) fn new(now: Time) -> Self {
         Self {
             observed: None,
+            moved: now,
             asked: None,
             next: now,
             read_error: None,
@@ -76,6 +80,14 @@ impl Routes {
         self.observed.as_ref().filter(|(asked, _)| *asked > since).map(|(_, observed)| observed)
     }
 
+    /// Notes whether the ledger says that routes have moved, which outdates the reads so far.
+    pub(super) fn on_applied(&mut self, now: Time, before: &Ledger, after: &Ledger) {
+        let progress = |ledger: &Ledger| (ledger.claim.as_ref().map(|c| c.epoch), ledger.is_in_sync());
+        if progress(before) != progress(after) {
+            self.moved = now;
+        }
+    }
+
     /// Notes why a route is not right. Returns whether it had no error before.
     pub(super) fn set_error(&mut self, route: RouteKey, why: String) -> bool {
         self.errors.insert(route, why).is_none()
@@ -103,6 +115,11 @@ impl Routes {
 impl Engine {
     pub fn observed(&self) -> Option<&ObservedRoutes> {
         self.routes.observed.as_ref().map(|(_, observed)| observed)
+    }
+
+    /// Whether [`observed`](Self::observed) was read after the newest move that the ledger shows.
+    pub fn is_observed_current(&self) -> bool {
+        self.routes.observed_since(self.routes.moved).is_some()
     }
 
     /// When the read in progress began.

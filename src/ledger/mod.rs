@@ -248,6 +248,11 @@ impl Ledger {
         self.claim.is_some() && self.moves.back().is_some_and(|m| !m.in_sync)
     }
 
+    /// Whether the owner has ended its move, and has read every route back as right.
+    pub fn is_in_sync(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.done) && !self.is_out_of_sync()
+    }
+
     pub fn owner(&self) -> Option<&Name> {
         self.claim.as_ref().map(|c| &c.member)
     }

@@ -160,6 +160,14 @@ impl Reports {
         least.filter(|_| of_this.len() == RECENT)
     }
 
+    /// Forgets the round trip to a member. A known round trip tells `status` that the member's peer port is open.
+    fn on_unanswered(&self, name: &str) {
+        self.heard.send_if_modified(|heard| {
+            let report = heard.values_mut().find(|(_, member)| member.name == name);
+            report.is_some_and(|(_, member)| member.round_trip_ms.take().is_some())
+        });
+    }
+
     /// Drops the report of a member whose process has ended. It counts as silent until it reports again, which takes a
     /// second if it is running after all.
     pub(super) fn forget(&self, name: &str) {
@@ -232,7 +240,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
                         }
                     }
                     Ok(_) => {}
-                    Err(error) => tracing::debug!(member = %node.name, %error, "report not delivered"),
+                    Err(error) => {
+                        tracing::debug!(member = %node.name, %error, "report not delivered");
+                        shared.reports.on_unanswered(&node.name);
+                    }
                 }
             }
         });

@@ -348,6 +348,16 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     let _ = events.send(address_event(vip, result)).await;
                 });
             }
+            Effect::RestoreAddress(vip) => {
+                let (net, events) = (self.adapters.addresses.clone(), self.adapters.events.clone());
+                runtime::spawn(async move {
+                    let result = net.restore(vip).await;
+                    if let Err(error) = &result {
+                        tracing::error!(%vip, %error, "the address could not be restored");
+                    }
+                    let _ = events.send(address_event(vip, result)).await;
+                });
+            }
             Effect::RemoveAddress(vip) => {
                 let (net, events) = (self.adapters.addresses.clone(), self.adapters.events.clone());
                 runtime::spawn(async move {
@@ -385,6 +395,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     }
                 });
             }
+            Effect::FallSilent { term, until } => self.adapters.group.fall_silent(term, until),
             Effect::Campaign { term, after } => {
                 let group = self.adapters.group.clone();
                 runtime::spawn(async move { group.campaign(term, after).await });

@@ -140,6 +140,32 @@ pub enum Mutant {
     ReportBeforeEnd,
     /// A new leader asks a member to take over that ignored an earlier transfer, and has not answered since.
     AskAgain,
+    /// A leader without a lease goes on sending heartbeats, so the others elect nobody.
+    Silence,
+    /// A vote counts only if it arrives within the shortest election timeout.
+    LateVote,
+    /// A member starts the next election as soon as its vote is saved.
+    ElectionPause,
+    /// A swap that failed is repeated only after a successful read.
+    RetryWithoutRead,
+    /// A read from before the last move counts for more than a swap that EC2 refused.
+    DistrustOldRead,
+    /// An owner without a lease counts and plans repairs.
+    RepairWithoutLease,
+    /// An owner stays although routes lead to nobody who serves.
+    Turns,
+    /// A member whose turn has failed gets the next one without a wait.
+    TurnBackoff,
+    /// An owner that reaches no target stays, although another voter hears one.
+    Detour,
+    /// A pause holds a failover that is half done.
+    FinishInPause,
+    /// A failback that has failed is repeated after `policy.min_hold_s`.
+    FailbackBackoff,
+    /// After a planned move has failed, a third member takes the VIP from an owner that is alive.
+    GiveBack,
+    /// Without a quorum, the last owner does not add its address again after a restart of its host.
+    RestoreAddress,
     /// The engine hears of a newer term two milliseconds late. This is no guard, so [`ALL`](Mutant::ALL) lacks it: it
     /// shows what `VoteShutsGate` is for.
     LateTerm,
@@ -214,6 +240,19 @@ impl Mutant {
         Mutant::HoldResets,
         Mutant::ReportBeforeEnd,
         Mutant::AskAgain,
+        Mutant::Silence,
+        Mutant::LateVote,
+        Mutant::ElectionPause,
+        Mutant::RetryWithoutRead,
+        Mutant::DistrustOldRead,
+        Mutant::RepairWithoutLease,
+        Mutant::Turns,
+        Mutant::TurnBackoff,
+        Mutant::Detour,
+        Mutant::FinishInPause,
+        Mutant::FailbackBackoff,
+        Mutant::GiveBack,
+        Mutant::RestoreAddress,
     ];
 }
 

@@ -1,7 +1,7 @@
 //! The VIP on this member's interface.
 //!
 //! The route decides who gets the clients' packets. The address decides only whether they are answered, so it is not a
-//! fence. Taking it needs a permit. A member that does not own the VIP keeps the address while a route leads here.
+//! fence. Taking it needs a permit, unless the last owner only restores it after a restart of its host. A member that does not own the VIP keeps the address while a route leads here.
 //! Nobody else answers the clients behind that route.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +35,10 @@ pub const ANSWERS_FOR: Duration = Duration::from_secs(1);
 
 /// How long a member that has lost the VIP waits for the new owner's report before it reads the routes itself.
 const READS_FOR_ITSELF: Duration = Duration::from_secs(1);
+
+/// How long the last owner waits for a quorum before it restores its address without one. A member that has just
+/// started learns of a newer owner within this time.
+const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Attempt {
@@ -108,6 +112,8 @@ enum AddressGoal {
     Have,
     /// Present addresses stay, and none is added.
     Keep,
+    /// As `Keep`, but the missing addresses to which a route leads are added without a permit.
+    Restore,
     /// As `Keep`, for connections that were opened here before a planned move, until the limit.
     Serve(Time),
     Remove,
@@ -249,17 +255,6 @@ impl Engine {
         self.settings.vips.iter().all(|vip| refused.contains(vip) || self.addresses.present.contains(vip))
     }
 
-    /// Whether this member can serve all clients as the owner.
-    pub(super) fn serves_all(&self) -> bool {
-        !self.fitness().is_unhealthy() && self.ineligible_apart_from_drain().is_none()
-    }
-
-    /// Whether this member can serve no client as the owner.
-    pub(super) fn serves_nobody(&self) -> bool {
-        let is_useless = self.fitness().is_unhealthy() && !self.serves_some();
-        is_useless || self.ineligible_apart_from_drain().is_some()
-    }
-
     /// How well this member would serve clients: HAProxy's health, unless the kernel refuses an address.
     pub fn fitness(&self) -> Health {
         match self.address_problem().filter(|_| !mutant::on(Mutant::LeaveWithoutAddress)) {
@@ -296,6 +291,10 @@ impl Engine {
         match self.address_goal(now) {
             AddressGoal::Have => self.add_addresses(now, out),
             AddressGoal::Keep => self.renew_addresses(now, out),
+            AddressGoal::Restore => {
+                self.renew_addresses(now, out);
+                self.restore_addresses(now, out);
+            }
             AddressGoal::Serve(until) => {
                 // A lifetime of `vip.lifetime_s` is shorter, and ends it by itself.
                 self.renew_addresses(now, out);
@@ -354,6 +353,22 @@ impl Engine {
         }
     }
 
+    /// A host that restarts loses the address. Without a quorum nobody can move the routes, so clients behind a route
+    /// that leads here are served by this member or by nobody.
+    fn restore_addresses(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let (Some(observed), None) = (self.observed(), &self.without_interface) else { return };
+        let routed =
+            observed.routes.iter().filter(|(_, target)| self.is_own(target)).map(|(route, _)| route.vip);
+        let missing: BTreeSet<Vip> = routed.filter(|vip| !self.addresses.present.contains(vip)).collect();
+        for vip in missing {
+            if self.addresses.may_try(now, vip) {
+                self.addresses.begin(now, vip, Attempt::Add);
+                out.push(Effect::RestoreAddress(vip));
+                out.push(Effect::Report(Notice::AddressRestored { vip }));
+            }
+        }
+    }
+
     fn remove_addresses(&mut self, now: Now, out: &mut Vec<Effect>) {
         let present: Vec<Vip> = self.addresses.present.iter().copied().collect();
         for vip in present.into_iter().filter(|vip| self.addresses.may_try(now, *vip)).collect::<Vec<_>>() {
@@ -399,7 +414,10 @@ impl Engine {
         }
         match (&self.stage, self.ledger.owner()) {
             (Stage::Owning(_), _) if self.permit(now.time).is_some() => AddressGoal::Have,
-            (Stage::Claiming(_), _) | (_, None) => AddressGoal::Keep,
+            (_, None) => AddressGoal::Keep,
+            (Stage::Claiming(_), _) if self.settings.on_quorum_loss != OnQuorumLoss::Hold => {
+                AddressGoal::Keep
+            }
             _ => self.goal_without_lease(now),
         }
     }
@@ -407,7 +425,9 @@ impl Engine {
     /// The goal if the newest claim is this member's own, but it has no permit.
     fn goal_without_lease(&self, now: Now) -> AddressGoal {
         if self.settings.on_quorum_loss == OnQuorumLoss::Hold {
-            return AddressGoal::Keep;
+            let has_waited = self.lease_end.is_some_and(|end| now.time.since(end) >= QUORUM_WAIT);
+            let restores = has_waited && !mutant::on(Mutant::RestoreAddress);
+            return if restores { AddressGoal::Restore } else { AddressGoal::Keep };
         }
         let is_over = self.lease_end.is_some_and(|end| now.time > end + self.settings.election_max);
         let no_other_leads = self.raft.leader.is_none_or(|l| l == self.settings.my_incarnation);
@@ -454,8 +474,11 @@ impl Engine {
     /// read.
     fn leads_here(&self, since: Time) -> Option<bool> {
         let observed = self.routes.observed_since(since)?;
-        let to_me = |to: &Observed| matches!(to, Observed::Active(Some(eni)) if Some(eni) == self.settings.eni.as_ref());
-        Some(observed.routes.values().any(to_me))
+        Some(observed.routes.values().any(|target| self.is_own(target)))
+    }
+
+    fn is_own(&self, target: &Observed) -> bool {
+        matches!(target, Observed::Active(Some(eni)) if Some(eni) == self.settings.eni.as_ref())
     }
 
     /// How long this member has waited for a read that shows whether it may remove its address. `None` if it does not

@@ -19,6 +19,8 @@ pub enum Cause {
     Ineligible,
     /// EC2 does not allow the owner to change every route.
     Permission,
+    /// Routes have led to nobody who serves for some seconds, and the owner could not change that.
+    Unserved,
     /// The owner is leaving the group.
     Membership,
     /// An operator asked for it.
@@ -35,7 +37,7 @@ const FAILBACK: &str = "failback: ";
 pub const ASKED: &str = "asked by an operator";
 
 impl Cause {
-    pub const ALL: [Cause; 9] = [
+    pub const ALL: [Cause; 10] = [
         Cause::Health,
         Cause::Stop,
         Cause::Drain,
@@ -43,6 +45,7 @@ impl Cause {
         Cause::Ec2,
         Cause::Ineligible,
         Cause::Permission,
+        Cause::Unserved,
         Cause::Membership,
         Cause::Operator,
     ];
@@ -57,6 +60,7 @@ impl Cause {
             Cause::Ec2 => "ec2",
             Cause::Ineligible => "not-eligible",
             Cause::Permission => "permission",
+            Cause::Unserved => "unserved",
             Cause::Membership => "membership",
             Cause::Operator => "operator",
         }
@@ -72,6 +76,7 @@ impl Cause {
             Cause::Ec2 => format!("{owner} does not reach EC2: {why}"),
             Cause::Ineligible => format!("{owner} may not own: {why}"),
             Cause::Permission => format!("{owner} may not change every route: {why}"),
+            Cause::Unserved => format!("clients are not served by {owner}: {why}"),
             Cause::Membership => format!("{owner} leaves the group"),
             Cause::Operator => ASKED.to_owned(),
         }
@@ -93,8 +98,21 @@ impl Cause {
         if is(Cause::Membership) || late(LEAVES_GROUP) {
             return Cause::Membership;
         }
-        let with_details = [Cause::Health, Cause::Failback, Cause::Ec2, Cause::Ineligible, Cause::Permission];
+        let with_details = [
+            Cause::Health,
+            Cause::Failback,
+            Cause::Ec2,
+            Cause::Ineligible,
+            Cause::Permission,
+            Cause::Unserved,
+        ];
         with_details.into_iter().find(|cause| starts(*cause)).unwrap_or(Cause::Operator)
+    }
+
+    /// The cause of a move; `None` if it was no switchover.
+    pub(super) fn of_move(moved: &Move) -> Option<Self> {
+        let from = moved.from.as_ref().filter(|_| moved.kind == Kind::Switchover)?;
+        Some(Self::of(from, &moved.reason))
     }
 }
 

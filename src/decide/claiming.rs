@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::candidates::TargetFilter;
-use super::leaving::HandoverReason;
+use super::capability::Doubts;
+use super::cause::Cause;
 use super::owning::{Marks, Owning};
 use super::plan::Budget;
 use super::proposal::Proposal;
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Stage};
-use crate::ledger::{Claim, Command};
-use crate::model::{Health, Name, Time};
+use crate::ledger::{Claim, Command, Handover};
+use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 
 /// How long the leader of a group that has restarted waits for a report of the owner. The members report to each other
@@ -21,6 +22,9 @@ const OWNER_WAIT: Duration = Duration::from_secs(2);
 /// restarts there within seconds. After that the owner's host counts as lost. This leader then claims the VIP all the
 /// same, because its health check may be wrong.
 const OWNER_RESTARTS: Duration = Duration::from_secs(5);
+
+/// Why a leader does not claim, and the members that it prefers as the owner.
+type Preference = (String, TargetFilter);
 
 #[derive(Debug)]
 pub(super) struct Claiming {
@@ -75,6 +79,9 @@ impl Engine {
         if !claiming.claim.is_due(now.time) || self.may_learn_of_owner(now, &claiming) || may_be_chosen {
             return Stage::Claiming(claiming);
         }
+        if self.awaits_owners_answer(now.time, &claiming) {
+            return Stage::Claiming(claiming);
+        }
         if let Some((reason, filter)) = self.reason_not_to_claim(now.time) {
             return self.yield_to(now, claiming, reason, filter, out);
         }
@@ -122,7 +129,7 @@ impl Engine {
     }
 
     /// Why this leader does not claim, and which members it prefers as the owner. `None` if it should claim.
-    fn reason_not_to_claim(&self, now: Time) -> Option<HandoverReason> {
+    fn reason_not_to_claim(&self, now: Time) -> Option<Preference> {
         let is_owner = self.ledger.owner() == Some(&self.settings.me);
         // In a pause the VIP stays with its owner, even if the owner is unhealthy.
         if is_owner && self.ledger.paused.is_some() && self.may_claim() {
@@ -138,31 +145,58 @@ impl Engine {
             let why = ineligible.unwrap_or_else(|| "the owner before the restart is running".to_owned());
             return Some((why, TargetFilter::Owner(owner.clone())));
         }
+        if let Some(owner) = self.owner_after_failed_handover() {
+            let why = "a planned move has failed, and the owner still has the connections".to_owned();
+            return Some((why, TargetFilter::Owner(owner)));
+        }
         if let Some(owner) = self.owner_serves_alone() {
             return Some(("only the previous owner serves clients".to_owned(), TargetFilter::Owner(owner)));
         }
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
-        let excluded = self.excluded_targets(now);
-        // A leader whose health is not known leaves the VIP to a member that is known to be healthy. It keeps the VIP
-        // if the previous owner chose it as the target.
-        let poor_health = match self.fitness() {
-            Health::Healthy | Health::NotChecked => None,
-            Health::Unknown(_) | Health::Absent(_) if self.was_chosen() => None,
-            Health::Unknown(why) | Health::Absent(why) => Some((why, TargetFilter::Healthy)),
-            Health::Unhealthy(why) => Some((why, self.healthier())),
-        };
-        let reasons = [self.prefers_reaching(), self.prefers_permitted(), poor_health];
-        let has_target = |(_, filter): &HandoverReason| self.best_except(filter.clone(), &excluded).is_some();
-        reasons.into_iter().flatten().find(has_target)
+        // A leader of unknown health leaves the VIP to a healthy member, unless the previous owner chose it. A denial is
+        // not doubted here, because no DryRun is sent during a move.
+        let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
+        let to = self.best_except(&filter, &self.excluded_targets(now))?;
+        Some((self.reason_to_prefer(&to, &filter), filter))
+    }
+
+    /// A handover that did not reach its target, and whose owner had no need to leave. This member gives the leadership
+    /// back only once for each, in case the owner cannot win an election.
+    fn failed_handover(&self) -> Option<&Handover> {
+        let (me, handover) = (&self.settings.me, self.ledger.handover.as_ref()?);
+        let was_optional =
+            matches!(Cause::of(&handover.from, &handover.reason), Cause::Failback | Cause::Operator);
+        let is_bystander = handover.from != *me && handover.to != *me;
+        let is_new = self.transfers.gave_back != Some(handover.term);
+        (was_optional && is_bystander && is_new && !mutant::on(Mutant::GiveBack)).then_some(handover)
+    }
+
+    /// The owner of a failed handover, if it is alive and no worse than this member. A claim of ours would be a failover,
+    /// and would reset the owner's connections.
+    fn owner_after_failed_handover(&self) -> Option<Name> {
+        let owner = &self.failed_handover()?.from;
+        let is_no_worse = self.capability(owner).grade() <= self.own_capability().grade();
+        let is_alive = self.raft.incarnation_of(owner).is_some_and(|id| self.has_answered(id));
+        (is_alive && is_no_worse && self.served_last(owner) && self.can_own_soon(owner))
+            .then(|| owner.clone())
+    }
+
+    /// Whether the owner of a failed handover may still show that it is alive. It does so by acknowledging our first
+    /// append.
+    fn awaits_owners_answer(&self, now: Time, claiming: &Claiming) -> bool {
+        let Some(Handover { from: owner, .. }) = self.failed_handover() else { return false };
+        let is_silent = self.raft.incarnation_of(owner).is_some_and(|id| !self.has_answered(id));
+        let may_answer = self.is_reachable(owner) && now.since(claiming.since) < self.settings.election_max;
+        is_silent && may_answer && self.served_last(owner)
     }
 
     /// The previous owner, if it still serves clients, and neither this member nor another fit one would. It may be cut
     /// off from EC2, because the routes already lead to it.
     fn owner_serves_alone(&self) -> Option<Name> {
         let nobody_else = (self.serves_nobody() || self.ineligible().is_some())
-            && self.best(TargetFilter::Fit).is_none()
+            && self.best(&TargetFilter::Fit).is_none()
             && !mutant::on(Mutant::TakeFromTheOnlyOne);
         let owner = self.ledger.owner().filter(|owner| nobody_else && self.can_own_soon(owner))?;
         self.served_last(owner).then(|| owner.clone())
@@ -217,7 +251,12 @@ impl Engine {
         out: &mut Vec<Effect>,
     ) -> Stage {
         let excluded = self.excluded_targets(now.time);
-        let to: Option<Name> = self.best_except(filter, &excluded).or_else(|| self.successor());
+        // An owner that has handed over to this member wants to be rid of the VIP, so it comes last.
+        let is_leaving = |name: &Name| self.was_chosen() && self.ledger.owner() == Some(name);
+        let place = |name: &Name| {
+            (!excluded.contains(name)).then(|| (self.capability(name).grade(), is_leaving(name)))
+        };
+        let to: Option<Name> = self.best_by(&filter, place).or_else(|| self.successor());
         if to.as_ref().is_some_and(|to| self.is_quarantined(to)) {
             // A member in quarantine would refuse the transfer, and after a transfer this leader cannot claim
             // in this term. So it waits. The quarantine ends within a lease, and a member that falls silent
@@ -232,6 +271,7 @@ impl Engine {
         match target {
             Some(id) => {
                 self.trigger(id, out);
+                self.transfers.gave_back = self.ledger.handover.as_ref().map(|handover| handover.term);
                 // The owner before a restart is preferred only once. If the leadership comes back to this
                 // member, it may claim the VIP itself.
                 self.past_leaders.stop_restoring();

@@ -335,6 +335,9 @@ pub enum Effect {
     /// Ask EC2 whether this member may make the swap, without making it.
     DryRun(Swap),
     AddAddress(Vip, Permit),
+    /// Add the address of the last owner, to which the routes still lead. It takes no client from anybody, so it needs
+    /// no permit.
+    RestoreAddress(Vip),
     RemoveAddress(Vip),
     /// Renew the kernel lifetime of an address that is present. It takes nothing, so it needs no permit.
     RenewAddress(Vip),
@@ -345,6 +348,11 @@ pub enum Effect {
     Relay(RelayPlan),
     /// Transfer Raft's leadership to this voter.
     Transfer(Incarnation),
+    /// Send no append of this term before `until`.
+    FallSilent {
+        term: Term,
+        until: Time,
+    },
     /// Ask for votes after this delay, because the leader of `term` has ended.
     Campaign {
         term: Term,
@@ -383,6 +391,8 @@ pub enum Refusal {
     Unreachable(Name),
     #[error("{0} reports, but acknowledges nothing that the leader sends")]
     Deaf(Name),
+    #[error("{0} cannot be elected: {1}")]
+    Disk(Name, DiskProblem),
     #[error("{0} is unhealthy: {1}")]
     Unhealthy(Name, String),
     #[error("{0} may not own: {1}")]
@@ -463,6 +473,7 @@ impl Refusal {
             | Refusal::NotVoter(_)
             | Refusal::Unreachable(_)
             | Refusal::Deaf(_)
+            | Refusal::Disk(..)
             | Refusal::Unhealthy(..)
             | Refusal::Ineligible(..)
             | Refusal::Denied(..)
@@ -515,8 +526,9 @@ impl Refusal {
                 "see whether its vipd runs and the peer port is open between the zones"
             }
             Refusal::Deaf(_) => {
-                "open its peer port to the other members (vipctl member list shows the address)"
+                "vipctl status names the cause: a slow link, a sick disk, or a peer port that is closed to the other members"
             }
+            Refusal::Disk(..) => "repair the volume of its data_dir, or name another member with --to",
             Refusal::Unhealthy(..) => "repair HAProxy there, or name another member with --to",
             Refusal::Ineligible(..) => "fix the named problem, or choose another member with --to",
             Refusal::Denied(..) => {
@@ -579,6 +591,10 @@ pub enum Notice {
         change: Change,
         outcome: Result<(), Refusal>,
     },
+    /// This leader has had no lease for some seconds, and pauses its heartbeats so that the others can elect.
+    FallingSilent {
+        term: Term,
+    },
     Claiming {
         term: Term,
     },
@@ -623,6 +639,10 @@ pub enum Notice {
         phases: Phases,
     },
     Released {
+        vip: Vip,
+    },
+    /// The last owner has no quorum, and adds the address because routes still lead to it.
+    AddressRestored {
         vip: Vip,
     },
     /// Something else removed the address from the owner. It is put back.

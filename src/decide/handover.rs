@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::candidates::TargetFilter;
 use super::claiming::Claiming;
+use super::leaving::Departure;
 use super::owning::Owning;
 use super::{
     Answer, Effect, Engine, Notice, Now, PROPOSAL_WAIT, RaftView, Refusal, Request, RequestId, RequestedBy,
@@ -60,6 +61,8 @@ pub(super) struct Transfers {
     triggered_in: Option<Term>,
     /// Members that were asked to take over, and have neither led nor acknowledged anything since.
     asked: BTreeSet<Incarnation>,
+    /// The term of the newest failed handover after which this member gave the leadership back to the owner.
+    pub(super) gave_back: Option<Term>,
 }
 
 impl Transfers {
@@ -134,7 +137,8 @@ impl Engine {
         let Request { id, deadline, .. } = *request;
         self.transfers.watching =
             Some(Watching { id, deadline, to: to.clone(), from_epoch: Some(owning.epoch) });
-        self.stage = self.begin_handover(now, owning, (to, filter), reason.to_owned(), out);
+        self.stage =
+            self.begin_handover(now, owning, Departure { to, filter, reason: reason.to_owned() }, out);
         Ok(())
     }
 
@@ -173,7 +177,7 @@ impl Engine {
             return Err(Refusal::Paused);
         }
         let Some(name) = to else {
-            let best = self.best(TargetFilter::Fit).ok_or_else(|| Refusal::Nobody(self.why_nobody()))?;
+            let best = self.best(&TargetFilter::Fit).ok_or_else(|| Refusal::Nobody(self.why_nobody()))?;
             return Ok((best, TargetFilter::Fit));
         };
         let filter = TargetFilter::Named(name.clone());
@@ -184,8 +188,7 @@ impl Engine {
         &mut self,
         now: Now,
         mut owning: Box<Owning>,
-        (to, filter): (Name, TargetFilter),
-        reason: String,
+        Departure { to, filter, reason }: Departure,
         out: &mut Vec<Effect>,
     ) -> Stage {
         owning.quiesce();
@@ -294,7 +297,7 @@ impl Engine {
         let members = self.raft.members();
         let asked =
             members.filter(|(id, _)| self.transfers.asked.contains(id)).map(|(_, m)| &m.name).collect();
-        let next = || self.best_except(TargetFilter::Any, &asked).or_else(|| self.best(TargetFilter::Any));
+        let next = || self.best_except(&TargetFilter::Any, &asked).or_else(|| self.best(&TargetFilter::Any));
         if let Some(to) = owner.or_else(next)
             && let Some(id) = self.raft.incarnation_of(&to)
         {

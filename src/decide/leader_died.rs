@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use super::capability::Service;
 use super::{Effect, Engine, Notice, Refusal, Role};
 use crate::model::{Member, Name, Term};
 
@@ -62,7 +63,7 @@ impl Engine {
     fn will_campaign(&self, name: &Name) -> bool {
         let campaigns_all_the_same = |objection: &Refusal| match objection {
             Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) => true,
-            Refusal::Unhealthy(name, _) => self.peer_serves_some(name),
+            Refusal::Unhealthy(name, _) => self.capability(name).service == Service::SomeVips,
             _ => false,
         };
         self.objections(name).iter().all(campaigns_all_the_same)

@@ -16,10 +16,14 @@
 //! [`Engine::step`] knows no clock, IO or randomness. The driver carries out its [`Effect`]s.
 
 mod address;
+mod backoff;
 mod candidates;
+mod capability;
 pub mod cause;
 mod claiming;
+mod elections;
 mod event;
+mod failback;
 mod handover;
 mod leader_died;
 mod lease;
@@ -27,17 +31,23 @@ mod leaving;
 mod membership;
 mod orders;
 mod owning;
+mod past_owners;
 mod permissions;
 mod permit;
 mod plan;
+mod presence;
 mod promise;
 mod proposal;
 mod reach;
 mod relay;
 mod routes;
 mod service;
+mod silence;
+mod stranded;
 #[cfg(test)]
 mod tests;
+mod turns;
+mod unconfirmed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +55,7 @@ use std::time::Duration;
 
 pub use crate::model::route::Fenced;
 pub use address::ANSWERS_FOR;
-pub use candidates::absent_after;
+pub use elections::Elections;
 pub use event::{
     Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
     RequestedBy, Role, Settings, TransferMode, Tunable, WhilePaused,
@@ -55,6 +65,7 @@ pub use membership::{Change, MEMBERS_MAX, MemberChange};
 pub use permissions::{Denied, Permission};
 pub use permit::{Gate, Permit};
 pub use plan::{Fix, plan};
+pub use presence::absent_after;
 pub use promise::{AppendVerdict, GIVE_UP, Promise};
 pub use relay::{HOLDS_RESETS_BEFORE, RelayPlan, RelayReport, RelayView, Remaining};
 
@@ -62,17 +73,19 @@ use crate::ledger::Ledger;
 use crate::model::{Disk, Epoch, Health, Incarnation, Name, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 use address::Addresses;
-use candidates::PastLeaders;
 use claiming::Claiming;
 use handover::{HandingOver, Transfers};
 use lease::Lease;
 use membership::Changing;
 use orders::Pending;
 use owning::Owning;
+use past_owners::PastOwners;
 use permissions::Permissions;
+use presence::PastLeaders;
 use reach::Reach;
 use relay::Relay;
 use routes::Routes;
+use silence::Silence;
 
 /// Makes the decisions of one member.
 #[derive(Debug)]
@@ -109,9 +122,8 @@ pub struct Engine {
     changing: Changing,
     /// The epoch of this member's claim, until the end of its move has been reported.
     moving: Option<Epoch>,
-    /// When each member last lost the VIP, as far as this process has seen it. Entries older than `min_hold` are
-    /// dropped.
-    lost: BTreeMap<Name, Time>,
+    past_owners: PastOwners,
+    silence: Silence,
 }
 
 #[allow(clippy::large_enum_variant, reason = "one is held, and it moves a few times a second")]
@@ -160,7 +172,8 @@ impl Engine {
             pending: Vec::new(),
             changing: Changing::new(now.time),
             moving: None,
-            lost: BTreeMap::new(),
+            past_owners: PastOwners::default(),
+            silence: Silence::default(),
         }
     }
 
@@ -177,6 +190,8 @@ impl Engine {
             Stage::HandingOver(handover) => self.stage = self.continue_handover(now, handover, &mut out),
             Stage::Transferred { since } => self.stage = self.wait_for_next_leader(now, since, &mut out),
         }
+        self.let_others_elect(now.time, &mut out);
+        self.forget_failed_turns();
         self.maintain_members(now, &mut out);
         self.report_move_ended(&mut out);
         self.watch(now, &mut out);
@@ -230,7 +245,7 @@ impl Engine {
                 }
                 self.raft.last_index = self.raft.last_index.max(index);
                 self.routes.on_applied(now.time, &self.ledger, &ledger);
-                self.record_losses(now.time, &ledger);
+                self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
                 self.relay.note_moves(now, &ledger, self.settings.relay_limit);
                 if ledger.owner() != Some(&self.settings.me) {
                     self.reach.lost_the_vip();
@@ -267,6 +282,7 @@ impl Engine {
         if before.membership != self.raft.membership {
             self.changing.membership_came(now);
             self.transfers.forget_removed(&self.raft);
+            self.past_owners.forget_removed(&self.raft);
         }
         self.past_leaders.on_raft_changed(&before, &self.raft, now.time, &self.settings);
         if let Some(leader) = self.raft.leader {
@@ -437,7 +453,7 @@ impl Engine {
             return None;
         }
         let mine = self.ineligible()?;
-        if self.best(self.others_that_may_own()).is_some() {
+        if self.best(&self.others_that_may_own()).is_some() {
             return None;
         }
         Some(format!("{}: {mine}; {}", self.settings.me, self.why_nobody()))

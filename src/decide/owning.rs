@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::candidates::TargetFilter;
 use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
+use super::unconfirmed::{Progress, Unconfirmed};
 use super::{Effect, Engine, Notice, Now, PROPOSAL_WAIT, Stage};
-use crate::ledger::{Claim, Command, Kind, Phases, REQUEST_IDS_KEPT};
+use crate::ledger::{Claim, Command, Kind, Ledger, Phases, REQUEST_IDS_KEPT};
 use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, Verb, create_command};
 use crate::model::{EniId, Epoch, Name, Observed, RouteKey, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
@@ -27,6 +27,17 @@ const MOVE_ENDS: Duration = Duration::from_secs(5);
 /// While there may be such a call, the routes are read often.
 pub(super) const SIGNATURE_LIVES: Duration = Duration::from_secs(15 * 60);
 
+/// How far a read may lag behind the true routes (FAULTS 42).
+pub(super) const READ_LAG: Duration = Duration::from_secs(15);
+
+/// For how long after a member has lost the VIP reads may show routes that lead to it: the next owner's swaps may take
+/// several attempts, and then the reads lag.
+const RECENT_LOSS: Duration = READ_LAG.saturating_mul(4);
+
+/// How long a failed swap waits for a read before it is repeated without one. A read may show that the route has to be
+/// created, or needs no swap.
+const READ_WAIT: Duration = Duration::from_secs(1);
+
 /// How long an owner waits after a handover was called off, before it starts another one by itself. A log
 /// that refuses entries does so at once, so without this pause the handovers would follow each other closely.
 const LEAVE_AGAIN: Duration = Duration::from_millis(100);
@@ -37,13 +48,20 @@ pub(super) struct Owning {
     pub(super) epoch: Epoch,
     pub(super) term: Term,
     pub(super) since: Time,
+    /// Whether this member lost the VIP so short a time ago that reads may still show its earlier routes.
+    is_back_soon: bool,
     marks: Marks,
     /// Swaps that a committed intent covers, and that were not tried yet.
     to_swap: Vec<Swap>,
     in_flight: BTreeSet<RouteKey>,
     /// When the newest attempt on each route ended. A read that began before proves nothing about that route.
     ended: BTreeMap<RouteKey, Time>,
+    pub(super) unconfirmed: Unconfirmed,
+    /// Since when some route has led to nobody who serves.
+    pub(super) stranded_since: Option<Time>,
     proposed: Option<Proposed>,
+    /// When the newest intent was proposed.
+    proposed_at: Time,
     /// Routes whose calls have all ended with a known outcome, if the ledger does not show it yet.
     settled: BTreeSet<RouteKey>,
     /// Routes with a call that ended without an answer. It may take effect until `Command::Calm`, so a later call on
@@ -76,7 +94,6 @@ pub(super) struct Owning {
 struct Proposed {
     serial: u64,
     swaps: Vec<Swap>,
-    at: Time,
 }
 
 impl Proposed {
@@ -135,11 +152,15 @@ impl Owning {
             epoch: claim.epoch,
             term: claim.term,
             since: now.time,
+            is_back_soon: is_back_soon(&engine.ledger, claim),
             marks: Marks { claimed: now.time, ..marks },
             to_swap: Vec::new(),
             in_flight: BTreeSet::new(),
             ended: BTreeMap::new(),
+            unconfirmed: Unconfirmed::default(),
+            stranded_since: None,
             proposed: None,
+            proposed_at: now.time,
             settled: BTreeSet::new(),
             unknown: BTreeSet::new(),
             moved: Proposal::new(now.time),
@@ -156,11 +177,11 @@ impl Owning {
             preferred: None,
             contention: Contention::default(),
         };
-        // If another member owned the VIP, the routes are swapped at once, without a read. Otherwise they are probably
-        // right already, and a read decides.
         let unsettled = &engine.ledger.unsettled;
         // The claim itself is the first intent. Its serial is 0.
         let is_intended = |route: &RouteKey| unsettled.get(route) == Some(&0);
+        // If another member owned the VIP, the routes are swapped at once, without a read. Otherwise they are probably
+        // right already, and a read decides.
         match claim.kind {
             Kind::Failover | Kind::Switchover => {
                 let routes = engine.managed_routes();
@@ -169,9 +190,31 @@ impl Owning {
             }
             Kind::First | Kind::Renewal => {
                 owning.settled.extend(unsettled.keys().filter(|route| is_intended(route)).cloned());
+                // If nobody has seen the routes right since the last move, they are swapped even if no read succeeds.
+                let routes = engine.managed_routes().into_iter().filter(|_| engine.ledger.is_out_of_sync());
+                routes.for_each(|route| owning.unconfirmed.on_not_accepted(route));
             }
         }
         owning
+    }
+
+    /// The routes whose swap is in flight, or is about to be.
+    pub(super) fn routes_under_way(&self) -> impl Iterator<Item = &RouteKey> {
+        self.in_flight.iter().chain(self.to_swap.iter().map(|swap| &swap.route))
+    }
+
+    /// Whether a read that began at `asked` says nothing about `route`, because a swap of it had not ended by then.
+    fn is_outdated(&self, route: &RouteKey, asked: Time) -> bool {
+        self.in_flight.contains(route) || self.ended.get(route).is_some_and(|ended| asked < *ended)
+    }
+
+    /// Whether a read that shows `route` leading here may be from before the last move. If EC2 has accepted no swap of
+    /// ours, such a read is no proof. The former owner would give up its address while the route still leads to it.
+    fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
+        let may_be_old = self.is_back_soon && now.since(self.since) < READ_LAG;
+        may_be_old
+            && self.unconfirmed.get(route) == Some(Progress::NotAccepted)
+            && !mutant::on(Mutant::DistrustOldRead)
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -186,7 +229,7 @@ impl Owning {
 
     /// Drops an intent that neither failed nor was applied. The next read proposes it again.
     pub(super) fn drop_lost_intent(&mut self, now: Now) {
-        self.proposed.take_if(|p| now.time.since(p.at) >= PROPOSAL_WAIT);
+        self.proposed.take_if(|_| now.time.since(self.proposed_at) >= PROPOSAL_WAIT);
     }
 
     /// Whether the pause before the next write of `route` ends soon, within `margin`.
@@ -224,9 +267,18 @@ impl Owning {
 
     /// Drops the swaps that have not begun. No more calls are made under this claim.
     pub(super) fn quiesce(&mut self) {
-        self.to_swap.clear();
+        self.to_swap.drain(..).for_each(|swap| self.unconfirmed.on_not_accepted(swap.route));
         self.proposed = None;
     }
+}
+
+/// Whether the member of `claim` lost the VIP shortly before it. The member's process may have restarted since, so this
+/// goes by the times in the ledger.
+fn is_back_soon(ledger: &Ledger, claim: &Claim) -> bool {
+    let mut losses = ledger.moves.iter().rev().filter(|moved| moved.from.as_ref() == Some(&claim.member));
+    losses
+        .next()
+        .is_some_and(|lost| Duration::from_millis(claim.at.0.saturating_sub(lost.at.0)) < RECENT_LOSS)
 }
 
 impl Engine {
@@ -243,31 +295,49 @@ impl Engine {
         self.intent_applied(&mut o);
         // A handover closes the gate in this step, and the fence would stop swaps of the same step. So the
         // handover is decided first.
+        self.time_outage(now.time, &mut o);
         let may_leave = now.time >= o.leave_at && self.has_lease(now.time);
-        if may_leave && (self.ledger.paused.is_none() || mutant::on(Mutant::StayInPause)) {
-            let is_tried = self.tries_denied_table(&o);
-            let reasons = self.reasons_to_leave();
-            for (reason, filter) in
-                reasons.filter(|(_, filter)| *filter != TargetFilter::Permitted || !is_tried)
-            {
-                if let Some(to) = self.handover_target(now.time, &filter) {
-                    return self.begin_handover(now, o, (to, filter), reason, out);
-                }
-            }
+        if may_leave && let Some(departure) = self.departure(now.time, &mut o) {
+            return self.begin_handover(now, o, departure, out);
         }
-        if may_leave && let Some((to, reason)) = self.fails_back(now, &mut o) {
-            return self.begin_handover(now, o, (to, TargetFilter::Healthy), reason, out);
-        }
+        self.repeat_failed_swaps(now, &mut o, out);
         self.swap(now, &mut o, out);
         self.record_what_ended(now, &mut o, out);
         Stage::Owning(o)
     }
 
-    /// Whether this owner is changing a route in a table that EC2 denied it before. The answer shows whether it still
-    /// does.
-    fn tries_denied_table(&self, o: &Owning) -> bool {
-        let mut tried = o.in_flight.iter().chain(o.to_swap.iter().map(|swap| &swap.route));
-        tried.any(|route| self.permissions.is_denied(&route.table))
+    /// Repeats the swaps that EC2 has not accepted, without waiting for a read. EC2 throttles reads and changes
+    /// separately, and a swap is idempotent.
+    fn repeat_failed_swaps(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
+        if o.unconfirmed.is_empty()
+            || o.is_busy()
+            || !self.has_lease(now.time)
+            || mutant::on(Mutant::RetryWithoutRead)
+        {
+            return;
+        }
+        let is_due = |route: &&RouteKey| {
+            let ended = o.ended.get(*route).unwrap_or(&o.since).max(&o.proposed_at);
+            now.time.since(*ended) >= READ_WAIT && o.backoff.allows(route, now.time)
+        };
+        let due = o.unconfirmed.not_accepted().filter(is_due);
+        let swaps = due.filter_map(|route| self.first_swap(route)).take(ROUTES_MAX).collect();
+        self.propose_swaps(now, o, swaps, out);
+    }
+
+    /// Proposes the intent that has to be committed before these swaps.
+    fn propose_swaps(&self, now: Now, o: &mut Owning, swaps: Vec<Swap>, out: &mut Vec<Effect>) {
+        if swaps.is_empty() {
+            return;
+        }
+        o.proposed_at = now.time;
+        if mutant::on(Mutant::Intent) {
+            return o.to_swap.extend(swaps);
+        }
+        let serial = self.ledger.claim.as_ref().map_or(0, |c| c.serial) + 1;
+        let routes = swaps.iter().map(|s| s.route.clone()).collect();
+        out.push(Effect::Propose(Command::Intent { epoch: o.epoch, serial, routes }));
+        o.proposed = Some(Proposed { serial, swaps });
     }
 
     fn intent_applied(&self, o: &mut Owning) {
@@ -377,6 +447,11 @@ impl Engine {
             return;
         }
         o.ended.insert(swap.route.clone(), now.time);
+        if matches!(outcome, Outcome::Done { .. }) {
+            o.unconfirmed.on_accepted(swap.route.clone());
+        } else {
+            o.unconfirmed.on_not_accepted(swap.route.clone());
+        }
         match outcome {
             Outcome::Done { request_id } => {
                 o.settled.insert(swap.route.clone());
@@ -441,19 +516,28 @@ impl Engine {
         all_right: bool,
         out: &mut Vec<Effect>,
     ) {
-        // The read says nothing about a route whose swap is in flight, or ended after the read began.
-        let stale = |o: &Owning, r: &RouteKey| {
-            o.in_flight.contains(r) || o.ended.get(r).is_some_and(|at| asked < *at)
+        let is_doubtful =
+            |route: &RouteKey| o.is_outdated(route, asked) || o.distrusts_read_of(route, now.time);
+        let doubtful: BTreeSet<RouteKey> =
+            fixes.iter().map(|(route, _)| route).filter(|route| is_doubtful(route)).cloned().collect();
+        let needs_swap = |(route, fix): &&(RouteKey, Fix)| match fix {
+            Fix::Swap(_) => true,
+            Fix::None => doubtful.contains(route),
+            Fix::Missing => false,
         };
-        let is_settled = !o.is_busy() && fixes.iter().all(|(r, _)| !stale(o, r));
-        o.in_sync = all_right && is_settled;
-        o.has_to_correct = !is_settled || fixes.iter().any(|(_, fix)| matches!(fix, Fix::Swap(_)));
+        let open: BTreeSet<&RouteKey> = fixes.iter().filter(needs_swap).map(|(route, _)| route).collect();
+        o.unconfirmed.retain(|route| open.contains(route));
+        o.has_to_correct = o.is_busy() || !open.is_empty();
+        o.in_sync = all_right && !o.has_to_correct;
         if o.in_sync && o.marks.verified.is_none() {
             o.marks.verified = Some(now.time);
         }
+        // Without a lease another member may own the VIP, and the routes are right to lead to it.
+        let may_repair = self.has_lease(now.time) || mutant::on(Mutant::RepairWithoutLease);
         let mut swaps = Vec::new();
         for (route, fix) in fixes {
             match fix {
+                Fix::None if o.distrusts_read_of(&route, now.time) => {}
                 Fix::None => {
                     self.routes.clear_error(&route);
                     o.contention.right(&route);
@@ -465,35 +549,32 @@ impl Engine {
                         out.push(Effect::Report(Notice::RouteMissing { route, words }));
                     }
                 }
-                Fix::Swap(swap) => {
-                    if !stale(o, &route) && o.contention.wrong(&route, now.time) {
-                        out.push(Effect::Report(Notice::Contended {
-                            route: route.clone(),
-                            times: Contention::MANY,
-                        }));
-                    }
-                    if !stale(o, &route) && o.backoff.allows(&route, now.time) {
+                Fix::Swap(swap) if may_repair && !o.is_outdated(&route, asked) => {
+                    o.unconfirmed.on_read_wrong(&route);
+                    if o.backoff.allows(&route, now.time) {
                         swaps.push(swap);
                     }
+                    if o.contention.wrong(&route, now.time) {
+                        out.push(Effect::Report(Notice::Contended { route, times: Contention::MANY }));
+                    }
                 }
+                Fix::Swap(_) => {}
             }
         }
         self.routes.set_contended(o.contention.contended(now.time));
+        if !o.is_busy() {
+            self.repair(now, o, swaps, out);
+        }
+    }
+
+    /// Proposes the swaps that a read has called for. A swap of a route that was right before counts as a repair.
+    fn repair(&mut self, now: Now, o: &mut Owning, mut swaps: Vec<Swap>, out: &mut Vec<Effect>) {
         // An intent is one log entry. The next read finds the remaining routes.
         swaps.truncate(ROUTES_MAX);
-        if swaps.is_empty() || o.is_busy() {
-            return;
-        }
         for swap in swaps.iter().filter(|s| o.was_in_sync.contains(&s.route)) {
             self.routes.count_repair();
             out.push(Effect::Report(Notice::Repair { swap: swap.clone() }));
         }
-        if mutant::on(Mutant::Intent) {
-            return o.to_swap.extend(swaps);
-        }
-        let serial = self.ledger.claim.as_ref().map_or(0, |c| c.serial) + 1;
-        let routes = swaps.iter().map(|s| s.route.clone()).collect();
-        out.push(Effect::Propose(Command::Intent { epoch: o.epoch, serial, routes }));
-        o.proposed = Some(Proposed { serial, swaps, at: now.time });
+        self.propose_swaps(now, o, swaps, out);
     }
 }

@@ -7,13 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::candidates::TargetFilter;
-use super::cause::Cause;
-use super::leaving::HandoverReason;
 use super::reach::REPORT_AGE;
 use super::{Effect, Engine, Notice, Now, Peer, Stage};
 use crate::model::route::{CloudError, Swap};
-use crate::model::{Name, RouteTableId, Time};
+use crate::model::{RouteTableId, Time};
 use crate::mutant::{self, Mutant};
 
 /// How often a member sends a DryRun. It counts against the account's budget of changes, which a move needs.
@@ -140,6 +137,14 @@ impl Permissions {
         self.known.get(table).is_some_and(|right| right.denied.is_some())
     }
 
+    /// Whether EC2 has allowed `peer` every table that it denies us, and has done so after the denial.
+    pub(super) fn are_granted_to(&self, peer: &Peer) -> bool {
+        let is_granted = |(table, denied): (&RouteTableId, &Denied)| {
+            peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_AGE)
+        };
+        self.denials().all(is_granted)
+    }
+
     fn denials(&self) -> impl Iterator<Item = (&RouteTableId, &Denied)> {
         self.known.iter().filter_map(|(table, right)| Some((table, right.denied.as_ref()?)))
     }
@@ -157,12 +162,6 @@ impl Engine {
         let more = self.permissions.denials().count() - 1;
         let more = if more > 0 { format!(" (and {more} more tables)") } else { String::new() };
         Some(format!("{}{more}", first.why))
-    }
-
-    /// If EC2 denies this member a table, a member that may change all of them is a better owner.
-    pub(super) fn prefers_permitted(&self) -> Option<HandoverReason> {
-        let why = self.denial()?;
-        Some((Cause::Permission.words(&self.settings.me, &why), TargetFilter::Permitted))
     }
 
     /// The denied table to check next, if the policy may have been corrected since EC2 last denied this member
@@ -194,29 +193,6 @@ impl Engine {
         let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner))?;
         let mut unchecked = owner.denied.keys().filter(|table| self.permissions.needs_check(self.now, table));
         unchecked.find(|table| self.managed_tables().contains(table))
-    }
-
-    /// EC2 denies this member a table whose clients nobody serves. Once this member has changed the routes that it may,
-    /// the VIP goes to a member that may change that table. Tables that the next owner may not change keep pointing at
-    /// this member, which goes on serving them.
-    pub(super) fn prefers_repair(&self) -> Option<HandoverReason> {
-        let why = self.denial()?;
-        let is_due =
-            self.claim_done() && self.has_stranded_tables() && !mutant::on(Mutant::LeaveForDeniedTable);
-        if !is_due {
-            return None;
-        }
-        Some((Cause::Permission.words(&self.settings.me, &why), TargetFilter::CanRepair))
-    }
-
-    /// Whether EC2 has allowed `name` everything that it denies this member, and has done so later. If the policy is
-    /// wrong for all members, a move would change nothing.
-    pub(super) fn is_permitted(&self, name: &Name) -> bool {
-        let Some(peer) = self.peers.get(name) else { return false };
-        let newer = |(table, denied): (&RouteTableId, &Denied)| {
-            peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_AGE)
-        };
-        self.permissions.denials().all(newer)
     }
 
     pub(super) fn on_dry_run_ended(

@@ -3,9 +3,6 @@
 
 use std::time::Duration;
 
-use super::candidates::TargetFilter;
-use super::cause::Cause;
-use super::leaving::HandoverReason;
 use super::{Engine, Now, Peer};
 use crate::model::route::{CloudError, ObservedRoutes};
 use crate::model::{EniId, Name, Observed, Time};
@@ -65,6 +62,11 @@ impl Reach {
         self.lost.as_ref().filter(|l| l.reads >= FAILED_READS)
     }
 
+    /// When this member lost EC2; `None` if it reaches EC2.
+    pub(super) fn lost_at(&self) -> Option<Time> {
+        self.cut_off().map(|lost| lost.since)
+    }
+
     /// EC2 does not know the interface, or a route to it is a black hole.
     pub(super) fn interface_gone(&mut self, now: Time, eni: &EniId, why: &str) {
         self.no_interface = Some((now, format!("its network interface {eni} is gone: {why}")));
@@ -110,20 +112,6 @@ impl Engine {
     /// When EC2 last answered this member.
     pub fn reached(&self) -> Option<Time> {
         self.reach.seen
-    }
-
-    /// If EC2 does not answer this member, a member that it answers is a better owner.
-    pub(super) fn prefers_reaching(&self) -> Option<HandoverReason> {
-        let lost = self.reach.cut_off()?;
-        let reason = Cause::Ec2.words(&self.settings.me, &lost.why);
-        Some((reason, TargetFilter::ReachesEc2 { since: lost.since }))
-    }
-
-    /// Whether EC2 answered `name` after this member had lost EC2. An earlier answer proves nothing: EC2 may be down
-    /// for everybody by now.
-    pub(super) fn reaches(&self, name: &Name, since: Time) -> bool {
-        let newer = |p: &Peer| p.reached.is_some_and(|at| at > since + REPORT_AGE);
-        self.peers.get(name).is_some_and(|p| p.cut_off.is_none() && newer(p))
     }
 
     /// Notes the report of another member. An owner that has lost EC2 has to know which members reach it, so this

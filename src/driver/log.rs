@@ -85,6 +85,12 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Notice::MembersChanged { change, outcome: Err(why) } => {
                 tracing::warn!(?change, %why, "the members have not changed")
             }
+            Notice::FallingSilent { term } => {
+                tracing::warn!(%term, "no quorum acknowledges this leader in time: pausing its heartbeats, so that the others can elect another one");
+            }
+            Notice::AddressRestored { vip } => {
+                tracing::warn!(%vip, "no quorum, and routes still lead to this member: adding the address again");
+            }
             Notice::Claiming { term } => tracing::info!(%term, "elected: claiming the VIP"),
             Notice::LeaderDied { term, place } => {
                 tracing::info!(%term, place, "the leader's process has ended: asking for votes");

@@ -125,6 +125,10 @@ impl Addresses {
 impl Interface for Addresses {
     /// Adopts an address that exists, and restarts its lifetime. One attempt, within a second.
     async fn add(&self, vip: Vip, _permit: &Permit) -> Result<(), NetError> {
+        self.restore(vip).await
+    }
+
+    async fn restore(&self, vip: Vip) -> Result<(), NetError> {
         ask(|handle| async move {
             let index = find_interface(&handle, &self.0.interface).await?;
             fault!(wait "net.add");

@@ -33,6 +33,9 @@ pub trait Interface: Clone + Send + Sync + 'static {
     /// Adds the address, or adopts it if it exists. Taking an address needs a permit.
     fn add(&self, vip: Vip, permit: &Permit) -> impl Future<Output = Result<(), NetError>> + Send;
 
+    /// Adds the address without a permit, on the last owner's host after a restart. The routes lead there already.
+    fn restore(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;
+
     /// Renews the kernel lifetime of an address. Ok if the address does not exist. This takes nothing, so it needs no
     /// permit.
     fn renew(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;

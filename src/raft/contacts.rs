@@ -1,12 +1,14 @@
-//! When this member last heard a leader, campaigned, and was answered.
+//! When this member last heard a leader, campaigned, and was answered, and when it may speak again.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use crate::clock;
-use crate::decide::{RaftView, Role};
-use crate::model::{Incarnation, Time};
+use crate::decide::{Elections, RaftView, Role};
+use crate::model::{Incarnation, Term, Time};
+use crate::runtime;
 
 /// Times are nanoseconds on CLOCK_BOOTTIME.
 pub(super) struct Contacts {
@@ -18,21 +20,46 @@ pub(super) struct Contacts {
     led_since: AtomicU64,
     /// When each incarnation last acknowledged an append.
     answers: Mutex<BTreeMap<Incarnation, Time>>,
+    elections: Mutex<Elections>,
+    /// This member sends no append of this term before this time.
+    silence: Mutex<(Term, Time)>,
 }
 
-impl Default for Contacts {
-    fn default() -> Self {
+impl Contacts {
+    pub(super) fn new(election_min: Duration) -> Self {
         Self {
             heard: AtomicU64::new(0),
             campaigned: AtomicU64::new(0),
             led_since: AtomicU64::new(u64::MAX),
             answers: Mutex::default(),
+            elections: Mutex::new(Elections::new(election_min)),
+            silence: Mutex::default(),
         }
     }
-}
 
-impl Contacts {
+    fn elections(&self) -> MutexGuard<'_, Elections> {
+        self.elections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_vote_saved(&self, term: Term) {
+        self.elections().on_vote_saved(term, clock::now(), runtime::random_u64());
+    }
+
+    pub(super) fn may_start_election(&self) -> bool {
+        self.elections().may_start(clock::now())
+    }
+
+    pub(super) fn fall_silent(&self, term: Term, until: Time) {
+        *self.silence.lock().unwrap_or_else(PoisonError::into_inner) = (term, until);
+    }
+
+    pub(super) fn is_silent_in(&self, term: Term) -> bool {
+        let (silent_term, until) = *self.silence.lock().unwrap_or_else(PoisonError::into_inner);
+        term == silent_term && clock::now() < until
+    }
+
     pub(super) fn note_heard(&self) {
+        self.elections().on_leader_known();
         self.heard.store(clock::now().as_nanos(), Ordering::Relaxed);
     }
 
@@ -62,6 +89,7 @@ impl Contacts {
         if !led(view) {
             self.led_since.store(u64::MAX, Ordering::Relaxed);
         } else if !led(before) || before.term != view.term {
+            self.elections().on_leader_known();
             self.led_since.store(clock::now().as_nanos(), Ordering::Relaxed);
         }
     }

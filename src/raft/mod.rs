@@ -17,6 +17,7 @@ mod beat;
 mod change;
 pub mod codec;
 mod contacts;
+mod deadline;
 mod form;
 mod forwarded;
 #[cfg(any(test, fuzzing))]
@@ -253,7 +254,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             gate,
             events,
             reports: Reports::default(),
-            contacts: Contacts::default(),
+            contacts: Contacts::new(config.timing.election_min),
             promise: Mutex::default(),
             lifelines: Registry::default(),
             quarantine: Quarantine::new(config.timing.lease() + config.timing.margin()),
@@ -464,6 +465,11 @@ impl Group {
     pub async fn transfer(&self, to: Incarnation) -> Result<(), ProposeError> {
         fault!(wait "raft.transfer", error(e) => return Err(ProposeError::Raft(e.to_string())));
         self.raft.trigger().transfer_leader(to.0).await.map_err(|e| ProposeError::Raft(e.to_string()))
+    }
+
+    /// Sends no append of `term` before `until`.
+    pub fn fall_silent(&self, term: Term, until: Time) {
+        self.shared.contacts.fall_silent(term, until);
     }
 
     /// Asks for votes after the delay `after`, because the leader of `term` has ended.

@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -13,6 +14,7 @@ use openraft::raft::{
 
 use super::Shared;
 use super::codec::{SnapshotPush, TransferAnswer, Wire, in_reach};
+use super::deadline::own_deadline;
 use super::links::Carrier;
 use super::types::{Node, Snapshot, TypeConfig, Vote};
 use crate::clock;
@@ -20,6 +22,9 @@ use crate::decide::Event;
 use crate::model::{Incarnation, Term};
 use crate::mutant::{self, Mutant};
 use crate::proto;
+
+/// How long a candidate waits for a vote. The voter syncs its vote first, and may have an earlier sync to finish.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Makes a [`Network`] for each member.
 pub(super) struct Factory(pub(super) Arc<Shared>);
@@ -93,15 +98,15 @@ impl Network {
         Ok(())
     }
 
-    /// Makes one call within the time that openraft allows. A later answer would be worth nothing.
-    async fn call<T, F, Fut>(&self, option: &RPCOption, call: F) -> Rpc<T>
+    /// Makes one call within `timeout`.
+    async fn call<T, F, Fut>(&self, timeout: Duration, call: F) -> Rpc<T>
     where
         F: FnOnce(proto::peer_client::PeerClient<Carrier>) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
     {
         // A member may get another address. openraft goes on with the network that it has.
         let node = self.shared.node(self.to).unwrap_or_else(|| self.node.clone());
-        self.shared.links.call(&node.name, &node.peer, option.hard_ttl(), call).await.map_err(unreachable)
+        self.shared.links.call(&node.name, &node.peer, timeout, call).await.map_err(unreachable)
     }
 }
 
@@ -114,11 +119,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
         let (vote, term) = (rpc.vote, Term(rpc.vote.leader_id.term));
+        if self.shared.contacts.is_silent_in(term) {
+            return Err(unreachable("this leader has no lease, and lets the others elect"));
+        }
         let mut request = rpc.to_proto().map_err(unreachable)?;
         request.envelope = self.envelope();
         let sent = clock::now();
         fault!(wait "peer.append.send", error(e) => return Err(unreachable(e)));
-        let response = self.call(&option, |mut c| async move { c.append(request).await }).await?;
+        let response = self.call(option.hard_ttl(), |mut c| async move { c.append(request).await }).await?;
         fault!(wait "peer.append.answer", error(e) => return Err(unreachable(e)));
         let sent = if mutant::on(Mutant::SendTime) { clock::now() } else { sent };
         let granted = match response.granted_ms {
@@ -126,7 +134,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             _ if mutant::on(Mutant::GrantedLength) => self.shared.lease_ms,
             ms => ms,
         };
-        let granted = std::time::Duration::from_millis(granted);
+        let granted = Duration::from_millis(granted);
         self.shared.hear_saved(self.to, response.saved);
         let response = AppendEntriesResponse::from_proto(response).map_err(unreachable)?;
         if let AppendEntriesResponse::HigherVote(theirs) = &response {
@@ -146,10 +154,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         // openraft has saved this vote. From now on appends of earlier leaders are not acknowledged.
-        self.shared.promise().vote(Term(rpc.vote.leader_id.term));
+        let term = Term(rpc.vote.leader_id.term);
+        self.shared.promise().vote(term);
+        self.shared.contacts.note_vote_saved(term);
         let request = self.to_vote_request(&rpc, false)?;
         fault!(wait "peer.vote.send", error(e) => return Err(unreachable(e)));
-        let response = self.call(&option, |mut c| async move { c.vote(request).await }).await?;
+        let timeout = if mutant::on(Mutant::LateVote) {
+            option.hard_ttl()
+        } else {
+            VOTE_TIMEOUT.max(option.hard_ttl())
+        };
+        let response = own_deadline(self.call(timeout, |mut c| async move { c.vote(request).await })).await?;
         fault!(wait "peer.vote.answer", error(e) => return Err(unreachable(e)));
         self.check_vote(&rpc, &response)?;
         let response = VoteResponse::from_proto(response).map_err(unreachable)?;
@@ -162,9 +177,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        // Every election after a timeout begins with a pre-vote, so this is where it can be held back.
+        if !self.shared.contacts.may_start_election() {
+            return Err(unreachable("this member pauses after an election that brought no leader"));
+        }
         let request = self.to_vote_request(&rpc, true)?;
         fault!(wait "peer.pre-vote.send", error(e) => return Err(unreachable(e)));
-        let response = self.call(&option, |mut c| async move { c.pre_vote(request).await }).await?;
+        let response = self.call(option.hard_ttl(), |mut c| async move { c.pre_vote(request).await }).await?;
         self.check_vote(&rpc, &response)?;
         let response = VoteResponse::from_proto(response).map_err(unreachable)?;
         check_term(&rpc.vote, &response.vote)?;
@@ -183,7 +202,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let mut request = push.to_proto().map_err(|e| failed(e.to_string()))?;
         request.envelope = self.envelope();
         fault!(wait "peer.snapshot.send", error(e) => return Err(failed(e.to_string())));
-        let call = self.call(&option, |mut c| async move { c.snapshot(request).await });
+        let call = self.call(option.hard_ttl(), |mut c| async move { c.snapshot(request).await });
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -202,7 +221,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let mut request = rpc.to_proto().map_err(unreachable)?;
         request.envelope = self.envelope();
         fault!(wait "peer.transfer.send", error(e) => return Err(unreachable(e)));
-        let response = self.call(&option, |mut c| async move { c.transfer(request).await }).await?;
+        let response = self.call(option.hard_ttl(), |mut c| async move { c.transfer(request).await }).await?;
         match TransferAnswer::from_proto(response).map_err(unreachable)? {
             TransferAnswer::Accepted => Ok(Ok(())),
             TransferAnswer::Refused(why) => Err(unreachable(why)),
@@ -211,7 +230,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
 
     /// How long replication to a silent member pauses. Heartbeats have their own clock (`beat.rs`).
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(std::time::Duration::from_millis(50))))
+        Some(Backoff::new(std::iter::repeat(Duration::from_millis(50))))
     }
 }
 

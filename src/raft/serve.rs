@@ -291,6 +291,7 @@ impl Peer for PeerService {
             let term = Term(response.vote.leader_id.term);
             self.0.gate.voted(term);
             self.0.promise().vote(term);
+            self.0.contacts.note_vote_saved(term);
             // An append may have been acknowledged while openraft handled the vote.
             response.vote_granted = self.is_free(ended, transfer);
         }

@@ -17,7 +17,7 @@ openraft::declare_raft_types!(
         Node = Node,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = crate::runtime::Runtime,
+        AsyncRuntime = super::deadline::RaftRuntime,
 );
 
 /// One incarnation, as the membership describes it. The fields after the address are newer than the first groups, so

@@ -167,7 +167,7 @@ impl View<'_> {
             relay: self.relay(),
             resets_connections: None,
             unfit: None,
-            haproxy_absent: matches!(d.health(), Health::Absent(_)),
+            haproxy_absent: matches!(fitness, Health::Absent(_)),
             healthy_peers: d.healthy_peers().map(ToString::to_string).collect(),
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),

@@ -156,6 +156,10 @@ impl SimInterface {
 
 impl Interface for SimInterface {
     async fn add(&self, vip: Vip, _: &Permit) -> Result<(), NetError> {
+        self.restore(vip).await
+    }
+
+    async fn restore(&self, vip: Vip) -> Result<(), NetError> {
         runtime::sleep(TAKES).await;
         if self.refuses(vip) {
             self.lock().refusals += 1;

@@ -134,6 +134,19 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::ReadAfterOutdated => (stories::none, &[upkeep::RELEASED]),
         Mutant::NotFoundIsChecked => (stories::none, &[upkeep::CHECKED]),
         Mutant::WaitForWholeRead => (chaos::by_hand, &[SERVED]),
+        Mutant::Silence
+        | Mutant::LateVote
+        | Mutant::ElectionPause
+        | Mutant::RetryWithoutRead
+        | Mutant::DistrustOldRead
+        | Mutant::RepairWithoutLease
+        | Mutant::Turns
+        | Mutant::TurnBackoff
+        | Mutant::Detour
+        | Mutant::FinishInPause
+        | Mutant::FailbackBackoff
+        | Mutant::GiveBack
+        | Mutant::RestoreAddress => (stories::none, &[SERVED]),
         Mutant::RelayLimit => (stories::none, &["after healing route = owner = address"]),
         Mutant::OwnerKeepsLimit => (stories::none, &["an owner's address has no limit"]),
         Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),

@@ -380,7 +380,8 @@ fn a_host_that_was_repaired_adds_the_address_at_once() {
 
 #[test]
 fn a_host_whose_kernel_refuses_the_address_again_and_again_is_tried_ever_more_rarely() {
-    let mut w = World::steady();
+    // Time passes without a lease, and with `hold` the member would try to restore the address meanwhile.
+    let mut w = World::steady_with(|s| s.on_quorum_loss = OnQuorumLoss::Release);
     w.peer("b", |p| p.reachable = false);
     w.peer("c", |p| p.reachable = false);
     for minutes in [10, 20, 40, 60, 60] {
@@ -662,10 +663,31 @@ fn fault_88_hold_renews_the_kernel_lifetime_of_what_is_there_and_adds_nothing() 
     w.forget();
     w.run(secs(20));
     assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (0, 10), "without a lease nothing is taken");
+    w.routes_lead_to("eni-b");
+    w.run(secs(10));
     w.addresses(&[]);
     w.forget();
     w.run(secs(20));
     assert_eq!((w.told(is_add).len(), w.told(is_renewal).len()), (0, 0));
+}
+
+#[test]
+fn a_restarted_owner_without_a_quorum_restores_the_address_that_routes_lead_to() {
+    use OnQuorumLoss::{Hold, Release};
+    let cases = [
+        ("a", "eni-a", Hold, true),
+        ("a", "eni-b", Hold, false),
+        ("b", "eni-a", Hold, false),
+        ("a", "eni-a", Release, false),
+    ];
+    for (owner, routed_to, policy, restores) in cases {
+        let mut w = World::restarted(|s| s.on_quorum_loss = policy);
+        w.routes_lead_to(routed_to);
+        w.run(secs(20));
+        w.claimed_by(owner, 1, &[]);
+        w.run(secs(3));
+        assert_eq!(w.present.contains(&vip()), restores, "{owner}, {routed_to}, {policy:?}");
+    }
 }
 
 /// Most of the address's lifetime may be over by then.

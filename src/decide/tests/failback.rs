@@ -147,3 +147,80 @@ fn it_does_not_go_back_to_a_member_that_ec2_denies_a_table() {
     w.peer("b", |_| {});
     w.until(|w| w.transfers() == [B]);
 }
+
+/// Seconds until this owner transfers its leadership.
+fn until_transfer(w: &mut World) -> u64 {
+    let began = w.now;
+    w.forget();
+    while w.transfers().is_empty() {
+        w.run_by(ms(100), ms(100));
+    }
+    w.now.since(began).as_secs()
+}
+
+#[test]
+fn a_failback_that_fails_waits_twice_as_long_each_time() {
+    for b_is_elected in [false, true] {
+        let mut w = b_is_better();
+        w.peer("b", |p| p.applied = u64::MAX);
+        for wait in [10, 20, 40, 80] {
+            assert_eq!(until_transfer(&mut w), wait, "b is elected: {b_is_elected}");
+            let term = w.view.term.0;
+            if b_is_elected {
+                w.follow(term + 1, Some(B));
+                w.claimed_by("b", term + 1, &[]);
+            }
+            w.lead(term + 2);
+        }
+    }
+}
+
+#[test]
+fn an_operators_move_does_not_delay_the_next_failback() {
+    let mut w = b_is_better();
+    w.peer("b", |p| p.applied = u64::MAX);
+    for _ in 0..3 {
+        assert_eq!(until_transfer(&mut w), 10);
+        w.there_and_back("b");
+    }
+}
+
+#[test]
+fn a_member_with_a_slow_disk_gets_no_failback() {
+    let mut w = b_is_better();
+    w.peer("b", |p| p.disk = Some(DiskProblem::Slow(ms(700))));
+    w.run(secs(60));
+    assert!(w.transfers().is_empty());
+}
+
+/// b, the owner, has handed over to c. This member is elected instead.
+fn elected_instead(reason: Cause) -> World {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.peer("b", |p| p.has_addresses = true);
+    let reason = reason.words(&name("b"), "why");
+    w.apply(
+        Term(1),
+        &Command::Handover { from: name("b"), to: name("c"), term: Term(1), reason, at: w.wall() },
+    );
+    w.lead(2);
+    w
+}
+
+#[test]
+fn a_failed_handover_goes_back_to_the_owner_once() {
+    let mut w = elected_instead(Cause::Failback);
+    w.acknowledge_by(B);
+    assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
+    w.lead(3);
+    assert_eq!(w.claims(), 1, "b has not won the election either");
+}
+
+#[test]
+fn a_failed_handover_does_not_wait_for_an_owner_that_is_gone_or_has_to_leave() {
+    let mut w = elected_instead(Cause::Failback);
+    w.acknowledge_by(C);
+    w.pass(w.settings.election_max);
+    assert_eq!((w.claims(), w.transfers()), (1, vec![]));
+    assert_eq!(elected_instead(Cause::Stop).claims(), 1);
+}

@@ -31,6 +31,13 @@ impl World {
                     self.may_take(permit);
                     self.trying.push(effect.clone());
                 }
+                Effect::RestoreAddress(_) => {
+                    assert_eq!(self.ledger.owner(), Some(&self.settings.me), "only the last owner");
+                    self.trying.push(effect.clone());
+                }
+                Effect::FallSilent { term, .. } => {
+                    assert_eq!((self.view.role, self.view.term, self.gate), (Role::Leader, *term, None));
+                }
                 Effect::RenewAddress(vip) => assert!(self.present.contains(vip), "it takes nothing"),
                 Effect::LimitAddress(vip, _) => {
                     assert!(self.present.contains(vip), "it takes nothing");

@@ -84,7 +84,12 @@ impl Chaos {
             22 => self.health(),
             23 => self.peer(),
             24..=26 => self.address(),
-            27..=31 => self.looked(),
+            27..=30 => self.looked(),
+            // Only an owner with a lease repairs a route.
+            31 => {
+                self.w.acknowledge();
+                self.looked();
+            }
             32..=36 => self.swapped(),
             37 => self.cloud(),
             38 => self.asked(),
@@ -447,6 +452,8 @@ fn kind_of(effect: &Effect) -> &'static str {
         Effect::Report(Notice::HandingOver { reason, .. }) if reason.starts_with("failback") => "failback",
         Effect::LimitAddress(..) => "limit address",
         Effect::Relay(_) => "relay",
+        Effect::RestoreAddress(_) => "restore address",
+        Effect::FallSilent { .. } => "fall silent",
         Effect::Report(_) => "story",
     }
 }

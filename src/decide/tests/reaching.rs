@@ -147,8 +147,10 @@ fn fault_54_no_move_on_purpose_goes_to_a_member_that_is_cut_off_from_ec2() {
     w.peer("b", cut_off);
     w.peer("c", cut_off);
     w.unhealthy();
-    w.run(secs(60));
-    assert!(w.open() && w.transfers().is_empty(), "its routes would stay here, and the address go");
+    w.run(ms(4_900));
+    assert!(w.open() && w.transfers().is_empty(), "the routes would probably stay here");
+    w.run(ms(200));
+    assert_eq!(w.transfers(), [B], "nobody is served, and EC2 may still accept its swaps");
     // It loses EC2 while the handover is on its way to the log.
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);
@@ -283,7 +285,7 @@ fn fault_41_where_no_other_may_own_it_stays_and_tries() {
 
 /// How often each table was called, and when first again.
 fn refused_for(by: std::time::Duration, error: &CloudError) -> World {
-    let mut w = World::failed_over();
+    let mut w = World::failed_over().without_others();
     w.hands.swap = false;
     w.forget();
     let end = w.now + by;

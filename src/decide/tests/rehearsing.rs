@@ -545,7 +545,7 @@ fn a_denied_table_without_an_answer_is_not_asked_about_all_the_time() {
     assert!((2..=3).contains(&rehearsed(&w).len()), "{:?}", tables(&w));
 }
 
-/// Its HAProxy may never have started. As the leader it would give the VIP back to a healthy member.
+/// The routes lead to this owner, which serves them all. The other member might serve none.
 #[test]
 fn a_member_of_unknown_health_is_no_better_owner_because_ec2_denies_it_nothing() {
     for powerless in [false, true] {
@@ -561,7 +561,7 @@ fn a_member_of_unknown_health_is_no_better_owner_because_ec2_denies_it_nothing()
             p.allowed = [(table("rtb-1"), now), (table("rtb-2"), now)].into();
         });
         w.run(secs(20));
-        assert_eq!(w.transfers().first().copied(), powerless.then_some(B), "powerless: {powerless}");
+        assert_eq!(w.transfers(), [], "powerless: {powerless}");
     }
 }
 

@@ -604,6 +604,8 @@ fn a_table_that_follows_late_holds_resets_back_again() {
 
 /// Each swap fails, for so long. Returns for how long resets had been held back at each, and the longest time in all.
 fn swaps_fail(w: &mut World, by: Duration) -> (Vec<Duration>, Duration) {
+    // The others lag, so that none of them gets a turn.
+    w.raft(|v| v.last_index = 1_000);
     w.hands.swap = false;
     let (mut tries, mut held, mut longest) = (Vec::new(), Duration::ZERO, Duration::ZERO);
     let end = w.now + by;

@@ -148,7 +148,7 @@ fn a_look_asked_before_the_swap_ended_proves_nothing() {
 
 #[test]
 fn fault_42_reads_that_lag_make_no_storm() {
-    let mut w = World::failed_over();
+    let mut w = World::failed_over().without_others();
     w.hands.fresh = false;
     w.run(secs(48));
     let of_1 = |e: &Effect| matches!(e, Effect::Swap(s, _) if s.route == route("rtb-1"));

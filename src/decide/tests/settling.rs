@@ -100,7 +100,7 @@ fn phases_sum_up_whatever_is_missing() {
 
 #[test]
 fn a_move_that_cannot_be_verified_ends_after_five_seconds() {
-    let mut w = World::failed_over();
+    let mut w = World::failed_over().without_others();
     w.hands.fresh = false;
     w.run(ms(4990));
     assert!(!w.claim().done);

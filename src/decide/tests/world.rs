@@ -380,6 +380,14 @@ impl World {
         self.event(Event::Peer(name(who), peer))
     }
 
+    /// No other member reports any more, so this one keeps the VIP whatever happens.
+    pub fn without_others(mut self) -> Self {
+        for other in ["b", "c"] {
+            self.peer(other, |p| p.reachable = false);
+        }
+        self
+    }
+
     pub fn unhealthy(&mut self) -> Vec<Effect> {
         self.event(Event::Health(Health::Unhealthy("down".into())))
     }
@@ -444,7 +452,7 @@ impl World {
     pub fn try_addresses(&mut self) {
         for effect in std::mem::take(&mut self.trying) {
             let vip = match effect {
-                Effect::AddAddress(vip, _) if self.present.insert(vip) => vip,
+                Effect::AddAddress(vip, _) | Effect::RestoreAddress(vip) if self.present.insert(vip) => vip,
                 Effect::RemoveAddress(vip) if self.present.remove(&vip) => vip,
                 Effect::AddAddress(vip, _) | Effect::RemoveAddress(vip) | Effect::LimitAddress(vip, _) => {
                     self.event(Event::AddressTried { vip, error: None });

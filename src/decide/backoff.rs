@@ -1,0 +1,30 @@
+//! A wait that doubles with each failure.
+
+use std::time::Duration;
+
+/// The first and the longest wait of a series.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Backoff {
+    pub(super) first: Duration,
+    pub(super) longest: Duration,
+}
+
+impl Backoff {
+    /// The wait after this many failures in a row. It is zero without a failure.
+    pub(super) fn after(self, failures: u32) -> Duration {
+        let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
+        self.first.saturating_mul(2_u32.saturating_pow(doublings)).min(self.longest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_doubles_up_to_the_longest() {
+        let backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(5) };
+        let waits = [0, 1, 2, 3, 4, u32::MAX].map(|failures| backoff.after(failures).as_secs());
+        assert_eq!(waits, [0, 1, 2, 4, 5, 5]);
+    }
+}

@@ -1,0 +1,76 @@
+//! The pause between elections that bring no leader.
+//!
+//! openraft starts its election timeout before it saves a vote. If the save takes longer than the timeout, two
+//! candidates that have split the vote both start again the moment that their saves end, and split it again. A random
+//! pause after the save separates them.
+
+use std::time::Duration;
+
+use super::backoff::Backoff;
+use crate::model::{Term, Time};
+use crate::mutant::{self, Mutant};
+
+/// The longest pause. It delays the election when the trouble is over, so it stays short.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The elections in which this member has voted since it last knew a leader.
+#[derive(Debug)]
+pub struct Elections {
+    range: Backoff,
+    /// The newest term in which this member has voted.
+    term: Term,
+    votes: u32,
+    pause_ends: Time,
+}
+
+impl Elections {
+    /// The first pause is shorter than any election timeout, so it delays no election on a fast disk.
+    pub fn new(election_min: Duration) -> Self {
+        let range = Backoff { first: election_min / 2, longest: LONGEST_PAUSE };
+        Self { range, term: Term(0), votes: 0, pause_ends: Time::default() }
+    }
+
+    /// This member has saved a vote, for itself or for another. `random` picks the pause from a range that doubles with
+    /// each election.
+    pub fn on_vote_saved(&mut self, term: Term, now: Time, random: u64) {
+        if term <= self.term {
+            return;
+        }
+        self.term = term;
+        self.votes = self.votes.saturating_add(1);
+        let share = u32::try_from(random % 1_000).unwrap_or_default();
+        self.pause_ends = now + self.range.after(self.votes) * share / 1_000;
+    }
+
+    /// This member leads, or has heard a leader.
+    pub fn on_leader_known(&mut self) {
+        (self.votes, self.pause_ends) = (0, Time::default());
+    }
+
+    /// Whether this member may start another election at `now`.
+    pub fn may_start(&self, now: Time) -> bool {
+        now >= self.pause_ends || mutant::on(Mutant::ElectionPause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_grows_until_a_leader_is_known() {
+        let (now, half) = (Time::from_millis(10_000), 500);
+        let mut elections = Elections::new(Duration::from_millis(100));
+        for (term, pause_ms) in (1..).map(Term).zip([25, 50, 100, 200, 400, 500, 500]) {
+            // A candidate asks each voter, and the term counts once.
+            elections.on_vote_saved(term, now, half);
+            elections.on_vote_saved(term, now, half);
+            assert!(!elections.may_start(now + Duration::from_millis(pause_ms - 1)));
+            assert!(elections.may_start(now + Duration::from_millis(pause_ms)));
+        }
+        elections.on_leader_known();
+        assert!(elections.may_start(now));
+        elections.on_vote_saved(Term(8), now, half);
+        assert!(elections.may_start(now + Duration::from_millis(25)));
+    }
+}

@@ -1,0 +1,85 @@
+//! With `policy.failback`, the VIP goes back to the member with the highest priority.
+
+use std::time::Duration;
+
+use super::Engine;
+use super::backoff::Backoff;
+use super::candidates::TargetFilter;
+use super::capability::Service;
+use super::cause::Cause;
+use super::leaving::Waits;
+use super::owning::Owning;
+use crate::model::{Name, Time};
+use crate::mutant::{self, Mutant};
+
+/// The least wait after a failback that failed, if `policy.min_hold_s` is shorter. A failure may reset connections.
+const FAILBACK_RETRY: Duration = Duration::from_secs(10);
+
+/// The longest wait, unless `policy.min_hold_s` is longer.
+const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
+
+impl Engine {
+    /// The member to which the VIP goes back now, and why. That member must have been fit for the whole wait, while
+    /// this one owned the VIP.
+    pub(super) fn fails_back(&self, now: Time, owning: &mut Owning) -> Option<(Name, String)> {
+        let Some((to, reason)) = self.preferred_owner(now) else {
+            owning.preferred = None;
+            return None;
+        };
+        let since = match owning.preferred.take() {
+            Some((name, since)) if name == to => since,
+            Some(_) | None => now,
+        };
+        if now.since(since) < self.failback_wait(&to) {
+            owning.preferred = Some((to, since));
+            return None;
+        }
+        // `preferred` stays empty, so the wait begins again if this handover is called off.
+        Some((to, reason))
+    }
+
+    /// The failback that is waiting, for `status`.
+    pub(super) fn waiting_failback(&self, now: Time, owning: &Owning) -> Option<Waits> {
+        let (to, reason) = self.preferred_owner(now)?;
+        let (_, since) = owning.preferred.as_ref().filter(|(name, _)| *name == to)?;
+        Some(Waits { left: self.failback_wait(&to).saturating_sub(now.since(*since)), to, reason })
+    }
+
+    /// `policy.min_hold_s`, doubled for each failback to `name` that has failed in a row.
+    fn failback_wait(&self, name: &Name) -> Duration {
+        let min_hold = self.settings.min_hold;
+        let failures = self.past_owners.failed_failbacks(name);
+        if mutant::on(Mutant::FailbackBackoff) {
+            return min_hold;
+        }
+        let backoff = Backoff { first: (min_hold * 2).max(FAILBACK_RETRY), longest: FAILBACK_RETRY_LONGEST };
+        backoff.after(failures).max(min_hold)
+    }
+
+    /// The best member with a higher priority than this one, if nothing is wrong with it.
+    fn preferred_owner(&self, now: Time) -> Option<(Name, String)> {
+        let may_fail_back = self.settings.failback && self.ledger.paused.is_none();
+        if !may_fail_back || !self.claim_done() || !self.has_lease(now) {
+            return None;
+        }
+        let to = self.best_where(&TargetFilter::Fit, |name| self.would_keep_the_vip(name))?;
+        let me = &self.settings.me;
+        let (ours, theirs) = (self.priority(me), self.priority(&to));
+        (theirs > ours).then(|| {
+            let reason = Cause::Failback.words(me, &format!("{to} has priority {theirs}, {me} has {ours}"));
+            (to, reason)
+        })
+    }
+
+    /// A member that lacks a permission that we have would hand the VIP straight back, and one with a sick disk might
+    /// lose the election.
+    fn would_keep_the_vip(&self, name: &Name) -> bool {
+        self.capability(name).service == Service::AllVips
+            && !self.is_denied_more(name)
+            && !self.has_sick_disk(name)
+    }
+
+    fn priority(&self, name: &Name) -> u32 {
+        self.raft.member(name).map_or(0, |member| member.priority)
+    }
+}

@@ -1,0 +1,119 @@
+//! Whether another member takes part in the group now: it reports, and acknowledges what the leader sends.
+
+use std::time::Duration;
+
+use super::{Engine, RaftView, Role, Settings};
+use crate::model::{Incarnation, Name, Time};
+use crate::mutant::{self, Mutant};
+
+/// How long a voter may acknowledge nothing until the leader counts it as absent: at least a second, because a busy host
+/// sometimes stalls for some hundred milliseconds.
+pub fn absent_after(election_max: Duration) -> Duration {
+    (election_max * 2).max(Duration::from_secs(1))
+}
+
+/// For how long a member counts as reachable after its last report (`raft/reports.rs`).
+const REPORT_COUNTS: Duration = Duration::from_millis(2_500);
+
+impl Engine {
+    /// Whether `name` takes part in the group now: it reports, and acknowledges what this leader sends.
+    pub fn is_present(&self, name: &Name) -> bool {
+        *name == self.settings.me || (self.is_reachable(name) && self.acknowledges(name))
+    }
+
+    /// Whether `name` has reported lately. It may do so and still not hear the leader: see
+    /// [`is_present`](Self::is_present).
+    pub(super) fn is_reachable(&self, name: &Name) -> bool {
+        *name == self.settings.me || self.peers.get(name).is_some_and(|p| p.reachable)
+    }
+
+    /// Whether `name` has acknowledged an append of this leader lately. Members that do not lead cannot know, and
+    /// assume it.
+    pub fn acknowledges(&self, name: &Name) -> bool {
+        self.raft.member_with_id(name).is_none_or(|(id, _)| self.has_acknowledged(id))
+    }
+
+    pub(super) fn has_acknowledged(&self, id: Incarnation) -> bool {
+        let is_own = id == self.settings.my_incarnation;
+        if self.raft.role != Role::Leader || is_own || mutant::on(Mutant::PresentByAppends) {
+            return true;
+        }
+        let patience = absent_after(self.settings.election_max);
+        // A leader that transfers its leadership sends no appends, so nobody acknowledges any.
+        let is_recent =
+            |at: Time| self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term);
+        match self.lease.acknowledged(id) {
+            Some(sent) => is_recent(sent),
+            // A new leader has no answers yet. Every member gets time to answer, except a previous leader that fell
+            // silent, and a member that ignored a transfer: its reports may arrive although it hears nobody.
+            None => {
+                let is_doubted = self.past_leaders.fell_silent(id, self.now)
+                    || self.transfers.were_ignored_by(id, self.raft.term);
+                is_recent(self.lease.since()) && !is_doubted
+            }
+        }
+    }
+
+    /// Like `has_acknowledged`, but without a new leader's grace period. A change of members needs real answers from a
+    /// majority of the remaining voters.
+    pub(super) fn has_answered(&self, id: Incarnation) -> bool {
+        let is_known = id == self.settings.my_incarnation || self.lease.acknowledged(id).is_some();
+        (is_known || mutant::on(Mutant::PresentByAppends)) && self.has_acknowledged(id)
+    }
+}
+
+/// The leaders that this member has followed.
+#[derive(Debug, Default)]
+pub(super) struct PastLeaders {
+    /// The last leader other than this member, and when it was last seen to lead.
+    last: Option<(Incarnation, Time)>,
+    /// A leader that fell silent and has acknowledged nothing since, and when that was noticed.
+    silent: Option<(Incarnation, Time)>,
+    /// Whether another member has led while this process ran, or counts as having led.
+    followed: bool,
+}
+
+impl PastLeaders {
+    /// Notes the leader that is replaced, and whether it fell silent.
+    pub(super) fn on_raft_changed(&mut self, before: &RaftView, view: &RaftView, now: Time, own: &Settings) {
+        // Only an append proves that another member leads. After a restart, Raft reports the leader that it
+        // last voted for, which may be dead.
+        self.followed |= view.heard.is_some();
+        let other = before.leader.filter(|id| *id != own.my_incarnation);
+        self.last = other.map(|id| (id, now)).or(self.last);
+        if before.term != view.term || before.role != view.role {
+            self.note_silent(view.heard, now, own.election_max);
+        }
+    }
+
+    /// Called when an election begins or ends. If no leader was heard for half an election timeout, records the last
+    /// one as silent. Otherwise keeps the earlier record, for the case that two leaders die in a row.
+    fn note_silent(&mut self, heard: Option<Time>, now: Time, timeout: Duration) {
+        if heard.is_some_and(|heard| now.since(heard) >= timeout / 2) {
+            // An election takes a few timeouts at most.
+            let last = self.last.filter(|(_, until)| now.since(*until) < timeout * 4);
+            self.silent = last.map(|(id, _)| (id, now)).or(self.silent);
+        }
+    }
+
+    /// `id` has acknowledged an append, so it is not silent.
+    pub(super) fn on_acknowledged(&mut self, id: Incarnation) {
+        self.silent.take_if(|(silent, _)| *silent == id);
+    }
+
+    /// Whether `id` led, and fell silent so short a time ago that its last report may still count.
+    fn fell_silent(&self, id: Incarnation, now: Time) -> bool {
+        let is_known = self.silent.is_some_and(|(silent, at)| silent == id && now.since(at) < REPORT_COUNTS);
+        is_known && !mutant::on(Mutant::SilentLeader)
+    }
+
+    /// Whether this process, as a new leader, gives the VIP back to the owner from before its start. That is so until it
+    /// has heard another leader, or has given the VIP back once.
+    pub(super) fn restores_owner(&self) -> bool {
+        !self.followed
+    }
+
+    pub(super) fn stop_restoring(&mut self) {
+        self.followed = true;
+    }
+}

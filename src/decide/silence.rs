@@ -1,0 +1,60 @@
+//! A leader without a lease lets the others elect.
+//!
+//! Every append binds its receiver for a lease, even if the acknowledgement comes too late to count. So a leader behind
+//! a slow link could neither act nor be replaced. Such a leader sends no appends for a moment, which frees the voters.
+//! Silence can only shorten a lease, so it does not touch the fence.
+
+use std::time::Duration;
+
+use super::{Effect, Engine, Notice, Role};
+use crate::model::{Term, Time};
+use crate::mutant::{self, Mutant};
+
+/// How long a leader may lack a lease before it falls silent. A voter acknowledges nothing while it syncs an entry, so
+/// this time has to outlast a few slow syncs in a row.
+const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
+
+/// The length of a silence in election timeouts: one for the promises to expire, and three for elections.
+const SILENT_TIMEOUTS: u32 = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Silence {
+    /// Since when this leader has sent appends without getting a lease. During a silence, the end of that silence.
+    blocking_since: Option<Time>,
+    /// The newest term in which a silence was logged.
+    reported: Term,
+}
+
+impl Engine {
+    /// Falls silent when it is time. If the others elect nobody, the leader sends again, and so on in turns.
+    pub(super) fn let_others_elect(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if !self.may_block_election(now) {
+            self.silence.blocking_since = None;
+            return;
+        }
+        let length = self.settings.election_max * SILENT_TIMEOUTS;
+        let since = *self.silence.blocking_since.get_or_insert(now);
+        if now < since + LEASELESS_LIMIT.max(length) || mutant::on(Mutant::Silence) {
+            return;
+        }
+        let (term, until) = (self.term(), now + length);
+        self.silence.blocking_since = Some(until);
+        out.push(Effect::FallSilent { term, until });
+        if std::mem::replace(&mut self.silence.reported, term) != term {
+            out.push(Effect::Report(Notice::FallingSilent { term }));
+        }
+    }
+
+    /// Whether this leader has no lease, and may be what keeps the others from electing. A leader that is in touch with
+    /// nobody binds nobody. It keeps sending, so that it still leads when the others are back and the VIP need not move.
+    fn may_block_election(&self, now: Time) -> bool {
+        if self.raft.role != Role::Leader
+            || self.has_lease(now)
+            || self.transfers.were_triggered_in(self.term())
+        {
+            return false;
+        }
+        let others_are_majority = self.raft.configs.iter().any(|voters| voters.len() > 2);
+        others_are_majority && self.peers.values().any(|peer| peer.reachable)
+    }
+}

@@ -1,0 +1,130 @@
+//! Finds the stranded routes: those that lead to nobody who serves, as far as the owner can tell.
+
+use super::Engine;
+use super::capability::Service;
+use super::owning::Owning;
+use super::unconfirmed::Progress;
+use crate::model::{EniId, Health, Name, Observed, RouteKey, Vip};
+
+/// A route whose clients get no answer.
+#[derive(Debug)]
+pub(super) struct Stranded {
+    pub(super) route: RouteKey,
+    pub(super) target: Target,
+    /// What the clients find there: `Absent` or `Nothing`.
+    pub(super) service: Service,
+    /// Whether EC2 has accepted a swap of the route. The route may then be right already, and the reads lag.
+    pub(super) may_be_right: bool,
+}
+
+/// Where a route leads.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Target {
+    Here,
+    Member(Name),
+    /// No member: another interface, a black hole, or nothing at all.
+    Outside,
+    /// One of the owners before this one. No read has shown the route under this claim.
+    EarlierOwner,
+}
+
+impl Engine {
+    /// The stranded routes, and how many other routes there are. Routes that only an operator can correct are in
+    /// neither: those of a table that does not exist, and missing ones without `aws.create_missing`.
+    pub(super) fn stranded_routes(&self, owning: &Owning) -> (Vec<Stranded>, usize) {
+        let (mut stranded, mut served) = (Vec::new(), 0);
+        for route in self.managed_routes().into_iter().filter(|route| self.can_be_swapped(route)) {
+            let target = self.target_of(&route, owning);
+            let service = self.service_at(&target, &route.vip);
+            if service < Service::Absent {
+                served += 1;
+                continue;
+            }
+            let may_be_right = owning.unconfirmed.get(&route) == Some(Progress::Contradicted);
+            stranded.push(Stranded { route, target, service, may_be_right });
+        }
+        (stranded, served)
+    }
+
+    /// Whether no route can be stranded. This is the usual state, and it is cheap to check.
+    pub(super) fn serves_every_route(&self, owning: &Owning) -> bool {
+        owning.unconfirmed.is_empty()
+            && self.settings.vips.iter().all(|vip| self.own_service(vip) < Service::Absent)
+    }
+
+    fn can_be_swapped(&self, route: &RouteKey) -> bool {
+        let Some(observed) = self.observed() else { return true };
+        let is_missing = observed.routes.get(route) == Some(&Observed::Missing);
+        !observed.absent.contains(&route.table) && (!is_missing || self.settings.create_missing)
+    }
+
+    /// A route counts as leading here until a swap of it has failed, or a read contradicts the swap. Before that, this
+    /// owner has not had its chance.
+    fn target_of(&self, route: &RouteKey, owning: &Owning) -> Target {
+        if matches!(owning.unconfirmed.get(route), None | Some(Progress::Accepted)) {
+            return Target::Here;
+        }
+        match self.routes.observed_since(owning.since).map(|observed| observed.routes.get(route)) {
+            Some(Some(Observed::Active(Some(eni)))) => self.target_behind(eni),
+            Some(_) => Target::Outside,
+            None => Target::EarlierOwner,
+        }
+    }
+
+    fn target_behind(&self, eni: &EniId) -> Target {
+        if self.settings.eni.as_ref() == Some(eni) {
+            return Target::Here;
+        }
+        let behind = self.peers.iter().filter(|(_, peer)| peer.eni.as_ref() == Some(eni));
+        // A replaced host may have left its interface to a member of another name.
+        let member = behind.max_by_key(|(_, peer)| peer.reachable);
+        member.map_or(Target::Outside, |(name, _)| Target::Member(name.clone()))
+    }
+
+    fn service_at(&self, target: &Target, vip: &Vip) -> Service {
+        match target {
+            Target::Here => self.own_service(vip),
+            Target::Member(name) => self.service_of(name, vip),
+            Target::Outside => Service::Nothing,
+            Target::EarlierOwner => self.worst_earlier_service(vip),
+        }
+    }
+
+    /// The route leads to the last owner that had every route, or to any owner since. So the worst of them counts.
+    fn worst_earlier_service(&self, vip: &Vip) -> Service {
+        let mut worst = Service::AllVips;
+        for moved in self.ledger.moves.iter().rev() {
+            worst = worst.max(self.service_of(&moved.to, vip));
+            if moved.in_sync {
+                return worst;
+            }
+        }
+        Service::Nothing
+    }
+
+    /// What clients of `vip` get from `name` now. A member that does not report may be dead, so it counts for nothing.
+    fn service_of(&self, name: &Name, vip: &Vip) -> Service {
+        if *name == self.settings.me {
+            return self.own_service(vip);
+        }
+        match self.peers.get(name) {
+            Some(peer) if peer.reachable && peer.has_addresses && !peer.refused.contains(vip) => {
+                self.peer_capability(peer).service
+            }
+            Some(_) | None => Service::Nothing,
+        }
+    }
+
+    /// Looks at the address itself, and not at the reasons for which it may be missing.
+    fn own_service(&self, vip: &Vip) -> Service {
+        match self.health {
+            _ if !self.addresses.present().contains(vip) || self.ineligible_apart_from_drain().is_some() => {
+                Service::Nothing
+            }
+            Health::Healthy | Health::NotChecked => Service::AllVips,
+            Health::Unknown(_) => Service::Unknown,
+            Health::Absent(_) => Service::Absent,
+            Health::Unhealthy(_) => Service::Nothing,
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! A leader without a lease.
+
+use super::world::*;
+use crate::decide::*;
+
+/// The silences of a leader that gets no acknowledgement for eight seconds: start and end in milliseconds.
+fn silences(mut w: World) -> Vec<(u128, u128)> {
+    let lost = w.now;
+    w.hands.acknowledge = false;
+    w.run(secs(8));
+    let silence = |(at, effect): &(_, Effect)| match effect {
+        Effect::FallSilent { until, .. } => {
+            Some([*at, *until].map(|time| time.since(lost).as_millis()).into())
+        }
+        _ => None,
+    };
+    w.past.iter().filter_map(silence).collect()
+}
+
+#[test]
+fn a_leader_without_a_lease_falls_silent_again_and_again() {
+    assert_eq!(silences(World::steady()), [(3_200, 4_000), (7_000, 7_800)]);
+}
+
+#[test]
+fn a_leader_that_hears_nobody_keeps_sending() {
+    assert_eq!(silences(World::steady().without_others()), []);
+}
+
+#[test]
+fn the_leader_of_two_members_keeps_sending() {
+    assert_eq!(silences(World::steady_with(|s| s.members.truncate(2))), []);
+}

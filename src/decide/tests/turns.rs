@@ -1,0 +1,242 @@
+//! Routes that lead to nobody who serves: the retry without a read, and the turns of the other members.
+
+use super::world::*;
+use crate::decide::cause::Cause;
+use crate::decide::*;
+use crate::ledger::Command;
+use crate::model::route::{CloudError, Outcome};
+use crate::model::*;
+
+fn unavailable() -> CloudError {
+    CloudError::Other { action: "ReplaceRoute", code: "Unavailable".into(), message: "try again".into() }
+}
+
+fn throttled_read() -> CloudError {
+    CloudError::Throttled { action: "DescribeRouteTables" }
+}
+
+/// b has died. This member has claimed the VIP, and c is healthy.
+fn after_failover() -> World {
+    let mut w = World::failed_over();
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    w
+}
+
+/// Time runs, and EC2 refuses every swap in these tables. Stops at the first transfer.
+fn refuse_swaps(w: &mut World, tables: &[&str], by: std::time::Duration) {
+    let (end, transfers) = (w.now + by, w.transfers().len());
+    w.hands.swap = false;
+    while w.now < end && w.transfers().len() == transfers {
+        for (swap, permit) in std::mem::take(&mut w.air) {
+            let is_refused = tables.contains(&swap.route.table.as_str());
+            w.finish_one(swap, permit, if is_refused { Outcome::Refused(unavailable()) } else { done() });
+        }
+        w.run_by(ms(100), ms(100));
+    }
+}
+
+const ALL_TABLES: &[&str] = &["rtb-1", "rtb-2"];
+
+/// c takes its turn, moves no route, and gives the VIP back.
+fn c_fails_its_turn(w: &mut World) {
+    let term = w.view.term.0 + 1;
+    w.follow(term, Some(C));
+    w.claimed_by("c", term, &[]);
+    let reason = Cause::Unserved.words(&name("c"), "refused");
+    let back = Command::Handover { from: name("c"), to: name("a"), term: Term(term), reason, at: w.wall() };
+    w.apply(Term(term), &back);
+    w.lead(term + 1);
+}
+
+/// How many seconds each of this member's turns lasts, while EC2 refuses these tables to everybody.
+fn turn_lengths(tables: &[&str], turns: usize) -> Vec<u64> {
+    let mut w = after_failover();
+    let turn = |_| {
+        let began = w.now;
+        refuse_swaps(&mut w, tables, secs(2_000));
+        let lasted = w.now.since(began).as_secs();
+        w.forget();
+        c_fails_its_turn(&mut w);
+        lasted
+    };
+    (0..turns).map(turn).collect()
+}
+
+#[test]
+fn a_failed_swap_is_repeated_without_a_read() {
+    for outcome in
+        [Outcome::Refused(unavailable()), Outcome::Unknown(timeout()), Outcome::Fenced(Fenced::LeaseOver)]
+    {
+        let mut w = after_failover();
+        w.finish(&outcome);
+        w.looks_fail(ms(1_100), &throttled_read());
+        assert!(w.cloud.routes.values().all(|to| *to == at("eni-a")), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_first_claim_swaps_although_no_read_succeeds() {
+    let mut w = World::new();
+    w.lead(1);
+    w.looks_fail(ms(1_100), &throttled_read());
+    assert!(w.cloud.routes.values().all(|to| *to == at("eni-a")));
+}
+
+#[test]
+fn a_reelected_owner_finishes_its_move_although_no_read_succeeds() {
+    let mut w = after_failover();
+    w.air.clear();
+    w.lead(3);
+    w.looks_fail(ms(1_100), &throttled_read());
+    assert!(w.cloud.routes.values().all(|to| *to == at("eni-a")));
+}
+
+#[test]
+fn an_old_read_does_not_outweigh_a_refused_swap() {
+    let mut w = World::steady();
+    w.there_and_back("b");
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    // Reads still show the routes from before the move to b.
+    w.routes_lead_to("eni-a");
+    refuse_swaps(&mut w, ALL_TABLES, secs(12));
+    assert!(w.ledger.is_out_of_sync(), "b would give up its address");
+    assert!(w.engine.route_error(&route("rtb-1")).is_some());
+    w.hands.swap = true;
+    w.until(|w| !w.ledger.is_out_of_sync());
+}
+
+#[test]
+fn an_owner_that_ec2_refuses_gives_way_after_five_seconds() {
+    for reads_work in [true, false] {
+        let mut w = after_failover();
+        let claimed = w.now;
+        w.hands.look = reads_work;
+        refuse_swaps(&mut w, ALL_TABLES, secs(60));
+        assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+        assert_eq!(w.now.since(claimed).as_secs(), 5);
+        let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
+        assert!(reason.contains("rtb-1") && reason.contains("Unavailable"), "{reason}");
+    }
+}
+
+#[test]
+fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
+    let mut w = after_failover();
+    w.hands.fresh = false;
+    w.run(ms(14_900));
+    assert!(w.transfers().is_empty());
+    w.run(ms(300));
+    assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+}
+
+#[test]
+fn nobody_gets_a_turn_while_the_former_owner_serves() {
+    for reads_work in [true, false] {
+        let mut w = World::steady();
+        w.there_and_back("b");
+        w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+        w.hands.look = reads_work;
+        refuse_swaps(&mut w, ALL_TABLES, secs(60));
+        assert!(w.transfers().is_empty(), "reads work: {reads_work}");
+        w.peer("b", |p| p.reachable = false);
+        refuse_swaps(&mut w, ALL_TABLES, secs(6));
+        assert_eq!(w.transfers(), [C]);
+    }
+}
+
+#[test]
+fn a_member_that_fails_its_turn_waits_twice_as_long_each_time() {
+    assert_eq!(turn_lengths(ALL_TABLES, 5), [5, 10, 20, 40, 80]);
+}
+
+#[test]
+fn turns_are_rare_while_some_clients_are_served() {
+    assert_eq!(turn_lengths(&["rtb-2"], 2), [5, 600]);
+}
+
+#[test]
+fn failed_turns_are_forgotten_once_clients_are_served() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, &["rtb-2"], secs(6));
+    c_fails_its_turn(&mut w);
+    refuse_swaps(&mut w, &[], secs(20));
+    w.forget();
+    w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+    refuse_swaps(&mut w, &["rtb-2"], secs(20));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn an_owner_whose_haproxy_never_started_leaves_for_a_member_that_has_one() {
+    let absent = || Health::Absent("no such file".into());
+    let unreadable = || Health::Unknown("permission denied".into());
+    let cases = [
+        (absent(), Health::Healthy, true),
+        (absent(), absent(), false),
+        (unreadable(), Health::Healthy, false),
+    ];
+    for (ours, theirs, leaves) in cases {
+        let mut w = World::steady();
+        for other in ["b", "c"] {
+            w.peer(other, |p| p.health = theirs.clone());
+        }
+        w.event(Event::Health(ours.clone()));
+        w.run(ms(4_900));
+        assert!(w.transfers().is_empty(), "HAProxy may start a moment after vipd");
+        w.run(ms(200));
+        assert_eq!(w.transfers().first(), leaves.then_some(&B), "{ours:?}, {theirs:?}");
+    }
+}
+
+#[test]
+fn an_owner_without_a_target_passes_the_leadership_to_a_voter_that_hears_one() {
+    for hears_b in [true, false] {
+        let mut w = World::steady_with(|s| s.members[2].witness = true);
+        w.peer("b", |p| p.reachable = false);
+        w.peer("c", |p| p.healthy_peers.extend(hears_b.then(|| name("b"))));
+        w.unhealthy();
+        w.run(ms(5_100));
+        assert_eq!(w.transfers().first(), hears_b.then_some(&C));
+    }
+}
+
+#[test]
+fn a_witness_passes_the_leadership_on_and_not_back() {
+    let mut w = World::with(|s| s.members[0].witness = true);
+    w.claimed_by("b", 1, &[]);
+    w.hand_over("b", "a", 1);
+    w.lead(2);
+    assert_eq!(w.transfers(), [C], "b has the higher priority");
+}
+
+#[test]
+fn a_pause_does_not_hold_a_failover_that_is_half_done() {
+    for tables in [ALL_TABLES, &["rtb-2"]] {
+        let mut w = after_failover();
+        w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+        refuse_swaps(&mut w, tables, secs(6));
+        assert_eq!(w.transfers(), [C], "{tables:?}");
+    }
+}
+
+#[test]
+fn a_pause_holds_an_owner_to_which_the_routes_lead() {
+    let mut w = World::steady();
+    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    w.unhealthy();
+    w.run(secs(60));
+    assert!(w.transfers().is_empty());
+}
+
+#[test]
+fn an_owner_without_a_lease_counts_no_repair() {
+    let mut w = World::steady();
+    w.hands.acknowledge = false;
+    w.routes_lead_to("eni-b");
+    w.run(ms(300));
+    w.forget();
+    w.run(secs(30));
+    assert!(!w.told(is_look).is_empty());
+    assert_eq!((w.engine.repairs(), w.told(|e| matches!(e, Effect::Propose(_))).len()), (0, 0));
+}

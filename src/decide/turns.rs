@@ -1,0 +1,173 @@
+//! The rule about the result: if a route has led to nobody who serves for some seconds, another member gets its turn,
+//! whatever the cause.
+//!
+//! The owner usually cannot know whether the other member will do better. So a member whose turn has failed waits twice
+//! as long each time, and the VIP comes to rest if nobody can serve.
+
+use std::time::Duration;
+
+use super::backoff::Backoff;
+use super::candidates::TargetFilter;
+use super::capability::Service;
+use super::cause::Cause;
+use super::leaving::Departure;
+use super::owning::{Owning, READ_LAG};
+use super::stranded::{Stranded, Target};
+use super::{Engine, Peer};
+use crate::model::{Name, Time};
+use crate::mutant::{self, Mutant};
+
+/// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
+const STRANDED_LIMIT: Duration = Duration::from_secs(5);
+
+/// The wait after a failed turn, while no client is served. Another turn then costs nothing.
+const RETRY_FREE: Backoff = Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
+
+/// The same while some clients are served, who would be moved, or if the member itself reports that it does not reach
+/// EC2.
+const RETRY_COSTLY: Backoff = Backoff { first: Duration::from_secs(600), ..RETRY_FREE };
+
+/// How likely another member is to serve a stranded route. The best comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Prospect {
+    /// The route leads to the member already, or EC2 allows it a table that it denies us.
+    Proven,
+    /// Nothing is known against it.
+    Open,
+}
+
+/// An outage, as the owner sees it.
+struct Outage {
+    stranded: Vec<Stranded>,
+    /// Whether the clients of other routes are served.
+    is_partial: bool,
+}
+
+impl Engine {
+    /// Keeps the time since which routes have been stranded, and forgets failed turns once all clients are served.
+    pub(super) fn time_outage(&self, now: Time, owning: &mut Owning) {
+        let is_served = self.serves_every_route(owning) || self.outage(owning).stranded.is_empty();
+        owning.stranded_since = if is_served { None } else { owning.stranded_since.or(Some(now)) };
+    }
+
+    /// Every member does this, because any of them may be the owner in the next outage.
+    pub(super) fn forget_failed_turns(&mut self) {
+        if !self.past_owners.has_failed_turns() || self.ledger.is_out_of_sync() {
+            return;
+        }
+        if self.ledger.owner().is_some_and(|owner| self.capability(owner).service <= Service::Unknown) {
+            self.past_owners.on_all_served();
+        }
+    }
+
+    /// The handover that gives another member its turn, if one is due.
+    pub(super) fn next_turn(&self, now: Time, owning: &Owning) -> Option<Departure> {
+        let lasted = now.since(owning.stranded_since?);
+        if lasted < STRANDED_LIMIT || mutant::on(Mutant::Turns) {
+            return None;
+        }
+        let mut outage = self.outage(owning);
+        outage.stranded.retain(|stranded| !stranded.may_be_right || lasted >= READ_LAG);
+        let reason = self.why_stranded(outage.stranded.first()?);
+        if let Some(to) = self.next_in_turn(now, &outage) {
+            return Some(Departure { to, filter: TargetFilter::Turn, reason });
+        }
+        let to = self.detour(now, &outage)?;
+        Some(Departure { to, filter: TargetFilter::Voter, reason })
+    }
+
+    /// A pause holds the VIP with an owner to which the routes lead. So only the routes count that an unfinished move
+    /// has left behind.
+    fn outage(&self, owning: &Owning) -> Outage {
+        let (mut stranded, served) = self.stranded_routes(owning);
+        if self.is_paused() {
+            let is_half_done = self.ledger.is_out_of_sync() && !mutant::on(Mutant::FinishInPause);
+            stranded.retain(|stranded| is_half_done && stranded.target != Target::Here);
+        }
+        Outage { stranded, is_partial: served > 0 }
+    }
+
+    /// The member with the best prospect, and then with the fewest failed turns.
+    fn next_in_turn(&self, now: Time, outage: &Outage) -> Option<Name> {
+        let recent = self.recent_owners(now);
+        let place = |name: &Name| {
+            let peer = self.peers.get(name).filter(|_| !recent.contains(name))?;
+            let prospect = self.prospect(name, peer, outage)?;
+            let is_costly = outage.is_partial || peer.cut_off.is_some();
+            let may_try = prospect == Prospect::Proven || self.has_waited(now, name, is_costly);
+            may_try.then(|| (prospect, self.past_owners.failed_turns(name).count))
+        };
+        self.best_by(&TargetFilter::Turn, place)
+    }
+
+    fn has_waited(&self, now: Time, name: &Name, is_costly: bool) -> bool {
+        let failed = self.past_owners.failed_turns(name);
+        let backoff = if is_costly { RETRY_COSTLY } else { RETRY_FREE };
+        now.since(failed.last) >= backoff.after(failed.count) || mutant::on(Mutant::TurnBackoff)
+    }
+
+    /// The best prospect of `name` for any stranded route. `None` if it would help no client, or would serve the clients
+    /// that we have worse than we do.
+    fn prospect(&self, name: &Name, peer: &Peer, outage: &Outage) -> Option<Prospect> {
+        let service = self.peer_capability(peer).service;
+        if outage.is_partial && service > self.own_capability().service {
+            return None;
+        }
+        let would_answer = |stranded: &&Stranded| {
+            let is_refused =
+                peer.refused.contains(&stranded.route.vip) && !mutant::on(Mutant::RepairForRefused);
+            service < stranded.service && !is_refused
+        };
+        let answered = outage.stranded.iter().filter(would_answer);
+        answered.filter_map(|stranded| self.prospect_for(name, peer, stranded)).min()
+    }
+
+    /// Whether `name` can get the packets of this route.
+    fn prospect_for(&self, name: &Name, peer: &Peer, stranded: &Stranded) -> Option<Prospect> {
+        let table = &stranded.route.table;
+        let leads_there = matches!(&stranded.target, Target::Member(member) if member == name);
+        if leads_there && !mutant::on(Mutant::RepairByChange) {
+            // The member's host has restarted, and only an owner adds the address.
+            return Some(Prospect::Proven);
+        }
+        if peer.denied.contains_key(table) {
+            return None;
+        }
+        if !self.permissions.is_denied(table) {
+            return Some(Prospect::Open);
+        }
+        // A policy that denies us the table probably denies it to everybody, so the member has to have checked.
+        if !peer.allowed.contains_key(table) || mutant::on(Mutant::LeaveForDeniedTable) {
+            return None;
+        }
+        Some(if peer.cut_off.is_none() { Prospect::Proven } else { Prospect::Open })
+    }
+
+    /// A voter that hears a healthy member with which we have lost touch. As the leader, that voter can pass the VIP on,
+    /// even if it must not own the VIP itself.
+    fn detour(&self, now: Time, outage: &Outage) -> Option<Name> {
+        let is_beyond_reach = |name: &Name| self.raft.is_voter(name) && !self.is_present(name);
+        let leads_further = |name: &Name| {
+            let hears_more =
+                self.peers.get(name).is_some_and(|peer| peer.healthy_peers.iter().any(is_beyond_reach));
+            hears_more && self.has_waited(now, name, outage.is_partial)
+        };
+        self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
+    }
+
+    /// The reason that the ledger keeps.
+    fn why_stranded(&self, stranded: &Stranded) -> String {
+        let (me, table) = (&self.settings.me, &stranded.route.table);
+        if stranded.target == Target::Here {
+            return self.why_not_serving();
+        }
+        if let Some(why) = self.denial().filter(|_| self.permissions.is_denied(table)) {
+            return Cause::Permission.words(me, &why);
+        }
+        let why = match self.route_error(&stranded.route) {
+            Some(error) => format!("the route in {table} could not be changed: {error}"),
+            None => format!("EC2 accepts the change of the route in {table}, but does not show it"),
+        };
+        Cause::Unserved.words(me, &why)
+    }
+}

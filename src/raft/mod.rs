@@ -337,6 +337,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         }
         runtime::spawn(reverted::start_over(Arc::clone(&shared)));
         runtime::spawn(reports::run(Arc::clone(&shared)));
+        runtime::spawn(store::monitor_disk(Arc::clone(&shared.store), shared.events.clone()));
         runtime::spawn(lifeline::keep(Arc::clone(&shared)));
         Ok(Group { shared, raft, applied: self.applied })
     }

@@ -13,12 +13,15 @@ use super::error::{Damage, StoreError};
 use super::flush::OnFatal;
 use super::head::{FORMAT, Head, Stored};
 use super::mark::{Found, Mark};
+use super::space;
 use super::verify;
 
 /// The head's key in `meta`.
 pub(super) const HEAD: &[u8] = b"head";
 /// The commit hint's key in `meta`.
 pub(super) const COMMITTED: &[u8] = b"committed";
+/// sled's file grows and shrinks by segments of this size.
+pub(super) const SEGMENT_BYTES: usize = 64 * 1024;
 
 pub(super) struct Core {
     pub dir: PathBuf,
@@ -57,6 +60,8 @@ impl Core {
         dir::prepare(dir)?;
         let lock = dir::lock(dir, member)?;
         dir::set_aside_if_abandoned(dir)?;
+        dir::remove_unfinished_snapshots(dir).map_err(StoreError::unwritable(dir))?;
+        space::prepare_open(dir);
         let (mark, found) = Mark::open(dir).map_err(StoreError::unwritable(dir))?;
         if let Found::Newer(found) = found {
             return Err(StoreError::NewerFormat { path: dir.to_owned(), found, known: FORMAT });
@@ -221,7 +226,7 @@ fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
         .path(dir::db(dir))
         .flush_every_ms(None)
         .mode(sled::Mode::LowSpace)
-        .segment_size(64 * 1024)
+        .segment_size(SEGMENT_BYTES)
         .use_compression(false)
         .cache_capacity(4 * 1024 * 1024);
     // This process already has the directory to itself, but sled locks its own file once more. After a close it

@@ -21,6 +21,11 @@ pub(super) fn db_file(dir: &Path) -> PathBuf {
     db(dir).join("db")
 }
 
+/// The file that holds disk space for the store (`space.rs`).
+pub(super) fn reserve(dir: &Path) -> PathBuf {
+    dir.join("reserve")
+}
+
 /// Creates `dir`, for this user only, if it does not exist. The names that lead to it are durable on return.
 pub(super) fn prepare(dir: &Path) -> Result<(), StoreError> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|d| !d.exists()).collect();
@@ -78,6 +83,20 @@ pub(super) fn lock(dir: &Path, member: &Name) -> Result<File, StoreError> {
         .and_then(|()| file.write_all(format!("pid {} of {member}\n", std::process::id()).as_bytes()));
     wrote.map_err(StoreError::unwritable(dir))?;
     Ok(file)
+}
+
+/// Removes the file that sled leaves behind if the disk is full while it opens. The next open would read that file as
+/// its newest snapshot and call the data damaged (sled 0.34, `snapshot.rs`). The snapshot before it is still there.
+pub(super) fn remove_unfinished_snapshots(dir: &Path) -> std::io::Result<()> {
+    // A new directory has no `db` yet. sled reports any other error.
+    let Ok(entries) = std::fs::read_dir(db(dir)) else { return Ok(()) };
+    for entry in entries {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "generating") {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 /// A file with this name says that the data beside it is abandoned.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::model::GroupId;
 use crate::raft::codec::CodecError;
@@ -51,6 +52,8 @@ pub enum StoreError {
     Sled(#[from] sled::Error),
     #[error("cannot save: {0}")]
     Disk(#[source] io::Error),
+    #[error("a save has not ended within {} s: the disk hangs", .0.as_secs())]
+    Hung(Duration),
     #[error("no random numbers: {0}")]
     Random(#[source] getrandom::Error),
     #[error("no thread to save with: {0}")]

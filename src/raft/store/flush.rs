@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
@@ -13,6 +14,8 @@ use crate::raft::types::TypeConfig;
 use super::core::Core;
 use super::error::StoreError;
 use super::mark::Mark;
+use super::space::Space;
+use super::stable::Probe;
 
 /// Called once, with the cause, when something could not be saved. It should end the process.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
@@ -43,6 +46,8 @@ pub(super) enum Job {
     Saved(oneshot::Sender<io::Result<()>>),
     /// Entries were purged, so their cells can be removed.
     Sweep,
+    /// Measures the disk. The sender is dropped if the disk has failed.
+    Probe(oneshot::Sender<Probe>),
 }
 
 /// An append that is not saved yet.
@@ -57,11 +62,12 @@ pub(super) struct Saver {
     core: Arc<Core>,
     disk: Box<dyn DiskSync>,
     mark: Mark,
+    space: Space,
 }
 
 impl Saver {
-    pub fn new(core: Arc<Core>, disk: Box<dyn DiskSync>, mark: Mark) -> Self {
-        Self { core, disk, mark }
+    pub fn new(core: Arc<Core>, disk: Box<dyn DiskSync>, mark: Mark, space: Space) -> Self {
+        Self { core, disk, mark, space }
     }
 
     /// On success, everything that was changed before the call is durable and marked. A failure is final: the kernel
@@ -78,6 +84,7 @@ impl Saver {
 
     fn try_save(&mut self, change: u64) -> Result<(), StoreError> {
         fault!("store.save", error(e) => return Err(StoreError::Disk(e)));
+        self.space.prepare_save();
         self.mark.begin(change).map_err(StoreError::Disk)?;
         fault!("store.flush.before", error(e) => return Err(StoreError::Disk(e)));
         self.core.db.flush()?;
@@ -87,6 +94,26 @@ impl Saver {
         self.mark.saved(change).map_err(StoreError::Disk)?;
         self.core.set_saved(change);
         Ok(())
+    }
+
+    /// Syncs a small write. A failure is final as that of a save is, unless the disk is only full: a file system that
+    /// copies on write needs room even to overwrite.
+    fn probe(&mut self) -> Option<Probe> {
+        self.core.alive().ok()?;
+        self.space.replenish();
+        let begun = Instant::now();
+        match self.try_probe() {
+            Err(error) if !error.is_disk_full() => {
+                self.core.fail(&error);
+                None
+            }
+            Ok(()) | Err(_) => Some(Probe { sync: begun.elapsed(), free_bytes: self.space.free_bytes() }),
+        }
+    }
+
+    fn try_probe(&mut self) -> Result<(), StoreError> {
+        fault!("store.probe", error(e) => return Err(StoreError::Disk(e)));
+        self.mark.rewrite().map_err(StoreError::Disk)
     }
 
     fn run(mut self, mut queue: mpsc::Receiver<Job>) {
@@ -104,20 +131,31 @@ impl Saver {
                 return;
             }
             sweeping |= jobs.iter().any(|job| matches!(job, Job::Sweep));
-            if jobs.iter().any(|job| !matches!(job, Job::Sweep)) {
+            if jobs.iter().any(Job::needs_save) {
                 let saved = self.save();
                 fault!("store.acknowledge");
-                for job in jobs.drain(..) {
+                for job in jobs.extract_if(.., |job| job.needs_save()) {
                     job.complete(&saved);
                 }
             }
-            jobs.clear();
+            for job in jobs.drain(..) {
+                if let Job::Probe(waiter) = job
+                    && let Some(probe) = self.probe()
+                {
+                    // A caller that no longer waits does not need the result.
+                    let _ = waiter.send(probe);
+                }
+            }
             sweeping = sweeping && self.core.sweep_purged(SWEEP_KEYS);
         }
     }
 }
 
 impl Job {
+    fn needs_save(&self) -> bool {
+        matches!(self, Job::Append(_) | Job::Saved(_))
+    }
+
     fn complete(self, saved: &Result<(), StoreError>) {
         let outcome = match saved {
             Ok(()) => Ok(()),
@@ -130,7 +168,7 @@ impl Job {
             }
             // A caller that no longer waits does not need the result.
             Job::Saved(waiter) => drop(waiter.send(outcome)),
-            Job::Sweep => {}
+            Job::Sweep | Job::Probe(_) => {}
         }
     }
 }
@@ -141,6 +179,8 @@ pub(super) struct Flusher {
     thread: Option<JoinHandle<()>>,
     /// Each append that is not saved yet holds a copy.
     unsaved: Arc<()>,
+    /// Each caller that waits in [`saved`](Self::saved) holds a copy.
+    waiting: Arc<()>,
 }
 
 impl Flusher {
@@ -148,7 +188,12 @@ impl Flusher {
         let (queue, jobs) = mpsc::channel(QUEUE);
         let thread = std::thread::Builder::new().name("store-flush".to_owned());
         let thread = thread.spawn(move || saver.run(jobs)).map_err(StoreError::Thread)?;
-        Ok(Self { queue: Some(queue), thread: Some(thread), unsaved: Arc::default() })
+        Ok(Self {
+            queue: Some(queue),
+            thread: Some(thread),
+            unsaved: Arc::default(),
+            waiting: Arc::default(),
+        })
     }
 
     /// Submits a job. If the queue is full, this waits without blocking a thread.
@@ -168,8 +213,21 @@ impl Flusher {
         Arc::strong_count(&self.unsaved) > 1
     }
 
+    /// Whether anybody waits for a save.
+    pub fn is_saving(&self) -> bool {
+        self.owes() || Arc::strong_count(&self.waiting) > 1
+    }
+
+    /// Measures the disk, behind the saves that wait. `None` if the disk has failed.
+    pub async fn probe(&self) -> Option<Probe> {
+        let (tx, rx) = oneshot::channel();
+        self.submit(Job::Probe(tx)).await.ok()?;
+        rx.await.ok()
+    }
+
     /// Returns when everything that was changed before the call is durable.
     pub async fn saved(&self) -> Result<(), StoreError> {
+        let _waiting = Arc::clone(&self.waiting);
         let (tx, rx) = oneshot::channel();
         self.submit(Job::Saved(tx)).await?;
         match rx.await {

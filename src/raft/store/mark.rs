@@ -146,6 +146,12 @@ impl Mark {
         self.write()
     }
 
+    /// Writes the mark again as it is, and syncs it. That tests the disk without taking any space.
+    pub fn rewrite(&mut self) -> io::Result<()> {
+        self.write()?;
+        self.file.sync_data()
+    }
+
     fn write(&mut self) -> io::Result<()> {
         let slot = (self.writes % 2) * SLOT_BYTES as u64;
         self.writes = self.writes.wrapping_add(1);

@@ -6,6 +6,7 @@
 //!  DIR/db/    sled: tree `meta`   one record, the head: identity, vote, ends of the log, snapshot
 //!                   tree `log`    the entries, each linked to the one before it (`record.rs`)
 //!                   tree `blobs`  the snapshot, and the record of the group's founding (`blob.rs`)
+//!  DIR/reserve    no data: disk space that is released when the disk is full (`space.rs`)
 //!  DIR/abandoned  the data is of no use any more: the next open moves it to `set-aside` and starts with none
 //!  DIR/set-aside/ the data that was abandoned last; vipd never reads it
 //!
@@ -31,7 +32,9 @@ mod head;
 mod log;
 mod machine;
 mod mark;
+mod monitor;
 mod record;
+mod space;
 mod stable;
 mod verify;
 
@@ -45,10 +48,12 @@ pub use self::error::{Damage, StoreError};
 pub use self::flush::{DiskSync, OnFatal};
 pub use self::log::LogReader;
 pub use self::machine::{Applied, Builder, LedgerStateMachine};
-pub use self::stable::DurableState;
+pub use self::monitor::monitor_disk;
+pub use self::stable::{DurableState, Probe};
 
 use self::core::Core;
 use self::flush::{Flusher, Saver};
+use self::space::Space;
 
 /// A member's data directory, open. Cheap to clone. Dropping the last clone waits for saves in progress, and releases
 /// the directory.
@@ -78,8 +83,9 @@ impl Store {
     ) -> Result<Self, StoreError> {
         let (core, mark) = Core::open(dir, cluster, member, on_fatal)?;
         let file = File::open(dir::db_file(dir)).map_err(StoreError::unwritable(dir))?;
+        let space = Space::open(dir).map_err(StoreError::unwritable(dir))?;
         let core = Arc::new(core);
-        let mut saver = Saver::new(core.clone(), disk(file), mark);
+        let mut saver = Saver::new(core.clone(), disk(file), mark, space);
         // If a process was killed between sled's flush and the disk's, its last data is only in the kernel's cache.
         // This save makes it durable, because everything that is read here counts as saved.
         saver.save()?;

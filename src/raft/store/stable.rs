@@ -1,5 +1,7 @@
 //! The interface to the data directory, for everything that the group needs beside openraft's log and vote.
 
+use std::time::Duration;
+
 use futures_util::future::BoxFuture;
 
 use crate::model::{GroupId, Incarnation};
@@ -10,6 +12,15 @@ use super::Store;
 use super::blob::Kind;
 use super::dir;
 use super::error::{Damage, StoreError};
+
+/// One measurement of the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Probe {
+    /// How long it took to sync a small write.
+    pub sync: Duration,
+    /// The free space of the file system; `None` if it is not known.
+    pub free_bytes: Option<u64>,
+}
 
 /// The durable state of a member beside its log and its vote. A value that is set is durable when the future is ready.
 pub trait DurableState: Send + Sync + 'static {
@@ -33,6 +44,19 @@ pub trait DurableState: Send + Sync + 'static {
     fn abandon(&self) -> Result<(), StoreError> {
         Ok(())
     }
+
+    /// Syncs a small write, in one queue with the saves. `None` if this store does not measure its disk, or has failed.
+    fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Whether anybody waits for a save. A probe does not count.
+    fn is_saving(&self) -> bool {
+        false
+    }
+
+    /// Treats the save that has waited this long as failed, which terminates the process.
+    fn give_up(&self, _waited: Duration) {}
 
     /// The group that this incarnation belongs to.
     fn group(&self) -> Option<GroupId>;
@@ -86,6 +110,18 @@ impl DurableState for Store {
 
     fn abandon(&self) -> Result<(), StoreError> {
         dir::abandon(&self.core.dir)
+    }
+
+    fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
+        Box::pin(self.flusher.probe())
+    }
+
+    fn is_saving(&self) -> bool {
+        self.flusher.is_saving()
+    }
+
+    fn give_up(&self, waited: Duration) {
+        self.core.fail(&StoreError::Hung(waited));
     }
 
     fn group(&self) -> Option<GroupId> {

@@ -319,3 +319,57 @@ async fn full_disk_child() {
     let log = log(&mut store).await;
     assert!(log.len() as u64 >= acknowledged, "{} of {acknowledged}", log.len());
 }
+
+#[test]
+fn a_disk_that_is_kept_full_takes_saves_and_restarts() {
+    let dir = tempfile::tempdir().unwrap();
+    in_namespace("kept_full_child", dir.path(), "mount -t tmpfs -o size=8m none \"$DIR\"");
+}
+
+/// Writes to a log until the disk is full.
+fn fill_disk() {
+    let path = dir_of_child().join("filler");
+    let mut filler = std::fs::File::options().create(true).append(true).open(path).unwrap();
+    let error = io::copy(&mut io::repeat(0), &mut filler).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+}
+
+/// A move writes about five entries, so these are 200 moves.
+#[tokio::test]
+#[ignore = "run by a_disk_that_is_kept_full_takes_saves_and_restarts"]
+async fn kept_full_child() {
+    let path = dir_of_child().join("data");
+    let mut store = open(&path).unwrap();
+    assert!(store.probe().await.unwrap().free_bytes > Some(0));
+    for index in 0..1000 {
+        fill_disk();
+        if index % 400 == 399 {
+            drop(store);
+            fill_disk();
+            store = open(&path).unwrap();
+        }
+        append(&mut store, vec![note(1, index, "the owner's HAProxy is unhealthy")]).await;
+    }
+    fill_disk();
+    assert_eq!(store.probe().await.unwrap().free_bytes, Some(0));
+
+    // Without a reserve the open fails, and succeeds again when there is room.
+    drop(store);
+    std::fs::remove_file(path.join("reserve")).unwrap();
+    fill_disk();
+    assert!(refusal(&path).is_disk_full());
+    std::fs::remove_file(dir_of_child().join("filler")).unwrap();
+    assert_eq!(log(&mut open(&path).unwrap()).await.len(), 1000);
+}
+
+#[tokio::test]
+async fn a_probe_changes_no_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path()).unwrap();
+    let data = || (store.saved_changes(), std::fs::read(dir.path().join("db/db")).unwrap());
+    let before = data();
+    for _ in 0..3 {
+        store.probe().await.unwrap();
+    }
+    assert!(before == data() && !store.is_saving());
+}

@@ -1,0 +1,117 @@
+//! Measures the disk every few seconds, because a group at rest writes nothing. Otherwise the first sign of a sick disk
+//! would be the failover that needs it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+use super::stable::{DurableState, Probe};
+use crate::decide::Event;
+use crate::model::Disk;
+use crate::model::disk::STALLED_SYNC;
+use crate::runtime;
+
+/// The pause between two probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How often a pending probe is checked. The wait is counted in these checks and not on the clock, so that a frozen
+/// process does not blame its disk when it continues.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many syncs in a row must be slow before the disk is.
+const RECENT_SYNCS: usize = 3;
+
+/// A save that has waited this long counts as failed. Raft stands still meanwhile, and its queues grow.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Sends [`Event::Disk`] after each probe, and each second while one hangs. Returns if the store cannot be probed.
+pub async fn monitor_disk(store: Arc<dyn DurableState>, events: mpsc::Sender<Event>) {
+    let mut monitor = Monitor::default();
+    loop {
+        let mut pending = store.probe();
+        let probe = loop {
+            if let Ok(probe) = runtime::timeout(CHECK_INTERVAL, &mut pending).await {
+                break probe;
+            }
+            monitor.on_still_pending(store.is_saving());
+            if monitor.has_save_timed_out() {
+                store.give_up(SAVE_TIMEOUT);
+            }
+            if monitor.disk.pending >= STALLED_SYNC {
+                // If the driver has stopped, the process is about to exit.
+                let _ = events.send(Event::Disk(monitor.disk.clone())).await;
+            }
+        };
+        let Some(probe) = probe else { return };
+        monitor.on_probed(probe);
+        if events.send(Event::Disk(monitor.disk.clone())).await.is_err() {
+            return;
+        }
+        runtime::sleep(PROBE_INTERVAL).await;
+    }
+}
+
+#[derive(Default)]
+struct Monitor {
+    disk: Disk,
+    /// The durations of the last syncs, oldest first.
+    recent: [Duration; RECENT_SYNCS],
+    /// How long a save has waited together with the pending probe. Both are in one queue.
+    save_pending: Duration,
+}
+
+impl Monitor {
+    fn on_probed(&mut self, probe: Probe) {
+        let [_, older, newer] = self.recent;
+        self.recent = [older, newer, probe.sync];
+        let sync = self.recent.into_iter().min().unwrap_or_default();
+        self.disk = Disk { sync, pending: Duration::ZERO, free_bytes: probe.free_bytes };
+        self.save_pending = Duration::ZERO;
+    }
+
+    fn on_still_pending(&mut self, is_saving: bool) {
+        self.disk.pending += CHECK_INTERVAL;
+        self.save_pending = if is_saving { self.save_pending + CHECK_INTERVAL } else { Duration::ZERO };
+    }
+
+    /// A hung probe alone is no reason to exit: a member that runs can tell operators about its disk.
+    fn has_save_timed_out(&self) -> bool {
+        self.save_pending >= SAVE_TIMEOUT
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::DiskProblem;
+
+    fn after_syncs(millis: &[u64]) -> Option<DiskProblem> {
+        let mut monitor = Monitor::default();
+        for ms in millis {
+            monitor.on_probed(Probe { sync: Duration::from_millis(*ms), free_bytes: None });
+        }
+        monitor.disk.problem()
+    }
+
+    #[test]
+    fn a_disk_is_slow_only_after_three_slow_syncs_in_a_row() {
+        assert_eq!(after_syncs(&[900]), None);
+        assert_eq!(after_syncs(&[900, 900, 1, 900, 900]), None);
+        assert_eq!(after_syncs(&[1, 900, 120, 900]), Some(DiskProblem::Slow(Duration::from_millis(120))));
+        assert_eq!(after_syncs(&[900, 900, 900, 1]), None);
+    }
+
+    #[test]
+    fn only_the_wait_of_a_save_counts_for_its_timeout() {
+        let mut monitor = Monitor::default();
+        (0..100).for_each(|_| monitor.on_still_pending(false));
+        assert_eq!(monitor.disk.problem(), Some(DiskProblem::Stalled(Duration::from_secs(100))));
+        (0..29).for_each(|_| monitor.on_still_pending(true));
+        assert!(!monitor.has_save_timed_out());
+        monitor.on_still_pending(true);
+        assert!(monitor.has_save_timed_out());
+        monitor.on_probed(Probe { sync: Duration::from_secs(130), free_bytes: None });
+        assert!(!monitor.has_save_timed_out() && monitor.disk.problem().is_none());
+    }
+}

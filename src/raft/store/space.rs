@@ -1,0 +1,113 @@
+//! Holds disk space for the store, so that a full disk does not prevent a failover.
+//!
+//! sled cannot continue after a failed write, and whatever has filled the disk takes freed space at once. So the blocks
+//! that sled will write next are allocated to its file in advance (fallocate(2) with `FALLOC_FL_KEEP_SIZE`, which sled
+//! does not notice). These blocks are lost whenever sled shortens its file. The file `reserve` then pays for new ones,
+//! one segment at a time.
+//!
+//! Nothing here fails. If the file system does not allocate in advance, the store works for as long as there is room.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::io::Errno;
+
+use super::core::SEGMENT_BYTES;
+use super::dir;
+
+/// Space is allocated and released in steps of one of sled's segments.
+const STEP_BYTES: u64 = SEGMENT_BYTES as u64;
+
+/// The space behind the end of sled's file that a save needs. It holds a snapshot of a full ledger.
+const NEEDED_BYTES: u64 = 4 * STEP_BYTES;
+
+/// The space behind the end of sled's file that is allocated while the disk has room.
+const AHEAD_BYTES: u64 = 16 * STEP_BYTES;
+
+const RESERVE_BYTES: u64 = 16 * STEP_BYTES;
+
+pub(super) struct Space {
+    /// sled's file.
+    db: File,
+    /// `None` if the disk had no room to create it.
+    reserve: Option<File>,
+}
+
+impl Space {
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        let db = OpenOptions::new().write(true).open(dir::db_file(dir))?;
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(false).mode(0o600);
+        Ok(Self { db, reserve: options.open(dir::reserve(dir)).ok() })
+    }
+
+    /// The bytes that vipd's user may still allocate in the file system.
+    pub fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.db)
+    }
+
+    /// Allocates the space that the next save needs, from the reserve if the disk is full.
+    pub fn prepare_save(&self) {
+        let Some(end) = self.missing_up_to(NEEDED_BYTES) else { return };
+        // A step that is allocated already costs nothing. So only as much is released as is taken back at once.
+        for start in (0..end).step_by(SEGMENT_BYTES) {
+            while matches!(self.allocate(start, STEP_BYTES), Err(Errno::NOSPC | Errno::DQUOT)) {
+                if !self.reserve.as_ref().is_some_and(release_step) {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Fills the reserve and allocates far ahead, as far as the disk has room.
+    pub fn replenish(&self) {
+        if let Some(reserve) = &self.reserve {
+            let length = reserve.metadata().map_or(RESERVE_BYTES, |metadata| metadata.len());
+            for start in (length..RESERVE_BYTES).step_by(SEGMENT_BYTES) {
+                if fallocate(reserve, FallocateFlags::empty(), start, STEP_BYTES).is_err() {
+                    return;
+                }
+            }
+        }
+        if let Some(end) = self.missing_up_to(AHEAD_BYTES) {
+            // The next call tries again.
+            let _ = self.allocate(0, end);
+        }
+    }
+
+    /// The offset that lies `ahead` behind the last segment, unless sled's file has that many bytes allocated.
+    fn missing_up_to(&self, ahead: u64) -> Option<u64> {
+        let metadata = self.db.metadata().ok()?;
+        let end = metadata.len().next_multiple_of(STEP_BYTES) + ahead;
+        // stat(2) counts in blocks of 512 bytes.
+        (metadata.blocks() * 512 < end).then_some(end)
+    }
+
+    fn allocate(&self, start: u64, bytes: u64) -> Result<(), Errno> {
+        fallocate(&self.db, FallocateFlags::KEEP_SIZE, start, bytes)
+    }
+}
+
+/// Releases a step of the reserve if the disk is full, because sled writes a small file when it opens. Another
+/// program may take the space first. The start then waits for room.
+pub(super) fn prepare_open(dir: &Path) {
+    let Ok(reserve) = OpenOptions::new().write(true).open(dir::reserve(dir)) else { return };
+    if free_bytes(&reserve).is_some_and(|free| free < STEP_BYTES) {
+        release_step(&reserve);
+    }
+}
+
+/// Returns whether any space was released.
+fn release_step(reserve: &File) -> bool {
+    let length = reserve.metadata().map_or(0, |metadata| metadata.len());
+    length > 0 && reserve.set_len(length.saturating_sub(STEP_BYTES)).is_ok()
+}
+
+fn free_bytes(file: &File) -> Option<u64> {
+    // A file system without a size, such as ramfs, reports no blocks at all.
+    let stats = fstatvfs(file).ok().filter(|stats| stats.f_blocks > 0)?;
+    Some(stats.f_bavail.saturating_mul(stats.f_frsize))
+}

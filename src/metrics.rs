@@ -49,6 +49,11 @@ pub struct Metrics {
     pub learner_for: IntGauge,
     pub repairs: IntCounter,
     pub address_repairs: IntCounter,
+    pub log_lines_dropped: IntCounter,
+    clients_served: IntGaugeVec,
+    pub disk_sync: Gauge,
+    disk_free: IntGaugeVec,
+    disk_problem: IntGaugeVec,
     certificate: GaugeVec,
     certificate_lifetime: GaugeVec,
     peer_lag: IntGaugeVec,
@@ -140,6 +145,31 @@ impl Metrics {
                     "vipd_address_repairs_total",
                     "Times that somebody took the address away from the owner and it was put back",
                 ),
+            )?,
+            log_lines_dropped: add(
+                &r,
+                IntCounter::new(
+                    "vipd_log_lines_dropped_total",
+                    "Lines of the log that were dropped because standard error did not take them",
+                ),
+            )?,
+            clients_served: gauges(
+                "vipd_clients_served",
+                "1 if every route leads to a member that serves, 0 if one does not; absent if this member cannot know",
+                &[],
+            )?,
+            disk_sync: add(
+                &r,
+                Gauge::new(
+                    "vipd_disk_sync_seconds",
+                    "How long a sync of the data directory takes: the shortest of the last three",
+                ),
+            )?,
+            disk_free: gauges("vipd_disk_free_bytes", "The free space for the data directory", &[])?,
+            disk_problem: gauges(
+                "vipd_disk_problem",
+                "1 for the worst problem of the data directory's disk: stalled, full or slow",
+                &["problem"],
             )?,
             certificate: add(
                 &r,
@@ -249,6 +279,18 @@ impl Metrics {
         all.into_iter().for_each(|(gauge, is)| gauge.with_label_values::<&str>(&[]).set(i64::from(is)));
     }
 
+    pub fn clients_served(&self, are_served: bool) {
+        self.clients_served.with_label_values::<&str>(&[]).set(i64::from(are_served));
+    }
+
+    pub fn disk_free(&self, bytes: u64) {
+        self.disk_free.with_label_values::<&str>(&[]).set(i64::try_from(bytes).unwrap_or(i64::MAX));
+    }
+
+    pub fn disk_problem(&self, problem: &str, is_present: bool) {
+        self.disk_problem.with_label_values(&[problem]).set(i64::from(is_present));
+    }
+
     pub fn peer_lag(&self, member: &str, entries: u64) {
         self.peer_lag.with_label_values(&[member]).set(i64::try_from(entries).unwrap_or(i64::MAX));
     }
@@ -272,6 +314,7 @@ impl Metrics {
     /// Removes the values of members that have left, and of route tables that are no longer managed. The others are set
     /// again.
     pub fn clear_status(&self) {
+        self.clients_served.reset();
         self.peer_lag.reset();
         self.relayed.reset();
         self.relay_left.reset();

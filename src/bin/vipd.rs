@@ -9,6 +9,7 @@ mod reload;
 #[path = "vipd/wait.rs"]
 mod wait;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
@@ -110,7 +111,14 @@ pub fn main() -> ExitCode {
         let warnings: String = warnings.map(|warning| format!("warning: {warning}\n")).collect();
         return print(&format!("{}{warnings}", config.timeline()));
     }
-    let log = match log::to_stderr(args.log_format, config.log.as_deref()) {
+    let log_queue = match log::stderr_queue() {
+        Ok(queue) => queue,
+        Err(error) => {
+            eprintln!("error: no threads: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let log = match log::start(log_queue.clone(), args.log_format, config.log.as_deref()) {
         Ok(log) => log,
         Err(error) => {
             eprintln!(
@@ -129,13 +137,21 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(run(args.config, config, transport, log));
+    let ended = runtime.block_on(run(args.config, config, transport, log, &log_queue));
     // Without waiting for threads that still ask DNS or the user database: they may hang for long.
     runtime.shutdown_background();
+    let code = exit_code(ended, &log_queue);
+    log_queue.wait_until_written();
+    code
+}
+
+/// Logs why vipd has ended. Does not return if vipd starts over.
+fn exit_code(ended: anyhow::Result<()>, log_queue: &log::Queue) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is::<StartOver>() => {
             tracing::warn!("{error}");
+            log_queue.wait_until_written();
             start_again()
         }
         Err(error) => {
@@ -200,15 +216,26 @@ fn print_manual() -> ExitCode {
 }
 
 /// Makes a panic in any task end the process, so that no member goes on half alive (FAULTS 5).
-fn die_whole() {
-    let report = std::panic::take_hook();
+fn die_whole(log_queue: log::Queue) {
+    // The default hook writes to standard error itself, so it would hang on a blocked log.
     std::panic::set_hook(Box::new(move |info| {
-        report(info);
+        let mut message = format!("thread '{}' {info}", std::thread::current().name().unwrap_or("<unnamed>"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            message.push_str(&format!("\n{backtrace}"));
+        }
+        log_queue.write_last(&message);
         std::process::abort();
     }));
 }
 
-async fn run(path: PathBuf, config: Config, transport: Transport, log: log::Filter) -> anyhow::Result<()> {
+async fn run(
+    path: PathBuf,
+    config: Config,
+    transport: Transport,
+    log: log::Filter,
+    log_queue: &log::Queue,
+) -> anyhow::Result<()> {
     let config = Arc::new(config);
     for warning in config.warnings() {
         tracing::warn!("{warning}");
@@ -225,10 +252,10 @@ async fn run(path: PathBuf, config: Config, transport: Transport, log: log::Filt
     // While the store is being opened, its result reports a failure, and opening may be tried again.
     let is_open = Arc::new(AtomicBool::new(false));
     let open = || {
-        let is_open = Arc::clone(&is_open);
+        let (is_open, log_queue) = (Arc::clone(&is_open), log_queue.clone());
         let on_fatal = Arc::new(move |cause: &str| {
             if is_open.load(Ordering::Relaxed) {
-                on_fatal(cause);
+                on_fatal(cause, &log_queue);
             }
         });
         Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal)
@@ -240,7 +267,7 @@ async fn run(path: PathBuf, config: Config, transport: Transport, log: log::Filt
     };
     is_open.store(true, Ordering::Relaxed);
     // This is set only now, because sled panics on some damage, and `Store::open` turns that into an error.
-    die_whole();
+    die_whole(log_queue.clone());
     vipd::fault!(wait "start.opened");
     let gate = Arc::new(Gate::new(config.timing.margin()));
     let (events_tx, events) = mpsc::channel(EVENTS_MAX);
@@ -248,6 +275,7 @@ async fn run(path: PathBuf, config: Config, transport: Transport, log: log::Filt
     let (group_tx, group_rx) = watch::channel(None);
     let (readiness, readiness_rx) = watch::channel(Readiness::default());
     let metrics = Metrics::new()?;
+    log_queue.count_in(metrics.clone());
     let handler = AdminHandler::new(queries_tx, group_rx);
 
     let dial = Arc::new(GrpcDialer::new(transport.clone()));
@@ -415,9 +443,9 @@ async fn show(service: Service, mut readiness: watch::Receiver<Readiness>) {
 }
 
 /// The data could not be saved, so nothing after it may be acknowledged (FAULTS 12).
-fn on_fatal(cause: &str) {
+fn on_fatal(cause: &str, log_queue: &log::Queue) {
     tracing::error!("the data directory cannot be written: {cause}");
-    eprintln!("fatal: the data directory cannot be written: {cause}");
+    log_queue.write_last(&format!("fatal: the data directory cannot be written: {cause}"));
     std::process::abort();
 }
 

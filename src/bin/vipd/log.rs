@@ -1,5 +1,8 @@
 //! Writes the log to standard error. A reload may change its filter.
 
+#[path = "log/queue.rs"]
+mod queue;
+
 use std::io::{self, Write};
 
 use clap::ValueEnum;
@@ -11,6 +14,8 @@ use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, fmt, reload};
 use vipd::config::{FilterError, log_filter};
+
+pub use self::queue::Queue;
 
 #[derive(Clone, Copy, ValueEnum)]
 pub enum Format {
@@ -96,12 +101,21 @@ where
     fmt::layer().with_writer(move || Lines(to()))
 }
 
+/// Starts the thread that writes to standard error.
+pub fn stderr_queue() -> io::Result<Queue> {
+    Queue::start(io::stderr(), |dropped| {
+        tracing::warn!(
+            "the log works again; {dropped} lines were dropped because standard error did not take them"
+        );
+    })
+}
+
 /// Starts the log of this process.
-pub fn to_stderr(format: Format, configured: Option<&str>) -> Result<Filter, FilterError> {
+pub fn start(queue: Queue, format: Format, configured: Option<&str>) -> Result<Filter, FilterError> {
     use io::IsTerminal as _;
     let (filter, handle) = reload::Layer::new(wanted(configured)?);
     let to = tracing_subscriber::registry().with(filter).with(filter_fn(tells_no_secret));
-    let line = lines(io::stderr);
+    let line = lines(move || queue.clone());
     match format {
         Format::Text => {
             let plain = !io::stderr().is_terminal() || std::env::var_os("NO_COLOR").is_some();

@@ -1,0 +1,159 @@
+//! Passes the log's lines to a thread that writes them. A write blocks when the journal stops reading, and a blocked
+//! event loop could neither vote nor take over. So a full queue drops lines, and counts them.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use vipd::metrics::Metrics;
+
+/// The most bytes that may wait. That is some thousand lines, and a failover logs about twenty.
+const QUEUE_MAX_BYTES: usize = 512 * 1024;
+
+/// How long an exit waits for the last lines. A log that works takes them within milliseconds.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The lines that wait for the writer. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Queue(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    /// Signals a new line to the writer.
+    filled: Condvar,
+    /// Signals that every line is written.
+    emptied: Condvar,
+    metrics: OnceLock<Metrics>,
+}
+
+#[derive(Default)]
+struct State {
+    lines: VecDeque<Vec<u8>>,
+    /// The size of the waiting lines, and of the one that is being written.
+    bytes: usize,
+    /// The dropped lines that the log has not been told about.
+    dropped: u64,
+}
+
+impl Queue {
+    /// Starts the thread that writes to `sink`. That thread calls `on_resumed` with the number of dropped lines when the
+    /// sink works again.
+    pub fn start(
+        sink: impl Write + Send + 'static,
+        on_resumed: impl Fn(u64) + Send + 'static,
+    ) -> io::Result<Self> {
+        let queue = Self::default();
+        let writer = queue.clone();
+        std::thread::Builder::new().name("log".to_owned()).spawn(move || writer.run(sink, on_resumed))?;
+        Ok(queue)
+    }
+
+    /// Counts dropped lines in `metrics` from now on.
+    pub fn count_in(&self, metrics: Metrics) {
+        // A process has one set of metrics.
+        let _ = self.0.metrics.set(metrics);
+    }
+
+    /// Adds the last message of the process, even if the queue is full, and flushes.
+    pub fn write_last(&self, message: &str) {
+        self.push(self.state(), format!("{message}\n").into_bytes());
+        self.wait_until_written();
+    }
+
+    /// Waits until every line is written, for [`FLUSH_TIMEOUT`] at most.
+    pub fn wait_until_written(&self) {
+        drop(self.0.emptied.wait_timeout_while(self.state(), FLUSH_TIMEOUT, |state| state.bytes > 0));
+    }
+
+    fn run(&self, mut sink: impl Write, on_resumed: impl Fn(u64)) {
+        loop {
+            let state = self.0.filled.wait_while(self.state(), |state| state.lines.is_empty());
+            let Some(line) = state.unwrap_or_else(PoisonError::into_inner).lines.pop_front() else {
+                continue;
+            };
+            let is_written = sink.write_all(&line).is_ok();
+            let mut state = self.state();
+            state.bytes -= line.len();
+            if !is_written {
+                self.count_dropped(&mut state);
+            }
+            if state.bytes > 0 {
+                continue;
+            }
+            self.0.emptied.notify_all();
+            if is_written && state.dropped > 0 {
+                let dropped = std::mem::take(&mut state.dropped);
+                // The call logs a line, which needs the lock.
+                drop(state);
+                on_resumed(dropped);
+            }
+        }
+    }
+
+    fn push(&self, mut state: MutexGuard<'_, State>, line: Vec<u8>) {
+        state.bytes += line.len();
+        state.lines.push_back(line);
+        drop(state);
+        self.0.filled.notify_one();
+    }
+
+    fn count_dropped(&self, state: &mut State) {
+        state.dropped += 1;
+        if let Some(metrics) = self.0.metrics.get() {
+            metrics.log_lines_dropped.inc();
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Write for Queue {
+    /// Takes one line, or drops it. Never waits for the sink.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let mut state = self.state();
+        if state.bytes + line.len() > QUEUE_MAX_BYTES {
+            self.count_dropped(&mut state);
+        } else {
+            self.push(state, line.to_vec());
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader};
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn a_blocked_log_drops_and_counts_lines_and_keeps_the_last_message() {
+        const LINES: u64 = 4096;
+        let (reader, sink) = io::pipe().unwrap();
+        let (resumed, on_resumed) = mpsc::channel();
+        let mut queue = Queue::start(sink, move |dropped| resumed.send(dropped).unwrap()).unwrap();
+        let metrics = Metrics::new().unwrap();
+        queue.count_in(metrics.clone());
+        // Nobody reads the pipe yet, and both calls return.
+        for _ in 0..LINES {
+            queue.write_all(format!("{:1023}\n", "line").as_bytes()).unwrap();
+        }
+        queue.write_last("fatal");
+        let dropped = metrics.log_lines_dropped.get();
+        assert!(dropped > LINES / 2, "{dropped}");
+
+        let lines = BufReader::new(reader).lines().map(Result::unwrap);
+        let written = lines.take_while(|line| line != "fatal").count() as u64;
+        assert_eq!(written + dropped, LINES);
+        assert_eq!(on_resumed.recv_timeout(Duration::from_secs(10)), Ok(dropped));
+    }
+}

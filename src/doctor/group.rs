@@ -6,6 +6,7 @@ use super::finding::{Finding, Level};
 use crate::model::route::create_command;
 use crate::proto;
 use crate::rpc::config_drift::{Setting, differences};
+use crate::rpc::status::clients::Clients;
 use crate::rpc::status::relay as moves;
 
 /// All findings about the group. `answered` names the members that have examined themselves.
@@ -237,6 +238,15 @@ fn zones(status: &proto::Status) -> Option<Finding> {
 fn standing(status: &proto::Status) -> Vec<Finding> {
     let check = "state";
     let mut all = Vec::new();
+    if Clients::of(status).are_served() == Some(false) {
+        all.push(Finding::new(
+            Level::Fail,
+            check,
+            "a route of the VIP leads to nobody who serves",
+            "its clients get no answer",
+            "vipctl status names the cause and the next step in its first line with a !",
+        ));
+    }
     if status.state == "no-quorum" {
         all.push(Finding::new(
             Level::Fail,

@@ -12,6 +12,7 @@
 
 pub mod agents;
 pub mod certificate;
+pub mod disk;
 pub mod ec2;
 pub mod finding;
 pub mod group;
@@ -248,10 +249,12 @@ impl Doctor {
         let mut me = status.members.iter().find(|m| m.name == name).cloned().unwrap_or_default();
         let rules = self.loop_rules.borrow().clone();
         let of_host = of_the_host(self.root.clone(), Arc::clone(&config), me.witness, rules);
+        let of_disk = disk::judge(&me);
         if me.witness {
-            return of_host.await;
+            return of_host.await.into_iter().chain(of_disk).collect();
         }
         let mut of_service = health(&config, &me);
+        of_service.extend(of_disk);
         of_service.extend(address(&status, &me));
         // Each of the two may take long, and the member that asks waits for a limited time.
         let (mut all, of_ec2) = tokio::join!(of_host, self.of_ec2_in_time(&status, &mut me));

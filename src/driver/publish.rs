@@ -5,8 +5,10 @@ use std::time::Duration;
 use super::Driver;
 use crate::clock;
 use crate::decide::Role;
+use crate::model::DiskProblem;
 use crate::net::Interface;
 use crate::rpc::http::Readiness;
+use crate::rpc::status::clients::Clients;
 use crate::rpc::status::relay::{has_relay, targets};
 use crate::vpc::Cloud;
 
@@ -62,6 +64,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.log_silence(&status.members);
         // No scrape can come in between: the same thread serves /metrics, and nothing is awaited here.
         self.adapters.metrics.clear_status();
+        if let Some(are_served) = Clients::of(&status).are_served() {
+            self.adapters.metrics.clients_served(are_served);
+        }
+        self.publish_disk();
         for member in &status.members {
             self.adapters.metrics.peer_lag(&member.name, member.lag);
             if let Some(relay) = member.relay.as_ref().filter(|_| self.engine.is_owner()) {
@@ -82,5 +88,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 self.adapters.metrics.route_in_sync(&vip.address, &route.route_table, route.in_sync);
             }
         }
+    }
+
+    fn publish_disk(&self) {
+        let (disk, metrics) = (self.engine.disk(), &self.adapters.metrics);
+        metrics.disk_sync.set(disk.sync.as_secs_f64());
+        if let Some(free) = disk.free_bytes {
+            metrics.disk_free(free);
+        }
+        let problem = disk.problem();
+        metrics.disk_problem("slow", matches!(problem, Some(DiskProblem::Slow(_))));
+        metrics.disk_problem("full", matches!(problem, Some(DiskProblem::Full(_))));
+        metrics.disk_problem("stalled", matches!(problem, Some(DiskProblem::Stalled(_))));
     }
 }

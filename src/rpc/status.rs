@@ -1,5 +1,7 @@
 //! The state of the group as operators see it.
 
+pub mod clients;
+mod outage;
 mod problems;
 pub mod relay;
 
@@ -8,18 +10,19 @@ use std::time::Duration;
 use prost::Message as _;
 use tokio::sync::watch;
 
+use self::clients::Clients;
+pub use self::problems::disk_remedy;
 use self::problems::{expiry, held, lingers, names_a_command, of_its_file};
 use crate::clock;
-use crate::config::{Config, OnQuorumLoss};
+use crate::config::Config;
 use crate::decide::{Engine, Permission, Role, Waits};
 use crate::ledger::{Move, Phases};
 use crate::model::route::UnmanagedRoute;
 use crate::model::{
     Disk, EniId, Health, Incarnation, Member, Name, Observed, RouteKey, RouteTableId, Time, WallMs, cut,
-    truncate,
 };
 use crate::proto;
-use crate::raft::Heard;
+use crate::raft::{Heard, SILENT_AFTER};
 use crate::tls::Lifetime;
 
 pub mod unmanaged;
@@ -172,6 +175,7 @@ impl View<'_> {
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),
             disk_free_bytes: d.disk().free_bytes,
+            leads_without_quorum: self.leads_without_quorum(),
         }
     }
 
@@ -196,41 +200,17 @@ impl View<'_> {
         let d = self.engine;
         let members = self.members();
         let vips = self.vips();
-        let mut problems = self.problems(&members, &vips);
-        let quorum = self.has_quorum();
-        if let Some(at) = d.raft().removed {
-            problems.insert(
-                0,
-                format!(
-                    "the group has removed {} (log entry {at}): it neither votes nor owns; stop vipd here: systemctl \
-                     disable --now vipd",
-                    self.config.member
-                ),
-            );
-        } else if self.is_outside() {
-            problems.insert(0, self.outside());
-        } else if !quorum {
-            let silent = members.iter().filter(|m| !m.reachable && m.name != self.config.member.as_str());
-            let silent: Vec<_> = silent.map(|m| m.name.as_str()).collect();
-            let next = if silent.is_empty() {
-                "vipctl doctor says what is in the way".to_owned()
-            } else {
-                format!(
-                    "run vipctl status on {}: if a group works there, only {} is cut off; otherwise start vipd there, or, if \
-                     those hosts are lost for good, found a new group (OPERATIONS.md, \"A majority is lost for good\")",
-                    silent.join(" and "),
-                    self.config.member
-                )
-            };
-            let address = match self.config.policy.on_quorum_loss {
-                OnQuorumLoss::Hold => "nothing is removed",
-                OnQuorumLoss::Release => "an owner removes the VIP (policy.on_quorum_loss)",
-            };
-            problems.insert(
-                0,
-                format!("no quorum acknowledges a leader: nothing is called, and {address}; {next}"),
-            );
+        let routes = self.judge_routes(&members, &vips);
+        let mut problems = Vec::new();
+        let mut clients = Clients::Unknown;
+        // A host outside the group hears nobody, so it knows nothing about the clients.
+        if !self.is_outside() {
+            clients = Clients::over(&routes);
+            problems.extend(self.outage(&members, &routes));
         }
+        problems.extend(self.standing(&members));
+        problems.extend(self.problems(&members, &vips));
+        let quorum = self.has_quorum();
         let claim = d.ledger().claim.as_ref();
         let moving = d.is_handing_over()
             || claim.is_some_and(|c| !c.done)
@@ -271,6 +251,7 @@ impl View<'_> {
             leader: d.raft().leader_name().map(ToString::to_string),
             owner: d.ledger().owner().map(ToString::to_string),
             state: state.to_owned(),
+            clients: clients.word().to_owned(),
             problems,
             warnings,
             changing: d.raft().is_joint(),
@@ -312,14 +293,45 @@ impl View<'_> {
     }
 
     /// Whether this member is part of a quorum. A leader is while its lease lasts, and another member while it hears
-    /// the leader. After a start, Raft names the leader of the stored vote, which proves nothing.
+    /// a leader that does not report the loss of its quorum. After a start, Raft names the leader of the stored vote,
+    /// which proves nothing.
     pub fn has_quorum(&self) -> bool {
         let d = self.engine;
         let patience = self.config.timing.election_max * 2;
         if d.raft().role == Role::Leader {
             return d.has_lease(self.now);
         }
-        d.raft().leader.is_some() && self.leader_heard.is_some_and(|at| self.now.since(at) < patience)
+        let hears_leader =
+            d.raft().leader.is_some() && self.leader_heard.is_some_and(|at| self.now.since(at) < patience);
+        let report = d.raft().leader_name().and_then(|leader| self.heard.get(leader));
+        let is_leader_alone = report
+            .is_some_and(|(at, leader)| leader.leads_without_quorum && self.now.since(*at) < SILENT_AFTER);
+        hears_leader && !is_leader_alone
+    }
+
+    /// Whether this member leads, and has had no lease for a while. A new leader has none for a moment either, but it
+    /// counts every member as acknowledging at first.
+    fn leads_without_quorum(&self) -> bool {
+        let d = self.engine;
+        d.raft().role == Role::Leader
+            && !d.has_lease(self.now)
+            && !self.is_majority(|name| d.acknowledges(name))
+    }
+
+    /// Whether the voters for which `counts` is true are a majority.
+    fn is_majority(&self, counts: impl Fn(&Name) -> bool) -> bool {
+        let raft = self.engine.raft();
+        raft.configs.iter().all(|voters| {
+            let counted = voters.iter().filter_map(|id| raft.nodes.get(id)).filter(|m| counts(&m.name));
+            counted.count() > voters.len() / 2
+        })
+    }
+
+    /// Whether a member's reports arrive, so that its vipd runs. True for this member.
+    fn reports(&self, name: &str) -> bool {
+        let is_heard =
+            self.engine.peers().iter().any(|(peer, report)| peer.as_str() == name && report.reachable);
+        is_heard || name == self.config.member.as_str()
     }
 
     /// Whether this host does not belong to the group: not yet, or no more. Such a host hears no other member, which
@@ -440,6 +452,11 @@ impl View<'_> {
             None if absent => ("missing", None),
             None => ("unknown", None),
         };
+        let in_sync = state == "active" && target.map(EniId::as_str).is_some_and(|t| Some(t) == wanted);
+        // A read from before the newest move must not pass for the present while no newer one succeeds.
+        let is_outdated =
+            !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
+        let (state, target) = if is_outdated { ("unknown", None) } else { (state, target) };
         let error = match self.engine.route_error(&key).or(self.engine.read_error()) {
             Some(error) => error.to_owned(),
             None if absent => "the route table does not exist in this region and account".to_owned(),
@@ -449,7 +466,7 @@ impl View<'_> {
             route_table: key.table.to_string(),
             target: target.map(ToString::to_string),
             state: state.to_owned(),
-            in_sync: state == "active" && target.map(EniId::as_str).is_some_and(|t| Some(t) == wanted),
+            in_sync,
             error,
         }
     }

@@ -1,6 +1,12 @@
-//! An owner whose disk fails: the process ends, nothing that it acknowledged is lost.
+//! Disks that fail, fill up or hang. A failed save ends the process, and nothing that it acknowledged is lost.
 
-use crate::lab::Lab;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::Command;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::others;
 
 fn a_failing_disk_ends_the_owner(name: &str, action: &str, words: &str) {
@@ -36,4 +42,104 @@ fn fault_11_a_full_disk_ends_the_owner_and_another_takes_over() {
 #[test]
 fn fault_12_a_failed_fsync_ends_the_owner_and_another_takes_over() {
     a_failing_disk_ends_the_owner("eio", "error", "Input/output error");
+}
+
+/// A small file system in memory.
+struct SmallDisk(tempfile::TempDir);
+
+impl SmallDisk {
+    fn mount() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let mount =
+            Command::new("mount").args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"]).arg(dir.path()).status();
+        assert!(mount.unwrap().success());
+        Self(dir)
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// Runs `work` while a log takes all space that is free or becomes free.
+    fn keep_full(&self, work: impl FnOnce()) {
+        let mut log = std::fs::File::create(self.path().join("log")).unwrap();
+        let (working, ended) = mpsc::channel::<()>();
+        let fill = move || {
+            while ended.recv_timeout(Duration::from_millis(1)) == Err(mpsc::RecvTimeoutError::Timeout) {
+                while log.write_all(&[0; 4096]).is_ok() {}
+            }
+        };
+        let filler = std::thread::spawn(fill);
+        work();
+        drop(working);
+        filler.join().unwrap();
+        std::fs::remove_file(self.path().join("log")).unwrap();
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(self.path()).status();
+    }
+}
+
+impl Lab {
+    /// Waits until `status`, `doctor` and the metrics name the problem of a member's disk.
+    fn disk_is_named(&self, member: &str, label: &str, words: &str) {
+        let ask = others(member)[0];
+        let status =
+            self.says(ask, words, |s| s.problems.iter().any(|p| p.starts_with(member) && p.contains(words)));
+        assert_eq!(status.state, "degraded", "{status:?}");
+        self.gauge_is(member, &format!("vipd_disk_problem{{problem=\"{label}\"}}"), Some("1"));
+        let (code, diagnosis) = self.vipctl_json(ask, &["doctor"]);
+        let mut findings = diagnosis["findings"].as_array().unwrap().iter();
+        let disk = findings.find(|f| f["member"] == member && f["check"] == "disk").unwrap();
+        assert!(code == 1 && disk["finding"].as_str().unwrap().contains(words), "{diagnosis}");
+    }
+}
+
+#[test]
+fn full_disks_are_named_and_prevent_no_failover() {
+    let disk = SmallDisk::mount();
+    let dirs = MEMBERS.map(|m| format!("{m}:data_dir=\"{}\"", disk.path().join(m).display()));
+    let mut options = vec!["--set", "policy.min_hold_s=0"];
+    options.extend(dirs.iter().flat_map(|dir| ["--set", dir]));
+    let lab = Lab::up_with("filled", &options);
+    let mut owner = lab.steady();
+    disk.keep_full(|| {
+        MEMBERS.into_iter().for_each(|member| lab.disk_is_named(member, "full", "its disk is full"));
+        for _ in 0..8 {
+            lab.ok(&["kill", &owner, "--only", "haproxy"]);
+            let next = lab.taken_over_from(&owner);
+            lab.ok(&["start", &owner, "--only", "haproxy"]);
+            lab.says(&next, "all are healthy", |s| s.members.iter().all(|m| m.health == "healthy"));
+            owner = next;
+        }
+        lab.ok(&["kill", &owner]);
+        lab.taken_over_from(&owner);
+        lab.ok(&["start", &owner]);
+    });
+    for member in MEMBERS {
+        assert!(!lab.vipd_log(member).contains("cannot be written"), "{}", lab.vipd_log(member));
+    }
+    lab.steady();
+    lab.assert_fenced();
+}
+
+#[test]
+fn a_hung_disk_is_named_at_rest_and_a_hung_save_ends_the_process() {
+    let lab = Lab::up_faulty("hung");
+    let owner = lab.steady();
+    let member = others(&owner)[0];
+    lab.arm(member, "store.probe", "stall");
+    lab.disk_is_named(member, "stalled", "its disk hangs");
+    // An order is an entry that the member has to save.
+    assert_eq!(lab.vipctl_json(&owner, &["pause"]).0, 0);
+    // vipd gives a save 30 seconds.
+    until("the save times out", Duration::from_secs(30) + BOUND, || {
+        let log = lab.vipd_log(member);
+        holds(log.contains("a save has not ended within 30 s"), || log)
+    });
+    assert_eq!(lab.ends(member), 6, "SIGABRT");
+    lab.client_reaches(&owner);
 }

@@ -15,6 +15,9 @@ pub struct Status {
     pub leader: Option<String>,
     pub owner: Option<String>,
     pub state: String,
+    /// A member of an earlier version does not say.
+    #[serde(default)]
+    pub clients: String,
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
     pub changing: bool,

@@ -253,6 +253,7 @@ pub fn steady() -> Status {
         paused: false,
         paused_since: None,
         waiting: None,
+        clients: String::new(),
     }
 }
 

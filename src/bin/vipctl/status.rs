@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use vipd::proto::{Member, Status};
+use vipd::rpc::status::clients::Clients;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -131,6 +132,15 @@ fn headline(status: &Status) -> String {
         named("term", Some(&status.term.to_string())),
         named("epoch", Some(&status.epoch.to_string())),
     ];
+    // A member of version 0.2 does not say whether clients are served.
+    if !status.clients.is_empty() {
+        let colour = match Clients::of(status).are_served() {
+            Some(true) => Tone::Good,
+            Some(false) => Tone::Bad,
+            None => Tone::Warn,
+        };
+        parts.insert(1, format!("{} {}", tone(Tone::Dim, "clients"), tone(colour, &status.clients)));
+    }
     if status.route_repairs > 0 {
         parts.push(named("repairs", Some(&status.route_repairs.to_string())));
     }

@@ -129,6 +129,9 @@ fn lasting(status: &Status) -> Status {
         member.cloud_seen_ms = None;
         member.round_trip_ms = None;
         member.round_trip_least_ms = None;
+        member.disk_sync_ms = None;
+        member.disk_pending_ms = None;
+        member.disk_free_bytes = None;
         member.learner_for_s = member.learner_for_s.map(|_| 0);
         member.rights.iter_mut().for_each(|right| right.age_ms = 0);
         if let Some(relay) = &mut member.relay {
@@ -142,11 +145,11 @@ fn lasting(status: &Status) -> Status {
     status
 }
 
-/// The text without durations such as `63 ms` and `7 s`.
+/// The text without figures such as `63 ms`, `7 s` and `12 KiB`.
 fn without_times(text: &str) -> String {
     let is_time = |word: &str, next: Option<&&str>| {
-        let unit = next.map(|unit| unit.trim_end_matches([',', ':', ';', '.']));
-        word.parse::<f64>().is_ok() && matches!(unit, Some("ms" | "s"))
+        let unit = next.map(|unit| unit.trim_end_matches([',', ':', ';', '.', ')']));
+        word.trim_start_matches('(').parse::<f64>().is_ok() && matches!(unit, Some("ms" | "s" | "KiB"))
     };
     let mut words = text.split(' ').peekable();
     let mut kept = Vec::new();
@@ -199,7 +202,10 @@ mod tests {
             leader: Some("az-a".to_owned()),
             owner: Some("az-a".to_owned()),
             state: "steady".to_owned(),
+            clients: "served".to_owned(),
             problems: vec![
+                format!("az-a endangers the next failover: its disk is full ({tick} KiB free)"),
+                format!("az-b endangers the next failover: its disk is slow (a sync takes {tick} ms)"),
                 format!("a round trip from az-a to az-b takes {tick} ms, and the timings wait 30 ms"),
                 format!("the VIP waits {tick} s on az-a: vipctl transfer-leader"),
             ],
@@ -271,6 +277,12 @@ mod tests {
             serves_some_vips: false,
             refused_vips: Vec::new(),
             has_other_vips: true,
+            haproxy_absent: false,
+            healthy_peers: Vec::new(),
+            disk_sync_ms: u32::try_from(tick).ok().map(f64::from),
+            disk_pending_ms: Some(tick),
+            disk_free_bytes: Some(tick),
+            leads_without_quorum: false,
         }
     }
 

@@ -1,34 +1,63 @@
 //! The lines of `status` that begin with `!`: what is wrong, and what to do about it.
 
-use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy};
+use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy, read_disk};
 use crate::clock;
-use crate::model::{Name, WallMs, cut, truncate};
+use crate::config::OnQuorumLoss;
+use crate::model::{DiskProblem, Name, WallMs, cut, truncate};
 use crate::proto;
 use crate::rpc::config_drift::differences;
 use crate::tls::Lifetime;
 
 impl View<'_> {
-    /// Whether a member's reports arrive although it acknowledges nothing.
-    fn reports_only(&self, name: &str) -> bool {
-        let heard =
-            name.parse().is_ok_and(|name| self.engine.peers().get(&name).is_some_and(|p| p.reachable));
-        heard && name.parse().is_ok_and(|name| !self.engine.acknowledges(&name))
+    /// Says why this member is not part of a working group, if it is not.
+    pub(super) fn standing(&self, members: &[proto::Member]) -> Option<String> {
+        if let Some(at) = self.engine.raft().removed {
+            return Some(format!(
+                "the group has removed {} (log entry {at}): it neither votes nor owns; stop vipd here: systemctl \
+                 disable --now vipd",
+                self.config.member
+            ));
+        }
+        if self.is_outside() {
+            return Some(self.outside());
+        }
+        (!self.has_quorum()).then(|| self.no_quorum(members))
+    }
+
+    fn no_quorum(&self, members: &[proto::Member]) -> String {
+        let names = |are_reporting: bool| {
+            let chosen = members.iter().filter(|m| self.reports(&m.name) == are_reporting);
+            chosen.map(|m| m.name.as_str()).collect::<Vec<_>>().join(" and ")
+        };
+        let next = if self.is_majority(|name| self.reports(name.as_str())) {
+            let cause = members.iter().find_map(|m| self.too_far(m).or_else(|| self.vote_blocked(m)));
+            let cause = cause.unwrap_or_else(|| "vipctl doctor says what is in the way".to_owned());
+            format!("a majority is running ({}), so keep this group; {cause}", names(true))
+        } else {
+            format!(
+                "run vipctl status on {}: if a group works there, only {} is cut off; otherwise start vipd there, or, if \
+                 those hosts are lost for good, found a new group (OPERATIONS.md, \"A majority is lost for good\")",
+                names(false),
+                self.config.member
+            )
+        };
+        let address = match self.config.policy.on_quorum_loss {
+            OnQuorumLoss::Hold => "nothing is removed",
+            OnQuorumLoss::Release => "an owner removes the VIP (policy.on_quorum_loss)",
+        };
+        format!("no quorum acknowledges a leader: nothing is called, and {address}; {next}")
     }
 
     /// What is wrong, the worst first: what keeps clients from the VIP now, then what the next failover would meet.
     pub(super) fn problems(&self, members: &[proto::Member], vips: &[proto::VipRoutes]) -> Vec<String> {
         let owner = self.engine.ledger().owner().map(Name::as_str);
-        let is_paused = self.engine.ledger().paused.is_some();
-        // Without a quorum this member cannot know whether the owner serves.
-        let forgotten = self.has_quorum().then(|| forgotten_order(members, owner, is_paused)).flatten();
-        let mut problems: Vec<String> = forgotten.into_iter().collect();
-        let (unread, wrong) = self.routes_out_of_sync(vips);
-        problems.extend(wrong);
+        let (unread, mut problems) = self.routes_out_of_sync(vips);
         if let Some(why) = self.engine.nobody_may_own() {
             problems.push(format!("no member may own, so the last claim stands: {}", truncate(&why)));
         }
         let (owners, others): (Vec<_>, Vec<_>) = members.iter().partition(|m| Some(m.name.as_str()) == owner);
         problems.extend(owners.into_iter().chain(others).filter_map(|m| self.trouble(m)));
+        problems.extend(members.iter().filter_map(|m| self.sick_disk(m)));
         for (route, times) in self.engine.contended() {
             problems.push(format!(
                 "{} in {} was changed by someone else {times} times within a minute: it is put right ever more \
@@ -70,11 +99,11 @@ impl View<'_> {
         if !m.reachable && self.is_outside() {
             return None;
         }
-        if !m.reachable && self.reports_only(&m.name) {
+        if !m.reachable && self.reports(&m.name) {
             if !m.not_eligible.is_empty() {
                 return Some(may_not_own());
             }
-            return Some(deaf(m));
+            return Some(self.not_acknowledging(m));
         }
         if !m.reachable && !self.has_quorum() {
             // It may be this member that is cut off, and a host that is replaced now takes its vote along.
@@ -104,6 +133,40 @@ impl View<'_> {
         let denied = m.rights.iter().find(|right| !right.allowed)?;
         Some(format!("{} owns only where no other can: {}", m.name, cut(&denied.error, DENIAL_MAX)))
     }
+    /// Names a member whose reports arrive although it acknowledges nothing, with the most likely cause.
+    fn not_acknowledging(&self, m: &proto::Member) -> String {
+        // A member that answers this member's reports has an open peer port.
+        let next = match m.round_trip_ms {
+            None => open_port(&m.peer),
+            Some(round_trip) => self.vote_blocked(m).or_else(|| self.too_far(m)).unwrap_or_else(|| {
+                format!(
+                    "its peer port answers within {round_trip:.0} ms; look for lost packets, and for a host that is \
+                     short of CPU (journalctl -u vipd there)"
+                )
+            }),
+        };
+        format!(
+            "{} reports, but acknowledges nothing that the leader sends, so that it does not count for the quorum: {next}",
+            m.name
+        )
+    }
+
+    /// The problem of a member's disk. The last report of a silent member says nothing about the present.
+    fn disk_problem(&self, m: &proto::Member) -> Option<DiskProblem> {
+        read_disk(m)?.problem().filter(|_| self.reports(&m.name))
+    }
+
+    fn sick_disk(&self, m: &proto::Member) -> Option<String> {
+        let problem = self.disk_problem(m)?;
+        Some(format!("{} endangers the next failover: {problem}; {}", m.name, disk_remedy(problem)))
+    }
+
+    /// Names a disk that delays a member's votes and acknowledgements. A full one does not.
+    fn vote_blocked(&self, m: &proto::Member) -> Option<String> {
+        let problem = self.disk_problem(m).filter(|problem| !matches!(problem, DiskProblem::Full(_)))?;
+        Some(format!("look at {}, because {problem}", m.name))
+    }
+
     /// openraft waits one heartbeat for the answer to an append. A slower member acknowledges nothing, so it forms no
     /// quorum with this one.
     pub(super) fn too_far(&self, m: &proto::Member) -> Option<String> {
@@ -119,7 +182,7 @@ impl View<'_> {
     }
 
     /// Says that this host is not a member yet, and what it takes.
-    pub(super) fn outside(&self) -> String {
+    fn outside(&self) -> String {
         if self.not_taken_in.is_empty() {
             return format!(
                 "{0} is not a member of the group yet, and no leader has answered it: vipctl status on another member says \
@@ -131,41 +194,43 @@ impl View<'_> {
     }
 }
 
-/// Names a member whose reports arrive, and whose peer port the leader does not reach.
-pub(super) fn deaf(m: &proto::Member) -> String {
-    let (host, port) = m.peer.rsplit_once(':').unwrap_or((&m.peer, ""));
+/// The next step for a peer port that the leader does not reach.
+pub(super) fn open_port(peer: &str) -> String {
+    let (host, port) = peer.rsplit_once(':').unwrap_or((peer, ""));
     let host = host.trim_start_matches('[').trim_end_matches(']');
     format!(
-        "{} reports, but acknowledges nothing that the leader sends, so that it does not count for the quorum: open its peer \
-         port {} to the other members (nc -zv {host} {port} from another member shows whether it is)",
-        m.name, m.peer
+        "open its peer port {peer} to the other members (nc -zv {host} {port} from another member shows whether it is)"
     )
+}
+
+/// The next step for a sick disk.
+pub fn disk_remedy(problem: DiskProblem) -> &'static str {
+    match problem {
+        DiskProblem::Slow(_) => {
+            "give the volume of data_dir more IOPS, or stop what else uses it (iostat -x 1 on that host)"
+        }
+        DiskProblem::Full(_) => "free some space on the volume of data_dir (df -h on that host)",
+        DiskProblem::Stalled(_) => {
+            "check the volume of data_dir (journalctl -k on that host), and replace the host if it does not recover"
+        }
+    }
 }
 
 /// Whether a problem says what to type.
 pub(super) fn names_a_command(problem: &str) -> bool {
-    ["vipctl ", "systemctl ", "aws ec2 ", "aws cloudtrail ", "nc "].iter().any(|tool| problem.contains(tool))
-}
-
-/// Names a member that could serve while no other does, and the order of an operator that keeps the VIP from it.
-pub(super) fn forgotten_order(
-    members: &[proto::Member],
-    owner: Option<&str>,
-    is_paused: bool,
-) -> Option<String> {
-    let serves =
-        |m: &&proto::Member| m.reachable && m.health == HEALTHY && m.not_eligible.is_empty() && !m.witness;
-    // An owner whose health is not known may serve.
-    let may_serve = |m: &proto::Member| m.reachable && m.health != "unhealthy" && m.not_eligible.is_empty();
-    let owner = members.iter().find(|m| Some(m.name.as_str()) == owner).filter(|m| !may_serve(m))?;
-    let could = |m: &proto::Member| format!("nobody serves the VIP, and {} could: ", m.name);
-    if let Some(free) = members.iter().filter(serves).find(|m| !m.drained) {
-        // The VIP moves there by itself, unless the group is paused. From an owner that is dead it moves all the same.
-        let is_held = is_paused && owner.reachable;
-        return is_held.then(|| format!("{}the group is paused; vipctl resume", could(free)));
-    }
-    let drained = members.iter().find(serves)?;
-    Some(format!("{}an operator has drained it; vipctl undrain {}", could(drained), drained.name))
+    [
+        "vipctl ",
+        "systemctl ",
+        "aws ec2 ",
+        "aws cloudtrail ",
+        "nc ",
+        "ip address ",
+        "journalctl ",
+        "iostat ",
+        "df ",
+    ]
+    .iter()
+    .any(|tool| problem.contains(tool))
 }
 
 /// Says that the VIP will move, and what it waits for.

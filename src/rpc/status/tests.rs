@@ -1,8 +1,10 @@
 //! Limits for the size of an answer, whatever other members report.
 
+mod clients;
+
 use std::collections::BTreeMap;
 
-use super::problems::{deaf, forgotten_order};
+use super::problems::open_port;
 use super::*;
 use crate::decide::{Event, Now, Peer, RaftView, Settings};
 use crate::ledger::{Claim, Kind, Ledger, MOVES_KEPT, REQUEST_IDS_KEPT};
@@ -53,6 +55,10 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
+        Self::with_eni(None)
+    }
+
+    fn with_eni(eni: Option<EniId>) -> Self {
         let config = Config::parse(FILE.as_bytes(), "test", None).unwrap();
         let settings = Settings {
             me: config.member.clone(),
@@ -60,7 +66,7 @@ impl Scene {
             own: config.own().clone(),
             vips: config.vip.addresses.clone(),
             tables: config.aws.route_tables.clone(),
-            eni: None,
+            eni: eni.clone(),
             create_missing: false,
             margin: config.timing.margin(),
             election_max: config.timing.election_max,
@@ -74,7 +80,7 @@ impl Scene {
         };
         let now = Time::from_millis(100_000);
         let engine = Engine::new(settings, Now { time: now, wall: WallMs(0) });
-        let local_host = LocalHost { zone: String::new(), eni: None };
+        let local_host = LocalHost { zone: String::new(), eni };
         let (heard, unmanaged) = (Heard::new(), watch::channel(Vec::new()).1);
         let mut scene = Self { local_host, config, engine, now, heard, unmanaged };
         scene.found();
@@ -249,11 +255,11 @@ fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
     let denied = CloudError::Unauthorized { action: "ReplaceRoute", resource, message: "m".repeat(400) };
     assert!(denied.to_string().len() <= DENIAL_MAX, "the line to add to the policy is its end");
     let status = |n: usize, eni: &EniId, then: Option<&CloudError>| {
-        let mut scene = Scene::new();
-        scene.local_host.eni = Some(own.clone());
+        let mut scene = Scene::with_eni(Some(own.clone()));
         scene.config.aws.route_tables = tables(n).collect();
         scene.own();
         let vip = scene.config.vip.addresses[0];
+        scene.step(Event::Addresses([vip].into()));
         let routes =
             tables(n).map(|table| (RouteKey { table, vip }, Observed::Active(Some(eni.clone())))).collect();
         let observed = ObservedRoutes { routes, tables: tables(n).collect(), ..ObservedRoutes::default() };
@@ -327,42 +333,6 @@ fn fault_66_a_history_has_a_bound_and_leaves_out_the_oldest_request_ids_first() 
 }
 
 #[test]
-fn a_drain_that_keeps_the_only_healthy_member_from_serving_is_named_first() {
-    let member = |name: &str, health: &str, drained: bool| proto::Member {
-        name: name.into(),
-        reachable: true,
-        health: health.into(),
-        drained,
-        ..proto::Member::default()
-    };
-    let group = |a: &str, c: &str| [member("a", a, false), member("b", HEALTHY, true), member("c", c, false)];
-    let said = |a: &str, c: &str, is_paused| forgotten_order(&group(a, c), Some("a"), is_paused);
-    let undrain = said("unhealthy", "unhealthy", false).unwrap();
-    assert!(undrain.ends_with("vipctl undrain b"), "{undrain}");
-    assert_eq!(said(HEALTHY, "unhealthy", true), None, "the owner serves");
-    assert_eq!(said("unhealthy", HEALTHY, false), None, "c takes over");
-    assert_eq!(said("unknown", HEALTHY, true), None, "such an owner keeps the VIP");
-    assert_eq!(said("unknown", "unhealthy", false), None, "it may serve, and b was drained for a reason");
-    let resume = said("unhealthy", HEALTHY, true).unwrap();
-    assert_eq!(resume, "nobody serves the VIP, and c could: the group is paused; vipctl resume");
-}
-
-#[test]
-fn a_member_without_a_quorum_does_not_say_that_nobody_serves() {
-    let mut scene = Scene::new();
-    scene.own();
-    scene.say("az-b", proto::Member { health: HEALTHY.into(), ..proto::Member::default() });
-    let drained = ["az-b".parse().unwrap()].into();
-    let ledger = std::sync::Arc::new(Ledger { drained, ..scene.engine.ledger().clone() });
-    scene.step(Event::Applied { ledger, index: 2 });
-    let undrain = |scene: &Scene| scene.view().status().problems[0].ends_with("vipctl undrain az-b");
-    assert!(!undrain(&scene));
-    let granted = Duration::from_millis(200);
-    scene.step(Event::Acknowledged { from: Incarnation(2), term: Term(1), sent: scene.now, granted });
-    assert!(undrain(&scene));
-}
-
-#[test]
 fn the_first_problem_says_what_to_type() {
     let mut scene = Scene::new();
     let first = |scene: &Scene| scene.view().status().problems[0].clone();
@@ -427,7 +397,7 @@ fn fault_86_a_closed_peer_port_comes_with_a_command_that_works_for_ipv6_too() {
         ("[fd00::1]:7400", "(nc -zv fd00::1 7400 from another member shows whether it is)"),
         ("10.0.2.10:7400", "(nc -zv 10.0.2.10 7400 from another member shows whether it is)"),
     ] {
-        let said = deaf(&proto::Member { peer: peer.into(), ..proto::Member::default() });
+        let said = open_port(peer);
         assert!(said.ends_with(command) && said.contains(&format!("peer port {peer} ")), "{said}");
     }
 }

@@ -1,0 +1,22 @@
+//! Checks the disk of the data directory, by the member's own measurements.
+
+use super::finding::{Finding, Level};
+use crate::model::DiskProblem;
+use crate::proto;
+use crate::rpc::status::{disk_remedy, read_disk};
+
+/// `None` if the member has not measured its disk, because it belongs to no group yet.
+pub fn judge(me: &proto::Member) -> Option<Finding> {
+    let check = "disk";
+    let disk = read_disk(me)?;
+    let Some(problem) = disk.problem() else {
+        let free = disk.free_bytes.map(|free| format!(", {} MiB are free", free >> 20)).unwrap_or_default();
+        return Some(Finding::ok(check, format!("a sync takes {} ms{free}", disk.sync.as_millis())));
+    };
+    let (level, why) = match problem {
+        DiskProblem::Slow(_) => (Level::Warn, "every election and every move waits for these syncs"),
+        DiskProblem::Full(_) => (Level::Fail, "vipd exits when the space that it has reserved is used up"),
+        DiskProblem::Stalled(_) => (Level::Fail, "this member can neither vote nor take over"),
+    };
+    Some(Finding::new(level, check, problem.to_string(), why, disk_remedy(problem)))
+}

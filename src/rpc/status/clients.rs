@@ -1,0 +1,121 @@
+//! Judges whether clients are served: does each route lead to a member that has the address and a working HAProxy?
+//!
+//! The judgement uses only the routes and the members' reports, so every member can make it, with or without a quorum.
+
+use super::HEALTHY;
+use crate::proto;
+
+/// Whether clients are served, over all routes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Clients {
+    Served,
+    /// Some routes lead to nobody who serves.
+    PartlyServed,
+    NotServed,
+    /// No route is known to fail, but not every one is known to work.
+    Unknown,
+}
+
+impl Clients {
+    /// Reads the judgement from a status.
+    pub fn of(status: &proto::Status) -> Self {
+        let known = [Self::Served, Self::PartlyServed, Self::NotServed];
+        known.into_iter().find(|clients| clients.word() == status.clients).unwrap_or(Self::Unknown)
+    }
+
+    /// Whether all clients are served; `None` if that is not known.
+    pub fn are_served(self) -> Option<bool> {
+        match self {
+            Self::Served => Some(true),
+            Self::PartlyServed | Self::NotServed => Some(false),
+            Self::Unknown => None,
+        }
+    }
+
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Served => "served",
+            Self::PartlyServed => "partly-served",
+            Self::NotServed => "not-served",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    pub(super) fn over(routes: &[JudgedRoute<'_>]) -> Self {
+        let failing = routes.iter().filter(|route| route.verdict.is_failure()).count();
+        let is_served = |route: &JudgedRoute<'_>| matches!(route.verdict, Verdict::Served);
+        match failing {
+            0 if !routes.is_empty() && routes.iter().all(is_served) => Self::Served,
+            0 => Self::Unknown,
+            _ if failing == routes.len() => Self::NotServed,
+            _ => Self::PartlyServed,
+        }
+    }
+}
+
+/// Where a route leads.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Target<'a> {
+    /// A member whose reports arrive, or this member.
+    Reporting(&'a proto::Member),
+    Silent(&'a proto::Member),
+    /// The route is missing, or its target is gone.
+    Nothing,
+    /// The route has not been read since the last move, or it leads to a host outside the group.
+    Unknown,
+}
+
+/// What the clients of one route get.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Verdict<'a> {
+    Served,
+    NoTarget,
+    Unhealthy(&'a proto::Member),
+    NoAddress(&'a proto::Member),
+    /// The member's HAProxy may serve without its vipd.
+    Silent(&'a proto::Member),
+    /// Some of the reasons not to own the VIP make EC2 drop the member's packets, and others do not.
+    Ineligible(&'a proto::Member),
+    /// Either HAProxy has never started, or the path of its socket is wrong.
+    NoSocket(&'a proto::Member),
+    Unknown,
+}
+
+impl Verdict<'_> {
+    /// Whether the clients are known to get no answer.
+    pub fn is_failure(self) -> bool {
+        matches!(self, Self::NoTarget | Self::Unhealthy(_) | Self::NoAddress(_))
+    }
+}
+
+pub(super) struct JudgedRoute<'a> {
+    pub vip: &'a str,
+    pub route: &'a proto::Route,
+    pub verdict: Verdict<'a>,
+}
+
+/// Judges one route of `vip`.
+pub(super) fn judge<'a>(vip: &str, target: Target<'a>) -> Verdict<'a> {
+    let member = match target {
+        Target::Reporting(member) => member,
+        Target::Silent(member) => return Verdict::Silent(member),
+        Target::Nothing => return Verdict::NoTarget,
+        Target::Unknown => return Verdict::Unknown,
+    };
+    let is_refused = member.refused_vips.iter().any(|refused| refused == vip);
+    // Such a member is unhealthy only for the VIPs that its kernel refuses.
+    let serves_this_vip = member.serves_some_vips && !is_refused;
+    if member.health == "unhealthy" && !serves_this_vip {
+        Verdict::Unhealthy(member)
+    } else if !(member.vip_local || member.has_other_vips) {
+        Verdict::NoAddress(member)
+    } else if !member.not_eligible.is_empty() {
+        Verdict::Ineligible(member)
+    } else if member.health == HEALTHY || serves_this_vip {
+        Verdict::Served
+    } else if member.haproxy_absent {
+        Verdict::NoSocket(member)
+    } else {
+        Verdict::Unknown
+    }
+}

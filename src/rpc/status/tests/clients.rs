@@ -1,0 +1,197 @@
+//! Whether clients are served, and which cause the `!` lines name.
+
+use std::sync::Arc;
+
+use super::*;
+
+const THROTTLED: CloudError = CloudError::Throttled { action: "DescribeRouteTables" };
+
+fn standby(name: &str) -> proto::Member {
+    let eni = name.replace("az-", "eni-0");
+    proto::Member { name: name.into(), health: HEALTHY.into(), eni, ..proto::Member::default() }
+}
+
+fn active(eni: &str) -> Observed {
+    Observed::Active(Some(eni.parse().unwrap()))
+}
+
+impl Scene {
+    /// az-a has the claim and the address, and the others are healthy. No route has been read.
+    fn of_three() -> Self {
+        let mut scene = Self::with_eni(Some("eni-0a".parse().unwrap()));
+        scene.own();
+        scene.step(Event::Addresses(scene.config.vip.addresses.iter().copied().collect()));
+        for name in ["az-b", "az-c"] {
+            scene.say(name, standby(name));
+        }
+        scene
+    }
+
+    /// Reads one table for each target. So much time passes that the lease ends.
+    fn read_routes(&mut self, targets: &[Observed]) {
+        let vip = self.config.vip.addresses[0];
+        let tables = ["rtb-0a", "rtb-0b"].into_iter().take(targets.len());
+        let tables: Vec<RouteTableId> = tables.map(|id| id.parse().unwrap()).collect();
+        let keys = tables.iter().map(|table| RouteKey { table: table.clone(), vip });
+        let routes = keys.zip(targets.iter().cloned()).collect();
+        self.read(Ok(ObservedRoutes { routes, tables, ..ObservedRoutes::default() }));
+    }
+
+    fn renew_lease(&mut self) {
+        for from in [2, 3].map(Incarnation) {
+            let granted = Duration::from_millis(200);
+            self.step(Event::Acknowledged { from, term: Term(1), sent: self.now, granted });
+        }
+    }
+
+    fn change_ledger(&mut self, change: impl FnOnce(&mut Ledger)) {
+        let mut ledger = self.engine.ledger().clone();
+        change(&mut ledger);
+        self.step(Event::Applied { ledger: Arc::new(ledger), index: self.engine.applied() + 1 });
+    }
+
+    fn silence(&mut self, name: &str) {
+        let name: Name = name.parse().unwrap();
+        let peer = Peer { reachable: false, ..self.engine.peers()[&name].clone() };
+        self.step(Event::Peer(name, peer));
+    }
+
+    fn follow_az_b(&mut self) {
+        let view =
+            RaftView { role: Role::Follower, leader: Some(Incarnation(2)), ..self.engine.raft().clone() };
+        self.step(Event::Raft(view));
+    }
+
+    fn follower_view(&self) -> View<'_> {
+        View { leader_heard: Some(self.now), ..self.view() }
+    }
+
+    /// Checks the judgement, and returns the first `!` line.
+    #[track_caller]
+    fn first_line(&self, clients: &str) -> String {
+        let status = self.view().status();
+        assert_eq!(status.clients, clients, "{:#?}", status.problems);
+        status.problems.first().cloned().unwrap_or_default()
+    }
+}
+
+#[test]
+fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.renew_lease();
+    assert_eq!(scene.first_line("served"), "");
+    scene.change_ledger(|ledger| ledger.paused = Some(WallMs(1)));
+    scene.step(Event::Health(Health::Unhealthy("http check: refused".into())));
+    assert_eq!(
+        scene.first_line("not-served"),
+        "nobody serves the VIP: 192.168.77.10/32 in rtb-0a leads to az-a, which is unhealthy (http check: refused); \
+         az-b could serve, but the group is paused: vipctl resume"
+    );
+    scene.change_ledger(|ledger| ledger.drained = ["az-b", "az-c"].map(|n| n.parse().unwrap()).into());
+    assert!(scene.first_line("not-served").ends_with("vipctl undrain az-b"));
+    for name in ["az-b", "az-c"] {
+        scene.say(name, proto::Member { health: "unhealthy".into(), ..standby(name) });
+    }
+    assert!(scene.first_line("not-served").ends_with("systemctl status haproxy on az-a"));
+    scene.step(Event::Health(Health::Unknown("runtime socket: full".into())));
+    assert!(!scene.first_line("unknown").contains("nobody serves"));
+    scene.step(Event::Health(Health::Absent("runtime socket: refused".into())));
+    assert!(scene.first_line("unknown").contains("az-a, where HAProxy may not be running"));
+}
+
+#[test]
+fn a_missing_address_comes_before_the_missing_quorum() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    assert!(scene.first_line("served").starts_with("no quorum"));
+    scene.step(Event::Addresses([].into()));
+    let line = scene.first_line("not-served");
+    assert!(line.starts_with("nobody serves the VIP: "), "{line}");
+    assert!(line.contains("ip address add 192.168.77.10/32 dev lo") && line.ends_with("without a quorum"));
+    scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
+    assert!(!scene.first_line("not-served").contains("ip address add"));
+}
+
+#[test]
+fn a_missing_route_leaves_only_its_own_clients_unserved() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a"), Observed::Missing]);
+    scene.renew_lease();
+    let line = scene.first_line("partly-served");
+    assert!(line.starts_with("nobody serves the VIP on 1 of 2 routes: 192.168.77.10/32 in rtb-0b"), "{line}");
+}
+
+#[test]
+fn a_route_to_another_member_is_judged_by_that_member() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0b")]);
+    scene.renew_lease();
+    assert!(scene.first_line("not-served").contains("az-b, which lacks the address"));
+    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    assert!(scene.first_line("served").contains("points at eni-0b"));
+    scene.silence("az-b");
+    assert!(scene.first_line("unknown").starts_with("clients may get no answer: "));
+    scene.read_routes(&[active("eni-0f")]);
+    assert!(scene.first_line("unknown").starts_with("no quorum"));
+}
+
+#[test]
+fn a_read_from_before_a_move_is_no_outage() {
+    let mut scene = Scene::of_three();
+    scene.follow_az_b();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.step(Event::Addresses([].into()));
+    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    let member: Name = "az-b".parse().unwrap();
+    let claim = Claim { member, epoch: Epoch(2), ..scene.engine.ledger().claim.clone().unwrap() };
+    scene.change_ledger(|ledger| ledger.claim = Some(Claim { done: false, ..claim.clone() }));
+    assert_eq!(scene.follower_view().status().clients, "unknown");
+    scene.change_ledger(|ledger| ledger.claim = Some(claim));
+    assert_eq!(scene.follower_view().status().clients, "served");
+    scene.read(Err(THROTTLED));
+    assert_eq!(scene.follower_view().status().vips[0].routes[0].state, "unknown");
+}
+
+#[test]
+fn a_majority_that_reports_is_not_told_to_found_a_group_or_to_open_a_port() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.silence("az-c");
+    let all_lines = |scene: &Scene| scene.view().status().problems.join("\n");
+    assert!(all_lines(&scene).contains("open its peer port"), "{}", all_lines(&scene));
+    let (round_trip_ms, round_trip_least_ms) = (Some(140.0), Some(120.0));
+    let far = proto::Member { round_trip_ms, round_trip_least_ms, ..standby("az-b") };
+    let (disk_sync_ms, disk_pending_ms) = (Some(1.0), Some(5000));
+    let hung = proto::Member { round_trip_ms, disk_sync_ms, disk_pending_ms, ..standby("az-b") };
+    for (report, cause) in [(far, "takes 120 ms"), (hung, "az-b, because its disk hangs")] {
+        scene.say("az-b", report);
+        assert!(scene.first_line("served").contains(cause), "{}", all_lines(&scene));
+        assert!(!all_lines(&scene).contains("new group") && !all_lines(&scene).contains("open its"));
+    }
+}
+
+#[test]
+fn a_sick_disk_degrades_the_group_while_its_member_reports() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.renew_lease();
+    assert_eq!(scene.view().status().state, "steady", "members of version 0.2 report no disk");
+    scene.say("az-c", proto::Member { disk_sync_ms: Some(250.0), ..standby("az-c") });
+    assert_eq!(scene.view().status().state, "degraded");
+    assert!(scene.first_line("served").starts_with("az-c endangers the next failover: its disk is slow"));
+    scene.silence("az-c");
+    assert!(!scene.view().status().problems.join("\n").contains("disk"));
+}
+
+#[test]
+fn a_follower_has_no_quorum_if_its_leader_reports_none() {
+    let mut scene = Scene::of_three();
+    assert!(!scene.view().me().leads_without_quorum, "a new leader gets time");
+    scene.read_routes(&[active("eni-0a")]);
+    assert!(scene.view().me().leads_without_quorum);
+    scene.follow_az_b();
+    assert!(scene.follower_view().has_quorum());
+    scene.say("az-b", proto::Member { leads_without_quorum: true, ..standby("az-b") });
+    assert!(!scene.follower_view().has_quorum());
+}

@@ -1,0 +1,46 @@
+//! `status` and the metrics say what clients get.
+
+use crate::lab::{Lab, MEMBERS, VIP};
+use crate::status::others;
+
+const GAUGE: &str = "vipd_clients_served";
+
+impl Lab {
+    /// Waits until `member` says that nobody serves, with these words in its first line, and checks that it is true.
+    fn nobody_serves(&self, member: &str, words: &str) -> String {
+        let is_said = |line: &String| line.starts_with("nobody serves the VIP: ") && line.contains(words);
+        let mut status = self.says(member, words, |s| s.problems.first().is_some_and(is_said));
+        assert!(status.clients == "not-served" && status.state != "steady", "{status:?}");
+        assert!(self.get("client", &format!("{VIP}:8080"), "/").is_err(), "{status:?}");
+        self.gauge_is(member, GAUGE, Some("0"));
+        status.problems.remove(0)
+    }
+}
+
+#[test]
+fn a_pause_that_holds_a_dead_haproxy_is_an_outage_on_every_member() {
+    let lab = Lab::up("unserved");
+    let owner = lab.steady();
+    MEMBERS.into_iter().for_each(|member| lab.gauge_is(member, GAUGE, Some("1")));
+    assert_eq!(lab.vipctl_json(&owner, &["pause"]).0, 0);
+    lab.ok(&["kill", &owner, "--only", "haproxy"]);
+    for member in MEMBERS {
+        lab.nobody_serves(member, "the group is paused: vipctl resume");
+    }
+    assert_eq!(lab.vipctl_json(&owner, &["resume"]).0, 0);
+    lab.taken_over_from(&owner);
+    MEMBERS.into_iter().for_each(|member| lab.gauge_is(member, GAUGE, Some("1")));
+}
+
+#[test]
+fn a_swap_that_ec2_refuses_is_named_as_the_cause() {
+    let lab = Lab::up("unswapped");
+    let owner = lab.steady();
+    lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute"]);
+    // One member is left to take over, so the VIP comes to rest there.
+    let [next, drained] = others(&owner)[..] else { panic!("three members") };
+    assert_eq!(lab.vipctl_json(&owner, &["drain", drained]).0, 0);
+    lab.ok(&["kill", &owner, "--only", "haproxy"]);
+    let line = lab.nobody_serves(next, "cannot change the route: ReplaceRoute");
+    assert!(line.contains(&format!("leads to {owner}, which is unhealthy")), "{line}");
+}

@@ -491,3 +491,42 @@ tests:
             exp_annotations:
               summary: 'The configuration of az-a was refused'
               description: 'It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload.'
+  - name: 'nobody serves for a moment, and later for long; one member has not noticed'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-a"}', values: '1x5 0x1 1x9 0x30'}
+      - {series: 'vipd_clients_served{job="vipd-edge",instance="az-b"}', values: '1x48'}
+    alert_rule_test:
+      - {eval_time: 70s, alertname: VipdClientsNotServed}
+      - {eval_time: 2m, alertname: VipdClientsNotServed}
+      - eval_time: 4m
+        alertname: VipdClientsNotServed
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'critical'}
+            exp_annotations:
+              summary: 'A route of vipd-edge leads to nobody who serves the VIP'
+              description: 'Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step.'
+  - name: 'one disk fills up, another hangs for a moment, and a log is blocked'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_disk_problem{job="vipd-edge",instance="az-a",problem="full"}', values: '0x6 1x30'}
+      - {series: 'vipd_disk_problem{job="vipd-edge",instance="az-b",problem="stalled"}', values: '0x16 1x2 0x17'}
+      - {series: 'vipd_log_lines_dropped_total{job="vipd-edge",instance="az-a"}', values: '0x12 40x24'}
+      - {series: 'vipd_log_lines_dropped_total{job="vipd-edge",instance="az-b"}', values: '0x37'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: VipdDiskSick}
+      - eval_time: 3m
+        alertname: VipdDiskSick
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', problem: 'full', severity: 'warning'}
+            exp_annotations:
+              summary: 'The disk of az-a is full'
+              description: 'The next failover may be slow or fail, because members save their votes. vipctl status says what to do.'
+      - {eval_time: 2m, alertname: VipdLogLinesDropped}
+      - eval_time: 3m
+        alertname: VipdLogLinesDropped
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
+            exp_annotations:
+              summary: 'az-a drops lines of its log'
+              description: 'vipd keeps working, but its log has gaps. The journal does not read, or the disk of the log is full: systemctl status systemd-journald.'

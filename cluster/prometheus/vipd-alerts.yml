@@ -5,6 +5,13 @@ groups:
   - name: vipd
     rules:
       # The VIP is not served, or soon will not be.
+      - alert: VipdClientsNotServed
+        expr: min by (job) (vipd_clients_served) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A route of {{ $labels.job }} leads to nobody who serves the VIP"
+          description: "Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step."
       - alert: VipdNoLeader
         expr: max by (job) (vipd_has_leader) == 0
         for: 30s
@@ -107,6 +114,19 @@ groups:
         annotations:
           summary: "The configuration of {{ $labels.instance }} was refused"
           description: "It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload."
+      - alert: VipdDiskSick
+        expr: vipd_disk_problem == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is {{ $labels.problem }}"
+          description: "The next failover may be slow or fail, because members save their votes. vipctl status says what to do."
+      - alert: VipdLogLinesDropped
+        expr: increase(vipd_log_lines_dropped_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops lines of its log"
+          description: "vipd keeps working, but its log has gaps. The journal does not read, or the disk of the log is full: systemctl status systemd-journald."
       - alert: VipdMemberLags
         expr: vipd_peer_lag_entries > 100
         for: 5m

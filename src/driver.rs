@@ -12,6 +12,7 @@
 //! Each task makes one call with a deadline. If the engine has to know how it ended, the task sends an event. `step` keeps
 //! the number of tasks small. A panic anywhere ends the process (`bin/vipd.rs`).
 
+mod inputs;
 mod lease_low;
 mod log;
 mod publish;
@@ -21,23 +22,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub use self::inputs::Inputs;
+use self::inputs::Update;
 use self::lease_low::LeaseLow;
 use self::log::Lasting;
 use crate::clock;
 use crate::config::{Config, InForce};
 use crate::decide::cause::{self, Cause};
 use crate::decide::{
-    ANSWERS_FOR, Answer, Change, Effect, Engine, Event, Gate, Now, Peer, Permit, Refusal, RelayPlan,
-    RelayView, Request, RequestId, Requested, RequestedBy, Settings, TransferMode, Tunable, WhilePaused,
+    ANSWERS_FOR, Answer, Change, Effect, Engine, Event, Gate, Now, Peer, Permit, Refusal, RelayPlan, Request,
+    RequestId, Requested, RequestedBy, Settings, TransferMode, Tunable, WhilePaused,
 };
 use crate::metrics::Metrics;
 use crate::model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRoute};
-use crate::model::{Health, Incarnation, Member, Name, Vip};
+use crate::model::{Incarnation, Member, Name, Vip};
 use crate::mutant::{self, Mutant};
 use crate::net::{Interface, NetError};
-use crate::raft::{Group, Heard};
+use crate::raft::{Group, Heard, SILENT_AFTER};
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::{LocalHost, View};
@@ -75,22 +79,6 @@ pub struct Adapters<C, N> {
     pub events: mpsc::Sender<Event>,
 }
 
-/// The sources of events.
-pub struct Inputs {
-    pub events: mpsc::Receiver<Event>,
-    pub queries: mpsc::Receiver<Query>,
-    pub health: watch::Receiver<Health>,
-    pub present: watch::Receiver<std::collections::BTreeSet<Vip>>,
-    /// Whether `vip.interface` exists.
-    pub interface: watch::Receiver<bool>,
-    /// What the relay's task has found; closed if there is none.
-    pub relay: watch::Receiver<RelayView>,
-    /// The configuration after each reload.
-    pub config: watch::Receiver<InForce>,
-    /// Turns true when the process has to end.
-    pub stop: watch::Receiver<bool>,
-}
-
 /// Runs one member until it has to stop. An owner hands over first.
 pub struct Driver<C, N> {
     adapters: Adapters<C, N>,
@@ -101,6 +89,11 @@ pub struct Driver<C, N> {
     heard: Heard,
     readiness: watch::Sender<Readiness>,
     stopping: Option<Stopping>,
+    /// When the others' reports have to be read again: one has changed, or a member has been silent for too long.
+    reports_due: crate::model::Time,
+    /// When the report and the gauges were updated last, and whether this member was in quarantine then.
+    shown: crate::model::Time,
+    shown_in_quarantine: bool,
     status_published: crate::model::Time,
     /// The target of the waiting move that was logged last.
     waits_for: Option<Name>,
@@ -183,6 +176,10 @@ const STOP_AGAIN: Duration = Duration::from_millis(100);
 /// the labels of [`Fenced`] have sent nothing.
 pub const DROPPED: &str = "dropped";
 
+/// Building the report and the gauges is most of what a tick costs. So a tick that changes nothing else updates the ages
+/// in them only this often, which is twice for each report that is sent.
+const SHOW_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How long SIGTERM waits for the handover.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -199,6 +196,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             heard: Heard::new(),
             readiness,
             stopping: None,
+            reports_due: clock::now(),
+            shown: clock::now(),
+            shown_in_quarantine: false,
             status_published: clock::now(),
             waits_for: None,
             without_majority: Lasting::default(),
@@ -209,54 +209,29 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     /// Returns when the stop is complete.
     pub async fn run(mut self, mut inputs: Inputs) {
-        let mut applied = self.adapters.group.applied();
-        let mut heard = self.adapters.group.reports().heard();
-        applied.mark_changed();
-        inputs.health.mark_changed();
-        inputs.interface.mark_changed();
         // Before the first report leaves: the owner forwards only to members that have the address.
         let present = inputs.present.borrow_and_update().clone();
         self.step(Event::Addresses(present));
+        self.show();
+        let mut updates = inputs.updates(&self.adapters.group);
         loop {
             self.adapters.pulse.turn();
             let wake = self.engine.wake(clock::now());
             let event = tokio::select! {
                 biased;
                 Some(event) = inputs.events.recv() => event,
-                Ok(()) = applied.changed() => {
-                    let a = applied.borrow_and_update().clone();
-                    Event::Applied { ledger: a.ledger, index: a.index }
-                }
-                Ok(()) = inputs.present.changed() => Event::Addresses(inputs.present.borrow_and_update().clone()),
-                Ok(()) = inputs.interface.changed() => self.interface(*inputs.interface.borrow_and_update()),
-                Ok(()) = inputs.config.changed() => self.configured(inputs.config.borrow_and_update().clone()),
-                Ok(()) = inputs.relay.changed() => Event::Relay(inputs.relay.borrow_and_update().clone()),
-                Ok(()) = inputs.health.changed() => {
-                    let health = inputs.health.borrow_and_update().clone();
-                    self.log_health(&health);
-                    Event::Health(health)
-                }
+                Some(update) = updates.next() => self.update(update),
                 Some(query) = inputs.queries.recv() => match self.query(query) {
                     Some(event) => event,
                     None => continue,
                 },
-                Ok(()) = inputs.stop.changed(), if self.stopping.is_none() => self.stop(),
-                Ok(()) = heard.changed() => {
-                    self.heard = heard.borrow_and_update().clone();
-                    Event::Tick
-                }
                 () = runtime::sleep(wake.since(clock::now())) => Event::Tick,
             };
             fault!(wait "loop.event");
-            // Answers to heartbeats are the most frequent events, and the other members' reports need no check at each
-            // of them.
-            if !is_answer(&event) {
-                self.peers().into_iter().for_each(|event| self.step(event));
-            }
-            self.step(event);
+            self.handle(event);
             if self.stopping.as_mut().is_some_and(|s| s.again.take_if(|at| clock::now() >= *at).is_some()) {
                 let event = self.ask_to_hand_over();
-                self.step(event);
+                self.handle(event);
             }
             if self.has_stopped() {
                 return;
@@ -277,16 +252,68 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    fn step(&mut self, event: Event) {
-        let quiet = is_answer(&event);
+    /// Passes the news in the others' reports and then `event` to the engine, and shows the result.
+    fn handle(&mut self, event: Event) {
+        // Answers to heartbeats are the most frequent events.
+        if is_answer(&event) {
+            self.step(event);
+            return;
+        }
+        let now = clock::now();
+        let mut is_news = !matches!(event, Event::Tick);
+        if now >= self.reports_due {
+            let silences = self.heard.values().map(|(at, _)| *at + SILENT_AFTER);
+            self.reports_due = silences.filter(|at| *at > now).min().unwrap_or(crate::model::Time::MAX);
+            for report in self.peers() {
+                is_news |= self.step(report);
+            }
+        }
+        is_news |= self.step(event);
+        if is_news || now.since(self.shown) >= SHOW_INTERVAL || self.is_readiness_outdated(now) {
+            self.show();
+        }
+        self.publish_status();
+    }
+
+    /// Returns whether the step had any effect.
+    fn step(&mut self, event: Event) -> bool {
         let now = Now { time: clock::now(), wall: clock::wall() };
         self.lease_low.note(now.time, self.engine.open_permit().map(|p| p.deadline()));
-        for effect in self.engine.step(now, event) {
-            self.carry_out(effect);
-        }
-        if !quiet {
-            self.publish();
-            self.publish_status();
+        let effects = self.engine.step(now, event);
+        let has_effects = !effects.is_empty();
+        effects.into_iter().for_each(|effect| self.carry_out(effect));
+        has_effects
+    }
+
+    fn show(&mut self) {
+        (self.shown, self.shown_in_quarantine) = (clock::now(), self.adapters.group.in_quarantine());
+        self.publish();
+    }
+
+    /// Whether the passing of time has changed an answer to health checks, as the end of a lease does.
+    fn is_readiness_outdated(&self, now: crate::model::Time) -> bool {
+        let (shown, view) = (self.readiness.borrow(), self.view());
+        (shown.ready, shown.owner) != (view.has_quorum(), self.engine.owns(now))
+            || shown.not_in_service != view.not_in_service()
+            || self.shown_in_quarantine != view.quarantined
+    }
+
+    fn update(&mut self, update: Update) -> Event {
+        match update {
+            Update::Applied(applied) => Event::Applied { ledger: applied.ledger, index: applied.index },
+            Update::Present(present) => Event::Addresses(present),
+            Update::Interface(is_there) => self.interface(is_there),
+            Update::Config(newer) => self.configured(newer),
+            Update::Relay(view) => Event::Relay(view),
+            Update::Health(health) => {
+                self.log_health(&health);
+                Event::Health(health)
+            }
+            Update::Stop => self.stop(),
+            Update::Heard(heard) => {
+                (self.heard, self.reports_due) = (heard, clock::now());
+                Event::Tick
+            }
         }
     }
 

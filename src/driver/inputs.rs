@@ -1,0 +1,82 @@
+//! The driver's sources of events.
+
+use std::collections::BTreeSet;
+
+use futures_util::stream::{self, BoxStream, SelectAll, StreamExt as _};
+use tokio::sync::{mpsc, watch};
+
+use crate::config::InForce;
+use crate::decide::{Event, RelayView};
+use crate::model::{Health, Vip};
+use crate::raft::store::Applied;
+use crate::raft::{Group, Heard};
+use crate::rpc::admin_handler::Query;
+
+/// The sources of events.
+pub struct Inputs {
+    pub events: mpsc::Receiver<Event>,
+    pub queries: mpsc::Receiver<Query>,
+    pub health: watch::Receiver<Health>,
+    pub present: watch::Receiver<BTreeSet<Vip>>,
+    /// Whether `vip.interface` exists.
+    pub interface: watch::Receiver<bool>,
+    /// What the relay's task has found; closed if there is none.
+    pub relay: watch::Receiver<RelayView>,
+    /// The configuration after each reload.
+    pub config: watch::Receiver<InForce>,
+    /// Turns true when the process has to end.
+    pub stop: watch::Receiver<bool>,
+}
+
+/// The new value of a watched source.
+pub(super) enum Update {
+    Applied(Applied),
+    Present(BTreeSet<Vip>),
+    Interface(bool),
+    Config(InForce),
+    Relay(RelayView),
+    Health(Health),
+    Stop,
+    Heard(Heard),
+}
+
+pub(super) type Updates = SelectAll<BoxStream<'static, Update>>;
+
+impl Inputs {
+    /// Merges the watched sources into one stream, in the order in which they change. The stream polls only a source that
+    /// has changed, so the answer to a heartbeat does not cost a wait on each of them. It begins with the ledger, the
+    /// interface and the health.
+    pub(super) fn updates(&self, group: &Group) -> Updates {
+        stream::select_all([
+            values(group.applied(), Update::Applied),
+            changes(self.present.clone(), Update::Present),
+            values(self.interface.clone(), Update::Interface),
+            changes(self.config.clone(), Update::Config),
+            changes(self.relay.clone(), Update::Relay),
+            values(self.health.clone(), Update::Health),
+            changes(self.stop.clone(), |_| Update::Stop).take(1).boxed(),
+            changes(group.reports().heard(), Update::Heard),
+        ])
+    }
+}
+
+/// The current value, and then each change.
+fn values<T>(mut source: watch::Receiver<T>, wrap: fn(T) -> Update) -> BoxStream<'static, Update>
+where
+    T: Clone + Send + Sync + 'static,
+{
+    source.mark_changed();
+    changes(source, wrap)
+}
+
+fn changes<T>(source: watch::Receiver<T>, wrap: fn(T) -> Update) -> BoxStream<'static, Update>
+where
+    T: Clone + Send + Sync + 'static,
+{
+    let next = move |mut source: watch::Receiver<T>| async move {
+        source.changed().await.ok()?;
+        let value = source.borrow_and_update().clone();
+        Some((wrap(value), source))
+    };
+    stream::unfold(source, next).boxed()
+}

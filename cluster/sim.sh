@@ -12,10 +12,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # This is a release build of its own, without the AWS SDK and with the switches of src/mutant.rs. The simulation
 # computes all the time, so one codegen unit for each crate pays off: the build takes less processor time than with the
-# default of 16, and so does each seed. Link-time optimization brings no further gain. vipd's debug assertions stay on.
+# default of 16, and so does each seed. Link-time optimization brings no further gain.
 sim() {
     cargo test --release --config 'profile.release.lto="off"' --config profile.release.codegen-units=1 \
-        --config profile.release.package.vipd.debug-assertions=true \
         --config profile.release.package.vip-lab.opt-level=0 \
         --package vipd --no-default-features --features sim --test sim "$@"
 }

@@ -26,15 +26,13 @@ pub fn wall() -> WallMs {
 /// The time on the clock of the virtual member that calls. Outside of the members, true time.
 #[cfg(feature = "sim")]
 pub fn now() -> Time {
-    use crate::runtime::simulated::{Host, true_now};
-    let nanos = u64::try_from(true_now().as_nanos()).unwrap_or(u64::MAX);
-    Host::current().map_or(Time::from_nanos(nanos), |host| host.now())
+    crate::runtime::simulated::now()
 }
 
 /// The wall clock of the virtual member that calls.
 #[cfg(feature = "sim")]
 pub fn wall() -> WallMs {
-    crate::runtime::simulated::Host::current().map_or(WallMs(0), |host| host.wall())
+    crate::runtime::simulated::Host::with_current(|host| host.wall()).unwrap_or(WallMs(0))
 }
 
 #[cfg(all(test, not(feature = "sim")))]

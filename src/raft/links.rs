@@ -1,6 +1,8 @@
 //! One lazy channel to each member. It is replaced when it is dead, and before it grows too old.
 
 mod cork;
+#[cfg(feature = "sim")]
+pub mod direct;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -20,7 +22,6 @@ use crate::clock;
 use crate::max_age::MaxAge;
 use crate::model::Time;
 use crate::proto;
-use crate::proto::peer_client::PeerClient;
 use crate::runtime;
 use crate::tls::{ConnectError, ExpectedPeer, Transport};
 
@@ -104,10 +105,29 @@ impl CallError {
 pub type Carrier =
     BoxCloneSyncService<http::Request<tonic::body::Body>, http::Response<tonic::body::Body>, tonic::Status>;
 
+/// Makes calls to one address.
+#[cfg(not(feature = "sim"))]
+pub(super) type Client = proto::peer_client::PeerClient<Carrier>;
+#[cfg(feature = "sim")]
+pub(super) type Client = direct::Client;
+
 /// The interface to the network: how an address is reached.
 pub trait Dial: Send + Sync + 'static {
     /// Returns a carrier to `member` at `address`, `host:port`. Nothing is sent before the first request.
     fn dial(&self, member: &str, address: &str) -> Result<Carrier, CallError>;
+
+    /// Returns a client that calls `member` at `address`.
+    #[cfg(not(feature = "sim"))]
+    fn client(&self, member: &str, address: &str) -> Result<Client, CallError> {
+        let client = Client::new(self.dial(member, address)?);
+        Ok(client.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX))
+    }
+
+    /// Returns a client that calls the virtual member at `address`. Only the simulated network has any.
+    #[cfg(feature = "sim")]
+    fn client(&self, _member: &str, address: &str) -> Result<Client, CallError> {
+        Err(CallError::Address(address.to_owned()))
+    }
 
     /// Opens a lifeline to `member`, which leads, at `address`. Returns when the leader has accepted `greeting`.
     fn lifeline(
@@ -203,7 +223,7 @@ pub(super) struct Links {
 struct Slot {
     /// The member at this address.
     member: String,
-    client: PeerClient<Carrier>,
+    client: Client,
     /// Since when no answer has come back; `None` while answers come.
     silent_since: Option<Time>,
     /// When a new connection is opened in place of this one.
@@ -218,8 +238,7 @@ impl Links {
     }
 
     fn connect(&self, member: &str, address: &str) -> Result<Slot, CallError> {
-        let client = PeerClient::new(self.dial.dial(member, address)?);
-        let client = client.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX);
+        let client = self.dial.client(member, address)?;
         let now = clock::now();
         let (renew, ends) = (now + self.renewal.calls, now + self.renewal.ends);
         Ok(Slot { member: member.to_owned(), client, silent_since: None, renew, ends })
@@ -244,7 +263,7 @@ impl Links {
         call: F,
     ) -> Result<T, CallError>
     where
-        F: FnOnce(PeerClient<Carrier>) -> Fut,
+        F: FnOnce(Client) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
     {
         let client = self.client(member, address)?;
@@ -258,7 +277,7 @@ impl Links {
         result
     }
 
-    fn client(&self, member: &str, address: &str) -> Result<PeerClient<Carrier>, CallError> {
+    fn client(&self, member: &str, address: &str) -> Result<Client, CallError> {
         let now = clock::now();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = slots.get_mut(address).filter(|slot| slot.member == member) {

@@ -58,6 +58,8 @@ pub use serve::PeerService;
 use self::contacts::Contacts;
 use self::form::Found;
 use self::lifeline::Registry;
+#[cfg(feature = "sim")]
+pub use links::direct;
 pub use links::{CallError, Carrier, Dial, GrpcDialer, Renewal};
 
 use self::links::Links;

@@ -15,7 +15,7 @@ use openraft::raft::{
 use super::Shared;
 use super::codec::{SnapshotPush, TransferAnswer, Wire, in_reach};
 use super::deadline::own_deadline;
-use super::links::Carrier;
+use super::links::Client;
 use super::types::{Node, Snapshot, TypeConfig, Vote};
 use crate::clock;
 use crate::decide::Event;
@@ -101,7 +101,7 @@ impl Network {
     /// Makes one call within `timeout`.
     async fn call<T, F, Fut>(&self, timeout: Duration, call: F) -> Rpc<T>
     where
-        F: FnOnce(proto::peer_client::PeerClient<Carrier>) -> Fut,
+        F: FnOnce(Client) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
     {
         // A member may get another address. openraft goes on with the network that it has.

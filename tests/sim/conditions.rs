@@ -172,9 +172,9 @@ impl Conditions {
             }
             _ => self.troubles.push(Trouble::ManyPages),
         }
-        // A denial matters most to those who know of it, and that takes long.
+        // A denial matters most to those who know of it, and that takes long. `known_denials_hold` has more such runs.
         let is_denial = |trouble: &Trouble| matches!(trouble, Trouble::Denied { .. });
-        if self.troubles.iter().any(is_denial) && rng.random_range(0..4) == 0 {
+        if self.troubles.iter().any(is_denial) && rng.random_range(0..24) == 0 {
             self.known_for = ALL_KNOWN;
         }
     }

@@ -212,7 +212,7 @@ impl Disk {
             fresh
         };
         let (queue, jobs) = mpsc::unbounded_channel();
-        drop(host.spawn(flusher(self.clone(), jobs, on_fatal)));
+        host.spawn(flusher(self.clone(), jobs, on_fatal));
         SimStore { disk: self.clone(), queue, unsaved: Arc::default(), fresh }
     }
 

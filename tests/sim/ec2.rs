@@ -11,8 +11,6 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -21,7 +19,7 @@ use vipd::decide::{Gate, Permit};
 use vipd::model::route::{CloudError, Fenced, ObservedRoutes, Outcome, Stamp, Swap};
 use vipd::model::{EniId, Observed, RouteKey, RouteMap, RouteTableId};
 use vipd::runtime;
-use vipd::runtime::simulated::{Host, true_now};
+use vipd::runtime::simulated::{Host, Simulation, true_now};
 use vipd::vpc::Cloud;
 use vipd::vpc::door::Door;
 
@@ -336,7 +334,7 @@ impl Ec2 {
 
     async fn execute(self, swap: Swap, after: Duration, sent: Sent) {
         self.lock().held += 1;
-        SimRuntime::sleep(after).await;
+        Simulation::sleep(after).await;
         self.lock().held -= 1;
         self.referee.executed(&sent);
         let misleads = self.referee.misleads(&swap, self.lock().routes.get(&swap.route));
@@ -429,7 +427,7 @@ impl SimCloud {
         if there > SLOW {
             self.ec2.lock().faults.slow += 1;
         }
-        let run = |after| drop(SimRuntime::spawn(self.ec2.clone().execute(swap.clone(), after, sent)));
+        let run = |after| Simulation::spawn(self.ec2.clone().execute(swap.clone(), after, sent));
         if self.ec2.throttles() {
             runtime::sleep(there * 2).await;
             return Outcome::Refused(CloudError::Throttled { action: SWAP });

@@ -6,14 +6,12 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use tokio::sync::watch;
 use vipd::decide::Permit;
 use vipd::model::Vip;
 use vipd::net::{Interface, NetError};
 use vipd::runtime;
-use vipd::runtime::simulated::true_now;
+use vipd::runtime::simulated::{Simulation, true_now};
 
 use crate::invariants::Lost;
 use crate::referee::Referee;
@@ -135,13 +133,13 @@ impl SimInterface {
             shown.send_replace(kernel.vips());
         }
         if end != FOREVER && before != Some(end) {
-            drop(SimRuntime::spawn(self.clone().expire(vip, end)));
+            Simulation::spawn(self.clone().expire(vip, end));
         }
     }
 
     async fn expire(self, vip: Vip, end: Duration) {
         while true_now() < end {
-            SimRuntime::sleep(end.saturating_sub(true_now())).await;
+            Simulation::sleep(end.saturating_sub(true_now())).await;
         }
         if self.lock().present.get(&vip) != Some(&end) {
             return;

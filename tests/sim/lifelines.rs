@@ -6,11 +6,10 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::pending;
-use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use tokio::sync::oneshot;
 
 use vipd::raft::{End, Held};
+use vipd::runtime::simulated::Simulation;
 
 use crate::wires::{Leg, Wires};
 
@@ -46,25 +45,25 @@ impl Lines {
 }
 
 impl Wires {
-    pub(crate) async fn hold(self, from: usize, address: String, greeting: Vec<u8>) -> io::Result<Held> {
+    pub(crate) async fn hold(self, from: usize, to: usize, greeting: Vec<u8>) -> io::Result<Held> {
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let Some((to, _)) = self.door(&address) else {
-            SimRuntime::sleep(Duration::from_micros(500)).await;
+        if self.door(to).is_none() {
+            Simulation::sleep(Duration::from_micros(500)).await;
             return Err(refused());
-        };
+        }
         travel(self.request_leg(from, to)).await;
-        let Some((to, (host, lifelines))) = self.door(&address) else { return Err(refused()) };
+        let Some((host, lifelines)) = self.door(to) else { return Err(refused()) };
         let (tx, admitted) = oneshot::channel();
         let wires = self.clone();
         let speaker = self.speaker(from);
-        drop(host.spawn(async move {
+        host.spawn(async move {
             let (end, held) = oneshot::channel();
             let answer = lifelines.admit(&speaker, &greeting).map_err(io::Error::other).map(|_| {
                 wires.with_lines(|lines| lines.held.push(Line { holder: from, leader: to, end }));
                 held
             });
             let _ = tx.send(answer);
-        }));
+        });
         let held = admitted.await.map_err(|_| refused())??;
         travel(self.leg(to, from)).await;
         Ok(Box::pin(async move { held.await.unwrap_or(End::Broken) }))
@@ -73,19 +72,19 @@ impl Wires {
     /// The process at `seat` has ended: its kernel closes what it held.
     pub fn process_ends(&self, seat: usize) {
         for line in self.with_lines(|lines| lines.take(|line| line.leader == seat)) {
-            drop(SimRuntime::spawn(self.clone().fin(line)));
+            Simulation::spawn(self.clone().fin(line));
         }
     }
 
     async fn fin(self, line: Line) {
         for _ in 0..ATTEMPTS {
             if let Leg::After(delay) = self.leg(line.leader, line.holder) {
-                SimRuntime::sleep(delay).await;
+                Simulation::sleep(delay).await;
                 let told = line.end.send(End::Fin).is_ok();
                 self.with_lines(|lines| lines.ended += u64::from(told));
                 return;
             }
-            SimRuntime::sleep(RETRANSMIT).await;
+            Simulation::sleep(RETRANSMIT).await;
         }
         self.with_lines(|lines| lines.silent.push(line));
     }
@@ -120,7 +119,7 @@ impl Wires {
 /// Returns when a message would have arrived; never, where it is lost.
 async fn travel(leg: Leg) {
     match leg {
-        Leg::After(delay) => SimRuntime::sleep(delay).await,
+        Leg::After(delay) => Simulation::sleep(delay).await,
         Leg::Lost => pending().await,
     }
 }

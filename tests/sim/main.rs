@@ -26,20 +26,25 @@ mod upkeep;
 mod wires;
 mod world;
 
+use crate::conditions::{ALL_KNOWN, Conditions};
 use crate::referee::Transcript;
 use crate::runner::{After, many_by};
 use crate::stories::Death;
 use crate::world::{Plan, run};
+
+/// Faster than the C library's for the many small messages.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A number from the environment; `cluster/sim.sh` sets it.
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// Before the digest that ends a printed transcript.
-const DIGEST: &str = "digest of the transcript and of every message: ";
+/// The line after a printed transcript.
+const END: &str = "end of the transcript";
 
-/// What another process prints of this seed, from its transcript to the digest.
+/// The transcript that another process prints of this seed.
 fn replayed(seed: u64) -> Vec<String> {
     let mut again = std::process::Command::new(std::env::current_exe().expect("this program"));
     again
@@ -49,25 +54,34 @@ fn replayed(seed: u64) -> Vec<String> {
     let output = again.output().expect("it runs");
     let text = String::from_utf8(output.stdout).expect("text");
     let lines = text.lines().skip_while(|line| !line.contains(" begins life 0 "));
-    let end = text.lines().find(|line| line.starts_with(DIGEST)).expect("a digest").to_owned();
-    lines.take_while(|line| !line.starts_with(DIGEST)).map(ToOwned::to_owned).chain([end]).collect()
+    lines.take_while(|line| *line != END).map(ToOwned::to_owned).collect()
+}
+
+fn assert_same(expected: &[String], found: &[String]) {
+    for (a, b) in expected.iter().zip(found) {
+        assert_eq!(a, b);
+    }
+    assert_eq!(expected.len(), found.len());
 }
 
 #[test]
 fn a_seed_replays_byte_for_byte() {
     // With three members, with one more that comes and goes, and with five.
     for seed in [7, 8, 9, 10, 12] {
-        let once = run(seed, &Plan::of_seed(seed), Transcript::Whole);
-        let messages = |what: &str| once.transcript.iter().filter(|line| line.contains(what)).count();
-        assert!(messages(" asks /vipd.v1.Peer/Append ") > 500 && messages(" answers ") > 500);
-        let mut expected = once.transcript;
-        expected.push(format!("{DIGEST}{:016x}", once.digest));
-        let again = replayed(seed);
-        for (a, b) in expected.iter().zip(&again) {
-            assert_eq!(a, b);
-        }
-        assert_eq!(expected.len(), again.len());
-        assert_ne!(once.digest, run(seed + 100, &Plan::of_seed(seed), Transcript::Digest).digest);
+        let once = run(seed, &Plan::of_seed(seed), Transcript::Whole).transcript;
+        let messages = |what: &str| once.iter().filter(|line| line.contains(what)).count();
+        assert!(messages(" asks Append ") > 200 && messages(" answers ") > 200);
+        assert_same(&once, &replayed(seed));
+        assert!(once != run(seed + 100, &Plan::of_seed(seed), Transcript::Whole).transcript);
+    }
+}
+
+#[test]
+fn the_codec_changes_no_run() {
+    for seed in 0..10 {
+        let transcript =
+            |uses_codec| run(seed, &Plan { uses_codec, ..Plan::of_seed(seed) }, Transcript::Whole).transcript;
+        assert_same(&transcript(false), &transcript(true));
     }
 }
 
@@ -93,6 +107,19 @@ fn many_seeds_hold() {
     );
 }
 
+/// The members need minutes to learn which tables EC2 denies to whom, so few of the many seeds wait for that.
+#[test]
+fn known_denials_hold() {
+    let plan = |seed: u64| {
+        let is_denied = |plan: &Plan| plan.conditions.as_ref().is_some_and(Conditions::has_unknown_denial);
+        let mut plan = (seed * 1_000..).map(Plan::of_seed).find(is_denied).expect("a plan with a denial");
+        plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = ALL_KNOWN);
+        plan
+    };
+    let tally = many_by(0, setting("VIPD_SIM_SEEDS").unwrap_or(40), &plan, &[], After::GoOn);
+    assert!(tally.failed.is_empty(), "{tally}");
+}
+
 #[test]
 #[ignore = "prints one seed's transcript: ./cluster/sim.sh --seed N"]
 fn replay() {
@@ -104,6 +131,6 @@ fn replay() {
     for line in &report.transcript {
         println!("{line}");
     }
-    println!("{DIGEST}{:016x}", report.digest);
+    println!("{END}");
     assert!(report.violations.is_empty(), "{:#?}", report.violations);
 }

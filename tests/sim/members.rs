@@ -131,7 +131,7 @@ impl World {
             match self.healed() {
                 Ok(owner) => return Ok(owner),
                 Err(why) if true_now() >= end => return Err(format!("not within {bound:?}: {why}")),
-                Err(_) => self.pass(true_now() + Duration::from_millis(10)).await,
+                Err(_) => self.pass(true_now() + Duration::from_millis(50)).await,
             }
         }
     }
@@ -203,11 +203,11 @@ impl World {
         let (handler, changes) = (living.handler.clone(), self.changes.clone());
         let change = change.into();
         let request = MembersRequest { change, member, newcomer, force: false, wait_ms: WAIT_MS };
-        drop(living.host.spawn(async move {
+        living.host.spawn(async move {
             if handler.members(request).await.is_ok() {
                 changes.add(kind);
             }
-        }));
+        });
     }
 
     pub fn is_whole(&self) -> bool {

@@ -321,9 +321,9 @@ fn is_asked(mutants: &[Mutant]) -> bool {
     mutants.iter().any(named)
 }
 
-/// The seed before which no run without this guard is noticed, where that takes minutes. A change of the simulation
-/// moves these seeds: `./cluster/sim.sh --mutants` looks from 0, and prints what belongs here.
-fn first_seed(mutant: Mutant) -> u64 {
+/// A seed at which a run without this guard is noticed, where a search takes long. A change of the code may move these
+/// seeds, which only costs time: `./cluster/sim.sh --mutants` searches from 0, and prints what belongs here.
+fn known_seed(mutant: Mutant) -> u64 {
     if std::env::var_os("VIPD_SIM_MUTANTS_FROM_0").is_some() {
         return 0;
     }
@@ -342,17 +342,19 @@ fn first_seed(mutant: Mutant) -> u64 {
 /// By which property, one of these or any, a run without these guards is noticed first, and after how many
 /// seeds.
 fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&'static str>, u64) {
-    let from = first_seed(out[0]);
-    let tally = many(from, WITHIN, plan, out, After::StopAt(by));
     let of_seed = |(seed, report): (&u64, &Report)| {
         let property = report.violations.iter().map(|v| v.property).find(|p| by.is_empty() || by.contains(p));
         property.map(|property| (Some(property), seed + 1))
     };
+    let mut tally = many(known_seed(out[0]), 1, plan, out, After::GoOn);
+    if tally.failed.iter().find_map(of_seed).is_none() {
+        tally = many(0, WITHIN, plan, out, After::StopAt(by));
+    }
     for v in tally.failed.values().flat_map(|r| &r.violations).take(3) {
         println!("    {v:?}");
     }
     // Seeds are counted from 0; several run at once.
-    let (first, seeds) = tally.failed.iter().find_map(of_seed).unwrap_or((None, from + tally.seeds));
+    let (first, seeds) = tally.failed.iter().find_map(of_seed).unwrap_or((None, tally.seeds));
     if let Some(property) = first {
         let guarded = many(seeds - 1, 1, plan, &[], After::GoOn);
         let broken = guarded.failed.values().flat_map(|r| &r.violations).find(|v| v.property == property);

@@ -2,9 +2,7 @@
 //! it knows from messages, from what leaves for EC2, and from what members publish.
 
 use std::collections::BTreeMap;
-use std::collections::hash_map::DefaultHasher;
 use std::fmt::Write as _;
-use std::hash::{Hash as _, Hasher as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +13,7 @@ use vipd::decide::{Gate, Permit, RaftView, Role};
 use vipd::model::route::Swap;
 use vipd::model::{EniId, Incarnation, Observed, RouteKey, RouteMap, Term, Time, Vip};
 use vipd::proto;
+use vipd::raft::direct::{Request, Response};
 use vipd::raft::store::Applied;
 use vipd::runtime::simulated::{Host, true_now};
 
@@ -78,7 +77,6 @@ struct Book {
     lines: Option<Vec<String>>,
     /// Whether the lines are to have every message.
     messages: bool,
-    digest: DefaultHasher,
     calls: u64,
     epochs: u64,
     /// Claims by which another member than before came to own.
@@ -109,10 +107,10 @@ struct Book {
 #[derive(Clone)]
 pub struct Referee(Arc<Mutex<Book>>);
 
-/// What is kept of the transcript. Its digest is of all that there is.
+/// What is kept of the transcript.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Transcript {
-    Digest,
+    None,
     /// What happened, in words.
     Lines,
     /// And every message, byte for byte.
@@ -122,20 +120,10 @@ pub enum Transcript {
 /// An event reaches the judgement, and an address leaves, within so long.
 const A_MOMENT: Duration = Duration::from_millis(2);
 
-/// What a leader sends most.
-pub type Append = Arc<proto::AppendRequest>;
-
-/// The gRPC frame's head: a flag and a length.
-const FRAME_HEAD: usize = 5;
-
-fn message<M: prost::Message + Default>(frame: &[u8]) -> Option<M> {
-    M::decode(frame.get(FRAME_HEAD..)?).ok()
-}
-
 /// Up to where an append's answer says that the log is the leader's.
-fn accepted(asked: &proto::AppendRequest, answer: proto::AppendResponse) -> Option<proto::LogId> {
+fn accepted(asked: &proto::AppendRequest, answer: &proto::AppendResponse) -> Option<proto::LogId> {
     use proto::append_response::Result as Answer;
-    match answer.result? {
+    match answer.result.as_ref()? {
         Answer::Success(_) => asked.entries.last().and_then(|e| e.log_id).or(asked.prev_log_id),
         Answer::Partial(partial) => partial.log_id,
         Answer::Conflict(_) | Answer::HigherVote(_) => None,
@@ -149,9 +137,8 @@ impl Referee {
             lives: BTreeMap::new(),
             invariants: Invariants::default(),
             violations: Vec::new(),
-            lines: (transcript != Transcript::Digest).then(Vec::new),
+            lines: (transcript != Transcript::None).then(Vec::new),
             messages: transcript == Transcript::Whole,
-            digest: DefaultHasher::new(),
             calls: 0,
             epochs: 0,
             moves: 0,
@@ -227,10 +214,9 @@ impl Referee {
         self.lock().newest_term
     }
 
-    /// The transcript's digest, and its lines if they were kept.
-    pub fn transcript(&self) -> (u64, Vec<String>) {
-        let book = self.lock();
-        (book.digest.finish(), book.lines.clone().unwrap_or_default())
+    /// The transcript's lines, if they were kept.
+    pub fn transcript(&self) -> Vec<String> {
+        self.lock().lines.clone().unwrap_or_default()
     }
 
     pub fn begins(&self, seat: usize, life: Life) {
@@ -300,15 +286,18 @@ impl Referee {
     /// What each living member's ledger is now, and whose permits are open. Called often.
     pub fn look(&self) {
         let mut book = self.lock();
-        let mut open = Vec::new();
         let mut applied = Vec::new();
         for (seat, life) in &mut book.lives {
-            open.extend(life.open().map(|permit| (*seat, permit)));
             if let Some(rx) = life.applied.as_mut().filter(|rx| rx.has_changed().unwrap_or(false)) {
                 applied.push((*seat, rx.borrow_and_update().clone(), life.disk.clone()));
             }
         }
-        book.see(&Seen::Open { permits: &open });
+        // Nearly always only one gate has any permit, and then no clock has to be read.
+        if book.lives.values().filter(|life| life.gate.current().is_some()).count() > 1 {
+            let open: Vec<_> =
+                book.lives.iter().filter_map(|(seat, life)| Some((*seat, life.open()?))).collect();
+            book.see(&Seen::Open { permits: &open });
+        }
         book.look_at_attempts();
         for (seat, applied, disk) in applied {
             book.see(&Seen::Applied { seat, applied: &applied, disk: &disk });
@@ -333,44 +322,42 @@ impl Referee {
         }
     }
 
-    /// A request leaves `seat`. The moment on its clock, and what was read of an append, which are most messages.
-    pub fn request_leaves(&self, seat: usize, path: &str, frame: &[u8]) -> (Time, Option<Append>) {
+    /// A request leaves `seat`. Returns the time on that member's clock.
+    pub fn request_leaves(&self, seat: usize, request: &Request) -> Time {
         let mut book = self.lock();
-        let Some(life) = book.lives.get(&seat) else { return (Time::default(), None) };
-        let (now, me, open) = (life.host.now(), life.me, life.open());
-        book.note("asks", seat, path, frame);
-        let mut append = None;
-        match path.rsplit('/').next() {
-            Some(kind @ ("Vote" | "PreVote")) => {
-                let request = message::<proto::VoteRequest>(frame).unwrap_or_default();
-                book.see(&Seen::CallsDead { member: me, term: Term(request.ended_term) });
-                if let (Some(vote), "Vote") = (request.vote, kind) {
-                    let who = Incarnation(vote.voted_for);
-                    let term = Term(vote.term);
-                    let by_transfer = request.leadership_transfer;
+        book.note("asks", seat, request.method(), || request.to_bytes());
+        let Some(life) = book.lives.get(&seat) else { return Time::default() };
+        let (now, me) = (life.host.now(), life.me);
+        match request {
+            Request::PreVote(asked) => {
+                book.see(&Seen::CallsDead { member: me, term: Term(asked.ended_term) })
+            }
+            Request::Vote(asked) => {
+                let (open, by_transfer) = (life.open(), asked.leadership_transfer);
+                book.see(&Seen::CallsDead { member: me, term: Term(asked.ended_term) });
+                if let Some(vote) = asked.vote {
+                    let (who, term) = (Incarnation(vote.voted_for), Term(vote.term));
                     book.see(&Seen::Votes { voter: who, term, candidate: who, open, by_transfer });
                 }
             }
-            Some("Append") => {
-                append = message::<proto::AppendRequest>(frame).map(Arc::new);
-                if let Some(vote) = append.as_ref().and_then(|asked| asked.vote) {
+            Request::Append(asked) => {
+                if let Some(vote) = asked.vote {
                     let newest = book.led.entry(me).or_default();
                     *newest = Term(vote.term).max(*newest);
                 }
             }
-            Some("Transfer") => {
-                let request = message::<proto::TransferRequest>(frame).unwrap_or_default();
-                if let Some(vote) = request.from_leader {
-                    let (term, to) = (Term(vote.term), Incarnation(request.to));
+            Request::Transfer(asked) => {
+                if let Some(vote) = asked.from_leader {
+                    let (term, to) = (Term(vote.term), Incarnation(asked.to));
                     let words = format!("{} transfers term {term}", book.names[seat]);
                     book.say(&words);
                     let in_the_air = book.in_the_air(seat, term, now);
                     book.see(&Seen::Transfers { leader: Incarnation(vote.voted_for), term, to, in_the_air });
                 }
             }
-            Some(_) | None => {}
+            _ => {}
         }
-        (now, append)
+        now
     }
 
     /// What the gate of `seat` lets pass now.
@@ -382,51 +369,46 @@ impl Referee {
     pub fn answered(
         &self,
         seat: usize,
-        path: &str,
-        (asked, append): (&[u8], Option<&Append>),
-        answer: &[u8],
+        request: &Request,
+        response: &Response,
         left: Duration,
         open: Option<Permit>,
     ) {
         let mut book = self.lock();
+        book.note("answers", seat, request.method(), || response.to_bytes());
         let Some(life) = book.lives.get(&seat) else { return };
-        let (me, host, disk, open) = (life.me, life.host.clone(), life.disk.clone(), open.or(life.open()));
-        book.note("answers", seat, path, answer);
-        match path.rsplit('/').next() {
-            Some("Vote") => {
-                let granted = message::<proto::VoteResponse>(answer).is_some_and(|r| r.granted);
-                let asked = message::<proto::VoteRequest>(asked).unwrap_or_default();
-                let by_transfer = asked.leadership_transfer;
-                if let (Some(vote), true) = (asked.vote, granted) {
+        let me = life.me;
+        match (request, response) {
+            (Request::Vote(asked), Response::Vote(answer)) => {
+                let (open, by_transfer) = (open.or(life.open()), asked.leadership_transfer);
+                if let (Some(vote), true) = (asked.vote, answer.granted) {
                     let (term, candidate) = (Term(vote.term), Incarnation(vote.voted_for));
                     let words = format!("{} votes for {candidate} in term {term}", book.names[seat]);
                     book.say(&words);
                     book.see(&Seen::Votes { voter: me, term, candidate, open, by_transfer });
                 }
             }
-            Some("Append") => {
-                let Some(asked) = append else { return };
-                let answer = message::<proto::AppendResponse>(answer).unwrap_or_default();
-                let granted_ms = answer.granted_ms;
+            (Request::Append(asked), Response::Append(answer)) => {
+                // What the leader counts on. An answer that waited for the disk binds no longer.
+                let until = left + life.host.truly(Duration::from_millis(answer.granted_ms));
                 if let Some(id) = accepted(asked, answer) {
+                    let disk = life.disk.clone();
                     book.see(&Seen::Appended { me, index: id.index, term: id.term, disk: &disk });
                 }
-                if let (Some(vote), true) = (asked.vote, granted_ms > 0) {
-                    // What the leader counts on. An answer that waited for the disk binds no longer.
-                    let until = left + host.truly(Duration::from_millis(granted_ms));
+                if let (Some(vote), 1..) = (asked.vote, answer.granted_ms) {
                     let leader = Incarnation(vote.voted_for);
                     book.see(&Seen::Promises { voter: me, leader, term: Term(vote.term), until });
                 }
             }
-            Some(_) | None => {}
+            _ => {}
         }
     }
 
-    /// The answer to the append that left `seat` at `sent` is there.
-    pub fn answer_arrives(&self, seat: usize, asked: &Append, answer: &[u8], sent: Time) {
-        let granted_ms = message::<proto::AppendResponse>(answer).map_or(0, |r| r.granted_ms);
-        if let (Some(envelope), Some(vote), 1..) = (&asked.envelope, asked.vote, granted_ms) {
-            let granted = Duration::from_millis(granted_ms);
+    /// The response to the request that left `seat` at `sent` is there.
+    pub fn answer_arrives(&self, seat: usize, request: &Request, response: &Response, sent: Time) {
+        let (Request::Append(asked), Response::Append(answer)) = (request, response) else { return };
+        if let (Some(envelope), Some(vote), 1..) = (&asked.envelope, asked.vote, answer.granted_ms) {
+            let granted = Duration::from_millis(answer.granted_ms);
             let (voter, term) = (Incarnation(envelope.to), Term(vote.term));
             self.lock().see(&Seen::Acknowledged { seat, voter, term, sent, granted });
         }
@@ -590,11 +572,8 @@ impl Referee {
 
 impl Book {
     fn say(&mut self, words: &str) {
-        let mut line = String::new();
-        let _ = write!(line, "{:>13.6} {words}", true_now().as_secs_f64());
-        line.hash(&mut self.digest);
         if let Some(lines) = &mut self.lines {
-            lines.push(line);
+            lines.push(format!("{:>13.6} {words}", true_now().as_secs_f64()));
         }
     }
 
@@ -629,12 +608,12 @@ impl Book {
         self.attempts = attempts;
     }
 
-    /// A message, in the digest always, and as a line where every message is wanted.
-    fn note(&mut self, what: &str, seat: usize, path: &str, bytes: &[u8]) {
-        (true_now(), seat, path, bytes).hash(&mut self.digest);
+    /// Adds a message to the transcript, if every message is wanted.
+    fn note(&mut self, what: &str, seat: usize, method: &str, bytes: impl FnOnce() -> Vec<u8>) {
         if let Some(lines) = self.lines.as_mut().filter(|_| self.messages) {
-            let mut line = format!("{:>13.6} {} {what} {path} ", true_now().as_secs_f64(), self.names[seat]);
-            for byte in bytes {
+            let mut line =
+                format!("{:>16.9} {} {what} {method} ", true_now().as_secs_f64(), self.names[seat]);
+            for byte in bytes() {
                 let _ = write!(line, "{byte:02x}");
             }
             lines.push(line);

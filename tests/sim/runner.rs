@@ -97,7 +97,7 @@ pub fn many_by(
                     if seed >= from + count {
                         return;
                     }
-                    let report = run(seed, &plan(seed), Transcript::Digest);
+                    let report = run(seed, &plan(seed), Transcript::None);
                     if after.stops(&report.violations) {
                         stop.store(true, Ordering::Relaxed);
                     }

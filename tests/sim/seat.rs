@@ -12,8 +12,9 @@ use vipd::decide::{Engine, Event, Gate, Now, RelayPlan, RelayView};
 use vipd::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
 use vipd::metrics::Metrics;
 use vipd::model::route::Stamp;
-use vipd::model::{EniId, Health, Vip};
+use vipd::model::{EniId, Health, Observed, Vip};
 use vipd::raft::Starting;
+use vipd::raft::direct::Port;
 use vipd::raft::store::DurableState as _;
 use vipd::relay;
 use vipd::rpc::admin_handler::AdminHandler;
@@ -74,6 +75,7 @@ pub struct Around {
     pub clients: Clients,
     /// `relay.limit_s`
     pub relay_limit: Duration,
+    pub uses_codec: bool,
 }
 
 /// One member's place. Its daemon comes and goes.
@@ -108,6 +110,12 @@ pub fn address(seat: usize) -> String {
 
 pub fn eni(seat: usize) -> String {
     format!("eni-0{seat}")
+}
+
+/// The seat to which a route leads.
+pub fn seat_behind(route: &Observed) -> Option<usize> {
+    let Observed::Active(Some(target)) = route else { return None };
+    target.as_str().strip_prefix("eni-0")?.parse().ok()
 }
 
 /// Founders list each other when they found the group, and `listed` is that many; whoever comes later is in its own
@@ -194,10 +202,10 @@ impl Seat {
             disk: self.disk.clone(),
         };
         let exits = around.exits.clone();
-        drop(host.spawn(async move {
+        host.spawn(async move {
             daemon.run(store).await;
             let _ = exits.send((index, life));
-        }));
+        });
         // Whoever is asked passes it on in the operator's name.
         let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }));
         self.living = Some(Living { host, handler, metrics, health: health_tx, stop: stop_tx });
@@ -208,7 +216,7 @@ impl Seat {
     pub fn kill(&mut self, around: &Around, unsaved: Unsaved) {
         if let Some(living) = self.living.take() {
             living.host.kill();
-            around.wires.close(&address(self.index));
+            around.wires.close(self.index);
             match unsaved {
                 // The process alone.
                 Unsaved::Kept => around.wires.process_ends(self.index),
@@ -309,13 +317,9 @@ impl Daemon {
         let dial = around.wires.dialer(index);
         let starting = Starting::new(&config, store, dial, Arc::clone(&gate), seen_tx).expect("a ledger");
         let starting = starting.snapshot_every(SNAPSHOT_EVERY);
-        around.wires.serve(
-            &address(index),
-            index,
-            self.host.clone(),
-            starting.service(),
-            starting.lifelines(),
-        );
+        let port = Port::plain(&starting);
+        let port = if around.uses_codec { port.behind(starting.service()) } else { port };
+        around.wires.serve(index, self.host.clone(), port, starting.lifelines());
         let Ok(group) = starting.start().await else { return };
         referee.applies_by(index, group.applied());
         // Weak: the desk holds the group, which would hold it for as long as the simulation runs.

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use rand::RngExt as _;
 use vipd::model::{Observed, RouteMap};
 use vipd::proto;
-use vipd::runtime::simulated::true_now;
+use vipd::runtime::simulated::{Simulation, true_now};
 
 use crate::chaos::{Act, Cut, Schedule, What};
 use crate::conditions::{ALL_KNOWN, LastFault, Trouble};
@@ -26,7 +24,9 @@ pub enum Notice {
     /// address; then nothing moves; a route changed by hand is right within R; the owner dies, and
     /// another owns within B.
     Healing,
-    /// The same; and a route changed by hand soon after that other's claim is right within R of fast reading.
+    /// The same, but the run ends as soon as route = owner = address.
+    HealingOnly,
+    /// As `Healing`; and a route changed by hand soon after that other's claim is right within R of fast reading.
     HealingThenByHand,
     /// The same, but that the owner dies with a call in the air that is executed ten minutes late: for so long
     /// the next one reads fast.
@@ -154,9 +154,9 @@ impl World {
     async fn members_report(&self) {
         for living in self.seats.iter().filter_map(|seat| seat.living.as_ref()) {
             let handler = living.handler.clone();
-            let status = living.host.spawn(async move { handler.status(true).await });
+            let status = living.host.run(async move { handler.status(true).await });
             // A frozen member does not answer.
-            let Ok(Ok(Ok(status))) = SimRuntime::timeout(Duration::from_secs(1), status).await else {
+            let Ok(Ok(Ok(status))) = Simulation::timeout(Duration::from_secs(1), status).await else {
                 continue;
             };
             let proto::Status { seen_by, state, problems, warnings, waiting, .. } = status;
@@ -171,6 +171,7 @@ impl World {
         }
         self.until_healed(Duration::from_secs(15)).await.map_err(|e| ("a group forms", e))?;
         match plan.story {
+            Notice::HealingOnly => self.suffer_and_heal(plan).await.map(|()| None),
             Notice::Healing => {
                 self.healing(plan).await?;
                 self.owner_dies().await.map(|(failover, _)| Some(failover))
@@ -213,7 +214,7 @@ impl World {
         self.pass(to).await;
     }
 
-    async fn healing(&mut self, plan: &Plan) -> Result<(), Broken> {
+    async fn suffer_and_heal(&mut self, plan: &Plan) -> Result<(), Broken> {
         self.suffer(plan).await;
         if !self.conditions.troubles.is_empty() {
             self.serve_in_trouble().await?;
@@ -225,6 +226,11 @@ impl World {
         if let Some(seat) = self.conditions.restored {
             self.disk_is_put_back(seat).await?;
         }
+        Ok(())
+    }
+
+    async fn healing(&mut self, plan: &Plan) -> Result<(), Broken> {
+        self.suffer_and_heal(plan).await?;
         // Whatever operators asked for last is over, and whatever EC2 still holds back lands and is repaired.
         self.pass(true_now() + ASKED_FOR).await;
         while self.around.ec2.holds_back() {
@@ -332,7 +338,7 @@ impl World {
                 let words = format!("not within {HEALS_WITHIN:?} of the beginning of term {term}");
                 return Err(("an emptied member votes again", words));
             }
-            self.pass(true_now() + Duration::from_millis(10)).await;
+            self.pass(true_now() + Duration::from_millis(100)).await;
         }
         Ok(())
     }
@@ -357,7 +363,7 @@ impl World {
             if true_now() >= end {
                 return Err(("an older copy of a disk starts over", format!("not within {HEALS_WITHIN:?}")));
             }
-            self.pass(true_now() + Duration::from_millis(10)).await;
+            self.pass(true_now() + Duration::from_millis(100)).await;
         }
         self.whole("after healing route = owner = address").await
     }
@@ -563,7 +569,7 @@ impl World {
     async fn status_names_the_round_trip(&self) -> Result<(), Broken> {
         for living in self.seats.iter().filter_map(|seat| seat.living.as_ref()) {
             let handler = living.handler.clone();
-            let status = living.host.spawn(async move { handler.status(true).await }).await;
+            let status = living.host.run(async move { handler.status(true).await }).await;
             let status = status.expect("a task that ends").expect("a member that runs answers");
             if !status.problems.iter().any(|p| p.starts_with("a round trip from ")) {
                 return Err(("status names the round trip", format!("{:?}", status.problems)));

@@ -2,37 +2,29 @@
 //! late, lost or doubled, and overtake another.
 //!
 //! ```text
-//!   Links --Carrier--> leg(a, b) --> PeerService of b, on b's host --> leg(b, a) --> Links
+//!   Links --request--> leg(a, b) --> the peer port of b, on b's host --> leg(b, a) --> Links
 //!                         '------ what passes is told to the referee ------'
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http_body_util::{BodyExt as _, Collected, Full};
-use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::oneshot;
-use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::{Code, Status};
-use tower::Service;
-use tower::util::BoxCloneSyncService;
 
-use vipd::proto::peer_server::PeerServer;
-use vipd::raft::{CallError, Carrier, Dial, Held, Lifelines, PeerService};
-use vipd::runtime::simulated::{Host, true_now};
+use vipd::raft::direct::{Client, Exchange, Port, Request, Response};
+use vipd::raft::{CallError, Carrier, Dial, Held, Lifelines};
+use vipd::runtime::simulated::{Host, Simulation, true_now};
 use vipd::tls::Principal;
 
 use crate::lifelines::Lines;
-use crate::referee::{Append, Referee};
+use crate::referee::Referee;
+use crate::seat::address;
 
 /// How messages fare.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +86,7 @@ impl Traffic {
 }
 
 struct Net {
-    doors: BTreeMap<String, Door>,
+    doors: BTreeMap<usize, Arc<Door>>,
     traffic: BTreeMap<(usize, usize), Traffic>,
     /// From whom to whom nothing goes.
     cut: BTreeSet<(usize, usize)>,
@@ -108,11 +100,9 @@ struct Net {
     lines: Lines,
 }
 
-#[derive(Clone)]
 struct Door {
-    seat: usize,
     host: Host,
-    service: PeerServer<PeerService>,
+    port: Port,
     lifelines: Lifelines,
 }
 
@@ -203,22 +193,20 @@ impl Wires {
         Mail { ended, ended_falsely, reset, ..net.mail }
     }
 
-    /// From now on `service` answers at `address`, on `host`.
-    pub fn serve(
-        &self,
-        address: &str,
-        seat: usize,
-        host: Host,
-        service: PeerServer<PeerService>,
-        lifelines: Lifelines,
-    ) {
+    /// From now on `port` answers at `seat`, on `host`.
+    pub fn serve(&self, seat: usize, host: Host, port: Port, lifelines: Lifelines) {
         self.lock().dark.remove(&seat);
-        self.lock().doors.insert(address.to_owned(), Door { seat, host, service, lifelines });
+        self.lock().doors.insert(seat, Arc::new(Door { host, port, lifelines }));
     }
 
-    /// Who takes lifelines at `address`.
-    pub(crate) fn door(&self, address: &str) -> Option<(usize, (Host, Lifelines))> {
-        self.lock().doors.get(address).map(|d| (d.seat, (d.host.clone(), d.lifelines.clone())))
+    /// Who takes lifelines at `seat`.
+    pub(crate) fn door(&self, seat: usize) -> Option<(Host, Lifelines)> {
+        self.lock().doors.get(&seat).map(|door| (door.host.clone(), door.lifelines.clone()))
+    }
+
+    fn seat_at(&self, wanted: &str) -> Result<usize, CallError> {
+        let seat = (0..self.speakers.len()).find(|seat| address(*seat) == wanted);
+        seat.ok_or_else(|| CallError::Address(wanted.to_owned()))
     }
 
     pub(crate) fn with_lines<T>(&self, what: impl FnOnce(&mut Lines) -> T) -> T {
@@ -230,9 +218,9 @@ impl Wires {
         self.lock().dark.insert(seat);
     }
 
-    /// Nobody answers at `address`.
-    pub fn close(&self, address: &str) {
-        self.lock().doors.remove(address);
+    /// Nobody answers at `seat`.
+    pub fn close(&self, seat: usize) {
+        self.lock().doors.remove(&seat);
     }
 
     /// The network as `seat` dials it.
@@ -292,98 +280,9 @@ impl Wires {
     pub async fn host_answers(&self, from: usize, to: usize) -> bool {
         for (from, to) in [(from, to), (to, from)] {
             let Leg::After(delay) = self.leg(from, to) else { return false };
-            SimRuntime::sleep(delay).await;
+            Simulation::sleep(delay).await;
         }
         !self.lock().dark.contains(&to)
-    }
-
-    async fn carry(
-        self,
-        from: usize,
-        address: String,
-        request: Request<tonic::body::Body>,
-    ) -> Result<Response<tonic::body::Body>, Status> {
-        let refused = || Status::unavailable("connection refused");
-        let (mut parts, body) = request.into_parts();
-        parts.extensions.insert(self.speaker(from));
-        let bytes = body.collect().await.map_err(|_| refused())?.to_bytes();
-        let path = parts.uri.path().to_owned();
-        let ((sent, append), left) = (self.referee.request_leaves(from, &path, &bytes), true_now());
-        let seat = self.lock().doors.get(&address).map(|d| d.seat);
-        // Nobody listens: the kernel there says so, if it can be reached.
-        let Some(to) = seat else {
-            SimRuntime::sleep(Duration::from_micros(500)).await;
-            return Err(refused());
-        };
-        let copies = 1 + usize::from(self.is_doubled());
-        let (tx, rx) = oneshot::channel();
-        let mut tx = Some(tx);
-        for _ in 0..copies {
-            let Leg::After(delay) = self.request_leg(from, to) else { continue };
-            let whole = Request::from_parts(parts.clone(), Full::new(bytes.clone()));
-            let asked = (whole, append.clone());
-            drop(SimRuntime::spawn(self.clone().deliver(address.clone(), left, delay, asked, tx.take())));
-        }
-        if let Some(kept) = tx {
-            // Every copy was lost: the caller's own deadline ends the waiting.
-            let () = pending().await;
-            drop(kept);
-        }
-        let Ok((head, answer)) = rx.await else { return Err(Status::unavailable("connection closed")) };
-        let Leg::After(delay) = self.leg(to, from) else { return pending().await };
-        SimRuntime::sleep(delay).await;
-        if let Some(append) = append {
-            self.referee.answer_arrives(from, &append, &answer.bytes, sent);
-        }
-        Ok(Response::from_parts(head, answer.into_body()))
-    }
-
-    async fn deliver(
-        self,
-        address: String,
-        left: Duration,
-        delay: Duration,
-        (request, append): (Request<Full<Bytes>>, Option<Append>),
-        tx: Option<oneshot::Sender<Delivered>>,
-    ) {
-        SimRuntime::sleep(delay).await;
-        // Whoever answers there by now.
-        let door = self.lock().doors.get(&address).cloned();
-        let Some(Door { seat, host, mut service, .. }) = door else { return };
-        let (referee, mail) = (self.referee.clone(), self);
-        drop(host.spawn(async move {
-            let path = request.uri().path().to_owned();
-            let Ok(asked) = request.body().clone().collect().await.map(Collected::to_bytes);
-            let open = referee.open(seat);
-            let answered = Service::call(&mut service, request).await;
-            let Ok(response): Result<_, Infallible> = answered;
-            let (head, body) = response.into_parts();
-            let Ok(body) = body.collect().await else { return };
-            let trailers = body.trailers().cloned();
-            let denied =
-                Status::from_header_map(&head.headers).is_some_and(|s| s.code() == Code::PermissionDenied);
-            mail.lock().mail.refused += u64::from(denied);
-            let answer = Answer { bytes: body.to_bytes(), trailers };
-            referee.answered(seat, &path, (&asked, append.as_ref()), &answer.bytes, left, open);
-            if let Some(tx) = tx {
-                let _ = tx.send((head, answer));
-            }
-        }));
-    }
-}
-
-type Delivered = (tonic::codegen::http::response::Parts, Answer);
-
-/// A whole answer.
-struct Answer {
-    bytes: Bytes,
-    trailers: Option<HeaderMap>,
-}
-
-impl Answer {
-    fn into_body(self) -> tonic::body::Body {
-        let trailers = self.trailers.map(Ok);
-        tonic::body::Body::new(Full::new(self.bytes).with_trailers(std::future::ready(trailers)))
     }
 }
 
@@ -393,9 +292,13 @@ struct Dialer {
 }
 
 impl Dial for Dialer {
-    fn dial(&self, _: &str, address: &str) -> Result<Carrier, CallError> {
-        let (wires, from, address) = (self.wires.clone(), self.seat, address.to_owned());
-        Ok(BoxCloneSyncService::new(Wire { wires, from, address }))
+    fn dial(&self, _: &str, _: &str) -> Result<Carrier, CallError> {
+        unreachable!("virtual members call through `client`")
+    }
+
+    fn client(&self, _: &str, address: &str) -> Result<Client, CallError> {
+        let to = self.wires.seat_at(address)?;
+        Ok(Client(Arc::new(Wire { wires: self.wires.clone(), from: self.seat, to })))
     }
 
     fn lifeline(
@@ -404,28 +307,71 @@ impl Dial for Dialer {
         address: &str,
         greeting: Vec<u8>,
     ) -> BoxFuture<'static, Result<Held, CallError>> {
-        let (wires, from, address) = (self.wires.clone(), self.seat, address.to_owned());
-        Box::pin(async move { Ok(wires.hold(from, address, greeting).await?) })
+        let (wires, from, to) = (self.wires.clone(), self.seat, self.wires.seat_at(address));
+        Box::pin(async move { Ok(wires.hold(from, to?, greeting).await?) })
     }
 }
 
-#[derive(Clone)]
+/// The path of one member's calls to another.
 struct Wire {
     wires: Wires,
     from: usize,
-    address: String,
+    to: usize,
 }
 
-impl Service<Request<tonic::body::Body>> for Wire {
-    type Response = Response<tonic::body::Body>;
-    type Error = Status;
-    type Future = BoxFuture<'static, Result<Self::Response, Status>>;
+type Reply = oneshot::Sender<Result<Response, Status>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        Poll::Ready(Ok(()))
+impl Exchange for Wire {
+    fn exchange(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Response, Status>> {
+        Box::pin(self.carry(Arc::new(request)))
+    }
+}
+
+impl Wire {
+    async fn carry(self: Arc<Self>, request: Arc<Request>) -> Result<Response, Status> {
+        let Self { wires, from, to } = &*self;
+        let sent = wires.referee.request_leaves(*from, &request);
+        if !wires.lock().doors.contains_key(to) {
+            // Nobody listens, and the kernel there says so.
+            Simulation::sleep(Duration::from_micros(500)).await;
+            return Err(Status::unavailable("connection refused"));
+        }
+        let (reply, replied) = oneshot::channel();
+        let mut reply = Some(reply);
+        for _ in 0..1 + usize::from(wires.is_doubled()) {
+            let Leg::After(delay) = wires.request_leg(*from, *to) else { continue };
+            Simulation::spawn(Arc::clone(&self).deliver(delay, Arc::clone(&request), reply.take()));
+        }
+        if reply.is_some() {
+            // Every copy was lost: the caller's own deadline ends the waiting.
+            return pending().await;
+        }
+        let Ok(response) = replied.await else { return Err(Status::unavailable("connection closed")) };
+        let Leg::After(delay) = wires.leg(*to, *from) else { return pending().await };
+        Simulation::sleep(delay).await;
+        let response = response?;
+        wires.referee.answer_arrives(*from, &request, &response, sent);
+        Ok(response)
     }
 
-    fn call(&mut self, request: Request<tonic::body::Body>) -> Self::Future {
-        Box::pin(self.wires.clone().carry(self.from, self.address.clone(), request))
+    async fn deliver(self: Arc<Self>, delay: Duration, request: Arc<Request>, reply: Option<Reply>) {
+        let left = true_now();
+        Simulation::sleep(delay).await;
+        // Whoever answers there by now.
+        let Some(door) = self.wires.lock().doors.get(&self.to).cloned() else { return };
+        door.host.clone().spawn(async move {
+            let Self { wires, from, to } = &*self;
+            let open = matches!(*request, Request::Vote(_)).then(|| wires.referee.open(*to)).flatten();
+            let response = door.port.serve(wires.speaker(*from), Request::clone(&request)).await;
+            match &response {
+                Ok(response) => wires.referee.answered(*to, &request, response, left, open),
+                Err(status) => {
+                    wires.lock().mail.refused += u64::from(status.code() == Code::PermissionDenied)
+                }
+            }
+            if let Some(reply) = reply {
+                let _ = reply.send(response);
+            }
+        });
     }
 }

@@ -3,15 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use openraft_rt::AsyncRuntime as _;
-use openraft_rt_sim::SimRuntime;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 
 use vipd::model::{EniId, Health, Observed, RouteKey, Vip};
 use vipd::proto::{self, TransferLeaderRequest};
-use vipd::runtime::simulated::{all_is_seen, stirs, true_now};
+use vipd::runtime::simulated::{Simulation, true_now};
 
 use crate::chaos::{Act, Cut, Schedule, What};
 use crate::clients::{Clients, Host};
@@ -23,7 +21,7 @@ use crate::invariants::healed::Member;
 use crate::invariants::served::{Server, served};
 use crate::members::Changes;
 use crate::referee::{Referee, Transcript, Violation};
-use crate::seat::{Around, Profile, Seat, TABLES, VIPS, address, eni};
+use crate::seat::{Around, Profile, Seat, TABLES, VIPS, eni, seat_behind};
 use crate::stories::{Failover, Notice};
 use crate::wires::{Mail, Weather, Wires};
 
@@ -55,7 +53,6 @@ pub struct Report {
     pub replayed: (u64, u64),
     /// Calls that members count as dropped with the lease.
     pub dropped: u64,
-    pub digest: u64,
     pub transcript: Vec<String>,
 }
 
@@ -92,6 +89,8 @@ pub struct Plan {
     pub relay_limit: Duration,
     /// How long a daemon that has ended stays away at most.
     pub away: Duration,
+    /// Whether each message between the members is encoded and decoded by gRPC. The run is the same, only slower.
+    pub uses_codec: bool,
 }
 
 impl Default for Plan {
@@ -107,6 +106,7 @@ impl Default for Plan {
             conditions: None,
             relay_limit: Duration::ZERO,
             away: Duration::from_secs(1),
+            uses_codec: false,
         }
     }
 }
@@ -126,10 +126,12 @@ impl Plan {
             relay_limit: Duration::from_secs([600, 600, 600, 600, 4, 4, 0][(seed % 7) as usize]),
             faults: if comes { crate::chaos::members } else { crate::chaos::everything },
             story: match seed {
-                _ if seed % 600 == 102 => Notice::HealingThenLate,
-                _ if seed % 5 == 1 => Notice::HealingThenByHand,
-                _ => Notice::Healing,
+                _ if seed % 2_000 == 102 => Notice::HealingThenLate,
+                _ if seed % 22 == 1 => Notice::HealingThenByHand,
+                _ if seed % 11 == 1 => Notice::Healing,
+                _ => Notice::HealingOnly,
             },
+            uses_codec: seed % 53 == 7,
             ..Self::default()
         }
     }
@@ -162,7 +164,7 @@ pub struct World {
 
 /// Runs one seed.
 pub fn run(seed: u64, plan: &Plan, transcript: Transcript) -> Report {
-    let mut runtime = SimRuntime::with_seed(seed);
+    let mut runtime = Simulation::with_seed(seed);
     let mut world = World::new(seed, plan, transcript);
     crate::panics::clear();
     let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| runtime.block_on(world.tell(plan))));
@@ -207,9 +209,19 @@ impl World {
             })
             .collect();
         let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965, &names), plan.relay_limit);
-        let (exits_tx, founders) = (exits_tx, plan.seats);
-        let around =
-            Around { wires, ec2, referee, exits: exits_tx, names, founders, setup, clients, relay_limit };
+        let (exits_tx, founders, uses_codec) = (exits_tx, plan.seats, plan.uses_codec);
+        let around = Around {
+            wires,
+            ec2,
+            referee,
+            exits: exits_tx,
+            names,
+            founders,
+            setup,
+            clients,
+            relay_limit,
+            uses_codec,
+        };
         let seats: Vec<Seat> = seats;
         let off = seats.iter().filter(|s| s.fast_ppm != 0).count();
         let faults = BTreeMap::from([
@@ -277,12 +289,13 @@ impl World {
         };
         let hosts: Vec<Host> = self.seats.iter().map(host).collect();
         let vips: Vec<Vip> = setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
-        let routes = ec2.routes();
-        let leads_to = |table: usize, vip: Vip| {
-            let route = RouteKey { table: TABLES[table].parse().expect("a table's id"), vip };
-            let Some(Observed::Active(Some(target))) = routes.get(&route) else { return None };
-            (0..hosts.len()).find(|seat| eni(*seat) == target.as_str())
+        let target = |(route, seen): (RouteKey, Observed)| {
+            let table = TABLES.iter().position(|table| *table == route.table.as_str())?;
+            Some(((table, route.vip), seat_behind(&seen)?))
         };
+        let targets: Vec<_> = ec2.routes().into_iter().filter_map(target).collect();
+        let leads_to =
+            |table, vip| targets.iter().find(|(route, _)| *route == (table, vip)).map(|(_, seat)| *seat);
         // Some outlast the limit.
         let longest = relay_limit.mul_f64(1.5).min(Duration::from_secs(60));
         clients.ask(&hosts, &vips, longest, leads_to, |from, to| wires.passes(from, to));
@@ -291,14 +304,10 @@ impl World {
     /// Looks are a millisecond apart. Those are left out before which no member does anything, while no call is in
     /// the air and no fault is due: they would show nothing new.
     async fn until_next_look(&self, end: Duration) {
-        let began = true_now();
         let until = self.schedule.next().map_or(end, |at| at.min(end));
-        if !self.around.referee.counts_time() && until > began + LOOK_EVERY {
-            let _ = SimRuntime::timeout(whole_looks(until - began), stirs()).await;
-        }
-        let passed = true_now() - began;
-        SimRuntime::sleep(whole_looks(passed).max(LOOK_EVERY) - passed).await;
-        all_is_seen();
+        let idle =
+            if self.around.referee.counts_time() { Duration::ZERO } else { until.saturating_sub(true_now()) };
+        Simulation::until_activity(LOOK_EVERY, whole_looks(idle).max(LOOK_EVERY)).await;
     }
 
     /// A process that has ended is started again, as systemd would.
@@ -559,10 +568,10 @@ impl World {
             wait_ms: 3_000,
             ..TransferLeaderRequest::default()
         };
-        drop(living.host.spawn(async move {
+        living.host.spawn(async move {
             // How it ends is the referee's to see.
             let _ = handler.transfer(request).await;
-        }));
+        });
     }
 
     fn order(&self, via: usize, what: What) {
@@ -580,9 +589,9 @@ impl World {
             wait_ms: 3_000,
         };
         let handler = living.handler.clone();
-        drop(living.host.spawn(async move {
+        living.host.spawn(async move {
             let _ = handler.order(request).await;
-        }));
+        });
     }
 
     /// Takes back whatever operators ordered that some member knows of, asked of the member at `via`.
@@ -656,9 +665,9 @@ impl World {
             }
         };
         for seat in &self.seats {
-            self.around.wires.close(&address(seat.index));
+            self.around.wires.close(seat.index);
         }
-        let (digest, transcript) = referee.transcript();
+        let transcript = referee.transcript();
         let each = self.seats.iter().map(|seat| seat.disk.snapshots());
         let snapshots = each.fold((0, 0), |(a, b), (c, d)| (a + c, b + d));
         let mut faults = self.faults;
@@ -686,7 +695,6 @@ impl World {
             failed_saves: self.seats.iter().map(|seat| seat.disk.failed_saves()).sum(),
             replayed: referee.replayed(),
             dropped: self.seats.iter().map(Seat::dropped).sum(),
-            digest,
             transcript,
         }
     }

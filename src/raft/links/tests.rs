@@ -182,7 +182,7 @@ async fn an_old_connection_is_let_go_although_no_new_one_can_be_opened() {
 async fn a_connection_on_which_nothing_is_asked_any_more_is_closed_at_its_age() {
     let (address, end, _member) = holds_on_to_the_first().await;
     let dial = GrpcDialer::closing(Transport::Insecure, Duration::from_millis(500));
-    let mut client = PeerClient::new(dial.dial("az-b", &address).unwrap());
+    let mut client = Client::new(dial.dial("az-b", &address).unwrap());
     client.hello(greeting()).await.expect("the first connection");
     let _ = tokio::time::timeout(BOUND, end).await.expect("this end closes it");
     assert!(client.hello(greeting()).await.is_err(), "no other was to be had");

@@ -1,0 +1,129 @@
+//! Calls between virtual members. The simulated network carries the messages as values, because HTTP and gRPC's framing
+//! would take most of the simulation's time. A [`Port`] can still put each message through the shipped codec.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use prost::Message as _;
+use tonic::Status;
+
+use super::MESSAGE_MAX;
+use crate::proto;
+use crate::proto::peer_client::PeerClient;
+use crate::proto::peer_server::{Peer as _, PeerServer};
+use crate::raft::{PeerService, Starting};
+use crate::tls::Principal;
+
+/// Carries requests to one address, and the responses back.
+pub trait Exchange: Send + Sync + 'static {
+    fn exchange(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Response, Status>>;
+}
+
+/// Has the methods of [`PeerClient`].
+#[derive(Clone)]
+pub struct Client(pub Arc<dyn Exchange>);
+
+/// The peer port of a virtual member.
+pub struct Port {
+    service: PeerService,
+    /// The same service behind the codec, if the messages are to pass through it.
+    server: Option<PeerServer<PeerService>>,
+}
+
+impl Port {
+    /// A port that hands each message to the service as it is.
+    pub fn plain<S>(starting: &Starting<S>) -> Self {
+        Self { service: PeerService(Arc::clone(&starting.shared)), server: None }
+    }
+
+    /// Encodes and decodes each request and each response, as gRPC does between real members.
+    pub fn behind(self, server: PeerServer<PeerService>) -> Self {
+        Self { server: Some(server), ..self }
+    }
+
+    fn grpc_client(&self) -> Option<PeerClient<PeerServer<PeerService>>> {
+        let client = PeerClient::new(self.server.clone()?);
+        Some(client.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX))
+    }
+}
+
+macro_rules! methods {
+    ($($variant:ident: $method:ident($request:ident) -> $response:ident;)*) => {
+        #[derive(Clone, Debug)]
+        pub enum Request {
+            $($variant(Box<proto::$request>),)*
+        }
+
+        #[derive(Clone, Debug)]
+        pub enum Response {
+            $($variant(Box<proto::$response>),)*
+        }
+
+        impl Request {
+            pub fn method(&self) -> &'static str {
+                match self {
+                    $(Self::$variant(_) => stringify!($variant),)*
+                }
+            }
+
+            pub fn to_bytes(&self) -> Vec<u8> {
+                match self {
+                    $(Self::$variant(message) => message.encode_to_vec(),)*
+                }
+            }
+        }
+
+        impl Response {
+            pub fn to_bytes(&self) -> Vec<u8> {
+                match self {
+                    $(Self::$variant(message) => message.encode_to_vec(),)*
+                }
+            }
+        }
+
+        impl Client {
+            $(pub async fn $method(
+                &mut self,
+                request: proto::$request,
+            ) -> Result<tonic::Response<proto::$response>, Status> {
+                match Arc::clone(&self.0).exchange(Request::$variant(Box::new(request))).await? {
+                    Response::$variant(response) => Ok(tonic::Response::new(*response)),
+                    _ => Err(Status::internal("the response belongs to another method")),
+                }
+            })*
+        }
+
+        impl Port {
+            /// Answers a request from `sender`.
+            pub async fn serve(&self, sender: Principal, request: Request) -> Result<Response, Status> {
+                match request {
+                    $(Request::$variant(message) => {
+                        let response = {
+                            let mut request = tonic::Request::new(*message);
+                            request.extensions_mut().insert(sender);
+                            match self.grpc_client() {
+                                Some(mut client) => Box::pin(async move { client.$method(request).await }),
+                                None => self.service.$method(request),
+                            }
+                        };
+                        Ok(Response::$variant(Box::new(response.await?.into_inner())))
+                    })*
+                }
+            }
+        }
+    };
+}
+
+methods! {
+    Hello: hello(HelloRequest) -> HelloResponse;
+    Form: form(FormRequest) -> FormResponse;
+    Join: join(JoinRequest) -> JoinResponse;
+    Append: append(AppendRequest) -> AppendResponse;
+    Vote: vote(VoteRequest) -> VoteResponse;
+    PreVote: pre_vote(VoteRequest) -> VoteResponse;
+    Snapshot: snapshot(SnapshotRequest) -> SnapshotResponse;
+    Transfer: transfer(TransferRequest) -> TransferResponse;
+    Report: report(ReportRequest) -> ReportResponse;
+    Forward: forward(ForwardRequest) -> ForwardResponse;
+    Relay: relay(RelayRequest) -> RelayResponse;
+}

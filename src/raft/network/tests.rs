@@ -14,7 +14,7 @@ use tower::util::BoxCloneSyncService;
 use super::super::Shared;
 use super::super::codec::TERMS_AHEAD_MAX;
 use super::super::lifeline;
-use super::super::links::{CallError, Dial};
+use super::super::links::{CallError, Carrier, Dial};
 use super::super::tests::starting;
 use super::super::types::{Entry, LogId};
 use super::*;

@@ -182,7 +182,9 @@ impl Member {
                     let outcome = Outcome::Done { request_id: None };
                     self.event(Event::Swapped { swap, epoch: permit.epoch(), outcome });
                 }
-                Effect::AddAddress(vip, _) => self.event(Event::Addresses(BTreeSet::from([vip]))),
+                Effect::AddAddress(vip, _) | Effect::RestoreAddress(vip) => {
+                    self.event(Event::Addresses(BTreeSet::from([vip])))
+                }
                 Effect::RemoveAddress(_) => self.event(Event::Addresses(BTreeSet::new())),
                 Effect::Gate(_)
                 | Effect::RenewAddress(_)
@@ -191,6 +193,7 @@ impl Member {
                 | Effect::Preconnect(_)
                 | Effect::DryRun(_)
                 | Effect::Transfer(_)
+                | Effect::FallSilent { .. }
                 | Effect::Campaign { .. }
                 | Effect::Change(_)
                 | Effect::Answer(..)

@@ -84,13 +84,15 @@ impl Drop for SmallDisk {
 }
 
 impl Lab {
-    /// Waits until `status`, `doctor` and the metrics name the problem of a member's disk.
+    /// Waits until `status`, the metrics, `/in-service` and `doctor` name the problem of a member's disk.
     fn disk_is_named(&self, member: &str, label: &str, words: &str) {
         let ask = others(member)[0];
         let status =
             self.says(ask, words, |s| s.problems.iter().any(|p| p.starts_with(member) && p.contains(words)));
         assert_eq!(status.state, "degraded", "{status:?}");
         self.gauge_is(member, &format!("vipd_disk_problem{{problem=\"{label}\"}}"), Some("1"));
+        let (code, why) = self.get(member, "127.0.0.1:9407", "/in-service").unwrap();
+        assert!(code == 503 && why.contains(words), "{code}: {why}");
         let (code, diagnosis) = self.vipctl_json(ask, &["doctor"]);
         let mut findings = diagnosis["findings"].as_array().unwrap().iter();
         let disk = findings.find(|f| f["member"] == member && f["check"] == "disk").unwrap();

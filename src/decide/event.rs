@@ -186,6 +186,7 @@ impl Peer {
 }
 
 /// An input of `Engine::step`.
+#[allow(clippy::large_enum_variant, reason = "the large one is a report, which comes about once a second")]
 #[derive(Clone, Debug)]
 pub enum Event {
     /// Only time has passed.

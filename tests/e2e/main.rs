@@ -42,6 +42,7 @@ mod flap;
 mod follow;
 mod forming;
 mod frozen;
+mod gray;
 mod haproxy;
 mod held;
 mod input;

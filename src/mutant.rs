@@ -148,7 +148,7 @@ pub enum Mutant {
     ElectionPause,
     /// A swap that failed is repeated only after a successful read.
     RetryWithoutRead,
-    /// A read from before the last move counts for more than a swap that EC2 refused.
+    /// A read from before the last move counts for more than a swap: for the new owner, or for the former one.
     DistrustOldRead,
     /// An owner without a lease counts and plans repairs.
     RepairWithoutLease,

@@ -471,10 +471,14 @@ impl Engine {
     }
 
     /// Whether a managed route leads to this member, by a read that began after `since`. `None` if there is no such
-    /// read.
+    /// read. A read that lags may show the routes from before this member's own swaps, so it takes a later one to prove
+    /// that no route leads here.
     fn leads_here(&self, since: Time) -> Option<bool> {
-        let observed = self.routes.observed_since(since)?;
-        Some(observed.routes.values().any(|target| self.is_own(target)))
+        if self.routes.observed_since(since)?.routes.values().any(|target| self.is_own(target)) {
+            return Some(true);
+        }
+        let is_proof = self.routes.observed_since(self.routes.own_swaps_show_from()).is_some();
+        (is_proof || mutant::on(Mutant::DistrustOldRead)).then_some(false)
     }
 
     fn is_own(&self, target: &Observed) -> bool {

@@ -438,6 +438,9 @@ impl Engine {
     }
 
     pub(super) fn on_swapped(&mut self, now: Now, swap: Swap, epoch: Epoch, outcome: Outcome) {
+        if matches!(outcome, Outcome::Done { .. } | Outcome::Unknown(_)) {
+            self.routes.on_swap_ended(now.time);
+        }
         let o = match &mut self.stage {
             Stage::Owning(o) => o,
             Stage::HandingOver(h) => &mut h.owning,

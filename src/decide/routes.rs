@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::owning::SIGNATURE_LIVES;
+use super::owning::{READ_LAG, SIGNATURE_LIVES};
 use super::plan::{in_sync, plan};
 use super::{Effect, Engine, Now, Stage};
 use crate::ledger::Ledger;
@@ -34,6 +34,8 @@ pub(super) struct Routes {
     observed: Option<(Time, ObservedRoutes)>,
     /// When this member learned of the newest claim, or that its move has reached every table.
     moved: Time,
+    /// When this member's last swap ended. At first it is the start of the process, whose predecessor may have swapped.
+    swapped: Time,
     /// When the read in progress began.
     asked: Option<Time>,
     /// When the next read is due.
@@ -50,6 +52,7 @@ impl Routes {
         Self {
             observed: None,
             moved: now,
+            swapped: now,
             asked: None,
             next: now,
             read_error: None,
@@ -86,6 +89,15 @@ impl Routes {
         if progress(before) != progress(after) {
             self.moved = now;
         }
+    }
+
+    pub(super) fn on_swap_ended(&mut self, now: Time) {
+        self.swapped = now;
+    }
+
+    /// The time from which reads certainly show this member's own swaps.
+    pub(super) fn own_swaps_show_from(&self) -> Time {
+        self.swapped + READ_LAG
     }
 
     /// Notes why a route is not right. Returns whether it had no error before.
@@ -221,7 +233,8 @@ impl Engine {
     /// How long after a read the next one is due (FENCING.md, F-c).
     fn read_interval(&self, now: Now) -> Duration {
         let Stage::Owning(o) = &self.stage else {
-            let waits = self.waiting_to_remove(now.time).is_some_and(|waited| waited < FAST);
+            let may_lag = now.time < self.routes.own_swaps_show_from() + AGAIN;
+            let waits = self.waiting_to_remove(now.time).is_some_and(|waited| waited < FAST || may_lag);
             return if waits || self.reach.is_uncertain() {
                 AGAIN
             } else if self.cut_off().is_some() {

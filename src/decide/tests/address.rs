@@ -721,3 +721,17 @@ fn what_was_known_before_this_member_owned_again_frees_no_address() {
     w.run(secs(2));
     assert!(w.present.is_empty());
 }
+
+#[test]
+fn a_former_owner_keeps_its_address_until_reads_must_show_its_own_swaps() {
+    let mut w = World::failed_over();
+    // Reads go on showing b, although the swaps were applied.
+    w.hands.fresh = false;
+    w.finish(&done());
+    w.follow(3, Some(C));
+    w.claimed_by("c", 3, &[]);
+    w.run(secs(15));
+    assert!(w.present.contains(&vip()));
+    w.run(secs(3));
+    assert!(w.present.is_empty());
+}

@@ -142,7 +142,8 @@ fn an_attempt_that_is_not_answered_is_made_again_after_a_second() {
 fn fault_70_found_at_start_it_stays_until_another_owner_is_known() {
     let mut w = World::restarted(|_| {});
     w.put_addresses();
-    w.run(secs(5));
+    // By then reads show the swaps of the process before this one.
+    w.run(secs(15));
     assert!(w.told(is_remove).is_empty());
     w.claimed_by("b", 1, &[]);
     w.run(secs(3));

@@ -84,13 +84,9 @@ impl Chaos {
             22 => self.health(),
             23 => self.peer(),
             24..=26 => self.address(),
-            27..=30 => self.looked(),
-            // Only an owner with a lease repairs a route.
-            31 => {
-                self.w.acknowledge();
-                self.looked();
-            }
+            27..=31 => self.looked(),
             32..=36 => self.swapped(),
+            37 if self.dice.one_in(4) => self.route_taken(),
             37 => self.cloud(),
             38 => self.asked(),
             39 => self.ordered(),
@@ -120,6 +116,16 @@ impl Chaos {
             _ => ms(self.dice.below(30)),
         };
         self.w.pass(by);
+    }
+
+    /// Somebody changes routes that were right. Only an owner with a lease repairs them.
+    fn route_taken(&mut self) {
+        for target in ["eni-a", "eni-x"] {
+            self.w.routes_lead_to(target);
+            self.w.pass(secs(1));
+            self.w.acknowledge();
+            self.w.answer_looks();
+        }
     }
 
     fn configured(&mut self) {

@@ -146,6 +146,8 @@ pub enum Mutant {
     LateVote,
     /// A member starts the next election as soon as its vote is saved.
     ElectionPause,
+    /// The voters do not wait for the target of a transfer whose disk is slow.
+    WaitForTarget,
     /// A swap that failed is repeated only after a successful read.
     RetryWithoutRead,
     /// A read from before the last move counts for more than a swap: for the new owner, or for the former one.
@@ -243,6 +245,7 @@ impl Mutant {
         Mutant::Silence,
         Mutant::LateVote,
         Mutant::ElectionPause,
+        Mutant::WaitForTarget,
         Mutant::RetryWithoutRead,
         Mutant::DistrustOldRead,
         Mutant::RepairWithoutLease,

@@ -1,4 +1,7 @@
-//! The pause between elections that bring no leader.
+//! When a member must not start an election, because disks are slow.
+//!
+//! The target of a transfer syncs its own vote before it asks for others. The voters wait for that, or their election
+//! timeouts would always come first.
 //!
 //! openraft starts its election timeout before it saves a vote. If the save takes longer than the timeout, two
 //! candidates that have split the vote both start again the moment that their saves end, and split it again. A random
@@ -13,6 +16,19 @@ use crate::mutant::{self, Mutant};
 /// The longest pause. It delays the election when the trouble is over, so it stays short.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
+/// The longest wait for the target of a transfer. The group has no leader meanwhile.
+const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
+
+/// How much longer a transfer takes if each sync of its target takes `sync`: one sync that is under way, the vote, and
+/// one to spare.
+pub(super) fn transfer_delay(sync: Duration) -> Duration {
+    if mutant::on(Mutant::WaitForTarget) {
+        Duration::ZERO
+    } else {
+        sync.saturating_mul(3).min(LONGEST_TRANSFER)
+    }
+}
+
 /// The elections in which this member has voted since it last knew a leader.
 #[derive(Debug)]
 pub struct Elections {
@@ -21,13 +37,15 @@ pub struct Elections {
     term: Term,
     votes: u32,
     pause_ends: Time,
+    /// When the target of the newest transfer has had time to ask for votes.
+    transfer_ends: Time,
 }
 
 impl Elections {
     /// The first pause is shorter than any election timeout, so it delays no election on a fast disk.
     pub fn new(election_min: Duration) -> Self {
         let range = Backoff { first: election_min / 2, longest: LONGEST_PAUSE };
-        Self { range, term: Term(0), votes: 0, pause_ends: Time::default() }
+        Self { range, term: Term(0), votes: 0, pause_ends: Time::default(), transfer_ends: Time::default() }
     }
 
     /// This member has saved a vote, for itself or for another. `random` picks the pause from a range that doubles with
@@ -42,6 +60,11 @@ impl Elections {
         self.pause_ends = now + self.range.after(self.votes) * share / 1_000;
     }
 
+    /// The leader transfers its leadership to another member, whose syncs take `sync`.
+    pub fn on_transfer(&mut self, now: Time, sync: Duration) {
+        self.transfer_ends = now + transfer_delay(sync);
+    }
+
     /// This member leads, or has heard a leader.
     pub fn on_leader_known(&mut self) {
         (self.votes, self.pause_ends) = (0, Time::default());
@@ -49,13 +72,24 @@ impl Elections {
 
     /// Whether this member may start another election at `now`.
     pub fn may_start(&self, now: Time) -> bool {
-        now >= self.pause_ends || mutant::on(Mutant::ElectionPause)
+        now >= self.transfer_ends && (now >= self.pause_ends || mutant::on(Mutant::ElectionPause))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_voter_waits_for_the_slow_target_of_a_transfer() {
+        let now = Time::from_millis(10_000);
+        let mut elections = Elections::new(Duration::from_millis(100));
+        elections.on_transfer(now, Duration::from_millis(500));
+        // The old leader's last append may come after its transfer.
+        elections.on_leader_known();
+        assert!(!elections.may_start(now + Duration::from_millis(1_499)));
+        assert!(elections.may_start(now + Duration::from_millis(1_500)));
+    }
 
     #[test]
     fn the_pause_grows_until_a_leader_is_known() {

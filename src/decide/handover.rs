@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::candidates::TargetFilter;
 use super::claiming::Claiming;
+use super::elections::transfer_delay;
 use super::leaving::Departure;
 use super::owning::Owning;
 use super::{
@@ -13,7 +14,7 @@ use super::{
     Stage, WhilePaused,
 };
 use crate::ledger::{Command, Kind};
-use crate::model::{Epoch, Incarnation, Name, Term, Time, WallMs};
+use crate::model::{DiskProblem, Epoch, Incarnation, Name, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
 
 /// The shortest time between two moves that operators ask for. A script that repeats itself must not disturb clients
@@ -61,6 +62,8 @@ pub(super) struct Transfers {
     triggered_in: Option<Term>,
     /// Members that were asked to take over, and have neither led nor acknowledged anything since.
     asked: BTreeSet<Incarnation>,
+    /// How much longer than usual the newest transfer may take, because its target's disk is slow.
+    delay: Duration,
     /// The term of the newest failed handover after which this member gave the leadership back to the owner.
     pub(super) gave_back: Option<Term>,
 }
@@ -258,6 +261,11 @@ impl Engine {
     pub(super) fn trigger(&mut self, id: Incarnation, out: &mut Vec<Effect>) {
         self.transfers.triggered_in = Some(self.term());
         self.transfers.asked.insert(id);
+        let target = self.raft.nodes.get(&id).and_then(|member| self.peers.get(&member.name));
+        self.transfers.delay = match target.and_then(|peer| peer.disk) {
+            Some(DiskProblem::Slow(sync)) => transfer_delay(sync),
+            Some(DiskProblem::Full(_) | DiskProblem::Stalled(_)) | None => Duration::ZERO,
+        };
         out.push(Effect::Transfer(id));
     }
 
@@ -290,7 +298,7 @@ impl Engine {
             Some(_) => self.settings.election_max / 4,
             None => self.settings.election_max * 2,
         };
-        if now.time.since(since) < patience {
+        if now.time.since(since) < patience + self.transfers.delay {
             return Stage::Transferred { since };
         }
         // A member that was asked already comes last.

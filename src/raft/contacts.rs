@@ -45,6 +45,10 @@ impl Contacts {
         self.elections().on_vote_saved(term, clock::now(), runtime::random_u64());
     }
 
+    pub(super) fn note_transfer(&self, targets_sync: Duration) {
+        self.elections().on_transfer(clock::now(), targets_sync);
+    }
+
     pub(super) fn may_start_election(&self) -> bool {
         self.elections().may_start(clock::now())
     }

@@ -179,7 +179,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Rpc<VoteResponse<TypeConfig>> {
         // Every election after a timeout begins with a pre-vote, so this is where it can be held back.
         if !self.shared.contacts.may_start_election() {
-            return Err(unreachable("this member pauses after an election that brought no leader"));
+            return Err(unreachable("this member waits for another candidate"));
         }
         let request = self.to_vote_request(&rpc, true)?;
         fault!(wait "peer.pre-vote.send", error(e) => return Err(unreachable(e)));

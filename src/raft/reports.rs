@@ -118,6 +118,14 @@ impl Reports {
         self.heard.subscribe()
     }
 
+    /// How long a sync takes on another member, by its last report. Zero if that is not known.
+    pub(super) fn sync_time(&self, name: &str) -> Duration {
+        let heard = self.heard.borrow();
+        let report = heard.iter().find(|(member, _)| member.as_str() == name);
+        let millis = report.and_then(|(_, (_, report))| report.disk_sync_ms).unwrap_or_default();
+        Duration::try_from_secs_f64(millis / 1000.0).unwrap_or_default()
+    }
+
     /// Waits for a report of `name`, for at most `patience`.
     pub(super) async fn until_heard_of(&self, name: &Name, patience: Duration) {
         self.changed.notify_one();

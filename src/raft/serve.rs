@@ -335,6 +335,9 @@ impl Peer for PeerService {
         let rpc = TransferLeaderRequest::from_proto(request).map_err(garbled)?;
         fault!(wait "serve.transfer", error(e) => return Err(internal(e)));
         self.0.promise().release(Term(rpc.from_leader().leader_id.term));
+        if let Some(target) = self.0.node(Incarnation(*rpc.to_node_id())) {
+            self.0.contacts.note_transfer(self.0.reports.sync_time(&target.name));
+        }
         let answer = raft.handle_transfer_leader(rpc).await.map_err(internal)?;
         Ok(Response::new(TransferAnswer::from(answer).to_proto().map_err(internal)?))
     }

@@ -137,6 +137,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::Silence
         | Mutant::LateVote
         | Mutant::ElectionPause
+        | Mutant::WaitForTarget
         | Mutant::RetryWithoutRead
         | Mutant::DistrustOldRead
         | Mutant::RepairWithoutLease

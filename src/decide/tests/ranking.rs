@@ -139,3 +139,14 @@ fn a_member_with_a_sick_disk_is_not_in_service() {
     w.event(Event::Disk(disk(SlowDisk)));
     assert_eq!(w.engine.not_in_service(true, false), Some(DiskProblem::Slow(ms(500)).to_string()));
 }
+
+#[test]
+fn a_leader_gives_a_target_with_a_slow_disk_three_syncs_more() {
+    let mut w = World::steady();
+    report(&mut w, SlowDisk);
+    w.ask(1, Some("b"), TransferMode::Do);
+    w.run(ms(1_850));
+    assert_eq!(w.transfers(), [B]);
+    w.run(ms(100));
+    assert_eq!(w.transfers(), [B, C]);
+}

@@ -7,6 +7,7 @@
 #                                       over many seeds
 #   ./cluster/sim.sh --mutants [NAME]   removes each guard, or only this one; prints which property notices it
 #   ./cluster/sim.sh --build            only builds it
+# VIPD_SIM_SHOWN: how many failing seeds are listed (10). VIPD_SIM_WITHIN: how many seeds a mutant may take (1 000).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 

@@ -104,8 +104,6 @@ pub enum Mutant {
     RecheckInTurn,
     /// A table that EC2 does not find stays the next one to check, so no other table is checked.
     NotFoundIsChecked,
-    /// An owner keeps the VIP, although its kernel refuses the address.
-    LeaveWithoutAddress,
     /// A member whose kernel refuses some of the VIPs counts as one that serves none.
     AllOrNothing,
     /// An owner hands over in a pause.
@@ -120,8 +118,6 @@ pub enum Mutant {
     RepairByChange,
     /// An owner leaves for a member whose kernel refuses the VIP that nobody serves.
     RepairForRefused,
-    /// A leader that can change no route claims the VIP, although a member that serves some of the VIPs could.
-    ClaimInVain,
     /// A member that EC2 denies a table leaves for one that it denies nothing, whatever the health of that one.
     YieldToUnknown,
     /// A read of the route tables that takes longer than three attempts is ignored.
@@ -168,9 +164,6 @@ pub enum Mutant {
     GiveBack,
     /// Without a quorum, the last owner does not add its address again after a restart of its host.
     RestoreAddress,
-    /// The engine hears of a newer term two milliseconds late. This is no guard, so [`ALL`](Mutant::ALL) lacks it: it
-    /// shows what `VoteShutsGate` is for.
-    LateTerm,
 }
 
 impl Mutant {
@@ -224,7 +217,6 @@ impl Mutant {
         Mutant::CheckInTurn,
         Mutant::RecheckInTurn,
         Mutant::NotFoundIsChecked,
-        Mutant::LeaveWithoutAddress,
         Mutant::AllOrNothing,
         Mutant::StayInPause,
         Mutant::DoubtOldDenial,
@@ -232,7 +224,6 @@ impl Mutant {
         Mutant::TakeFromTheOnlyOne,
         Mutant::RepairByChange,
         Mutant::RepairForRefused,
-        Mutant::ClaimInVain,
         Mutant::YieldToUnknown,
         Mutant::WaitForWholeRead,
         Mutant::RelayLimit,

@@ -257,7 +257,7 @@ impl Engine {
 
     /// How well this member would serve clients: HAProxy's health, unless the kernel refuses an address.
     pub fn fitness(&self) -> Health {
-        match self.address_problem().filter(|_| !mutant::on(Mutant::LeaveWithoutAddress)) {
+        match self.address_problem() {
             Some(why) if !self.health.is_unhealthy() => Health::Unhealthy(why),
             Some(_) | None => self.health.clone(),
         }

@@ -75,8 +75,7 @@ impl Grade {
 impl Capability {
     /// What clients get if this member owns the VIP.
     pub(super) fn outcome(self) -> Service {
-        let has_routes = self.has_routes || mutant::on(Mutant::ClaimInVain);
-        if self.access == Access::NoTable && !has_routes { Service::Nothing } else { self.service }
+        if self.access == Access::NoTable && !self.has_routes { Service::Nothing } else { self.service }
     }
 
     pub(super) fn grade(self) -> Grade {

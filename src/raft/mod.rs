@@ -541,9 +541,6 @@ impl Group {
                 this.shared.contacts.note_role(&before, &view);
                 before = view.clone();
                 fault!(wait "raft.view");
-                if mutant::on(Mutant::LateTerm) {
-                    runtime::sleep(Duration::from_millis(2)).await;
-                }
                 if this.shared.events.send(Event::Raft(view)).await.is_err() {
                     return "the driver has stopped".to_owned();
                 }

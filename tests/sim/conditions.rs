@@ -7,6 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::chaos::{Act, Schedule};
 use crate::disk::Unsaved;
+use crate::gray::Scenario;
 use crate::seat::{TABLES, VIPS};
 
 /// What kind of group it is, for the whole of a run.
@@ -18,12 +19,14 @@ pub struct Setup {
     pub vips: usize,
     /// `vip.lifetime_s`.
     pub lifetime_s: u32,
+    /// The member with the highest priority. With one, `policy.failback` is on.
+    pub preferred: Option<usize>,
 }
 
 impl Setup {
     /// One VIP without a lifetime, and everybody may own.
     pub fn plain(founders: usize) -> Self {
-        Self { founders, witnesses: 0, vips: 1, lifetime_s: 0 }
+        Self { founders, witnesses: 0, vips: 1, lifetime_s: 0, preferred: None }
     }
 
     pub fn vips(&self) -> &'static [&'static str] {
@@ -97,6 +100,8 @@ pub struct Conditions {
     pub last: LastFault,
     /// The disk of that member is copied while there are faults, and the copy is put back when all is well.
     pub restored: Option<usize>,
+    /// It begins when the group has healed.
+    pub gray: Option<Scenario>,
 }
 
 /// Every member has asked EC2 about each of three tables by then: it asks about one a minute.
@@ -105,7 +110,14 @@ pub const ALL_KNOWN: Duration = Duration::from_secs(200);
 impl Conditions {
     pub fn none(founders: usize) -> Self {
         let setup = Setup::plain(founders);
-        Self { setup, troubles: Vec::new(), known_for: Duration::ZERO, last: LastFault::None, restored: None }
+        Self {
+            setup,
+            troubles: Vec::new(),
+            known_for: Duration::ZERO,
+            last: LastFault::None,
+            restored: None,
+            gray: None,
+        }
     }
 
     /// Those of one of many seeds. Most have none.
@@ -119,15 +131,26 @@ impl Conditions {
         if rng.random_range(0..5) == 0 {
             setup.lifetime_s = rng.random_range(2..=4);
         }
-        if newcomers == 0 && seed % 10 == 5 {
+        if newcomers == 0 && seed % 30 == 5 {
             conditions.restored = Some(rng.random_range(0..founders));
         }
         // Members that come and go may be the only ones that could own.
         if newcomers == 0 && rng.random_range(0..6) == 0 {
             setup.witnesses = 1;
         }
-        if newcomers > 0 || rng.random_range(0..4) != 0 {
+        if newcomers > 0 {
             return conditions;
+        }
+        match rng.random_range(0..12) {
+            0 | 1 => {}
+            2..=4 => {
+                if rng.random_range(0..6) == 0 {
+                    setup.preferred = Some(rng.random_range(0..founders - setup.witnesses));
+                }
+                conditions.gray = Some(Scenario::draw(rng, setup));
+                return conditions;
+            }
+            _ => return conditions,
         }
         conditions.last = [LastFault::None, LastFault::Haproxy, LastFault::Power][rng.random_range(0..3)];
         conditions.draw_troubles(rng);

@@ -18,10 +18,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use vipd::model::{GroupId, Incarnation};
 use vipd::mutant::{self, Mutant};
-use vipd::raft::store::{DurableState, StoreError};
+use vipd::raft::store::{DurableState, Probe, StoreError};
 use vipd::raft::types::{Entry, LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use vipd::runtime;
-use vipd::runtime::simulated::Host;
+use vipd::runtime::simulated::{Host, true_now};
 
 /// What a directory holds.
 #[derive(Clone, Default)]
@@ -62,6 +62,22 @@ impl Default for DiskWeather {
     }
 }
 
+/// What is wrong with a disk until the troubles end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskTrouble {
+    /// Each fsync takes this long.
+    Slow(Duration),
+    /// No space is free, and the store's reserve carries the saves.
+    Full,
+    /// The reserve is spent too, so each save fails.
+    Exhausted,
+    /// No save ends, and no daemon starts.
+    Hung,
+}
+
+/// How often a save on a hung disk looks whether it can go on.
+const HUNG_POLL: Duration = Duration::from_millis(500);
+
 struct Platter {
     written: Content,
     saved: Content,
@@ -70,6 +86,9 @@ struct Platter {
     /// The next open begins with an empty directory.
     is_abandoned: bool,
     weather: DiskWeather,
+    trouble: Option<DiskTrouble>,
+    /// The saves that each trouble has hit.
+    troubled_saves: BTreeMap<&'static str, u64>,
     rng: SmallRng,
     installed: u64,
     started_from_one: u64,
@@ -102,6 +121,8 @@ impl Disk {
             copy: None,
             is_abandoned: false,
             weather: DiskWeather::default(),
+            trouble: None,
+            troubled_saves: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(seed),
             installed: 0,
             started_from_one: 0,
@@ -116,6 +137,23 @@ impl Disk {
 
     pub fn set_weather(&self, weather: DiskWeather) {
         self.lock().weather = weather;
+    }
+
+    pub fn set_trouble(&self, trouble: Option<DiskTrouble>) {
+        self.lock().trouble = trouble;
+    }
+
+    /// Whether saves succeed, however slowly.
+    pub fn works(&self) -> bool {
+        matches!(self.lock().trouble, None | Some(DiskTrouble::Slow(_) | DiskTrouble::Full))
+    }
+
+    pub fn hangs(&self) -> bool {
+        self.lock().trouble == Some(DiskTrouble::Hung)
+    }
+
+    pub fn troubled_saves(&self) -> BTreeMap<&'static str, u64> {
+        self.lock().troubled_saves.clone()
     }
 
     /// The process has died; what was not saved is lost with it, or was with the kernel already.
@@ -212,8 +250,36 @@ impl Disk {
             fresh
         };
         let (queue, jobs) = mpsc::unbounded_channel();
-        host.spawn(flusher(self.clone(), jobs, on_fatal));
-        SimStore { disk: self.clone(), queue, unsaved: Arc::default(), fresh }
+        let on_fatal: OnFatal = Arc::new(on_fatal);
+        host.spawn(flusher(self.clone(), jobs, Arc::clone(&on_fatal)));
+        SimStore {
+            disk: self.clone(),
+            queue,
+            unsaved: Arc::default(),
+            waiting: Arc::default(),
+            on_fatal,
+            fresh,
+        }
+    }
+
+    async fn sync(&self, delay: Duration) {
+        runtime::sleep(delay).await;
+        if self.hangs() {
+            *self.lock().troubled_saves.entry("sync on a hung disk").or_default() += 1;
+        }
+        while self.hangs() {
+            runtime::sleep(HUNG_POLL).await;
+        }
+    }
+
+    /// Syncs a small write, which neither fails nor saves anything.
+    async fn probe(&self) -> Probe {
+        let (began, trouble) = (true_now(), self.lock().trouble);
+        let (least, most) = self.lock().weather.fsync_us;
+        let usual = Duration::from_micros(self.lock().rng.random_range(least..=most));
+        self.sync(if let Some(DiskTrouble::Slow(fsync)) = trouble { fsync } else { usual }).await;
+        let is_full = matches!(trouble, Some(DiskTrouble::Full | DiskTrouble::Exhausted));
+        Probe { sync: true_now() - began, free_bytes: Some(if is_full { 0 } else { 1 << 30 }) }
     }
 
     fn delay(&self) -> (Duration, bool) {
@@ -221,7 +287,15 @@ impl Disk {
         let (least, most) = p.weather.fsync_us;
         let us = p.rng.random_range(least..=most);
         p.slow_saves += u64::from(us > DiskWeather::default().fsync_us.1);
-        (Duration::from_micros(us), std::mem::take(&mut p.weather.fails))
+        let (delay, fails) = (Duration::from_micros(us), std::mem::take(&mut p.weather.fails));
+        let (kind, outcome) = match p.trouble {
+            None | Some(DiskTrouble::Hung) => return (delay, fails),
+            Some(DiskTrouble::Slow(fsync)) => ("save on a slow disk", (fsync, fails)),
+            Some(DiskTrouble::Full) => ("save on a full disk", (delay, fails)),
+            Some(DiskTrouble::Exhausted) => ("save without a reserve", (delay, true)),
+        };
+        *p.troubled_saves.entry(kind).or_default() += 1;
+        outcome
     }
 }
 
@@ -232,10 +306,14 @@ pub enum Unsaved {
     Kept,
 }
 
+/// Ends the process.
+type OnFatal = Arc<dyn Fn() + Send + Sync>;
+
 enum Job {
     /// With the store's count of those that are not saved yet.
     Append(IOFlushed<TypeConfig>, Arc<AtomicUsize>),
     Saved(oneshot::Sender<()>),
+    Probe(oneshot::Sender<Probe>),
 }
 
 impl Job {
@@ -246,32 +324,43 @@ impl Job {
                 unsaved.fetch_sub(1, Ordering::Relaxed);
             }
             Job::Saved(waiter) => drop(waiter.send(())),
+            Job::Probe(_) => {}
         }
     }
 }
 
-/// As the shipped one: many jobs, one save, then the answers.
-async fn flusher(disk: Disk, mut jobs: mpsc::UnboundedReceiver<Job>, on_fatal: impl Fn() + Send) {
+/// As the shipped one: many jobs, one save, the answers, and then the probes.
+async fn flusher(disk: Disk, mut jobs: mpsc::UnboundedReceiver<Job>, on_fatal: OnFatal) {
     while let Some(first) = jobs.recv().await {
-        let mut batch = vec![first];
-        while let Ok(job) = jobs.try_recv() {
-            batch.push(job);
-        }
-        if mutant::on(Mutant::AcknowledgedBeforeSaved) {
-            batch.drain(..).for_each(Job::complete);
-        }
-        let content = disk.lock().written.clone();
-        let (delay, fails) = disk.delay();
-        runtime::sleep(delay).await;
-        if fails {
-            disk.lock().failed_saves += 1;
+        let batch = std::iter::once(first).chain(std::iter::from_fn(|| jobs.try_recv().ok()));
+        let (probes, saves): (Vec<Job>, Vec<Job>) = batch.partition(|job| matches!(job, Job::Probe(_)));
+        if !saves.is_empty() && !save(&disk, saves).await {
             // The process ends: nothing is acknowledged any more.
-            on_fatal();
-            return;
+            return on_fatal();
         }
-        disk.lock().saved = content;
-        batch.into_iter().for_each(Job::complete);
+        for probe in probes {
+            if let Job::Probe(waiter) = probe {
+                let _ = waiter.send(disk.probe().await);
+            }
+        }
     }
+}
+
+/// Whether the save has succeeded.
+async fn save(disk: &Disk, mut batch: Vec<Job>) -> bool {
+    if mutant::on(Mutant::AcknowledgedBeforeSaved) {
+        batch.drain(..).for_each(Job::complete);
+    }
+    let content = disk.lock().written.clone();
+    let (delay, fails) = disk.delay();
+    disk.sync(delay).await;
+    if fails {
+        disk.lock().failed_saves += 1;
+        return false;
+    }
+    disk.lock().saved = content;
+    batch.into_iter().for_each(Job::complete);
+    true
 }
 
 /// One life's view of its disk.
@@ -280,11 +369,15 @@ pub struct SimStore {
     disk: Disk,
     queue: mpsc::UnboundedSender<Job>,
     unsaved: Arc<AtomicUsize>,
+    /// Each caller that waits for a save holds a clone.
+    waiting: Arc<()>,
+    on_fatal: OnFatal,
     fresh: bool,
 }
 
 impl SimStore {
     async fn saved(&self) -> Result<(), StoreError> {
+        let _waiting = Arc::clone(&self.waiting);
         let (tx, rx) = oneshot::channel();
         let gone = || StoreError::Failed { first: "the disk has failed".to_owned() };
         self.queue.send(Job::Saved(tx)).map_err(|_| gone())?;
@@ -317,6 +410,20 @@ impl DurableState for SimStore {
     fn abandon(&self) -> Result<(), StoreError> {
         self.disk.lock().is_abandoned = true;
         Ok(())
+    }
+
+    fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
+        let (tx, rx) = oneshot::channel();
+        let _ = self.queue.send(Job::Probe(tx));
+        Box::pin(async move { rx.await.ok() })
+    }
+
+    fn is_saving(&self) -> bool {
+        self.unsaved.load(Ordering::Relaxed) > 0 || Arc::strong_count(&self.waiting) > 1
+    }
+
+    fn give_up(&self, _: Duration) {
+        (self.on_fatal)();
     }
 
     fn group(&self) -> Option<GroupId> {

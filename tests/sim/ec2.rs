@@ -6,7 +6,7 @@
 //!   look --------------------------------> [network] --> the routes as they were `lag` ago
 //! ```
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use vipd::clock;
 use vipd::decide::{Gate, Permit};
 use vipd::model::route::{CloudError, Fenced, ObservedRoutes, Outcome, Stamp, Swap};
-use vipd::model::{EniId, Observed, RouteKey, RouteMap, RouteTableId};
+use vipd::model::{EniId, Epoch, Observed, RouteKey, RouteMap, RouteTableId};
 use vipd::runtime;
 use vipd::runtime::simulated::{Host, Simulation, true_now};
 use vipd::vpc::Cloud;
@@ -61,6 +61,30 @@ impl Default for Ec2Weather {
             lag_ms: 0,
         }
     }
+}
+
+/// What EC2 does with every swap of one member until the troubles end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SwapTrouble {
+    /// It answers with 503, and so it does to that member's reads and DryRuns.
+    Unavailable,
+    /// It answers with `InvalidParameterValue`. A DryRun succeeds.
+    InvalidParameter,
+    /// It neither applies nor answers the swap.
+    Timeout,
+    /// It reports success, and changes nothing.
+    NotApplied,
+}
+
+/// What EC2 does with every read until the troubles end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadTrouble {
+    /// It also throttles the first swap of each route under each claim.
+    Throttled,
+    /// The answer takes longer than an attempt may.
+    Slow,
+    /// It shows the routes as they were this long ago.
+    Stale(Duration),
 }
 
 /// How often each thing happened.
@@ -112,6 +136,15 @@ struct Account {
     denied: BTreeSet<(RouteTableId, usize)>,
     /// The tables fill many pages.
     many_pages: bool,
+    swap_troubles: BTreeMap<usize, SwapTrouble>,
+    read_trouble: Option<ReadTrouble>,
+    /// How many of the next swaps are throttled.
+    throttles_next: usize,
+    /// The routes whose first swap under a claim was throttled, with the claim's epoch.
+    throttled_once: BTreeSet<(RouteKey, Epoch)>,
+    /// How often a route got another target, and when that last happened.
+    changes: u64,
+    changed_at: Duration,
 }
 
 /// The route tables of one region. Cheap to clone.
@@ -134,6 +167,7 @@ const REFILL: Duration = Duration::from_millis(200);
 impl Ec2 {
     pub fn new(seed: u64, routes: RouteMap, referee: Referee) -> Self {
         let tables: BTreeSet<_> = routes.keys().map(|r| r.table.clone()).collect();
+        referee.routes_begin(&routes);
         let account = Account {
             routes,
             past: VecDeque::new(),
@@ -148,6 +182,12 @@ impl Ec2 {
             without_ec2: BTreeSet::new(),
             denied: BTreeSet::new(),
             many_pages: false,
+            swap_troubles: BTreeMap::new(),
+            read_trouble: None,
+            throttles_next: 0,
+            throttled_once: BTreeSet::new(),
+            changes: 0,
+            changed_at: Duration::ZERO,
         };
         Self { account: Arc::new(Mutex::new(account)), referee }
     }
@@ -197,6 +237,7 @@ impl Ec2 {
         let mut a = self.lock();
         a.tables.retain(|other| *other != table);
         a.routes.retain(|route, _| route.table != table);
+        self.referee.table_is_deleted(&table);
         a.deleted.insert(table);
     }
 
@@ -205,18 +246,42 @@ impl Ec2 {
         self.lock().many_pages = true;
     }
 
+    pub fn afflict_swaps(&self, seat: usize, trouble: SwapTrouble) {
+        self.lock().swap_troubles.insert(seat, trouble);
+    }
+
+    pub fn afflict_reads(&self, trouble: ReadTrouble) {
+        self.lock().read_trouble = Some(trouble);
+    }
+
+    pub fn throttle_next(&self, swaps: usize) {
+        self.lock().throttles_next = swaps;
+    }
+
+    /// How often a route got another target.
+    pub fn changes(&self) -> u64 {
+        self.lock().changes
+    }
+
+    /// When a route last got another target.
+    pub fn changed_at(&self) -> Duration {
+        self.lock().changed_at
+    }
+
     /// Everybody reaches EC2 and may do everything, and a read is one page.
     pub fn end_troubles(&self) {
         let mut a = self.lock();
         a.without_ec2.clear();
         a.denied.clear();
         a.many_pages = false;
+        a.swap_troubles.clear();
+        (a.read_trouble, a.throttles_next) = (None, 0);
     }
 
     /// Whether `seat` could change the routes of `table` now.
     pub fn may_change(&self, seat: usize, table: &RouteTableId) -> bool {
         let a = self.lock();
-        !a.is_lost(seat) && !a.denied.contains(&(table.clone(), seat))
+        !a.is_lost(seat) && !a.swap_troubles.contains_key(&seat) && !a.denied.contains(&(table.clone(), seat))
     }
 
     /// Whether somebody may not change that table.
@@ -249,7 +314,11 @@ impl Ec2 {
         while a.past.len() > PAST {
             a.past.pop_front();
         }
-        a.routes.insert(route.clone(), Observed::Active(Some(eni.clone())));
+        let target = Observed::Active(Some(eni.clone()));
+        if a.routes.insert(route.clone(), target.clone()) != Some(target) {
+            a.changes += 1;
+            a.changed_at = true_now();
+        }
         drop(a);
         self.referee.route_is(route, eni);
     }
@@ -275,6 +344,23 @@ impl Ec2 {
         a.bucket.0 = a.bucket.0.saturating_sub(1);
         a.faults.throttled += u64::from(empty);
         empty
+    }
+
+    fn throttles_swap(&self, route: &RouteKey, epoch: Epoch) -> bool {
+        if self.throttles() {
+            return true;
+        }
+        let mut a = self.lock();
+        let is_next = a.throttles_next > 0;
+        a.throttles_next -= usize::from(is_next);
+        let is_first =
+            a.read_trouble == Some(ReadTrouble::Throttled) && a.throttled_once.insert((route.clone(), epoch));
+        a.faults.throttled += u64::from(is_next || is_first);
+        is_next || is_first
+    }
+
+    fn swap_trouble(&self, seat: usize) -> Option<SwapTrouble> {
+        self.lock().swap_troubles.get(&seat).copied()
     }
 
     fn fate(&self) -> Fate {
@@ -324,11 +410,17 @@ impl Ec2 {
     fn seen(&self) -> RouteMap {
         let mut a = self.lock();
         let most = a.weather.lag_ms;
-        let lag = Duration::from_millis(a.rng.random_range(0..=most));
+        let mut lag = Duration::from_millis(a.rng.random_range(0..=most));
+        if let Some(ReadTrouble::Stale(by)) = a.read_trouble {
+            lag = by;
+        }
         let then = true_now().saturating_sub(lag);
         // The first change after `then` tells how it was before.
         let old = a.past.iter().find(|(at, _)| *at > then).map(|(_, routes)| routes.clone());
         a.faults.old_looks += u64::from(old.is_some());
+        if old.is_some() && a.read_trouble.is_some() {
+            self.referee.count("read stale for long");
+        }
         old.unwrap_or_else(|| a.routes.clone())
     }
 
@@ -428,7 +520,11 @@ impl SimCloud {
             self.ec2.lock().faults.slow += 1;
         }
         let run = |after| Simulation::spawn(self.ec2.clone().execute(swap.clone(), after, sent));
-        if self.ec2.throttles() {
+        if let Some(trouble) = self.ec2.swap_trouble(self.seat) {
+            runtime::sleep(there * 2).await;
+            return self.troubled_swap(trouble).await;
+        }
+        if self.ec2.throttles_swap(&swap.route, permit.epoch()) {
             runtime::sleep(there * 2).await;
             return Outcome::Refused(CloudError::Throttled { action: SWAP });
         }
@@ -436,17 +532,15 @@ impl SimCloud {
             runtime::sleep(there * 2).await;
             return Outcome::Refused(refusal);
         }
-        let other =
-            |code: &str| CloudError::Other { action: SWAP, code: code.into(), message: String::new() };
         let outcome = match self.ec2.fate() {
             Fate::Done => {
                 run(there);
                 Outcome::Done { request_id: Some(format!("req-{}", sent.serial)) }
             }
-            Fate::Refused => Outcome::Refused(other("InvalidParameterValue")),
+            Fate::Refused => Outcome::Refused(error(SWAP, "InvalidParameterValue")),
             Fate::FailsAfter => {
                 run(there);
-                Outcome::Unknown(other("InternalError"))
+                Outcome::Unknown(error(SWAP, "InternalError"))
             }
             Fate::AnswerLost => {
                 run(there);
@@ -462,6 +556,53 @@ impl SimCloud {
     }
 }
 
+impl SimCloud {
+    async fn troubled_swap(&self, trouble: SwapTrouble) -> Outcome {
+        let (kind, outcome) = match trouble {
+            SwapTrouble::Unavailable => {
+                ("swap answered with 503", Some(Outcome::Unknown(error(SWAP, "Unavailable"))))
+            }
+            SwapTrouble::InvalidParameter => {
+                ("swap rejected as invalid", Some(Outcome::Refused(error(SWAP, "InvalidParameterValue"))))
+            }
+            SwapTrouble::Timeout => ("swap never answered", None),
+            SwapTrouble::NotApplied => {
+                ("swap accepted, not applied", Some(Outcome::Done { request_id: None }))
+            }
+        };
+        self.ec2.referee.count(kind);
+        match outcome {
+            Some(outcome) => outcome,
+            None => pending().await,
+        }
+    }
+
+    /// The error with which a lasting trouble ends a read, if there is one.
+    async fn troubled_read(&self) -> Option<CloudError> {
+        let trouble = self.ec2.lock().read_trouble;
+        match trouble {
+            _ if self.is_unavailable() => Some(error(LOOK, "Unavailable")),
+            Some(ReadTrouble::Throttled) => {
+                self.ec2.referee.count("read throttled");
+                Some(CloudError::Throttled { action: LOOK })
+            }
+            Some(ReadTrouble::Slow) => {
+                self.ec2.referee.count("read too slow");
+                pending().await
+            }
+            Some(ReadTrouble::Stale(_)) | None => None,
+        }
+    }
+
+    fn is_unavailable(&self) -> bool {
+        self.ec2.swap_trouble(self.seat) == Some(SwapTrouble::Unavailable)
+    }
+}
+
+fn error(action: &'static str, code: &str) -> CloudError {
+    CloudError::Other { action, code: code.into(), message: String::new() }
+}
+
 /// The pages of a long read. Each is within an attempt's time, and all together take longer than three attempts.
 const PAGES: usize = 5;
 
@@ -474,11 +615,11 @@ impl SimCloud {
                 runtime::sleep(self.attempt_timeout * 4 / 5).await;
             }
             runtime::sleep(self.ec2.one_way()).await;
-            let routes = self.ec2.seen();
+            let routes = self.troubled_read().await.map_or_else(|| Ok(self.ec2.seen()), Err);
             runtime::sleep(self.ec2.one_way()).await;
             routes
         };
-        runtime::timeout(self.attempt_timeout, read).await.map_err(|_| self.timed_out(LOOK))
+        runtime::timeout(self.attempt_timeout, read).await.map_err(|_| self.timed_out(LOOK))?
     }
 }
 
@@ -527,6 +668,7 @@ impl Cloud for SimCloud {
             throttled
         };
         match runtime::timeout(self.attempt_timeout, ask).await {
+            Ok(_) if self.is_unavailable() => Err(error(SWAP, "Unavailable")),
             Ok(true) => Err(CloudError::Throttled { action: SWAP }),
             Ok(false) => self.ec2.refusal(self.seat, &swap).map_or(Ok(()), Err),
             Err(_) => Err(self.timed_out(SWAP)),

@@ -32,6 +32,8 @@ struct Kernel {
     ipv6_off: bool,
     /// The living daemon's view, made anew for each life.
     shown: Option<watch::Sender<BTreeSet<Vip>>>,
+    /// When an address was last added.
+    added_at: Duration,
     refusals: u64,
     expired: u64,
     expired_on_owner: u64,
@@ -71,6 +73,11 @@ impl SimInterface {
 
     pub fn present(&self) -> BTreeSet<Vip> {
         self.lock().vips()
+    }
+
+    /// When an address was last added.
+    pub fn added_at(&self) -> Duration {
+        self.lock().added_at
     }
 
     /// Somebody takes the address away by hand.
@@ -129,6 +136,9 @@ impl SimInterface {
     fn set_until(&self, vip: Vip, end: Duration) {
         let mut kernel = self.lock();
         let before = kernel.present.insert(vip, end);
+        if before.is_none() {
+            kernel.added_at = true_now();
+        }
         if let Some(shown) = kernel.shown.as_ref().filter(|_| before.is_none()) {
             shown.send_replace(kernel.vips());
         }

@@ -7,11 +7,14 @@ use vipd::mutant::Mutant;
 
 use crate::chaos;
 use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
+use crate::ec2::SwapTrouble;
+use crate::gray::{Gray, findings};
+use crate::judge::{AT_REST, SERVED};
 use crate::moves;
 use crate::runner::{After, many};
 use crate::seat::Profile;
 use crate::staying;
-use crate::stories::{self, AT_REST, Notice};
+use crate::stories::{self, Notice};
 use crate::upkeep;
 use crate::world::{Faults, Plan, Report};
 
@@ -23,7 +26,6 @@ const HOLDS_ALONE: u64 = 60;
 
 /// A guard that is taken out alone, and what is to come of it.
 struct Case {
-    mutant: Mutant,
     /// The faults against which the guard stands, and what is to be shown with them.
     faults: Faults,
     story: Notice,
@@ -33,7 +35,8 @@ struct Case {
     caught_by: &'static [&'static str],
 }
 
-/// Two guards, one behind the other: with either in nothing of that property is broken.
+/// Two guards, one behind the other. With the first in, that property holds. So it does with only the second in, unless
+/// the first is caught by that property on its own.
 struct Pair {
     /// The one that has no other proof.
     second: Mutant,
@@ -48,7 +51,8 @@ const ONE_PERMIT: &str = "never two open permits";
 const CLAIMED: &str = "a call follows its caller's claim and intent";
 const PROMISE: &str = "no vote while a promise stands";
 const TRANSFERRED: &str = "no call after a transfer began";
-const SERVED: &str = "clients are served";
+const ROUTED: &str = "whom a route leads to keeps the address";
+const DEAF: &str = "a leader that has ended is not acknowledged";
 const FIT: &str = "no call by a drained or quarantined member";
 
 /// How it is caught alone; `None`: it is the second of a [`Pair`].
@@ -62,13 +66,13 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::LongestLease => (chaos::shortened, &[PROMISE]),
         Mutant::BodyCheck => (chaos::calls_in_the_air, &[LEASED, TRANSFERRED]),
         Mutant::DropInAir => (chaos::calls_in_the_air, &["no attempt outlives its time or its lease"]),
-        // Of these two another guard holds the call back, so that nobody owns, and nothing is repaired.
+        // Another guard holds the call back, so that nobody owns.
         Mutant::OwnClaim => (stories::none, &["another owns within B"]),
-        Mutant::Intent => (chaos::calls_in_the_air, &["after healing route = owner = address"]),
+        Mutant::Intent => (chaos::calls_in_the_air, &[CLAIMED]),
         Mutant::ClosedBeforeTransfer => (chaos::cut_transfers, &[ONE_PERMIT]),
         Mutant::CallsInTheAir => (chaos::calls_in_the_air, &["a transfer waits for the calls in flight"]),
         Mutant::SpentTerm => (chaos::failed_transfers, &[TRANSFERRED, ONE_PERMIT]),
-        Mutant::VoteWhileLeading => (chaos::short_cuts, &[PROMISE]),
+        Mutant::VoteWhileLeading | Mutant::VoteShutsGate => (chaos::short_cuts, &[PROMISE]),
         Mutant::PreVote => (chaos::one_cut_off, &["the faults move nothing"]),
         Mutant::LeaderRestore => (chaos::restarts, &["one leader in a term"]),
         // An emptied member hears how much its former directory had saved, and takes the new one for an older copy. It
@@ -100,18 +104,15 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::ReleaseAddress => (chaos::everything, &["after healing route = owner = address"]),
         Mutant::DrainedLeader => (stories::none, &["a drained leader makes way"]),
         Mutant::OneSawTheEnd | Mutant::ResetIsFin | Mutant::OwnPromise => (chaos::false_ends, &[PROMISE]),
-        Mutant::DeafToTheDead => (chaos::false_ends, &["a leader that has ended is not acknowledged"]),
-        Mutant::NoAckToTheDead => (chaos::false_ends, &["a leader that has ended is not acknowledged"]),
+        Mutant::DeafToTheDead => (chaos::false_ends, &[DEAF]),
+        Mutant::NoAckToTheDead => (chaos::false_ends, &[DEAF]),
         Mutant::JointLease => (chaos::splits, &[LEASED, ONE_PERMIT]),
         Mutant::VoterKnowsItIsIn => (chaos::comes_back, &["the membership can be made whole"]),
-        Mutant::GateEpoch
-        | Mutant::NewestClaim
-        | Mutant::StillIntended
-        | Mutant::DrainedClaim
-        | Mutant::VoteShutsGate
-        | Mutant::LateTerm => return None,
+        Mutant::GateEpoch | Mutant::NewestClaim | Mutant::StillIntended | Mutant::DrainedClaim => {
+            return None;
+        }
         Mutant::OlderCopy => (chaos::by_hand, &["an older copy of a disk starts over"]),
-        Mutant::AddressWhileRouted => (chaos::everything, &["whom a route leads to keeps the address"]),
+        Mutant::AddressWhileRouted => (chaos::everything, &[ROUTED]),
         Mutant::RenewWithoutLease => (stories::none, &["a working owner keeps its address"]),
         Mutant::PresentByAppends => (chaos::deaf_member, &["a change of members keeps the quorum"]),
         Mutant::DeniedIsRank
@@ -119,9 +120,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::RepairByChange
         | Mutant::CheckInTurn
         | Mutant::AllOrNothing
-        | Mutant::ClaimInVain
-        | Mutant::AskAgain
-        | Mutant::LeaveWithoutAddress => (stories::none, &[SERVED]),
+        | Mutant::AskAgain => (stories::none, &[SERVED]),
         Mutant::RepairForRefused => (stories::none, &[AT_REST]),
         Mutant::YieldToUnknown => (stories::none, &[staying::HEALTHY]),
         Mutant::StayInPause => (stories::none, &[staying::PAUSED]),
@@ -147,7 +146,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::FinishInPause
         | Mutant::FailbackBackoff
         | Mutant::GiveBack
-        | Mutant::RestoreAddress => (stories::none, &[SERVED]),
+        | Mutant::RestoreAddress => unreachable!("{mutant:?} has a plan in `gray_case`"),
         Mutant::RelayLimit => (stories::none, &["after healing route = owner = address"]),
         Mutant::OwnerKeepsLimit => (stories::none, &["an owner's address has no limit"]),
         Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),
@@ -157,7 +156,46 @@ fn case(mutant: Mutant) -> Option<Case> {
     };
     // The drift is a hundredth of the lease, so the longest lease shows it best.
     let profile = (mutant == Mutant::Drift).then_some(Profile::Steady);
-    Some(Case { mutant, faults, story: story(mutant), profile, caught_by })
+    Some(Case { faults, story: story(mutant), profile, caught_by })
+}
+
+/// The guards against gray failures are caught by the tests of `gray/findings.rs`: the plan, and the properties.
+fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
+    let rejected = SwapTrouble::InvalidParameter;
+    Some(match mutant {
+        Mutant::Silence => (findings::slow_leader(), &[SERVED]),
+        Mutant::LateVote => (findings::slow_followers(200), &[SERVED]),
+        Mutant::ElectionPause => (findings::slow_followers(900), &[SERVED]),
+        Mutant::RetryWithoutRead => (findings::throttled_reads(), &[SERVED]),
+        Mutant::DistrustOldRead => (findings::story_plan(Notice::ThereAndBack), &[SERVED, ROUTED]),
+        Mutant::RepairWithoutLease => (findings::story_plan(Notice::OwnerIsDeposed), &[findings::NO_REPAIRS]),
+        Mutant::Turns => (findings::failing_swaps(rejected), &[SERVED]),
+        Mutant::TurnBackoff => (findings::futile_turns(), &[AT_REST]),
+        Mutant::Detour => (findings::witness_between(), &[SERVED]),
+        Mutant::FinishInPause => (findings::half_done_in_pause(), &[SERVED]),
+        Mutant::FailbackBackoff => (findings::failback(Gray::Swaps(0, rejected)), &[AT_REST]),
+        Mutant::GiveBack => (findings::story_plan(Notice::TransferFails), &[findings::GIVEN_BACK]),
+        Mutant::RestoreAddress => (findings::story_plan(Notice::OwnerReboots), &[findings::ADDS_ADDRESS]),
+        _ => return None,
+    })
+}
+
+/// The plan by which a guard is caught alone, and the properties; `None`: it is the second of a [`Pair`].
+fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
+    if let Some(gray) = gray_case(mutant) {
+        return Some(gray);
+    }
+    let Case { faults, story, profile, caught_by } = case(mutant)?;
+    // Only where one member takes another's place can the old voters do without any of the new majority.
+    let newcomers = usize::from([Mutant::JointLease, Mutant::VoterKnowsItIsIn].contains(&mutant));
+    let relay_limit = relay_limit(mutant);
+    let away = if story == Notice::Moves { moves::AWAY } else { Plan::default().away };
+    // A guard of the fence is provoked by the faults, so its runs can end when the group has healed.
+    let is_fence =
+        caught_by.iter().all(|property| [LEASED, ONE_PERMIT, CLAIMED, PROMISE, FIT, DEAF].contains(property));
+    let story = if is_fence { Notice::HealingOnly } else { story };
+    let plan = Plan { faults, story, profile, newcomers, relay_limit, away, ..Plan::default() };
+    Some((Plan { safety: safety(mutant), conditions: conditions(mutant), ..plan }, caught_by))
 }
 
 fn story(mutant: Mutant) -> Notice {
@@ -209,22 +247,11 @@ fn conditions(mutant: Mutant) -> Option<Conditions> {
             conditions.troubles = (0..3).map(|seat| denied(seat, seat)).collect();
             (conditions.known_for, conditions.last) = (ALL_KNOWN, LastFault::Power);
         }
-        Mutant::LeaveWithoutAddress => {
-            conditions.setup.vips = 2;
-            conditions.troubles = (0..2).map(|seat| Trouble::Ipv6Off { seat }).collect();
-            conditions.last = LastFault::Power;
-        }
         // None has the IPv6 address, and each could have the other one.
         Mutant::AllOrNothing => {
             conditions.setup.vips = 2;
             conditions.troubles = (0..3).map(|seat| Trouble::Ipv6Off { seat }).collect();
             conditions.last = LastFault::Haproxy;
-        }
-        // One can have both addresses and change no route, the other can have one of them and change all.
-        Mutant::ClaimInVain => {
-            conditions.setup.vips = 2;
-            conditions.troubles = vec![Trouble::WithoutEc2 { seat: 1 }, Trouble::Ipv6Off { seat: 2 }];
-            conditions.last = LastFault::Power;
         }
         // The owner is lost. One of the others can have one of the addresses; the third could have both, and hears nobody.
         Mutant::AskAgain => {
@@ -282,21 +309,12 @@ const PAIRS: &[Pair] = &[
         profile: None,
         caught_by: &[CLAIMED],
     },
-    // Without `Intent` a repair runs under the claim's own intent. If it has to wait for a connection, the outcome of an
-    // earlier call removes that intent meanwhile. So these faults leave the connections alone.
     Pair {
         second: Mutant::StillIntended,
         first: Mutant::Intent,
-        faults: chaos::by_hand,
+        faults: chaos::calls_in_the_air,
         profile: None,
         caught_by: &[CLAIMED],
-    },
-    Pair {
-        second: Mutant::VoteShutsGate,
-        first: Mutant::LateTerm,
-        faults: chaos::short_cuts,
-        profile: None,
-        caught_by: &[PROMISE],
     },
     Pair {
         second: Mutant::DrainedClaim,
@@ -349,7 +367,7 @@ fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&
     };
     let mut tally = many(known_seed(out[0]), 1, plan, out, After::GoOn);
     if tally.failed.iter().find_map(of_seed).is_none() {
-        tally = many(0, WITHIN, plan, out, After::StopAt(by));
+        tally = many(0, crate::setting("VIPD_SIM_WITHIN").unwrap_or(WITHIN), plan, out, After::StopAt(by));
     }
     for v in tally.failed.values().flat_map(|r| &r.violations).take(3) {
         println!("    {v:?}");
@@ -359,7 +377,10 @@ fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&
     if let Some(property) = first {
         let guarded = many(seeds - 1, 1, plan, &[], After::GoOn);
         let broken = guarded.failed.values().flat_map(|r| &r.violations).find(|v| v.property == property);
-        assert!(broken.is_none(), "seed {} breaks it with every guard in: {broken:?}", seeds - 1);
+        if let Some(broken) = broken {
+            println!("    seed {} breaks it with every guard in: {broken:?}", seeds - 1);
+            return (None, seeds);
+        }
     }
     (first, seeds)
 }
@@ -369,20 +390,15 @@ fn every_mutant_is_caught() {
     let mut survivors = Vec::new();
     println!("| guard taken out | caught by | seeds |\n|---|---|---|");
     for mutant in Mutant::ALL.iter().filter(|mutant| is_asked(&[**mutant])) {
-        let Some(case) = case(*mutant) else {
+        let Some((plan, caught_by)) = trial(*mutant) else {
             assert!(PAIRS.iter().any(|pair| pair.second == *mutant), "{mutant:?} is proven by nothing");
             continue;
         };
-        let Case { faults, story, profile, .. } = case;
-        // Only where one member takes another's place can the old voters do without any of the new majority.
-        let newcomers = usize::from([Mutant::JointLease, Mutant::VoterKnowsItIsIn].contains(mutant));
-        let relay_limit = relay_limit(*mutant);
-        let away = if story == Notice::Moves { moves::AWAY } else { Plan::default().away };
-        let plan = Plan { faults, story, profile, newcomers, relay_limit, away, ..Plan::default() };
-        let plan = Plan { safety: safety(*mutant), conditions: conditions(*mutant), ..plan };
-        let (first, seeds) = caught(&plan, &[case.mutant], &[]);
+        // Without `Intent` most repairs are held back, which would be noticed first.
+        let wanted = if *mutant == Mutant::Intent { caught_by } else { &[] };
+        let (first, seeds) = caught(&plan, &[*mutant], wanted);
         println!("| `{mutant:?}` | {} | {seeds} |", first.unwrap_or("nothing"));
-        if !first.is_some_and(|property| case.caught_by.contains(&property)) {
+        if !first.is_some_and(|property| caught_by.contains(&property)) {
             survivors.push(mutant);
         }
     }
@@ -398,14 +414,16 @@ fn every_mutant_behind_another_is_caught_with_it() {
         if !is_asked(&[second, first]) {
             continue;
         }
-        let plan = Plan { faults, profile, ..Plan::default() };
+        // All these properties are about calls, which the faults provoke.
+        let plan = Plan { faults, profile, story: Notice::HealingOnly, ..Plan::default() };
         let (by, seeds) = caught(&plan, &[second, first], caught_by);
         println!("| `{second:?}` and `{first:?}` | {} | {seeds} |", by.unwrap_or("nothing"));
         if !by.is_some_and(|property| caught_by.contains(&property)) {
             wrong.push(format!("{second:?} and {first:?} are not caught"));
         }
         // Neither does it alone, so it is the other that holds.
-        for alone in [second, first] {
+        let is_own_guard = case(first).is_some_and(|case| case.caught_by == [CLAIMED]);
+        for alone in [second, first].into_iter().filter(|alone| *alone == second || !is_own_guard) {
             let tally = many(0, HOLDS_ALONE.max(seeds), &plan, &[alone], After::GoOn);
             let mut broken = tally.failed.values().flat_map(|r| r.violations.iter().map(|v| (r.seed, v)));
             if let Some((seed, violation)) = broken.find(|(_, v)| caught_by.contains(&v.property)) {

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use vipd::config::Timing;
 use vipd::decide::{Gate, Permit, RaftView, Role};
 use vipd::model::route::Swap;
-use vipd::model::{EniId, Incarnation, Observed, RouteKey, RouteMap, Term, Time, Vip};
+use vipd::model::{EniId, Incarnation, Observed, RouteKey, RouteMap, RouteTableId, Term, Time, Vip};
 use vipd::proto;
 use vipd::raft::direct::{Request, Response};
 use vipd::raft::store::Applied;
@@ -19,7 +19,7 @@ use vipd::runtime::simulated::{Host, true_now};
 
 use crate::disk::Disk;
 use crate::invariants::{AddressLost, Call, InTheAir, Invariants, Lost, Seen};
-use crate::seat::eni;
+use crate::seat::{EVENT_DELAY_MAX, eni};
 
 /// One life of one member, as the referee sees it.
 pub struct Life {
@@ -98,7 +98,13 @@ struct Book {
     lost: BTreeMap<usize, Duration>,
     /// What each member's newest reads of the route tables showed, with the moment.
     reads: BTreeMap<usize, [(Duration, RouteMap); 2]>,
+    /// Where each route truly leads, and since when.
+    routes: BTreeMap<RouteKey, (EniId, Duration)>,
+    /// How often each lasting trouble had an effect.
+    counts: BTreeMap<&'static str, u64>,
     newest_term: u64,
+    /// The newest term whose leader has triggered a transfer.
+    transferred: u64,
     /// The newest term of which each incarnation sent an append.
     led: BTreeMap<Incarnation, Term>,
 }
@@ -118,7 +124,7 @@ pub enum Transcript {
 }
 
 /// An event reaches the judgement, and an address leaves, within so long.
-const A_MOMENT: Duration = Duration::from_millis(2);
+const A_MOMENT: Duration = EVENT_DELAY_MAX.saturating_add(Duration::from_millis(2));
 
 /// Up to where an append's answer says that the log is the leader's.
 fn accepted(asked: &proto::AppendRequest, answer: &proto::AppendResponse) -> Option<proto::LogId> {
@@ -152,7 +158,10 @@ impl Referee {
             owned_since: Duration::ZERO,
             lost: BTreeMap::new(),
             reads: BTreeMap::new(),
+            routes: BTreeMap::new(),
+            counts: BTreeMap::new(),
             newest_term: 0,
+            transferred: 0,
             led: BTreeMap::new(),
         })))
     }
@@ -173,6 +182,15 @@ impl Referee {
     /// Notes a broken property that somebody else has found.
     pub fn violated(&self, property: &'static str, words: String) {
         self.lock().violated(property, words);
+    }
+
+    /// Counts one effect of a trouble.
+    pub fn count(&self, kind: &'static str) {
+        *self.lock().counts.entry(kind).or_default() += 1;
+    }
+
+    pub fn counts(&self) -> BTreeMap<&'static str, u64> {
+        self.lock().counts.clone()
     }
 
     pub fn calls(&self) -> u64 {
@@ -212,6 +230,11 @@ impl Referee {
 
     pub fn newest_term(&self) -> u64 {
         self.lock().newest_term
+    }
+
+    /// Whether the leader of `term`, or of a later one, has triggered a transfer.
+    pub fn is_transferred(&self, term: u64) -> bool {
+        self.lock().transferred >= term
     }
 
     /// The transcript's lines, if they were kept.
@@ -349,6 +372,7 @@ impl Referee {
             Request::Transfer(asked) => {
                 if let Some(vote) = asked.from_leader {
                     let (term, to) = (Term(vote.term), Incarnation(asked.to));
+                    book.transferred = book.transferred.max(vote.term);
                     let words = format!("{} transfers term {term}", book.names[seat]);
                     book.say(&words);
                     let in_the_air = book.in_the_air(seat, term, now);
@@ -542,7 +566,14 @@ impl Referee {
         let leads_here = |(route, seen): (&RouteKey, &Observed)| {
             (route.vip == vip && *seen == here).then(|| route.table.clone())
         };
+        // No member can know in time of a route that somebody turns to it after it has lost the VIP.
+        let owned_until = book.lost.get(&seat).copied().filter(|_| !owns).unwrap_or(book.owned_since);
+        let has_stayed = |(route, (target, since)): (&RouteKey, &(EniId, Duration))| {
+            (route.vip == vip && target.as_str() == eni(seat) && *since < owned_until)
+                .then(|| route.table.clone())
+        };
         let lost = AddressLost {
+            has_route_in: book.routes.iter().find_map(has_stayed),
             name: &name,
             vip,
             how,
@@ -556,7 +587,23 @@ impl Referee {
     }
 
     pub fn route_is(&self, route: &RouteKey, eni: &EniId) {
-        self.say(&format!("{} is {eni}", route.table));
+        let mut book = self.lock();
+        book.say(&format!("{} is {eni}", route.table));
+        if book.routes.get(route).is_none_or(|(target, _)| target != eni) {
+            book.routes.insert(route.clone(), (eni.clone(), true_now()));
+        }
+    }
+
+    pub fn routes_begin(&self, routes: &RouteMap) {
+        for (route, seen) in routes {
+            if let Observed::Active(Some(eni)) = seen {
+                self.lock().routes.insert(route.clone(), (eni.clone(), Duration::ZERO));
+            }
+        }
+    }
+
+    pub fn table_is_deleted(&self, table: &RouteTableId) {
+        self.lock().routes.retain(|route, _| route.table != *table);
     }
 
     /// From here on the world is whole ...

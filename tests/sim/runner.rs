@@ -209,7 +209,8 @@ impl fmt::Display for Tally {
         for (kind, count) in &self.faults {
             writeln!(f, "  {kind:<28}{count:>9}")?;
         }
-        for (seed, report) in self.failed.iter().take(10) {
+        for (seed, report) in self.failed.iter().take(crate::setting("VIPD_SIM_SHOWN").unwrap_or(10) as usize)
+        {
             for v in report.violations.iter().take(3) {
                 writeln!(f, "seed {seed} at {:?}: {}: {}", v.at, v.property, v.words)?;
             }

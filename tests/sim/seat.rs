@@ -36,6 +36,10 @@ use crate::wires::Wires;
 /// Few enough that a run takes several.
 const SNAPSHOT_EVERY: u64 = 8;
 
+/// An event reaches the engine up to this much later. Computing takes no virtual time, so without a delay no race between
+/// the tasks of one member could show.
+pub const EVENT_DELAY_MAX: Duration = Duration::from_millis(2);
+
 /// The VIPs of a group: the first one, two or all three.
 pub const VIPS: [&str; 3] = ["192.168.77.10/32", "fd00:77::10/128", "192.168.77.11/32"];
 pub const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
@@ -125,7 +129,7 @@ fn config(around: &Around, listed: usize, seat: usize, profile: Profile) -> Conf
     let mut text = format!(
         "cluster = \"edge\"\nmember = \"{}\"\ndata_dir = \"/nowhere\"\n[peer]\nlisten = \"{}\"\n\
          [vip]\naddresses = {:?}\nlifetime_s = {}\n[aws]\nroute_tables = {TABLES:?}\neni = \"{}\"\n\
-         [raft]\nprofile = \"{}\"\n[relay]\nlimit_s = {}\n[tls]\ninsecure = true\n",
+         [raft]\nprofile = \"{}\"\n[relay]\nlimit_s = {}\n[policy]\nfailback = {}\n[tls]\ninsecure = true\n",
         names[seat],
         address(seat),
         setup.vips(),
@@ -133,12 +137,16 @@ fn config(around: &Around, listed: usize, seat: usize, profile: Profile) -> Conf
         eni(seat),
         profile.name(),
         around.relay_limit.as_secs(),
+        setup.preferred.is_some(),
     );
     for (index, name) in names.iter().enumerate().filter(|(index, _)| *index < listed || *index == seat) {
         let (peer, witness) = (address(index), setup.is_witness(index));
         text += &format!(
             "[[members]]\nname = \"{name}\"\npeer = \"{peer}\"\nzone = \"z{index}\"\nwitness = {witness}\n"
         );
+        if setup.preferred == Some(index) {
+            text += "priority = 200\n";
+        }
     }
     Config::parse(text.as_bytes(), "simulation", None).expect("a configuration")
 }
@@ -167,10 +175,13 @@ impl Seat {
         }
     }
 
-    /// Starts its daemon.
+    /// Starts its daemon, unless its disk hangs.
     pub fn start(&mut self, around: &Around) {
         assert!(self.living.is_none(), "it runs");
         self.has_power = true;
+        if self.disk.hangs() {
+            return;
+        }
         let host = Host::new(self.fast_ppm, self.base);
         let listed = if self.lives == 0 { around.founders } else { around.names.len() };
         let config = Arc::new(config(around, listed, self.index, self.profile));
@@ -245,6 +256,16 @@ impl Seat {
         self.dropped_before + self.living.as_ref().map_or(0, Living::dropped)
     }
 
+    /// Whether its host runs, and its HAProxy answers.
+    pub fn serves(&self) -> bool {
+        self.has_power && !matches!(self.health, Health::Unhealthy(_) | Health::Absent(_))
+    }
+
+    /// The repairs of routes that its running daemon has counted.
+    pub fn repairs(&self) -> u64 {
+        self.living.as_ref().map_or(0, |living| living.metrics.repairs.get())
+    }
+
     /// Its daemon is told to stop; it hands over first.
     pub fn terminate(&self) {
         if let Some(living) = &self.living {
@@ -312,10 +333,11 @@ impl Daemon {
         );
         let (seen_tx, seen) = mpsc::channel(EVENTS_MAX);
         let (events_tx, events) = mpsc::channel(EVENTS_MAX);
-        runtime::spawn(pass_on(index, referee.clone(), seen, events_tx.clone()));
-        runtime::spawn(watch_ipv6(self.interface.clone(), config.vip.addresses.clone(), events_tx.clone()));
+        runtime::spawn(pass_on(index, referee.clone(), seen, events_tx));
+        runtime::spawn(watch_ipv6(self.interface.clone(), config.vip.addresses.clone(), seen_tx.clone()));
         let dial = around.wires.dialer(index);
-        let starting = Starting::new(&config, store, dial, Arc::clone(&gate), seen_tx).expect("a ledger");
+        let starting =
+            Starting::new(&config, store, dial, Arc::clone(&gate), seen_tx.clone()).expect("a ledger");
         let starting = starting.snapshot_every(SNAPSHOT_EVERY);
         let port = Port::plain(&starting);
         let port = if around.uses_codec { port.behind(starting.service()) } else { port };
@@ -370,7 +392,7 @@ impl Daemon {
             relay: relay_plan,
             unmanaged: watch::channel(Vec::new()).1,
             stamp,
-            events: events_tx,
+            events: seen_tx,
         };
         let driver = Driver::new(adapters, engine, readiness);
         let inputs = Inputs {
@@ -408,14 +430,20 @@ async fn watch_ipv6(interface: SimInterface, vips: Vec<Vip>, events: mpsc::Sende
     }
 }
 
-/// Shows each event to the referee before the judgement gets it.
+/// Delays the events at random without changing their order, and shows each to the referee before the engine gets it.
 async fn pass_on(seat: usize, referee: Referee, mut from: mpsc::Receiver<Event>, to: mpsc::Sender<Event>) {
-    while let Some(event) = from.recv().await {
-        if let Event::Raft(view) = &event {
-            referee.raft(seat, view);
+    while let Some(first) = from.recv().await {
+        // The network delays the answers to heartbeats at random already.
+        if !matches!(first, Event::Acknowledged { .. }) {
+            runtime::sleep(EVENT_DELAY_MAX * (runtime::random_u64() % 1_001) as u32 / 1_000).await;
         }
-        if to.send(event).await.is_err() {
-            return;
+        for event in std::iter::once(first).chain(std::iter::from_fn(|| from.try_recv().ok())) {
+            if let Event::Raft(view) = &event {
+                referee.raft(seat, view);
+            }
+            if to.send(event).await.is_err() {
+                return;
+            }
         }
     }
 }

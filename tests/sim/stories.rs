@@ -1,5 +1,6 @@
 //! What a run is to show, from a group that forms to its end.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -11,6 +12,8 @@ use crate::chaos::{Act, Cut, Schedule, What};
 use crate::conditions::{ALL_KNOWN, LastFault, Trouble};
 use crate::disk::Unsaved;
 use crate::ec2::Ec2Weather;
+use crate::gray::SHORT_REST;
+use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
 use crate::seat::{TABLES, eni};
 use crate::world::{LOOK_EVERY, Plan, World};
 
@@ -54,6 +57,12 @@ pub enum Notice {
     OwnerRestarts,
     ReadsAreOutdated,
     TableIsDeleted,
+    /// These five are in `gray/findings.rs`.
+    ThereAndBack,
+    TransferFails,
+    OwnerReboots,
+    OwnerIsDeposed,
+    DiskHangs,
 }
 
 /// How the owner is lost in the end, without a word.
@@ -104,20 +113,8 @@ const FAST: Duration = Duration::from_secs(15);
 /// have to give up a request to each of the others first, for 3 s each, and a learner has to catch up.
 const HEALS_WITHIN: Duration = Duration::from_secs(20);
 
-/// With a denial that is not known yet: members ask EC2 about one table a minute, and have to learn who may change
-/// which.
-const LEARNT_WITHIN: Duration = Duration::from_secs(300);
-
-/// Whatever else goes on to be wrong: an owner may first have to wait for `policy.min_hold_s`, which is 10 s.
-const SERVED_WITHIN: Duration = Duration::from_secs(30);
-
-/// For so long the clients go on to be served.
-const STAYS_SERVED: Duration = Duration::from_secs(1);
-
 /// Longer than `policy.min_hold_s`, for which a move back would wait.
 const RESTS_FOR: Duration = Duration::from_secs(60);
-
-pub const AT_REST: &str = "the VIP comes to rest";
 
 /// Members tell each other about themselves once a second.
 const HEARD_OF: Duration = Duration::from_secs(2);
@@ -200,6 +197,11 @@ impl World {
             Notice::OwnerRestarts => self.owner_restarts().await.map(|()| None),
             Notice::ReadsAreOutdated => self.reads_are_outdated().await.map(|()| None),
             Notice::TableIsDeleted => self.table_is_deleted().await.map(|()| None),
+            Notice::TransferFails => self.transfer_fails().await.map(|()| None),
+            Notice::ThereAndBack => self.there_and_back().await.map(|()| None),
+            Notice::OwnerReboots => self.owner_reboots().await.map(|()| None),
+            Notice::OwnerIsDeposed => self.owner_is_deposed().await.map(|()| None),
+            Notice::DiskHangs => self.disk_hangs().await.map(|()| None),
             Notice::LateCall => {
                 let late_s = LATE_S[self.rng.random_range(0..LATE_S.len())];
                 self.late_call(late_s).await.map(|()| None)
@@ -221,10 +223,18 @@ impl World {
         }
         self.heal();
         let began = true_now();
+        if self.around.setup.preferred.is_some() {
+            // A failback starts a new term, and so the wait of an emptied member again.
+            self.lift_orders().await?;
+            self.until_all_vote().await?;
+        }
         self.whole("after healing route = owner = address").await?;
         self.healing = Some(true_now() - began);
         if let Some(seat) = self.conditions.restored {
             self.disk_is_put_back(seat).await?;
+        }
+        if let Some(scenario) = self.conditions.gray.clone() {
+            self.gray_failure(&scenario).await?;
         }
         Ok(())
     }
@@ -279,7 +289,7 @@ impl World {
             self.act(Act::Start { seat: owner });
             self.until_served().await?;
         }
-        Ok(())
+        self.comes_to_rest(SHORT_REST, SERVED_WITHIN).await
     }
 
     /// A new owner may be the first to learn that EC2 denies it a table, and then the others have to ask again. Each move
@@ -303,16 +313,17 @@ impl World {
         self.pass(true_now() + RESTS_FOR).await;
         let now = claims_and_term(self);
         if now == before {
-            return self.served().map_err(|why| ("clients are served", format!("not at rest: {why}")));
+            return self.served().map_err(|why| (SERVED, format!("not at rest: {why}")));
         }
         Err((AT_REST, format!("claims and term were {before:?}, and are {now:?} after {RESTS_FOR:?}")))
     }
 
-    /// Somebody owns the VIP, whatever goes on to be wrong.
+    /// A member has a claim and a lease, whatever goes on to be wrong. If none could serve, any leader will do.
     async fn until_owned(&mut self) -> Result<usize, Broken> {
         let end = true_now() + HEALS_WITHIN;
         loop {
-            if let Some(owner) = self.owner() {
+            let owner = if self.could_serve_without(None) { self.permitted() } else { self.owner() };
+            if let Some(owner) = owner {
                 return Ok(owner);
             }
             if true_now() >= end {
@@ -322,11 +333,25 @@ impl World {
         }
     }
 
+    /// Waits until operators' requests, stops of daemons and the calls that EC2 holds back have all ended.
+    pub async fn until_quiet(&mut self) {
+        // A daemon that was told to stop exits within 12 s.
+        let end = true_now() + HEALS_WITHIN;
+        let is_busy = |world: &Self| {
+            Arc::strong_count(&world.requests) > 1
+                || world.around.ec2.holds_back()
+                || world.seats.iter().any(|seat| seat.is_stopping())
+        };
+        while is_busy(self) && true_now() < end {
+            self.pass(true_now() + Duration::from_millis(100)).await;
+        }
+    }
+
     /// Waits until an emptied member votes again. Each leader counts the silence of the old directory from its own
     /// election (`raft/join.rs`), so the wait begins again with each term. What is still wrong can make an owner hand
     /// over meanwhile: one that EC2 does not answer does so after `policy.min_hold_s`, which is as long as that silence.
     /// No founder does so twice, because what is wrong does not change.
-    async fn until_all_vote(&mut self) -> Result<(), Broken> {
+    pub async fn until_all_vote(&mut self) -> Result<(), Broken> {
         let last = true_now() + HEALS_WITHIN * self.around.founders as u32;
         let (mut term, mut end) = (self.around.referee.newest_term(), true_now() + HEALS_WITHIN);
         while !self.all_vote() {
@@ -368,35 +393,9 @@ impl World {
         self.whole("after healing route = owner = address").await
     }
 
-    /// Served, and still so a while later. The clients of a table that nobody is denied never wait until the members have
-    /// learnt who is denied another one.
-    pub async fn until_served(&mut self) -> Result<(), Broken> {
-        let within = if self.conditions.has_unknown_denial() { LEARNT_WITHIN } else { SERVED_WITHIN };
-        let end = true_now() + within;
-        let (mut since, mut allowed_at) = (None, true_now());
-        loop {
-            match self.served_where_allowed() {
-                Ok(()) => allowed_at = true_now(),
-                Err(why) if true_now() - allowed_at >= SERVED_WITHIN => {
-                    return Err(("clients are served", format!("not for {SERVED_WITHIN:?}: {why}")));
-                }
-                Err(_) => {}
-            }
-            match self.served() {
-                Ok(()) if since.is_some_and(|since| true_now() - since >= STAYS_SERVED) => return Ok(()),
-                Ok(()) => since = since.or(Some(true_now())),
-                Err(why) if true_now() >= end => {
-                    return Err(("clients are served", format!("not within {within:?}: {why}")));
-                }
-                Err(_) => since = None,
-            }
-            self.pass(true_now() + Duration::from_millis(10)).await;
-        }
-    }
-
     /// Operators put right what they ordered, and the group heals. What they had asked of the membership before may be
     /// done only then: once more.
-    async fn whole(&mut self, property: &'static str) -> Result<(), Broken> {
+    pub async fn whole(&mut self, property: &'static str) -> Result<(), Broken> {
         let mut again = 2;
         loop {
             self.lift_orders().await?;
@@ -528,6 +527,10 @@ impl World {
             let words = format!("{} claims, term {term_now}; it was term {term}", claims_now - claims);
             return Err(("the faults move nothing", words));
         }
+        // A group that is stuck moves nothing either. This one repairs a route while the faults go on.
+        let owner = self.until_owned().await?;
+        self.act(Act::RouteByHand { table: 0, seat: (owner + 1) % self.seats.len() });
+        self.until_served().await?;
         self.heal();
         self.until_healed(HEALS_WITHIN).await.map_err(|e| ("after healing route = owner = address", e))?;
         Ok(())
@@ -547,10 +550,13 @@ impl World {
         }
         self.heal();
         let healed = self.until_healed(Duration::from_secs(5)).await;
-        healed.map(drop).map_err(|e| ("one owner within 5 s of healing", e))
+        healed.map_err(|e| ("one owner within 5 s of healing", e))?;
+        // The group is not stuck: it fails over as fast as ever.
+        self.pass(true_now() + HEARD_OF).await;
+        self.fails_over(Death::Power).await.map(drop)
     }
 
-    /// Nobody may call or take the address, and nobody claims.
+    /// Nobody may call or take the address, and nobody claims. The last owner goes on serving.
     async fn nobody_owns(&mut self, until: Duration) -> Result<(), Broken> {
         let broken = "nobody owns where a round trip exceeds the timings";
         let claims = self.around.referee.claims();
@@ -559,6 +565,9 @@ impl World {
             let open = (0..self.seats.len()).find_map(|seat| self.around.referee.open(seat));
             if let Some(permit) = open {
                 return Err((broken, format!("{permit:?} is open")));
+            }
+            if !self.all_are_answered() {
+                return Err((SERVED, "the last owner stops serving without a quorum".to_owned()));
             }
         }
         let claimed = self.around.referee.claims() - claims;

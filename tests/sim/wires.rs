@@ -45,6 +45,16 @@ impl Default for Weather {
     }
 }
 
+/// What is wrong with the link between two members, in both directions, until the troubles end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LinkTrouble {
+    /// A round trip takes this long, and up to a quarter more. No heartbeat is that slow.
+    Slow(Duration),
+    /// So many of a thousand messages are lost.
+    Lossy(u32),
+    Cut,
+}
+
 /// What happened to messages, for the count of faults.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Mail {
@@ -92,6 +102,8 @@ struct Net {
     cut: BTreeSet<(usize, usize)>,
     /// The members that no request reaches, whatever is healed. Their own requests are answered.
     closed: BTreeSet<usize>,
+    /// By the two seats of a link, the lower one first.
+    troubles: BTreeMap<(usize, usize), LinkTrouble>,
     /// Hosts without power.
     dark: BTreeSet<usize>,
     weather: Weather,
@@ -120,6 +132,10 @@ pub(crate) enum Leg {
     After(Duration),
 }
 
+fn link(a: usize, b: usize) -> (usize, usize) {
+    (a.min(b), a.max(b))
+}
+
 /// As the files say.
 const CLUSTER: &str = "edge";
 
@@ -133,6 +149,7 @@ impl Wires {
             traffic: BTreeMap::new(),
             cut: BTreeSet::new(),
             closed: BTreeSet::new(),
+            troubles: BTreeMap::new(),
             dark: BTreeSet::new(),
             weather: Weather::default(),
             rng: SmallRng::seed_from_u64(seed),
@@ -157,7 +174,17 @@ impl Wires {
 
     /// Whether packets go from `from` to `to`.
     pub fn passes(&self, from: usize, to: usize) -> bool {
-        !self.lock().cut.contains(&(from, to))
+        let net = self.lock();
+        !net.cut.contains(&(from, to)) && net.troubles.get(&link(from, to)) != Some(&LinkTrouble::Cut)
+    }
+
+    pub fn afflict(&self, a: usize, b: usize, trouble: LinkTrouble) {
+        self.lock().troubles.insert(link(a, b), trouble);
+    }
+
+    /// Whether no lasting trouble is on the link between two members.
+    pub fn is_sound(&self, a: usize, b: usize) -> bool {
+        !self.lock().troubles.contains_key(&link(a, b))
     }
 
     /// Whatever was cut is whole again.
@@ -170,7 +197,9 @@ impl Wires {
         self.lock().closed.insert(seat);
     }
 
-    pub fn open_ports(&self) {
+    /// All ports are open, and all links are sound.
+    pub fn end_troubles(&self) {
+        self.lock().troubles.clear();
         self.lock().closed.clear();
     }
 
@@ -257,7 +286,22 @@ impl Wires {
             net.mail.late += 1;
             us += net.rng.random_range(5_000..=300_000);
         }
-        let (now, takes) = (true_now(), Duration::from_micros(us));
+        let (now, mut takes) = (true_now(), Duration::from_micros(us));
+        match net.troubles.get(&link(from, to)).copied() {
+            Some(LinkTrouble::Slow(round_trip)) => {
+                self.referee.count("message on a slow link");
+                takes += net.rng.random_range(round_trip / 2..=round_trip * 5 / 8);
+            }
+            Some(LinkTrouble::Lossy(lost)) if net.rng.random_range(0..1000) < lost => {
+                self.referee.count("message lost on a lossy link");
+                return Leg::Lost;
+            }
+            Some(LinkTrouble::Cut) => {
+                self.referee.count("message into a lasting cut");
+                return Leg::Lost;
+            }
+            Some(LinkTrouble::Lossy(_)) | None => {}
+        }
         let overtakes = net.traffic.entry((from, to)).or_default().overtakes(now, now + takes);
         let fair = weather.latency_us == Weather::default().latency_us && weather.late == 0;
         net.mail.overtook += u64::from(overtakes && !fair);
@@ -331,6 +375,10 @@ impl Wire {
     async fn carry(self: Arc<Self>, request: Arc<Request>) -> Result<Response, Status> {
         let Self { wires, from, to } = &*self;
         let sent = wires.referee.request_leaves(*from, &request);
+        if wires.lock().dark.contains(to) {
+            // A host without power refuses nothing, so the call waits for its deadline.
+            return pending().await;
+        }
         if !wires.lock().doors.contains_key(to) {
             // Nobody listens, and the kernel there says so.
             Simulation::sleep(Duration::from_micros(500)).await;

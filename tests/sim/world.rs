@@ -1,6 +1,7 @@
 //! A whole group and what is around it, from one seed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
@@ -18,10 +19,9 @@ use crate::disk::{DiskWeather, Unsaved};
 use crate::ec2::{self, Ec2, Ec2Faults, Ec2Weather, Reach};
 use crate::interface::SimInterface;
 use crate::invariants::healed::Member;
-use crate::invariants::served::{Server, served};
 use crate::members::Changes;
 use crate::referee::{Referee, Transcript, Violation};
-use crate::seat::{Around, Profile, Seat, TABLES, VIPS, eni, seat_behind};
+use crate::seat::{Around, Profile, Seat, TABLES, eni, seat_behind};
 use crate::stories::{Failover, Notice};
 use crate::wires::{Mail, Weather, Wires};
 
@@ -118,14 +118,18 @@ impl Plan {
         let comes = seed % 5 == 3;
         let seats = if seed % 8 == 4 { 5 } else { 3 };
         let newcomers = usize::from(comes);
+        let conditions = Conditions::of_seed(seed, seats, newcomers);
+        // A failback may be due at any time, and the closing stories need a group at rest.
+        let fails_back = conditions.setup.preferred.is_some();
         Self {
             seats,
             newcomers,
-            conditions: Some(Conditions::of_seed(seed, seats, newcomers)),
+            conditions: Some(conditions),
             // The default, one that ends during the run, and none.
             relay_limit: Duration::from_secs([600, 600, 600, 600, 4, 4, 0][(seed % 7) as usize]),
             faults: if comes { crate::chaos::members } else { crate::chaos::everything },
             story: match seed {
+                _ if fails_back => Notice::HealingOnly,
                 _ if seed % 2_000 == 102 => Notice::HealingThenLate,
                 _ if seed % 22 == 1 => Notice::HealingThenByHand,
                 _ if seed % 11 == 1 => Notice::Healing,
@@ -159,6 +163,10 @@ pub struct World {
     pub changes: Changes,
     /// How long after a newcomer is there it and the leader are to be cut off.
     pub split: Option<Duration>,
+    /// An operator has paused the group for a gray failure.
+    pub is_paused: bool,
+    /// Each request of an operator holds a clone until it ends.
+    pub requests: Arc<()>,
     away: Duration,
 }
 
@@ -242,6 +250,8 @@ impl World {
             served_after: None,
             changes: Changes::default(),
             split: None,
+            is_paused: false,
+            requests: Arc::default(),
             away: plan.away,
         }
     }
@@ -284,7 +294,7 @@ impl World {
         }
         let host = |seat: &Seat| Host {
             runs: seat.has_power,
-            serves: seat.has_power && !seat.health.is_unhealthy(),
+            serves: seat.serves(),
             addresses: seat.interface.present(),
         };
         let hosts: Vec<Host> = self.seats.iter().map(host).collect();
@@ -325,11 +335,15 @@ impl World {
         }
     }
 
+    /// The member with an open permit, else any that calls itself the leader. Faults aim at it.
     pub fn owner(&self) -> Option<usize> {
-        self.members().iter().position(|m| m.leads).and_then(|place| {
-            let name = &self.members()[place].name;
-            self.around.names.iter().position(|n| n == name)
-        })
+        let leader = || self.members().iter().find(|m| m.leads).and_then(|m| self.seat_of(&m.name));
+        self.permitted().or_else(leader)
+    }
+
+    /// The member that has a claim and a lease.
+    pub fn permitted(&self) -> Option<usize> {
+        (0..self.seats.len()).find(|seat| self.around.referee.open(*seat).is_some())
     }
 
     pub fn act(&mut self, act: Act) {
@@ -502,47 +516,6 @@ impl World {
         }
     }
 
-    /// Every host from outside.
-    fn servers(&self) -> Vec<Server> {
-        let vips: Vec<Vip> = VIPS.iter().map(|vip| vip.parse().expect("a VIP")).collect();
-        let tables = TABLES.map(|table| table.parse().expect("a table's id"));
-        let server = |seat: &Seat| {
-            let haproxy = !self.around.setup.is_witness(seat.index) && !seat.health.is_unhealthy();
-            let hears = self.around.wires.hears(seat.index);
-            Server {
-                name: self.around.names[seat.index].clone(),
-                eni: eni(seat.index),
-                answers: seat.has_power && haproxy,
-                addresses: seat.interface.present(),
-                may_own: seat.living.is_some() && hears,
-                is_known: seat.health == Health::Healthy,
-                refused: vips[..self.around.setup.vips]
-                    .iter()
-                    .filter(|vip| seat.interface.refuses(**vip))
-                    .copied()
-                    .collect(),
-                tables: tables
-                    .iter()
-                    .filter(|table| self.around.ec2.may_change(seat.index, table))
-                    .cloned()
-                    .collect(),
-            }
-        };
-        self.seats.iter().map(server).collect()
-    }
-
-    /// Whether each route leads to a member that serves, if any could: else what is wrong.
-    pub fn served(&self) -> Result<(), String> {
-        served(&self.servers(), &self.around.ec2.routes())
-    }
-
-    /// The same for the tables that EC2 denies to nobody.
-    pub fn served_where_allowed(&self) -> Result<(), String> {
-        let mut routes = self.around.ec2.routes();
-        routes.retain(|route, _| !self.around.ec2.is_denied(&route.table));
-        served(&self.servers(), &routes)
-    }
-
     pub fn isolate_owner(&self, cut: Cut) {
         let Some(owner) = self.owner() else { return };
         for other in (0..self.seats.len()).filter(|o| *o != owner) {
@@ -562,7 +535,7 @@ impl World {
 
     fn transfer(&self, via: usize, to: Option<usize>) {
         let Some(living) = &self.seats[via].living else { return };
-        let handler = living.handler.clone();
+        let (handler, pending) = (living.handler.clone(), Arc::clone(&self.requests));
         let request = TransferLeaderRequest {
             to: to.map(|seat| self.around.names[seat].clone()),
             wait_ms: 3_000,
@@ -571,6 +544,7 @@ impl World {
         living.host.spawn(async move {
             // How it ends is the referee's to see.
             let _ = handler.transfer(request).await;
+            drop(pending);
         });
     }
 
@@ -588,9 +562,10 @@ impl World {
             force: false,
             wait_ms: 3_000,
         };
-        let handler = living.handler.clone();
+        let (handler, pending) = (living.handler.clone(), Arc::clone(&self.requests));
         living.host.spawn(async move {
             let _ = handler.order(request).await;
+            drop(pending);
         });
     }
 
@@ -623,7 +598,9 @@ impl World {
     /// All is well again.
     pub fn heal(&mut self) {
         self.around.ec2.end_troubles();
-        self.around.wires.open_ports();
+        self.around.wires.end_troubles();
+        self.is_paused = false;
+        self.seats.iter().for_each(|seat| seat.disk.set_trouble(None));
         self.seats.iter().for_each(|seat| seat.interface.switch_ipv6(false));
         self.end_faults();
     }
@@ -672,6 +649,10 @@ impl World {
         let snapshots = each.fold((0, 0), |(a, b), (c, d)| (a + c, b + d));
         let mut faults = self.faults;
         faults.extend(self.changes.made());
+        faults.extend(referee.counts());
+        for (kind, count) in self.seats.iter().flat_map(|seat| seat.disk.troubled_saves()) {
+            *faults.entry(kind).or_default() += count;
+        }
         let (joint, died) = referee.joint();
         faults.extend([("two sets of voters", joint), ("death of a leader with both", died)]);
         let each = self.seats.iter().map(|seat| seat.interface.counts());

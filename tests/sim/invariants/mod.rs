@@ -24,7 +24,7 @@
 //! | a change of members keeps the quorum | Raft paper, section 6 | `quorum_kept` |
 //!
 //! What only the whole can show (route = owner = address, a wrong route right again within R) is in
-//! `healed`; that clients are served whatever goes on to be wrong, in `served`.
+//! `healed`; that clients are served whatever goes on to be wrong, in `served`, which `judge.rs` asks.
 
 mod acknowledged_saved;
 mod bounded_attempt;
@@ -172,6 +172,8 @@ pub struct AddressLost<'a> {
     pub is_removed: bool,
     /// A table in which its newest read showed that a route of the address leads to it.
     pub sees_route_in: Option<RouteTableId>,
+    /// A table in which a route of the address truly leads to it, and has done so since it owned the VIP.
+    pub has_route_in: Option<RouteTableId>,
 }
 
 /// A call that was handed out and has not ended. Times are true, without those for which its caller was frozen.

@@ -13,7 +13,8 @@ pub struct Server {
     /// The host runs and its HAProxy answers.
     pub answers: bool,
     pub addresses: BTreeSet<Vip>,
-    /// Its daemon could come to own: it runs and hears the others. Every member votes by then, and no order forbids it.
+    /// Its daemon could come to own: it hears the others, and has sound links to a majority with working disks.
+    /// Every member votes by then, and no order forbids it.
     pub may_own: bool,
     /// Its daemon can tell that HAProxy answers. A member that cannot tell need not own while another one could.
     pub is_known: bool,

@@ -1,0 +1,261 @@
+//! Gray failures: troubles that last while the clients have to be served. The group is whole when they begin, and most
+//! are followed by a blow that needs a failover.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+use rand::rngs::SmallRng;
+use vipd::model::Health;
+use vipd::runtime::simulated::true_now;
+
+use crate::chaos::{Act, What};
+use crate::conditions::{LastFault, Setup};
+use crate::disk::{DiskTrouble, Unsaved};
+use crate::ec2::{ReadTrouble, SwapTrouble};
+use crate::stories::Broken;
+use crate::wires::LinkTrouble;
+use crate::world::World;
+
+pub mod findings;
+
+/// A member by its place when the troubles begin: the owner is 0, and a witness is the last.
+pub type Place = usize;
+
+/// One trouble that lasts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Gray {
+    /// On all links of that member.
+    Links(Place, LinkTrouble),
+    Cut(Place, Place),
+    /// Its host has no power.
+    Down(Place),
+    Disk(Place, DiskTrouble),
+    Swaps(Place, SwapTrouble),
+    WithoutEc2(Place),
+    /// For all members.
+    Reads(ReadTrouble),
+    Pause,
+    /// Its HAProxy never started, so its health is unknown.
+    NoHaproxy(Place),
+}
+
+/// The troubles of one run, and what follows them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Scenario {
+    pub troubles: Vec<Gray>,
+    /// From the troubles to the blow.
+    pub lead: Duration,
+    /// It hits the member to which the routes lead by then.
+    pub blow: LastFault,
+    /// How long clients may wait after the blow, and in any later outage.
+    pub served_within: Duration,
+    /// Whether that member recovers from the blow once another one serves.
+    pub recovers: bool,
+    /// How long the routes have to stay as they are in the end.
+    pub rest: Duration,
+}
+
+/// Longer than `policy.min_hold_s` and a failed turn together, so that a VIP that goes round is seen.
+pub const SHORT_REST: Duration = Duration::from_secs(16);
+
+/// With one trouble. An owner may have to wait for `policy.min_hold_s`, and 15 s until it distrusts EC2's answers.
+const SERVED_WITHIN: Duration = Duration::from_secs(30);
+
+/// With two troubles, two members may fail their turns.
+const SERVED_WITHIN_TWO: Duration = Duration::from_secs(50);
+
+/// A failback waits `policy.min_hold_s`, and longer after each time that it has failed.
+const FAILS_BACK_WITHIN: Duration = Duration::from_secs(120);
+
+/// Five members: one is down, and the owner reaches only one of the others.
+const ONE_LINK: [Gray; 3] = [Gray::Down(4), Gray::Cut(0, 2), Gray::Cut(0, 3)];
+
+impl Scenario {
+    /// One trouble, or two in a third of the draws.
+    pub fn draw(rng: &mut SmallRng, setup: &Setup) -> Self {
+        let mut troubles = draw_troubles(rng, setup);
+        let mut served_within = SERVED_WITHIN;
+        if rng.random_range(0..3) == 0 {
+            troubles.extend(draw_troubles(rng, setup));
+            served_within = SERVED_WITHIN_TWO;
+        }
+        // Without any read, no member could learn that EC2 does not apply its swaps.
+        if troubles.iter().any(|t| matches!(t, Gray::Swaps(_, SwapTrouble::NotApplied))) {
+            troubles.retain(|t| !matches!(t, Gray::Reads(ReadTrouble::Throttled | ReadTrouble::Slow)));
+        }
+        let blow = match rng.random_range(0..9) {
+            0 => LastFault::None,
+            // A pause holds the VIP on a dead HAProxy.
+            1..=4 if !troubles.contains(&Gray::Pause) => LastFault::Haproxy,
+            _ => LastFault::Power,
+        };
+        // Mostly too short for the members to notice anything that they do not use.
+        let lead_ms = if rng.random_range(0..10) == 0 { 30_000 } else { 4_000 };
+        Self {
+            troubles,
+            lead: Duration::from_millis(rng.random_range(0..lead_ms)),
+            blow,
+            served_within,
+            recovers: setup.preferred.is_some() || rng.random_range(0..2) == 0,
+            rest: SHORT_REST,
+        }
+    }
+}
+
+fn draw_troubles(rng: &mut SmallRng, setup: &Setup) -> Vec<Gray> {
+    let count = setup.founders;
+    // A failback fails because of the preferred member, which owns the VIP at first.
+    let hits_preferred = setup.preferred.is_some() && rng.random_range(0..2) == 0;
+    let place = if hits_preferred { 0 } else { rng.random_range(0..count) };
+    let other = (place + rng.random_range(1..count)) % count;
+    let fsync = DiskTrouble::Slow(Duration::from_millis(rng.random_range(50..=900)));
+    let one = match rng.random_range(0..19) {
+        0 | 1 => Gray::Links(place, LinkTrouble::Slow(Duration::from_millis(rng.random_range(55..=300)))),
+        2 => Gray::Links(place, LinkTrouble::Lossy(rng.random_range(150..=400))),
+        3 if count == 5 => return ONE_LINK.to_vec(),
+        3 | 4 => Gray::Cut(place, other),
+        5 => Gray::Disk(place, fsync),
+        6 => return (0..count).filter(|p| *p != place || other == 0).map(|p| Gray::Disk(p, fsync)).collect(),
+        7 if other == 0 => return (0..count).map(|p| Gray::Disk(p, DiskTrouble::Full)).collect(),
+        7 => Gray::Disk(place, DiskTrouble::Exhausted),
+        8 => Gray::Disk(place, DiskTrouble::Hung),
+        9 => Gray::Swaps(place, SwapTrouble::Unavailable),
+        10 => Gray::Swaps(place, SwapTrouble::InvalidParameter),
+        11 => Gray::Swaps(place, SwapTrouble::Timeout),
+        12 => Gray::Swaps(place, SwapTrouble::NotApplied),
+        13 => Gray::Reads(ReadTrouble::Throttled),
+        14 => Gray::Reads(ReadTrouble::Slow),
+        15 => Gray::Reads(ReadTrouble::Stale(Duration::from_millis(rng.random_range(1_000..=12_000)))),
+        16 => return vec![Gray::Pause, Gray::WithoutEc2(place)],
+        17 => Gray::Pause,
+        _ => Gray::NoHaproxy(place),
+    };
+    vec![one]
+}
+
+impl World {
+    /// The troubles begin, the blow follows, and the clients are served and left in peace. Then all is repaired.
+    pub async fn gray_failure(&mut self, scenario: &Scenario) -> Result<(), Broken> {
+        let outcome = self.endure(scenario).await;
+        outcome.map_err(|(property, words)| {
+            (property, format!("{words}; {scenario:?}, {:?}", self.around.setup))
+        })
+    }
+
+    async fn endure(&mut self, scenario: &Scenario) -> Result<(), Broken> {
+        let owner = self.until_settled().await?;
+        self.begin_all(owner, &scenario.troubles).await?;
+        self.pass(true_now() + scenario.lead).await;
+        let victim = self.routed_to().unwrap_or(owner);
+        self.strike(victim, scenario);
+        let (began, within) = (true_now(), scenario.served_within);
+        let is_possible = self.could_serve_without(None);
+        self.around.referee.count(if is_possible {
+            "gray failure"
+        } else {
+            "gray failure, nobody can serve"
+        });
+        self.until_served_within(within).await?;
+        self.served_after = Some(true_now() - began);
+        if scenario.recovers {
+            self.recover(victim, scenario);
+        }
+        self.comes_to_rest(scenario.rest, within).await?;
+        self.heal();
+        self.whole("after healing route = owner = address").await
+    }
+
+    /// Waits until nothing is left of the earlier faults, and the preferred member owns the VIP. Returns the owner.
+    async fn until_settled(&mut self) -> Result<usize, Broken> {
+        self.until_quiet().await;
+        self.whole("a late write is repaired").await?;
+        self.until_all_vote().await?;
+        let end = true_now() + FAILS_BACK_WITHIN;
+        loop {
+            match self.healed() {
+                Ok(owner) if self.around.setup.preferred.is_none_or(|seat| seat == owner) => {
+                    return Ok(owner);
+                }
+                found if true_now() >= end => {
+                    let words = format!("not within {FAILS_BACK_WITHIN:?}: {found:?}");
+                    return Err(("the VIP goes back to the preferred member", words));
+                }
+                _ => self.pass(true_now() + Duration::from_millis(100)).await,
+            }
+        }
+    }
+
+    async fn begin_all(&mut self, owner: usize, troubles: &[Gray]) -> Result<(), Broken> {
+        let (count, setup) = (self.seats.len(), self.around.setup);
+        let mut seats: Vec<usize> = (0..count).map(|step| (owner + step) % count).collect();
+        seats.sort_by_key(|seat| setup.is_witness(*seat));
+        // The order needs a quorum, which the other troubles may take away.
+        if troubles.contains(&Gray::Pause) {
+            self.pause().await?;
+        }
+        for trouble in troubles {
+            self.around.referee.say(&format!("{trouble:?}, with the places {seats:?}"));
+            self.begin_gray(*trouble, &seats);
+        }
+        Ok(())
+    }
+
+    fn begin_gray(&mut self, trouble: Gray, seats: &[usize]) {
+        let around = self.around.clone();
+        match trouble {
+            Gray::Links(place, trouble) => {
+                let others = seats.iter().filter(|other| **other != seats[place]);
+                others.for_each(|other| around.wires.afflict(seats[place], *other, trouble));
+            }
+            Gray::Cut(a, b) => around.wires.afflict(seats[a], seats[b], LinkTrouble::Cut),
+            Gray::Down(place) => self.seats[seats[place]].crash(&around, Unsaved::Lost),
+            Gray::Disk(place, trouble) => self.seats[seats[place]].disk.set_trouble(Some(trouble)),
+            Gray::Swaps(place, trouble) => around.ec2.afflict_swaps(seats[place], trouble),
+            Gray::WithoutEc2(place) => around.ec2.lose_for_long(seats[place]),
+            Gray::Reads(trouble) => around.ec2.afflict_reads(trouble),
+            Gray::Pause => {}
+            Gray::NoHaproxy(place) => {
+                around.referee.count("dead HAProxy, health unknown");
+                self.seats[seats[place]].set_health(Health::Absent("connection refused".to_owned()));
+            }
+        }
+    }
+
+    async fn pause(&mut self) -> Result<(), Broken> {
+        for via in (0..self.seats.len()).cycle().take(20) {
+            self.act(Act::Order { via, what: What::Pause });
+            self.pass(true_now() + Duration::from_millis(200)).await;
+            if self.members().iter().all(|member| member.applied.ledger.paused.is_some()) {
+                self.is_paused = true;
+                return Ok(());
+            }
+        }
+        Err(("a whole group can be paused", "not in 20 attempts".to_owned()))
+    }
+
+    /// If the loss of the host would leave nobody who could serve, only its HAProxy dies. That asks more of the group.
+    fn strike(&mut self, victim: usize, scenario: &Scenario) {
+        let loses_power = self.is_paused || self.could_serve_without(Some(victim));
+        match scenario.blow {
+            LastFault::None => {}
+            LastFault::Power if loses_power => {
+                if self.is_paused {
+                    self.around.referee.count("host lost in a pause");
+                }
+                self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
+            }
+            LastFault::Power | LastFault::Haproxy => self.act(Act::Sick { seat: victim }),
+        }
+    }
+
+    fn recover(&mut self, victim: usize, scenario: &Scenario) {
+        if scenario.blow == LastFault::None {
+            return;
+        }
+        if self.around.setup.preferred == Some(victim) {
+            self.around.referee.count("failback in a gray failure");
+        }
+        self.act(Act::Well { seat: victim });
+        self.act(Act::Start { seat: victim });
+    }
+}

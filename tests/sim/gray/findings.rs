@@ -1,0 +1,335 @@
+//! One test for each gray failure that is known to be able to leave clients without an answer.
+
+use std::time::Duration;
+
+use vipd::runtime::simulated::true_now;
+
+use super::{Gray, ONE_LINK, SERVED_WITHIN, Scenario};
+use crate::chaos::Act;
+use crate::conditions::{Conditions, LastFault};
+use crate::disk::{DiskTrouble, Unsaved};
+use crate::ec2::{ReadTrouble, SwapTrouble};
+use crate::faults::hold;
+use crate::runner::Tally;
+use crate::seat::TABLES;
+use crate::stories::{Broken, Notice, none};
+use crate::wires::LinkTrouble;
+use crate::world::{LOOK_EVERY, Plan, World};
+
+pub const ADDS_ADDRESS: &str = "a restarted owner serves without a quorum";
+pub const NO_REPAIRS: &str = "a deposed owner counts no repairs";
+pub const GIVEN_BACK: &str = "a failed transfer moves nothing";
+const HUNG_ENDS: &str = "a member with a hung disk terminates";
+
+const SEEDS: u64 = 10;
+
+/// The members hear of each other once a second.
+const HEARD_OF: Duration = Duration::from_secs(2);
+
+/// Several times `policy.min_hold_s`.
+const LONG_REST: Duration = Duration::from_secs(45);
+
+/// With fsyncs of up to a second: a few split votes, and then a vote, an entry and a claim in a row.
+const ELECTED_WITHIN: Duration = Duration::from_secs(18);
+
+const fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+/// A plan without other faults for a group of three.
+fn gray_plan(troubles: &[Gray], blow: LastFault) -> Plan {
+    let scenario = Scenario {
+        troubles: troubles.to_vec(),
+        lead: ms(3_000),
+        blow,
+        served_within: SERVED_WITHIN,
+        recovers: false,
+        rest: LONG_REST,
+    };
+    let conditions = Conditions { gray: Some(scenario), ..Conditions::none(3) };
+    Plan {
+        faults: none,
+        safety: HEARD_OF,
+        story: Notice::HealingOnly,
+        conditions: Some(conditions),
+        ..Plan::default()
+    }
+}
+
+fn with(mut plan: Plan, change: impl FnOnce(&mut Conditions)) -> Plan {
+    let conditions = plan.conditions.as_mut().expect("a plan with conditions");
+    change(conditions);
+    Plan { seats: conditions.setup.founders, ..plan }
+}
+
+/// Every seed holds, a member could serve in each, and the trouble that is counted as `kind` had an effect.
+fn assert_served(plan: &Plan, kind: &str) {
+    let tally = hold(SEEDS, plan);
+    assert_eq!(tally.faults.get("gray failure"), Some(&SEEDS), "{tally}");
+    assert_happened(&tally, kind);
+}
+
+fn assert_happened(tally: &Tally, kind: &str) {
+    assert!(tally.faults.get(kind).is_some_and(|count| *count > 0), "never happened: {kind}");
+}
+
+pub fn slow_leader() -> Plan {
+    gray_plan(&[Gray::Links(0, LinkTrouble::Slow(ms(120)))], LastFault::Haproxy)
+}
+
+pub fn slow_followers(fsync_ms: u64) -> Plan {
+    let slow = [1, 2].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(fsync_ms))));
+    with(gray_plan(&slow, LastFault::Power), |c| {
+        c.gray.iter_mut().for_each(|scenario| scenario.served_within = ELECTED_WITHIN);
+    })
+}
+
+/// EC2 fails the swaps of one of the two members that survive the owner.
+pub fn failing_swaps(trouble: SwapTrouble) -> Plan {
+    gray_plan(&[Gray::Swaps(1, trouble)], LastFault::Power)
+}
+
+/// EC2 rejects everybody's swaps, so no turn succeeds.
+pub fn futile_turns() -> Plan {
+    gray_plan(&[0, 1, 2].map(|place| Gray::Swaps(place, SwapTrouble::InvalidParameter)), LastFault::Haproxy)
+}
+
+pub fn throttled_reads() -> Plan {
+    gray_plan(&[Gray::Reads(ReadTrouble::Throttled)], LastFault::Power)
+}
+
+pub fn witness_between() -> Plan {
+    with(gray_plan(&[Gray::Cut(0, 1)], LastFault::Haproxy), |c| c.setup.witnesses = 1)
+}
+
+pub fn half_done_in_pause() -> Plan {
+    gray_plan(&[Gray::Pause, Gray::WithoutEc2(1)], LastFault::Power)
+}
+
+/// The preferred member has the trouble. Its HAProxy dies and recovers.
+pub fn failback(trouble: Gray) -> Plan {
+    with(gray_plan(&[trouble], LastFault::Haproxy), |c| {
+        c.setup.preferred = Some(0);
+        c.gray.iter_mut().for_each(|scenario| (scenario.lead, scenario.recovers) = (Duration::ZERO, true));
+    })
+}
+
+#[test]
+fn a_leader_on_a_slow_link_makes_way() {
+    assert_served(&slow_leader(), "message on a slow link");
+}
+
+#[test]
+fn a_leader_with_one_link_makes_way() {
+    let plan = with(gray_plan(&ONE_LINK, LastFault::Haproxy), |c| c.setup.founders = 5);
+    assert_served(&plan, "message into a lasting cut");
+}
+
+#[test]
+fn slow_disks_elect_a_leader() {
+    for fsync_ms in [120, 200, 900] {
+        assert_served(&slow_followers(fsync_ms), "save on a slow disk");
+    }
+}
+
+#[test]
+fn an_owner_that_gets_503_makes_way() {
+    assert_served(&failing_swaps(SwapTrouble::Unavailable), "swap answered with 503");
+}
+
+#[test]
+fn an_owner_with_rejected_swaps_makes_way() {
+    assert_served(&failing_swaps(SwapTrouble::InvalidParameter), "swap rejected as invalid");
+}
+
+#[test]
+fn an_owner_with_unanswered_swaps_makes_way() {
+    assert_served(&failing_swaps(SwapTrouble::Timeout), "swap never answered");
+}
+
+#[test]
+fn an_owner_with_unapplied_swaps_makes_way() {
+    assert_served(&failing_swaps(SwapTrouble::NotApplied), "swap accepted, not applied");
+}
+
+#[test]
+fn futile_turns_come_to_rest() {
+    assert_happened(&hold(SEEDS, &futile_turns()), "rest despite a lasting trouble");
+}
+
+#[test]
+fn a_failed_swap_is_repeated_without_a_read() {
+    assert_served(&throttled_reads(), "read throttled");
+}
+
+#[test]
+fn slow_reads_stop_no_handover() {
+    let plan = with(gray_plan(&[Gray::Reads(ReadTrouble::Slow)], LastFault::Haproxy), |c| {
+        // By then every member has had reads that failed.
+        c.gray.iter_mut().for_each(|scenario| scenario.lead = ms(60_000));
+    });
+    assert_served(&plan, "read too slow");
+}
+
+#[test]
+fn an_owner_without_haproxy_makes_way() {
+    assert_served(&gray_plan(&[Gray::NoHaproxy(0)], LastFault::None), "dead HAProxy, health unknown");
+}
+
+#[test]
+fn a_witness_bridges_a_cut() {
+    assert_served(&witness_between(), "message into a lasting cut");
+}
+
+#[test]
+fn a_pause_holds_no_half_done_failover() {
+    assert_served(&half_done_in_pause(), "host lost in a pause");
+}
+
+#[test]
+fn a_failback_with_rejected_swaps_comes_to_rest() {
+    assert_served(&failback(Gray::Swaps(0, SwapTrouble::InvalidParameter)), "swap rejected as invalid");
+}
+
+#[test]
+fn a_failed_transfer_moves_nothing() {
+    assert_happened(&hold(SEEDS, &story_plan(Notice::TransferFails)), "election after a failed transfer");
+}
+
+#[test]
+fn a_failback_to_a_slow_disk_comes_to_rest() {
+    assert_served(&failback(Gray::Disk(0, DiskTrouble::Slow(ms(700)))), "failback in a gray failure");
+}
+
+#[test]
+fn a_failback_over_lossy_links_comes_to_rest() {
+    assert_served(&failback(Gray::Links(0, LinkTrouble::Lossy(180))), "message lost on a lossy link");
+}
+
+#[test]
+fn full_disks_stop_no_handover() {
+    let full = [0, 1, 2].map(|place| Gray::Disk(place, DiskTrouble::Full));
+    assert_served(&gray_plan(&full, LastFault::Haproxy), "save on a full disk");
+    let exhausted = [Gray::Disk(1, DiskTrouble::Exhausted)];
+    assert_served(&gray_plan(&exhausted, LastFault::Haproxy), "save without a reserve");
+}
+
+#[test]
+fn a_hung_disk_stops_no_handover() {
+    for place in [0, 1] {
+        let plan = gray_plan(&[Gray::Disk(place, DiskTrouble::Hung)], LastFault::Haproxy);
+        assert_served(&plan, "sync on a hung disk");
+    }
+}
+
+pub fn story_plan(story: Notice) -> Plan {
+    Plan { faults: none, story, ..Plan::default() }
+}
+
+#[test]
+fn a_stale_read_outweighs_no_refused_swap() {
+    assert_happened(&hold(SEEDS, &story_plan(Notice::ThereAndBack)), "read stale for long");
+}
+
+#[test]
+fn a_restarted_owner_serves_without_a_quorum() {
+    hold(SEEDS, &Plan { seats: 2, ..story_plan(Notice::OwnerReboots) });
+}
+
+#[test]
+fn a_deposed_owner_counts_no_repairs() {
+    hold(SEEDS, &story_plan(Notice::OwnerIsDeposed));
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_terminates() {
+    assert_happened(&hold(SEEDS, &story_plan(Notice::DiskHangs)), "sync on a hung disk");
+}
+
+impl World {
+    /// Reads lag by 12 s. The VIP moves away and soon back, and EC2 throttles the first swaps of the way back.
+    pub async fn there_and_back(&mut self) -> Result<(), Broken> {
+        let (first, lag) = (self.until_settled().await?, ms(12_000));
+        let second = (first + 1) % self.seats.len();
+        self.pass(true_now() + lag).await;
+        self.around.ec2.afflict_reads(ReadTrouble::Stale(lag));
+        self.act(Act::Transfer { via: first, to: Some(second) });
+        self.pass(true_now() + ms(2_500)).await;
+        assert_eq!(self.routed_to(), Some(second), "the VIP has moved away");
+        self.around.ec2.throttle_next(TABLES.len());
+        self.act(Act::Transfer { via: second, to: Some(first) });
+        // Both members work, so the clients need never wait.
+        self.comes_to_rest(LONG_REST, ms(500)).await
+    }
+
+    /// The target of an operator's transfer freezes while it saves its vote. The owner is alive and has the connections, so it keeps the VIP.
+    pub async fn transfer_fails(&mut self) -> Result<(), Broken> {
+        let owner = self.until_settled().await?;
+        let target = (owner + 1) % self.seats.len();
+        self.begin_all(owner, &[Gray::Disk(1, DiskTrouble::Slow(ms(10)))]).await?;
+        self.pass(true_now() + HEARD_OF).await;
+        let (moved_at, term) = (self.moved_at(), self.around.referee.newest_term());
+        self.act(Act::Transfer { via: owner, to: Some(target) });
+        // The target has to acknowledge the handover before the transfer is triggered.
+        let end = true_now() + HEARD_OF;
+        while !self.around.referee.is_transferred(term) && true_now() < end {
+            self.pass(true_now() + LOOK_EVERY).await;
+        }
+        self.act(Act::Freeze { seat: target });
+        self.pass(true_now() + ms(10_000)).await;
+        if self.around.referee.newest_term() > term {
+            self.around.referee.count("election after a failed transfer");
+        }
+        if self.moved_at() == moved_at && self.permitted() == Some(owner) {
+            return Ok(());
+        }
+        Err((GIVEN_BACK, format!("{owner} owned the VIP, and {:?} does now", self.permitted())))
+    }
+
+    /// The group has no quorum, and the owner's host restarts, which takes the address away.
+    pub async fn owner_reboots(&mut self) -> Result<(), Broken> {
+        let owner = self.until_settled().await?;
+        self.pass(true_now() + HEARD_OF).await;
+        for seat in 0..self.seats.len() {
+            self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
+        }
+        self.act(Act::Start { seat: owner });
+        let end = true_now() + SERVED_WITHIN;
+        while !self.all_are_answered() {
+            if true_now() >= end {
+                return Err((ADDS_ADDRESS, format!("not within {SERVED_WITHIN:?}")));
+            }
+            self.pass(true_now() + ms(100)).await;
+        }
+        Ok(())
+    }
+
+    /// The owner is cut off from the members but not from EC2, where it sees the routes of the next owner.
+    pub async fn owner_is_deposed(&mut self) -> Result<(), Broken> {
+        let owner = self.until_settled().await?;
+        self.pass(true_now() + HEARD_OF).await;
+        let before = self.seats[owner].repairs();
+        self.begin_all(owner, &[Gray::Cut(0, 1), Gray::Cut(0, 2)]).await?;
+        self.pass(true_now() + ms(20_000)).await;
+        match self.seats[owner].repairs() - before {
+            0 if self.routed_to() != Some(owner) => Ok(()),
+            repairs => {
+                Err((NO_REPAIRS, format!("{repairs} repairs; the routes lead to {:?}", self.routed_to())))
+            }
+        }
+    }
+
+    /// The owner's disk hangs, and its HAProxy dies. It hands over, and then blocks on its vote.
+    pub async fn disk_hangs(&mut self) -> Result<(), Broken> {
+        let owner = self.until_settled().await?;
+        self.pass(true_now() + HEARD_OF).await;
+        self.begin_all(owner, &[Gray::Disk(0, DiskTrouble::Hung)]).await?;
+        self.act(Act::Sick { seat: owner });
+        self.until_served_within(SERVED_WITHIN).await?;
+        self.pass(true_now() + ms(90_000)).await;
+        match self.seats[owner].living {
+            Some(_) => Err((HUNG_ENDS, "it still runs after 90 s".to_owned())),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Judges a run as clients would: by the true routes, the true addresses and the true HAProxys. It asks no member.
+
+use std::time::Duration;
+
+use vipd::model::{Health, RouteMap, Vip};
+use vipd::runtime::simulated::true_now;
+
+use crate::invariants::served::{Server, served};
+use crate::seat::{Seat, TABLES, eni, seat_behind};
+use crate::stories::Broken;
+use crate::world::World;
+
+pub const SERVED: &str = "clients are served";
+pub const AT_REST: &str = "the VIP comes to rest";
+
+/// Whatever else goes on to be wrong: an owner may first have to wait for `policy.min_hold_s`, which is 10 s.
+pub const SERVED_WITHIN: Duration = Duration::from_secs(30);
+
+/// With a denial that is not known yet: members ask EC2 about one table a minute, and have to learn who may change
+/// which.
+const LEARNT_WITHIN: Duration = Duration::from_secs(300);
+
+/// For so long the clients go on to be served.
+const STAYS_SERVED: Duration = Duration::from_secs(1);
+
+/// How often the clients are looked at. Every change of a route is seen, however short.
+const JUDGE_EVERY: Duration = Duration::from_millis(200);
+
+/// Waits that double after each failure exceed a rest when they add up to twice its length. Up to four members may take
+/// turns.
+const RESTS_UNTIL_REST: u32 = 8;
+
+impl World {
+    /// Served, and still so a while later. The clients of a table that nobody is denied never wait until the members have
+    /// learnt who is denied another one.
+    pub async fn until_served(&mut self) -> Result<(), Broken> {
+        self.until_served_within(SERVED_WITHIN).await
+    }
+
+    pub async fn until_served_within(&mut self, within: Duration) -> Result<(), Broken> {
+        let mut outage = Outage::begin(self, within);
+        while true_now() < outage.last_seen + STAYS_SERVED {
+            self.pass(true_now() + JUDGE_EVERY).await;
+            outage.look(self)?;
+            if true_now() > outage.began + outage.longest + STAYS_SERVED * 2 {
+                return Err((SERVED, format!("never for {STAYS_SERVED:?} on end: {}", outage.why)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the clients have been served for `rest` on end, and the VIP has not moved. Until then no outage
+    /// may last longer than `within`. A group without a sound majority may never rest.
+    pub async fn comes_to_rest(&mut self, rest: Duration, within: Duration) -> Result<(), Broken> {
+        if !(0..self.seats.len()).any(|seat| self.has_majority(seat, None)) {
+            return Ok(());
+        }
+        let (mut outage, changes) = (Outage::begin(self, within), self.around.ec2.changes());
+        while true_now() < outage.last_seen.max(self.moved_at()) + rest {
+            self.pass(true_now() + JUDGE_EVERY).await;
+            outage.look(self)?;
+            let waited = true_now() - outage.began;
+            if waited > outage.longest + rest * RESTS_UNTIL_REST {
+                let changes = self.around.ec2.changes() - changes;
+                return Err((
+                    AT_REST,
+                    format!("{changes} changes of routes in {waited:.0?}, and no rest of {rest:?}"),
+                ));
+            }
+        }
+        self.around.referee.count("rest despite a lasting trouble");
+        Ok(())
+    }
+
+    /// When a route last got another target, or a host an address.
+    pub fn moved_at(&self) -> Duration {
+        self.seats
+            .iter()
+            .map(|seat| seat.interface.added_at())
+            .fold(self.around.ec2.changed_at(), Duration::max)
+    }
+
+    /// Whether each route leads to a member that serves, if any could: else what is wrong.
+    pub fn served(&self) -> Result<(), String> {
+        self.served_by(&self.around.ec2.routes())
+    }
+
+    /// The same for the tables that EC2 denies to nobody.
+    fn served_where_allowed(&self) -> Result<(), String> {
+        let mut routes = self.around.ec2.routes();
+        routes.retain(|route, _| !self.around.ec2.is_denied(&route.table));
+        self.served_by(&routes)
+    }
+
+    fn served_by(&self, routes: &RouteMap) -> Result<(), String> {
+        if self.are_answered(routes) || self.is_held_by_pause() {
+            return Ok(());
+        }
+        served(&self.servers(None), routes)
+    }
+
+    /// Whether each route leads to a member that serves, whatever is possible.
+    pub fn all_are_answered(&self) -> bool {
+        self.are_answered(&self.around.ec2.routes())
+    }
+
+    fn are_answered(&self, routes: &RouteMap) -> bool {
+        routes.iter().all(|(route, seen)| {
+            let seat = seat_behind(seen).map(|seat| &self.seats[seat]);
+            seat.is_some_and(|seat| self.has_haproxy(seat) && seat.interface.present().contains(&route.vip))
+        })
+    }
+
+    /// A pause holds the VIP on a dead HAProxy, if all routes lead there and that member's daemon runs.
+    fn is_held_by_pause(&self) -> bool {
+        let holder = self.routed_to().filter(|_| self.is_paused);
+        holder.is_some_and(|seat| self.seats[seat].living.is_some() && !self.has_haproxy(&self.seats[seat]))
+    }
+
+    /// The member to which all routes lead.
+    pub fn routed_to(&self) -> Option<usize> {
+        let routes = self.around.ec2.routes();
+        let first = routes.values().next()?;
+        seat_behind(first).filter(|_| routes.values().all(|seen| seen == first))
+    }
+
+    /// Whether some member could own the VIP and serve all of it, if `lost` were gone.
+    pub fn could_serve_without(&self, lost: Option<usize>) -> bool {
+        let can = |s: &Server| s.answers && s.may_own && s.refused.is_empty() && !s.tables.is_empty();
+        self.servers(lost).iter().any(can)
+    }
+
+    fn has_haproxy(&self, seat: &Seat) -> bool {
+        seat.serves() && !self.around.setup.is_witness(seat.index)
+    }
+
+    /// Whether `seat` has sound links to a majority of members with power and working disks, itself included. Whether
+    /// their daemons run does not count: a daemon that terminates again and again excuses nothing.
+    fn has_majority(&self, seat: usize, lost: Option<usize>) -> bool {
+        let works = |s: usize| Some(s) != lost && self.seats[s].has_power && self.seats[s].disk.works();
+        let founders = self.around.founders;
+        let voters = (0..founders).filter(|other| works(*other) && self.around.wires.is_sound(seat, *other));
+        works(seat) && voters.count() > founders / 2
+    }
+
+    /// Every host from outside.
+    fn servers(&self, lost: Option<usize>) -> Vec<Server> {
+        let vips: Vec<Vip> = self.around.setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
+        let tables = TABLES.map(|table| table.parse().expect("a table's id"));
+        let server = |seat: &Seat| Server {
+            name: self.around.names[seat.index].clone(),
+            eni: eni(seat.index),
+            answers: self.has_haproxy(seat),
+            addresses: seat.interface.present(),
+            may_own: self.around.wires.hears(seat.index) && self.has_majority(seat.index, lost),
+            is_known: seat.health == Health::Healthy,
+            refused: vips.iter().filter(|vip| seat.interface.refuses(**vip)).copied().collect(),
+            tables: tables
+                .iter()
+                .filter(|table| self.around.ec2.may_change(seat.index, table))
+                .cloned()
+                .collect(),
+        };
+        self.seats.iter().map(server).collect()
+    }
+}
+
+/// For how long clients have not been served although they could be.
+struct Outage {
+    /// When the judge began to look.
+    began: Duration,
+    /// How long the clients of a table that nobody is denied may wait, and how long any may.
+    within: Duration,
+    longest: Duration,
+    served_at: Duration,
+    allowed_at: Duration,
+    /// When clients were last seen waiting, and why.
+    last_seen: Duration,
+    why: String,
+}
+
+impl Outage {
+    fn begin(world: &World, within: Duration) -> Self {
+        let (now, why) = (true_now(), String::new());
+        let longest = if world.conditions.has_unknown_denial() { LEARNT_WITHIN } else { within };
+        Self { began: now, within, longest, served_at: now, allowed_at: now, last_seen: now, why }
+    }
+
+    fn look(&mut self, world: &World) -> Result<(), Broken> {
+        let now = true_now();
+        let Err(why) = world.served() else {
+            (self.served_at, self.allowed_at) = (now, now);
+            return Ok(());
+        };
+        match world.served_where_allowed() {
+            Ok(()) => self.allowed_at = now,
+            Err(why) if now - self.allowed_at >= self.within => {
+                return Err((SERVED, format!("not for {:?}: {why}", self.within)));
+            }
+            Err(_) => {}
+        }
+        if now - self.served_at >= self.longest {
+            return Err((SERVED, format!("not for {:?}: {why}", self.longest)));
+        }
+        (self.last_seen, self.why) = (now, why);
+        Ok(())
+    }
+}

@@ -34,10 +34,6 @@ use crate::runner::{After, many_by};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
-/// Faster than the C library's for the many small messages.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// A number from the environment; `cluster/sim.sh` sets it.
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))

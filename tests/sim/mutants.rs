@@ -166,6 +166,7 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::Silence => (findings::slow_leader(), &[SERVED]),
         Mutant::LateVote => (findings::slow_followers(200), &[SERVED]),
         Mutant::ElectionPause => (findings::slow_followers(900), &[SERVED]),
+        Mutant::WaitForTarget => (findings::slow_target(), &[SERVED]),
         Mutant::RetryWithoutRead => (findings::throttled_reads(), &[SERVED]),
         Mutant::DistrustOldRead => (findings::story_plan(Notice::ThereAndBack), &[SERVED, ROUTED]),
         Mutant::RepairWithoutLease => (findings::story_plan(Notice::OwnerIsDeposed), &[findings::NO_REPAIRS]),

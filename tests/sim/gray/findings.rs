@@ -102,6 +102,13 @@ pub fn witness_between() -> Plan {
     with(gray_plan(&[Gray::Cut(0, 1)], LastFault::Haproxy), |c| c.setup.witnesses = 1)
 }
 
+/// The only member that can take over needs longer to save its vote than the others wait for a leader.
+pub fn slow_target() -> Plan {
+    with(gray_plan(&[Gray::Disk(1, DiskTrouble::Slow(ms(870)))], LastFault::Haproxy), |c| {
+        c.setup.witnesses = 1
+    })
+}
+
 pub fn half_done_in_pause() -> Plan {
     gray_plan(&[Gray::Pause, Gray::WithoutEc2(1)], LastFault::Power)
 }
@@ -130,6 +137,11 @@ fn slow_disks_elect_a_leader() {
     for fsync_ms in [120, 200, 900] {
         assert_served(&slow_followers(fsync_ms), "save on a slow disk");
     }
+}
+
+#[test]
+fn a_target_with_a_slow_disk_is_elected() {
+    assert_served(&slow_target(), "save on a slow disk");
 }
 
 #[test]

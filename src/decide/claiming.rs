@@ -79,7 +79,7 @@ impl Engine {
         if !claiming.claim.is_due(now.time) || self.may_learn_of_owner(now, &claiming) || may_be_chosen {
             return Stage::Claiming(claiming);
         }
-        if self.awaits_owners_answer(now.time, &claiming) {
+        if self.expects_owners_answer(now.time, &claiming) {
             return Stage::Claiming(claiming);
         }
         if let Some((reason, filter)) = self.reason_not_to_claim(now.time) {
@@ -185,7 +185,7 @@ impl Engine {
 
     /// Whether the owner of a failed handover may still show that it is alive. It does so by acknowledging our first
     /// append.
-    fn awaits_owners_answer(&self, now: Time, claiming: &Claiming) -> bool {
+    fn expects_owners_answer(&self, now: Time, claiming: &Claiming) -> bool {
         let Some(Handover { from: owner, .. }) = self.failed_handover() else { return false };
         let is_silent = self.raft.incarnation_of(owner).is_some_and(|id| !self.has_answered(id));
         let may_answer = self.is_reachable(owner) && now.since(claiming.since) < self.settings.election_max;

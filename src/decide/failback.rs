@@ -12,8 +12,8 @@ use super::owning::Owning;
 use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 
-/// The least wait after a failback that failed, if `policy.min_hold_s` is shorter. A failure may reset connections.
-const FAILBACK_RETRY: Duration = Duration::from_secs(10);
+/// The least wait after a failback that failed. `policy.min_hold_s` may be zero, and doubling that would not help.
+const FAILBACK_RETRY: Duration = Duration::from_secs(2);
 
 /// The longest wait, unless `policy.min_hold_s` is longer.
 const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);

@@ -25,6 +25,8 @@ fn a_route_changed_by_hand_is_put_right() {
 fn fault_39_one_table_that_fails_stops_no_other() {
     let lab = Lab::up("onefails");
     let first = lab.steady();
+    // Otherwise the third member would get its turn at the table that fails.
+    assert_eq!(lab.vipctl_json(&first, &["drain", others(&first)[1]]).0, 0);
     lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute", "--table", "rtb-0b"]);
     lab.ok(&["kill", &first, "--only", "vipd"]);
     let ask = others(&first)[0];
@@ -40,6 +42,7 @@ fn fault_39_one_table_that_fails_stops_no_other() {
     lab.ok(&["ec2", "clear", "error"]);
     lab.routes_come_to(&second);
     lab.ok(&["start", &first, "--only", "vipd"]);
+    assert_eq!(lab.vipctl_json(&second, &["undrain", others(&first)[1]]).0, 0);
     assert_eq!(lab.steady(), second);
     lab.assert_fenced();
 }

@@ -53,6 +53,8 @@ fn fault_09_sigterm_hands_over_first() {
 fn fault_09_a_stop_that_cannot_end_is_bounded() {
     let lab = Lab::up("termhangs");
     let first = lab.steady();
+    // Otherwise the two others would take turns while EC2 hangs.
+    assert_eq!(lab.vipctl_json(&first, &["drain", others(&first)[1]]).0, 0);
     lab.ok(&["ec2", "hang", "--action", "ReplaceRoute"]);
     let since = lab.swaps().len();
     let begun = Instant::now();

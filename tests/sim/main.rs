@@ -3,6 +3,8 @@
 //!
 //! `./cluster/sim.sh` runs it.
 
+#![allow(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
+
 mod chaos;
 mod clients;
 mod conditions;

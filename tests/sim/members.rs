@@ -226,8 +226,8 @@ impl World {
             return Step::Do(if voters.len() < wanted { Roster::Promote } else { Roster::Remove { seat } });
         }
         let leader = view.leader_name().map(ToString::to_string);
-        let leaver = voters.iter().filter(|name| Some(*name) != leader.as_ref());
-        match of(leaver.last()) {
+        let mut leaver = voters.iter().filter(|name| Some(*name) != leader.as_ref());
+        match of(leaver.next_back()) {
             _ if voters.len() < wanted => Step::Do(Roster::Add { emptied: false }),
             Some(seat) if voters.len() > wanted => Step::Do(Roster::Remove { seat }),
             Some(_) | None => Step::Whole,

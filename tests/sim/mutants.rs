@@ -8,7 +8,7 @@ use vipd::mutant::Mutant;
 use crate::chaos;
 use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
 use crate::ec2::SwapTrouble;
-use crate::gray::{Gray, findings};
+use crate::gray::findings;
 use crate::judge::{AT_REST, SERVED};
 use crate::moves;
 use crate::runner::{After, many};
@@ -68,7 +68,8 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::DropInAir => (chaos::calls_in_the_air, &["no attempt outlives its time or its lease"]),
         // Another guard holds the call back, so that nobody owns.
         Mutant::OwnClaim => (stories::none, &["another owns within B"]),
-        Mutant::Intent => (chaos::calls_in_the_air, &[CLAIMED]),
+        // `StillIntended` holds most repairs back, but not one that has to wait for its connection.
+        Mutant::Intent => (chaos::calls_in_the_air, &[CLAIMED, "after healing route = owner = address"]),
         Mutant::ClosedBeforeTransfer => (chaos::cut_transfers, &[ONE_PERMIT]),
         Mutant::CallsInTheAir => (chaos::calls_in_the_air, &["a transfer waits for the calls in flight"]),
         Mutant::SpentTerm => (chaos::failed_transfers, &[TRANSFERRED, ONE_PERMIT]),
@@ -105,7 +106,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::DrainedLeader => (stories::none, &["a drained leader makes way"]),
         Mutant::OneSawTheEnd | Mutant::ResetIsFin | Mutant::OwnPromise => (chaos::false_ends, &[PROMISE]),
         Mutant::DeafToTheDead => (chaos::false_ends, &[DEAF]),
-        Mutant::NoAckToTheDead => (chaos::false_ends, &[DEAF]),
+        Mutant::NoAckToTheDead => (chaos::false_ends_in_saves, &[DEAF]),
         Mutant::JointLease => (chaos::splits, &[LEASED, ONE_PERMIT]),
         Mutant::VoterKnowsItIsIn => (chaos::comes_back, &["the membership can be made whole"]),
         Mutant::GateEpoch | Mutant::NewestClaim | Mutant::StillIntended | Mutant::DrainedClaim => {
@@ -174,7 +175,7 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::TurnBackoff => (findings::futile_turns(), &[AT_REST]),
         Mutant::Detour => (findings::witness_between(), &[SERVED]),
         Mutant::FinishInPause => (findings::half_done_in_pause(), &[SERVED]),
-        Mutant::FailbackBackoff => (findings::failback(Gray::Swaps(0, rejected)), &[AT_REST]),
+        Mutant::FailbackBackoff => (findings::failing_failbacks(), &[AT_REST]),
         Mutant::GiveBack => (findings::story_plan(Notice::TransferFails), &[findings::GIVEN_BACK]),
         Mutant::RestoreAddress => (findings::story_plan(Notice::OwnerReboots), &[findings::ADDS_ADDRESS]),
         _ => return None,
@@ -286,8 +287,6 @@ fn relay_limit(mutant: Mutant) -> Duration {
 /// How long the faults last.
 fn safety(mutant: Mutant) -> Duration {
     match mutant {
-        // It takes an append that is on its way through openraft as the end is seen.
-        Mutant::NoAckToTheDead => Duration::from_secs(36),
         // It takes a call that leaves in the last hundredth of a lease.
         Mutant::Drift => Duration::from_secs(36),
         _ => Plan::default().safety,
@@ -348,13 +347,7 @@ fn known_seed(mutant: Mutant) -> u64 {
         return 0;
     }
     match mutant {
-        Mutant::Drift => 148,
-        Mutant::Margin => 36,
-        Mutant::GrantedLength => 134,
-        Mutant::QuarantineCampaign => 87,
-        Mutant::VoteShutsGate => 54,
-        Mutant::HoldResets => 28,
-        Mutant::ReportBeforeEnd => 173,
+        Mutant::Drift => 12,
         _ => 0,
     }
 }
@@ -395,9 +388,7 @@ fn every_mutant_is_caught() {
             assert!(PAIRS.iter().any(|pair| pair.second == *mutant), "{mutant:?} is proven by nothing");
             continue;
         };
-        // Without `Intent` most repairs are held back, which would be noticed first.
-        let wanted = if *mutant == Mutant::Intent { caught_by } else { &[] };
-        let (first, seeds) = caught(&plan, &[*mutant], wanted);
+        let (first, seeds) = caught(&plan, &[*mutant], &[]);
         println!("| `{mutant:?}` | {} | {seeds} |", first.unwrap_or("nothing"));
         if !first.is_some_and(|property| caught_by.contains(&property)) {
             survivors.push(mutant);
@@ -423,7 +414,7 @@ fn every_mutant_behind_another_is_caught_with_it() {
             wrong.push(format!("{second:?} and {first:?} are not caught"));
         }
         // Neither does it alone, so it is the other that holds.
-        let is_own_guard = case(first).is_some_and(|case| case.caught_by == [CLAIMED]);
+        let is_own_guard = case(first).is_some_and(|case| case.caught_by.contains(&CLAIMED));
         for alone in [second, first].into_iter().filter(|alone| *alone == second || !is_own_guard) {
             let tally = many(0, HOLDS_ALONE.max(seeds), &plan, &[alone], After::GoOn);
             let mut broken = tally.failed.values().flat_map(|r| r.violations.iter().map(|v| (r.seed, v)));

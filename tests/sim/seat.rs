@@ -431,19 +431,25 @@ async fn watch_ipv6(interface: SimInterface, vips: Vec<Vip>, events: mpsc::Sende
 }
 
 /// Delays the events at random without changing their order, and shows each to the referee before the engine gets it.
+/// Acknowledgements overtake the others, because no task stands between the network and the driver's queue.
 async fn pass_on(seat: usize, referee: Referee, mut from: mpsc::Receiver<Event>, to: mpsc::Sender<Event>) {
-    while let Some(first) = from.recv().await {
-        // The network delays the answers to heartbeats at random already.
-        if !matches!(first, Event::Acknowledged { .. }) {
+    let (delay, mut delayed) = mpsc::unbounded_channel();
+    let engine = to.clone();
+    runtime::spawn(async move {
+        while let Some(first) = delayed.recv().await {
             runtime::sleep(EVENT_DELAY_MAX * (runtime::random_u64() % 1_001) as u32 / 1_000).await;
+            for event in std::iter::once(first).chain(std::iter::from_fn(|| delayed.try_recv().ok())) {
+                if let Event::Raft(view) = &event {
+                    referee.raft(seat, view);
+                }
+                let _ = engine.send(event).await;
+            }
         }
-        for event in std::iter::once(first).chain(std::iter::from_fn(|| from.try_recv().ok())) {
-            if let Event::Raft(view) = &event {
-                referee.raft(seat, view);
-            }
-            if to.send(event).await.is_err() {
-                return;
-            }
+    });
+    while let Some(event) = from.recv().await {
+        match event {
+            Event::Acknowledged { .. } => drop(to.send(event).await),
+            _ => drop(delay.send(event)),
         }
     }
 }

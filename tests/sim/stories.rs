@@ -57,8 +57,9 @@ pub enum Notice {
     OwnerRestarts,
     ReadsAreOutdated,
     TableIsDeleted,
-    /// These five are in `gray/findings.rs`.
+    /// These six are in `gray/findings.rs`.
     ThereAndBack,
+    FailbacksFail,
     TransferFails,
     OwnerReboots,
     OwnerIsDeposed,
@@ -198,6 +199,7 @@ impl World {
             Notice::ReadsAreOutdated => self.reads_are_outdated().await.map(|()| None),
             Notice::TableIsDeleted => self.table_is_deleted().await.map(|()| None),
             Notice::TransferFails => self.transfer_fails().await.map(|()| None),
+            Notice::FailbacksFail => self.failbacks_fail().await.map(|()| None),
             Notice::ThereAndBack => self.there_and_back().await.map(|()| None),
             Notice::OwnerReboots => self.owner_reboots().await.map(|()| None),
             Notice::OwnerIsDeposed => self.owner_is_deposed().await.map(|()| None),

@@ -265,6 +265,26 @@ pub fn false_ends(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration
     s
 }
 
+/// A member's lifeline ends falsely while that member saves an entry of the leader.
+pub fn false_ends_in_saves(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+    let mut s = Schedule::default();
+    let misled = rng.random_range(0..seats);
+    s.add(
+        from,
+        Act::Disk { seat: misled, weather: DiskWeather { fsync_us: (10_000, 80_000), fails: false } },
+    );
+    let mut at = from;
+    for what in [What::Pause, What::Resume].into_iter().cycle() {
+        at += ms(rng, 1_700, 2_600);
+        if at >= to {
+            break;
+        }
+        s.add(at, Act::Order { via: misled, what });
+        s.add(at + ms(rng, 3, 10), Act::EndFalsely { seat: misled });
+    }
+    s
+}
+
 /// Members that restart all the time, with other timings, under a leader that is cut off from one.
 pub fn restarts(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     let mut s = Schedule::default();

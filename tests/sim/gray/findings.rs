@@ -10,6 +10,7 @@ use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
 use crate::faults::hold;
+use crate::judge::AT_REST;
 use crate::runner::Tally;
 use crate::seat::TABLES;
 use crate::stories::{Broken, Notice, none};
@@ -114,7 +115,7 @@ pub fn half_done_in_pause() -> Plan {
 }
 
 /// The preferred member has the trouble. Its HAProxy dies and recovers.
-pub fn failback(trouble: Gray) -> Plan {
+fn failback(trouble: Gray) -> Plan {
     with(gray_plan(&[trouble], LastFault::Haproxy), |c| {
         c.setup.preferred = Some(0);
         c.gray.iter_mut().for_each(|scenario| (scenario.lead, scenario.recovers) = (Duration::ZERO, true));
@@ -238,6 +239,17 @@ pub fn story_plan(story: Notice) -> Plan {
     Plan { faults: none, story, ..Plan::default() }
 }
 
+pub fn failing_failbacks() -> Plan {
+    let mut conditions = Conditions::none(Plan::default().seats);
+    conditions.setup.preferred = Some(0);
+    Plan { conditions: Some(conditions), ..story_plan(Notice::FailbacksFail) }
+}
+
+#[test]
+fn failing_failbacks_get_rarer() {
+    hold(SEEDS / 2, &failing_failbacks());
+}
+
 #[test]
 fn a_stale_read_outweighs_no_refused_swap() {
     assert_happened(&hold(SEEDS, &story_plan(Notice::ThereAndBack)), "read stale for long");
@@ -272,6 +284,26 @@ impl World {
         self.act(Act::Transfer { via: second, to: Some(first) });
         // Both members work, so the clients need never wait.
         self.comes_to_rest(LONG_REST, ms(500)).await
+    }
+
+    /// The preferred member's HAProxy dies whenever it gets the clients, and recovers when they are gone.
+    pub async fn failbacks_fail(&mut self) -> Result<(), Broken> {
+        let preferred = self.until_settled().await?;
+        let (end, mut arrivals, mut was_here) = (true_now() + ms(120_000), 0, false);
+        while true_now() < end {
+            let is_here = self.routed_to() == Some(preferred);
+            if is_here != was_here {
+                arrivals += u32::from(is_here);
+                self.act(if is_here { Act::Sick { seat: preferred } } else { Act::Well { seat: preferred } });
+            }
+            was_here = is_here;
+            self.pass(true_now() + ms(500)).await;
+        }
+        // At the start, and after waits of 10, 20 and 40 s.
+        if (2..=4).contains(&arrivals) {
+            return Ok(());
+        }
+        Err((AT_REST, format!("the preferred member had the VIP {arrivals} times in two minutes")))
     }
 
     /// The target of an operator's transfer freezes while it saves its vote. The owner is alive and has the connections, so it keeps the VIP.

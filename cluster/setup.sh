@@ -154,7 +154,7 @@ setup_released() {
     fi
     (
         cd "$dir/source"
-        export CARGO_TARGET_DIR="$dir/target" RUSTC_WRAPPER="${RUSTC_WRAPPER-$root/cluster/rustc.sh}"
+        export CARGO_TARGET_DIR="$dir/target" RUSTC_WRAPPER="${RUSTC_WRAPPER-$root/cluster/scripts/rustc.sh}"
         cargo build --quiet --locked --workspace --bin vipd >&2
     )
     mv "$dir/target/debug/vipd" "$dir/vipd.part"
@@ -176,7 +176,7 @@ setup_toolchain() {
         return 1
     fi
     # The wrapper compiles only the part of the AWS SDK that is called.
-    export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/cluster/rustc.sh}"
+    export RUSTC_WRAPPER="${RUSTC_WRAPPER-$PWD/cluster/scripts/rustc.sh}"
 }
 
 setup() {

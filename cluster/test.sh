@@ -59,7 +59,7 @@ say "build"
 cargo build --workspace --all-targets
 
 say "lints"
-./cluster/lint.sh
+./cluster/scripts/lint.sh
 
 if [ "$mode" = quick ]; then
     say "units, configuration, vipctl, the source's own rules"
@@ -68,15 +68,15 @@ if [ "$mode" = quick ]; then
 fi
 
 say "what may be in the dependency tree: licences, bans, sources (deny.toml)"
-./cluster/deny.sh
+./cluster/scripts/deny.sh
 
 say "units and adapters; beside them, the other builds, into $logs/units.log, fuzz.log and builds.log"
-beside fuzz chrt --idle 0 ./cluster/fuzz.sh --build
+beside fuzz chrt --idle 0 ./cluster/scripts/fuzz.sh --build
 # Cargo builds one thing at a time in a folder. The tests' programs are there already, so their cargo goes first.
 beside builds chrt --idle 0 bash -ec "
     sleep 10
     cargo build --workspace --features vipd/fault-points --bin vipd-faults
-    ./cluster/sim.sh --build"
+    ./cluster/scripts/sim.sh --build"
 # Units compute, and adapters wait.
 beside units nice cargo test --workspace --lib --bins --test arrows --test config --test vipctl --test vpc
 cargo test --workspace --test peers --test tls --test net --test relay --test health
@@ -89,10 +89,10 @@ setup released
 
 # The simulation gets only the time that the next tests leave, so it may run beside all of them, the attacks too.
 say "the group in virtual time: 2 000 seeds, every guard taken out; beside the next tests, into $logs/simulation.log"
-beside simulation chrt --idle 0 ./cluster/sim.sh
+beside simulation chrt --idle 0 ./cluster/scripts/sim.sh
 
-say "fuzz targets: ten seconds each (./cluster/fuzz.sh 3600: an hour each)"
-./cluster/fuzz.sh 10
+say "fuzz targets: ten seconds each (./cluster/scripts/fuzz.sh 3600: an hour each)"
+./cluster/scripts/fuzz.sh 10
 say "the lab itself"
 cargo test --workspace --test lab -- --test-threads=4
 say "the demo, with which the README begins"

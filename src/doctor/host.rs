@@ -230,7 +230,7 @@ pub fn ip_forward(root: &Root, vip: Vip, rules: &[(Vip, String)]) -> Finding {
     )
 }
 
-/// The scheduling policy and priority of this process. cluster/systemd/vipd.service sets them.
+/// The scheduling policy and priority of this process. cluster/packaging/systemd/vipd.service sets them.
 pub fn scheduling(root: &Root) -> Finding {
     let check = "scheduling";
     // proc_pid_stat(5): 19 is nice, 40 the real-time priority, 41 the policy. 3 is the first field after the name.

@@ -59,7 +59,7 @@ fn files(target: &str) -> Vec<PathBuf> {
 
 /// The files that ship, and the contract's example with each of its lines taken out.
 fn config_seeds() -> Vec<Seed> {
-    let example = include_str!("../../cluster/examples/az-a.toml");
+    let example = include_str!("../../cluster/deploy/examples/az-a.toml");
     let mut seeds = vec![("config", "example".to_owned(), example.as_bytes().to_vec())];
     let full = include_str!("../../tests/fuzz/seeds/contract.toml");
     seeds.push(("config", "contract".to_owned(), full.as_bytes().to_vec()));
@@ -90,7 +90,7 @@ fn seeds() -> Vec<Seed> {
 #[test]
 fn a_run_has_an_end() {
     for seconds in ["0", "00", "-1", "1h"] {
-        let mut script = std::process::Command::new("./cluster/fuzz.sh");
+        let mut script = std::process::Command::new("./cluster/scripts/fuzz.sh");
         let output = script.arg(seconds).current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("it runs");
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{seconds:?}: {said}");
@@ -105,7 +105,7 @@ fn every_target_has_a_program_and_seeds_of_real_messages() {
         for (target, name, bytes) in &seeds {
             fs::write(corpus().join(target).join(format!("seed-{name}")), bytes).expect("a seed is written");
         }
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/fuzz.sh");
+        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/scripts/fuzz.sh");
         for (target, _) in TARGETS {
             let packed = Command::new(&script).args(["--pack", target]).arg(corpus().join(target)).status();
             assert!(packed.is_ok_and(|status| status.success()), "{target} is packed");

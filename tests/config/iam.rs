@@ -74,13 +74,13 @@ fn the_partition_follows_the_region() {
 #[test]
 fn the_policy_that_ships_is_the_examples() {
     // The certificates that it names are not on this machine, and are none of a policy's business.
-    let text = expected("cluster/examples/az-a.toml");
+    let text = expected("cluster/deploy/examples/az-a.toml");
     let (before, _) = text.split_once("[tls]").unwrap();
     let text = format!("{before}[tls]\ninsecure = true\n");
     let config = Config::parse(text.as_bytes(), "az-a.toml", None).unwrap();
     let at = Whereabouts { enis: vec![], ..known() };
     let text = serde_json::to_string_pretty(&config.iam_policies(&at).instance).unwrap();
-    assert_eq!(format!("{text}\n"), expected("cluster/iam/policy.json"));
+    assert_eq!(format!("{text}\n"), expected("cluster/deploy/iam/policy.json"));
 }
 
 /// IAM refuses a policy that names another partition than its own, and takes `*`.

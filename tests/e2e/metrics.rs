@@ -120,7 +120,7 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
 
     let there: BTreeSet<_> =
         samples.iter().filter_map(|s| s.split(['{', ' ']).next()).map(str::to_owned).collect();
-    let dashboard: Value = serde_json::from_str(&read("cluster/grafana/vipd.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&read("cluster/deploy/grafana/vipd.json")).unwrap();
     let mut used = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         let expressions: Vec<_> =
@@ -130,7 +130,7 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
     }
     used.extend(named(&dashboard["templating"].to_string()));
     assert!(used.len() >= 12, "{used:?}");
-    let rules = read("cluster/prometheus/vipd-alerts.yml");
+    let rules = read("cluster/deploy/prometheus/vipd-alerts.yml");
     used.extend(rules.lines().filter_map(|l| l.trim().strip_prefix("expr: ")).flat_map(named));
     let absent: Vec<_> = used.difference(&there).collect();
     assert!(absent.is_empty(), "named, but not there: {absent:?}");

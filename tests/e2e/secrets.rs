@@ -9,7 +9,7 @@ use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::status::others;
 
 /// What the lab's IMDS gives to whoever asks for the role's credentials, and how each token begins by which
-/// one may ask (cluster/src/imds.rs).
+/// one may ask (cluster/lab/src/imds.rs).
 const OF_IMDS: [&str; 3] = ["lab-secret", "lab-session-token", "AQAEALab"];
 
 /// Headers by which the bearer of a copied request could ask IMDS or EC2 in the member's name.

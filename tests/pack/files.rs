@@ -9,7 +9,7 @@ use crate::tool::tool;
 use crate::tools::{ok, read, repo};
 
 fn promtool(arguments: &[&str]) -> String {
-    ok(Command::new(tool("promtool")).args(arguments).current_dir(repo("cluster/prometheus")))
+    ok(Command::new(tool("promtool")).args(arguments).current_dir(repo("cluster/deploy/prometheus")))
 }
 
 #[test]
@@ -23,8 +23,10 @@ fn promtool_takes_the_alerts_and_they_fire_when_they_should() {
 /// Each alert is seen firing and not firing, so that one which never fires is noticed.
 #[test]
 fn no_alert_goes_untested() {
-    let (rules, tests) =
-        (read("cluster/prometheus/vipd-alerts.yml"), read("cluster/prometheus/vipd-alerts.test.yml"));
+    let (rules, tests) = (
+        read("cluster/deploy/prometheus/vipd-alerts.yml"),
+        read("cluster/deploy/prometheus/vipd-alerts.test.yml"),
+    );
     let alerts: Vec<_> =
         rules.lines().filter_map(|l| l.trim().strip_prefix("- alert: ")).map(str::to_owned).collect();
     assert!(alerts.len() >= 15, "{alerts:?}");
@@ -46,7 +48,7 @@ fn the_dashboard_shows_every_metric() {
     let source = read("src/metrics.rs");
     let names: BTreeSet<_> = source.split('"').filter(|word| word.starts_with("vipd_")).collect();
     assert!(names.len() >= 20, "{names:?}");
-    let dashboard: Value = serde_json::from_str(&read("cluster/grafana/vipd.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&read("cluster/deploy/grafana/vipd.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     let expressions =
         panels.iter().flat_map(|p| p["targets"].as_array().unwrap()).map(|t| t["expr"].as_str());
@@ -62,7 +64,7 @@ fn the_dashboard_shows_every_metric() {
 fn vipd_takes_the_example_of_each_zone() {
     let mut without_names = BTreeSet::new();
     for (zone, net) in [("a", "10.0.1.10"), ("b", "10.0.2.10"), ("c", "10.0.3.10")] {
-        let path = format!("cluster/examples/az-{zone}.toml");
+        let path = format!("cluster/deploy/examples/az-{zone}.toml");
         // With certificates in another folder than /etc/vipd.
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path().display().to_string();
@@ -142,13 +144,13 @@ fn the_pages_name_the_packages_of_this_version() {
 
 #[test]
 fn haproxy_takes_its_example() {
-    ok(Command::new(tool("haproxy")).args(["-c", "-f"]).arg(repo("cluster/haproxy/haproxy.cfg")));
+    ok(Command::new(tool("haproxy")).args(["-c", "-f"]).arg(repo("cluster/deploy/haproxy/haproxy.cfg")));
 }
 
 /// The policy allows what vipd calls by default, and no more.
 #[test]
 fn the_policy_is_the_least() {
-    let policy: Value = serde_json::from_str(&read("cluster/iam/policy.json")).unwrap();
+    let policy: Value = serde_json::from_str(&read("cluster/deploy/iam/policy.json")).unwrap();
     let statements = policy["Statement"].as_array().unwrap();
     let mut allowed = BTreeSet::new();
     for statement in statements {

@@ -40,7 +40,7 @@ fn machine() -> Booted {
     for (path, bytes) in [
         ("/usr/bin/vipd", std::fs::read(env!("CARGO_BIN_EXE_vipd")).unwrap()),
         ("/usr/bin/vipctl", std::fs::read(env!("CARGO_BIN_EXE_vipctl")).unwrap()),
-        ("/etc/systemd/system/vipd.service", read("cluster/systemd/vipd.service").into_bytes()),
+        ("/etc/systemd/system/vipd.service", read("cluster/packaging/systemd/vipd.service").into_bytes()),
         ("/etc/vipd/vipd.toml", CONFIG.into()),
     ] {
         booted.put(path, &bytes);

@@ -74,7 +74,7 @@ fn the_units_of_one_and_of_several_groups_differ_in_paths_and_names_alone() {
         [("vipd.service", "vipd@.service", 2), ("vipd-notify.service", "vipd-notify@.service", 1)]
     {
         let settings = |file: &str| {
-            let text = read(&format!("cluster/systemd/{file}"));
+            let text = read(&format!("cluster/packaging/systemd/{file}"));
             let plain = text.replace("/%i", "").replace("-%i", "").replace("_%i", "").replace("@%i", "");
             let lines = plain.lines().filter(|l| !l.starts_with('#') && !l.starts_with("Description="));
             lines.map(str::to_owned).collect::<Vec<_>>()

@@ -27,7 +27,7 @@ fn files() -> BTreeSet<String> {
 
 #[test]
 fn the_rpm_has_the_files_of_the_deb_where_red_hats_systems_look_for_them() {
-    let rpm = build("cluster/rpm/build.sh");
+    let rpm = build("cluster/packaging/rpm/build.sh");
     let query =
         |what: &[&str]| ok(Command::new(tool("rpm")).arg("--query").args(what).arg("--package").arg(&rpm));
     let moved = |path: String| {
@@ -65,7 +65,7 @@ fn the_rpm_has_the_files_of_the_deb_where_red_hats_systems_look_for_them() {
 
 #[test]
 fn the_archive_installs_and_removes_itself() {
-    let archive = build("cluster/tar/build.sh");
+    let archive = build("cluster/packaging/tar/build.sh");
     let name = archive.file_name().unwrap().to_str().unwrap().strip_suffix(".tar.gz").unwrap().to_owned();
     let booted = Booted::up();
     let install = format!("/home/vera/{name}/install.sh");

@@ -200,7 +200,7 @@ fn a_kernel_that_refuses_real_time_priority_leaves_it_the_highest_other_one() {
 fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
     let booted = configured("[health]\nhaproxy_socket = \"/run/haproxy/admin.sock\"\n");
     // A machine that denies root CAP_SYS_RESOURCE, as some virtual ones do, denies systemd more open files.
-    let haproxy = read("cluster/haproxy/haproxy.cfg").replace("maxconn 20000", "maxconn 200");
+    let haproxy = read("cluster/deploy/haproxy/haproxy.cfg").replace("maxconn 20000", "maxconn 200");
     booted.put("/etc/haproxy/haproxy.cfg", haproxy.as_bytes());
     booted.ok(&["systemctl", "start", "haproxy.service"]);
     booted.ok(&["systemctl", "enable", "--now", UNIT]);

@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::tool::tool;
 use crate::tools::{ok, read, repo};
 
-const UNIT: &str = "cluster/systemd/vipd.service";
+const UNIT: &str = "cluster/packaging/systemd/vipd.service";
 
 /// The value of a key that the unit sets once.
 fn value(key: &str) -> String {

@@ -1,7 +1,7 @@
 //! The whole group in virtual time, deterministic from a seed: the shipped judgement, ledger, transport
 //! and fence; a modelled disk, network, kernel and EC2 (docs/FENCING.md, section 5).
 //!
-//! `./cluster/sim.sh` runs it.
+//! `./cluster/scripts/sim.sh` runs it.
 
 #![allow(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
@@ -36,7 +36,7 @@ use crate::runner::{After, many_by};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
-/// A number from the environment; `cluster/sim.sh` sets it.
+/// A number from the environment; `cluster/scripts/sim.sh` sets it.
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
@@ -121,7 +121,7 @@ fn known_denials_hold() {
 }
 
 #[test]
-#[ignore = "prints one seed's transcript: ./cluster/sim.sh --seed N"]
+#[ignore = "prints one seed's transcript: ./cluster/scripts/sim.sh --seed N"]
 fn replay() {
     let seed = setting("VIPD_SIM_SEED").expect("VIPD_SIM_SEED");
     // Every message is in it where two transcripts are compared; people want the words alone.

@@ -332,7 +332,7 @@ const PAIRS: &[Pair] = &[
     },
 ];
 
-/// Whether only one of them was asked for: `cluster/sim.sh --mutants NAME`.
+/// Whether only one of them was asked for: `cluster/scripts/sim.sh --mutants NAME`.
 fn is_asked(mutants: &[Mutant]) -> bool {
     let Ok(only) = std::env::var("VIPD_SIM_MUTANT") else { return true };
     let named = |mutant: &Mutant| format!("{mutant:?}") == only;
@@ -341,7 +341,7 @@ fn is_asked(mutants: &[Mutant]) -> bool {
 }
 
 /// A seed at which a run without this guard is noticed, where a search takes long. A change of the code may move these
-/// seeds, which only costs time: `./cluster/sim.sh --mutants` searches from 0, and prints what belongs here.
+/// seeds, which only costs time: `./cluster/scripts/sim.sh --mutants` searches from 0, and prints what belongs here.
 fn known_seed(mutant: Mutant) -> u64 {
     if std::env::var_os("VIPD_SIM_MUTANTS_FROM_0").is_some() {
         return 0;

@@ -67,7 +67,7 @@ pub fn many(from: u64, count: u64, plan: &Plan, guards_out: &[Mutant], after: Af
 }
 
 /// Runs the seeds `from..from + count`, each by its plan, with these guards out. Where one seed is asked for, prints its
-/// transcript and runs no other: `cluster/sim.sh --seed N TEST`.
+/// transcript and runs no other: `cluster/scripts/sim.sh --seed N TEST`.
 pub fn many_by(
     from: u64,
     count: u64,
@@ -218,7 +218,7 @@ impl fmt::Display for Tally {
         if let Some(seed) = self.failed.keys().next() {
             writeln!(
                 f,
-                "replay: ./cluster/sim.sh --seed {seed}, and the test's name if it is not many_seeds_hold"
+                "replay: ./cluster/scripts/sim.sh --seed {seed}, and the test's name if it is not many_seeds_hold"
             )?;
         }
         Ok(())

@@ -94,10 +94,10 @@ async fn iam_policy_prints_what_the_member_says() {
 #[tokio::test]
 async fn iam_policy_of_a_file_is_the_one_that_ships() {
     let root = env!("CARGO_MANIFEST_DIR");
-    let file = format!("{root}/cluster/examples/az-a.toml");
+    let file = format!("{root}/cluster/deploy/examples/az-a.toml");
     let arguments = ["iam-policy", "--config", &file, "--region", "eu-west-1", "--account", "123456789012"];
     let output = vipctl(&["unix:/nowhere"], &arguments).await;
-    let ships = std::fs::read_to_string(format!("{root}/cluster/iam/policy.json")).unwrap();
+    let ships = std::fs::read_to_string(format!("{root}/cluster/deploy/iam/policy.json")).unwrap();
     assert_eq!(text(&output.stdout), ships, "{}", text(&output.stderr));
     let output = vipctl(&["unix:/nowhere"], &["iam-policy", "--config", "/no/such/file"]).await;
     assert_eq!(code(output.status), 2);

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # vipd as its users have it, outside of a checkout: cargo install from a git repository, and then a move of the VIP in
 # the lab with those programs.
-#   ./cluster/installed.sh [URL]     this checkout's last commit
+#   ./cluster/scripts/installed.sh [URL]     this checkout's last commit
 # The first run takes some minutes on two cores, because it shares no build folder with the checkout.
 # Needs root, ip, nft and haproxy (./cluster/setup.sh haproxy iproute2 nftables).
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 # shellcheck source=cluster/setup.sh
 source cluster/setup.sh
 setup_toolchain

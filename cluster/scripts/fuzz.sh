@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Runs each fuzz target of tests/fuzz/ (docs/SECURITY.md). Each one gives input from outside to a decoder.
-#   ./cluster/fuzz.sh [SECONDS]          each target for this long, 10 by default; two at a time
-#   ./cluster/fuzz.sh SECONDS TARGET...  only these
-#   ./cluster/fuzz.sh --build            only builds them
-#   ./cluster/fuzz.sh --keep             adds what the runs have found to tests/fuzz/corpus, in as few files as possible
-#   ./cluster/fuzz.sh --pack TARGET DIR  the files of DIR become the corpus of TARGET
+#   ./cluster/scripts/fuzz.sh [SECONDS]          each target for this long, 10 by default; two at a time
+#   ./cluster/scripts/fuzz.sh SECONDS TARGET...  only these
+#   ./cluster/scripts/fuzz.sh --build            only builds them
+#   ./cluster/scripts/fuzz.sh --keep             adds what the runs have found to tests/fuzz/corpus, in as few files as possible
+#   ./cluster/scripts/fuzz.sh --pack TARGET DIR  the files of DIR become the corpus of TARGET
 # After a crash it exits with 1, and names the file to run again. New inputs that a run finds are kept beside the build,
 # for the next run.
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/vipd"
 export PATH="$cache/tools/bin:$PATH"
@@ -87,13 +87,13 @@ seconds="${1:-10}"
 case "$seconds" in
 '' | *[!0-9]*)
     say "error: \"$seconds\" is not a number of seconds"
-    say "next: ./cluster/fuzz.sh 60, or ./cluster/fuzz.sh 60 peer config"
+    say "next: ./cluster/scripts/fuzz.sh 60, or ./cluster/scripts/fuzz.sh 60 peer config"
     exit 2
     ;;
 esac
 if ((10#$seconds == 0)); then
     say "error: 0 seconds: libFuzzer takes that for no end at all"
-    say "next: ./cluster/fuzz.sh 3600 for an hour each"
+    say "next: ./cluster/scripts/fuzz.sh 3600 for an hour each"
     exit 2
 fi
 shift || true

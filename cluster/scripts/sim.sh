@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # Runs the simulation (docs/FENCING.md, section 5).
-#   ./cluster/sim.sh                    what the tests run: 2 000 seeds, every mutant, the faults by number
-#   ./cluster/sim.sh 100000 [FROM]      this many seeds; prints faults by kind, calls, claims, violations
-#   ./cluster/sim.sh --seed N [TEST]    the transcript of one seed, and after a violation what each member reports; with
+#   ./cluster/scripts/sim.sh                    what the tests run: 2 000 seeds, every mutant, the faults by number
+#   ./cluster/scripts/sim.sh 100000 [FROM]      this many seeds; prints faults by kind, calls, claims, violations
+#   ./cluster/scripts/sim.sh --seed N [TEST]    the transcript of one seed, and after a violation what each member reports; with
 #                                       TEST as that test runs it, which then fails because of the faults that it counts
 #                                       over many seeds
-#   ./cluster/sim.sh --mutants [NAME]   removes each guard, or only this one; prints which property notices it
-#   ./cluster/sim.sh --build            only builds it
+#   ./cluster/scripts/sim.sh --mutants [NAME]   removes each guard, or only this one; prints which property notices it
+#   ./cluster/scripts/sim.sh --build            only builds it
 # VIPD_SIM_SHOWN: how many failing seeds are listed (10). VIPD_SIM_WITHIN: how many seeds a mutant may take (1 000).
 set -euo pipefail
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # This is a release build of its own, without the AWS SDK and with the switches of src/mutant.rs. The simulation
 # computes all the time, so one codegen unit for each crate pays off: the build takes less processor time than with the
@@ -34,7 +34,7 @@ case "${1:-}" in
     ;;
 *[!0-9]*)
     echo "error: \"$1\" is neither a number of seeds nor --build, --seed or --mutants" >&2
-    echo "next: ./cluster/sim.sh 10000, or ./cluster/sim.sh --seed 7" >&2
+    echo "next: ./cluster/scripts/sim.sh 10000, or ./cluster/scripts/sim.sh --seed 7" >&2
     exit 2
     ;;
 *)

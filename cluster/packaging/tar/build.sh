@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the archive for systems without .deb and .rpm, with the files and scripts of a .deb:
-#   ./cluster/tar/build.sh PACKAGE.deb [DIR]     beside the .deb
+#   ./cluster/packaging/tar/build.sh PACKAGE.deb [DIR]     beside the .deb
 # Needs dpkg-dev (./cluster/setup.sh dpkg-dev). Prints the archive's path.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the .rpm of a .deb, so that both have the same files and the same scripts:
-#   ./cluster/rpm/build.sh PACKAGE.deb [DIR]     beside the .deb
+#   ./cluster/packaging/rpm/build.sh PACKAGE.deb [DIR]     beside the .deb
 # Needs dpkg-dev and rpm (./cluster/setup.sh dpkg-dev rpm). Prints the package's path.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"

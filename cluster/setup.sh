@@ -10,7 +10,7 @@
 #   cargo-deb  makes the Debian package; it is built from source, which takes a few minutes
 #   cargo-deny checks the dependencies against deny.toml; it is built from source too
 #   cargo-fuzz runs the fuzz targets; it is built from source too
-#   released   the released vipd, from which the tests upgrade; it is built from tests/e2e/released
+#   released   the released versions of vipd, from which the tests upgrade; they are built from the git history
 set -euo pipefail
 
 MOTO_VERSION=5.2.5
@@ -18,8 +18,11 @@ AWSCLI_VERSION=1.45.11
 CARGO_DEB_VERSION=3.8.0
 CARGO_DENY_VERSION=0.20.2
 CARGO_FUZZ_VERSION=0.13.2
-# The tests read this line (tests/e2e/upgrade.rs).
-RELEASED_COMMIT=61e0bb98dc69423a2633fb301c79b6a29eb9379e
+# The commit of each released version.
+declare -gA RELEASED=(
+    [0.1]=61e0bb98dc69423a2633fb301c79b6a29eb9379e
+    [0.2]=6119fa593f7f6204edc180647d4ea783b4ae31fb
+)
 
 # True if what the package is needed for exists, however it was installed.
 setup_has() {
@@ -134,18 +137,27 @@ setup_cargo_fuzz() {
     setup_cargo cargo-fuzz "$CARGO_FUZZ_VERSION"
 }
 
-# Built from the archive of its source, so that a clone without history can test upgrades too. The dependencies that a
-# build of this checkout has left in the target folder are copied, so that little more than vipd itself is compiled.
 setup_released() {
+    local version
+    for version in "${!RELEASED[@]}"; do setup_version "$version" "${RELEASED[$version]}"; done
+}
+
+# setup_version VERSION COMMIT: builds that vipd, unless it exists. The dependencies that a build of this checkout has left
+# in the target folder are copied, so that little more than vipd itself is compiled.
+setup_version() {
     local root dir from
     root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
-    dir="${XDG_CACHE_HOME:-$HOME/.cache}/vipd/released/$RELEASED_COMMIT"
+    dir="${XDG_CACHE_HOME:-$HOME/.cache}/vipd/released/$1"
     if [[ -x "$dir/vipd" ]]; then return 0; fi
-    echo "setup: building the released vipd, ${RELEASED_COMMIT:0:7}, in $dir (a few minutes)" >&2
+    if ! git -C "$root" cat-file -e "$2^{commit}"; then
+        echo "setup: this checkout lacks commit ${2:0:7}, from which vipd $1 is built: git fetch --unshallow" >&2
+        return 1
+    fi
+    echo "setup: building vipd $1 in $dir (a few minutes)" >&2
     rm -rf "$dir"
     mkdir -p "$dir/source" "$dir/target/debug/deps"
     # With today's times. By the commit's, cargo would take what is left of today's vipd for up to date.
-    tar --extract --gzip --touch --directory "$dir/source" --file "$root/tests/e2e/released/${RELEASED_COMMIT:0:7}.tar.gz"
+    git -C "$root" archive "$2" | tar --extract --touch --directory "$dir/source"
     from="${CARGO_TARGET_DIR:-$root/target}/debug"
     if [[ -d "$from/.fingerprint" ]]; then
         cp -a "$from/build" "$from/.fingerprint" "$dir/target/debug/"

@@ -84,7 +84,7 @@ ended units
 say "the rest of the builds: fuzz targets, vipd-faults with the fault points (docs/FAULTS.md), the simulation"
 ended builds
 ended fuzz
-say "the released vipd, from which the tests upgrade"
+say "the released versions, from which the tests upgrade"
 setup released
 
 # The simulation gets only the time that the next tests leave, so it may run beside all of them, the attacks too.

@@ -1,4 +1,4 @@
-//! The released vipd and this one in one group, as while members are upgraded one after the other, and when they go back.
+//! A released vipd and this one in one group, as while members are upgraded one after the other, and when they go back.
 
 use std::path::{Path, PathBuf};
 
@@ -7,12 +7,10 @@ use crate::rolling::owner_last;
 use crate::status::others;
 
 /// Where `cluster/setup.sh released` has put it.
-fn released() -> PathBuf {
-    let mut lines = include_str!("../../cluster/setup.sh").lines();
-    let commit = lines.find_map(|line| line.strip_prefix("RELEASED_COMMIT=")).unwrap();
+fn released(version: &str) -> PathBuf {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
-    let vipd = cache.join("vipd/released").join(commit).join("vipd");
+    let vipd = cache.join("vipd/released").join(version).join("vipd");
     assert!(vipd.exists(), "{} is missing: ./cluster/setup.sh released", vipd.display());
     vipd
 }
@@ -32,7 +30,7 @@ impl Lab {
         self.client_reaches(to);
     }
 
-    /// The old version cannot keep connections.
+    /// Version 0.1 cannot keep connections.
     fn warns_of_resets_by(&self, owner: &str, older: &str) {
         let (code, would) = self.vipctl_json(owner, &["transfer-leader", "--to", older, "--dry-run"]);
         let warning = would["warnings"][0].as_str().unwrap_or_default();
@@ -51,9 +49,20 @@ impl Lab {
 }
 
 #[test]
-fn members_of_the_released_version_are_upgraded_and_go_back_while_the_vip_moves_both_ways() {
-    let (old, new) = (released(), programs().join("vipd"));
-    let lab = Lab::up_with("upgrade", &["--no-vipd"]);
+fn members_of_0_1_are_upgraded_and_go_back() {
+    upgrade_and_go_back("upgrade1", "0.1", Lab::warns_of_resets_by);
+}
+
+#[test]
+fn members_of_0_2_are_upgraded_and_go_back() {
+    upgrade_and_go_back("upgrade2", "0.2", |lab, owner, _| lab.targets_keep_connections(owner));
+}
+
+/// The VIP moves between the versions in both directions at each step. `while_mixed` is called with an upgraded owner and
+/// a member of the old version.
+fn upgrade_and_go_back(name: &str, version: &str, while_mixed: fn(&Lab, &str, &str)) {
+    let (old, new) = (released(version), programs().join("vipd"));
+    let lab = Lab::up_with(name, &["--no-vipd"]);
     lab.ok(&["install", "all", old.to_str().unwrap()]);
     lab.ok(&["start", "all", "--only", "vipd"]);
     let mut owner = lab.steady();
@@ -65,7 +74,7 @@ fn members_of_the_released_version_are_upgraded_and_go_back_while_the_vip_moves_
             // From one version to the other, and back.
             lab.vip_moves(last, member);
             if is_newer {
-                lab.warns_of_resets_by(member, last);
+                while_mixed(&lab, member, last);
             }
             lab.vip_moves(member, last);
         }

@@ -218,8 +218,8 @@ fn install_haproxy(host: &Booted) {
 
 /// docs/OPERATIONS.md: Installing, and the right half of Certificates.
 fn install(admin: &Admin<'_>, host: &Booted, member: &str) {
-    host.put("/root/vipd_0.2.0-1_amd64.deb", &std::fs::read(package()).unwrap());
-    host.ok(&["dpkg", "--install", "/root/vipd_0.2.0-1_amd64.deb"]);
+    host.put("/root/vipd_0.3.0-1_amd64.deb", &std::fs::read(package()).unwrap());
+    host.ok(&["dpkg", "--install", "/root/vipd_0.3.0-1_amd64.deb"]);
     install_haproxy(host);
     host.ok(&["cp", &format!("/usr/share/doc/vipd/examples/{member}.toml"), "/etc/vipd/vipd.toml"]);
     // What an editor is for.

@@ -73,7 +73,8 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::ClosedBeforeTransfer => (chaos::cut_transfers, &[ONE_PERMIT]),
         Mutant::CallsInTheAir => (chaos::calls_in_the_air, &["a transfer waits for the calls in flight"]),
         Mutant::SpentTerm => (chaos::failed_transfers, &[TRANSFERRED, ONE_PERMIT]),
-        Mutant::VoteWhileLeading | Mutant::VoteShutsGate => (chaos::short_cuts, &[PROMISE]),
+        Mutant::VoteWhileLeading => (chaos::short_cuts, &[PROMISE]),
+        Mutant::VoteShutsGate => (chaos::short_cuts_in_saves, &[PROMISE]),
         Mutant::PreVote => (chaos::one_cut_off, &["the faults move nothing"]),
         Mutant::LeaderRestore => (chaos::restarts, &["one leader in a term"]),
         // An emptied member hears how much its former directory had saved, and takes the new one for an older copy. It
@@ -167,7 +168,7 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::Silence => (findings::slow_leader(), &[SERVED]),
         Mutant::LateVote => (findings::slow_followers(200), &[SERVED]),
         Mutant::ElectionPause => (findings::slow_followers(900), &[SERVED]),
-        Mutant::WaitForTarget => (findings::slow_target(), &[SERVED]),
+        Mutant::WaitForTarget => (findings::slow_target(findings::DISK_KNOWN_AFTER), &[SERVED]),
         Mutant::RetryWithoutRead => (findings::throttled_reads(), &[SERVED]),
         Mutant::DistrustOldRead => (findings::story_plan(Notice::ThereAndBack), &[SERVED, ROUTED]),
         Mutant::RepairWithoutLease => (findings::story_plan(Notice::OwnerIsDeposed), &[findings::NO_REPAIRS]),
@@ -348,6 +349,14 @@ fn known_seed(mutant: Mutant) -> u64 {
     }
     match mutant {
         Mutant::Drift => 12,
+        Mutant::Margin => 39,
+        Mutant::GrantedLength => 46,
+        Mutant::QuarantineCampaign => 18,
+        Mutant::CallsInTheAir => 20,
+        Mutant::VoterKnowsItIsIn => 31,
+        Mutant::SilentLeader => 59,
+        Mutant::ReportBeforeEnd => 60,
+        Mutant::AskAgain => 23,
         _ => 0,
     }
 }

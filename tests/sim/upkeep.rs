@@ -24,6 +24,9 @@ pub const LIFETIME_S: u32 = 3;
 /// How old the routes in EC2's answers are at most.
 const READ_LAG_MS: u64 = 4_000;
 
+/// A former owner trusts no read until 15 s after its own last swap, because an earlier one may not show that swap.
+const SWAPS_SHOWN_AFTER: Duration = Duration::from_secs(16);
+
 /// The lag, the next read and `ANSWERS_FOR` fit into this time. A follower's regular read comes only after 20 s.
 const RELEASES_WITHIN: Duration = Duration::from_secs(10);
 
@@ -53,8 +56,7 @@ impl World {
     pub async fn reads_are_outdated(&mut self) -> Result<(), Broken> {
         let owner = self.healed().map_err(|e| (RELEASED, e))?;
         self.around.ec2.delete(TABLES[0]);
-        // No read may show the routes from before this owner's claim.
-        self.pass(true_now() + Duration::from_millis(READ_LAG_MS)).await;
+        self.pass(true_now() + SWAPS_SHOWN_AFTER).await;
         self.act(Act::Ec2(Ec2Weather { lag_ms: READ_LAG_MS, ..Ec2Weather::default() }));
         self.act(Act::Transfer { via: owner, to: None });
         self.pass(true_now() + RELEASES_WITHIN).await;

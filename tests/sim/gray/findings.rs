@@ -33,6 +33,9 @@ const LONG_REST: Duration = Duration::from_secs(45);
 /// With fsyncs of up to a second: a few split votes, and then a vote, an entry and a claim in a row.
 const ELECTED_WITHIN: Duration = Duration::from_secs(18);
 
+/// A member reports a slow disk after three slow probes.
+pub const DISK_KNOWN_AFTER: Duration = Duration::from_secs(15);
+
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
@@ -104,9 +107,10 @@ pub fn witness_between() -> Plan {
 }
 
 /// The only member that can take over needs longer to save its vote than the others wait for a leader.
-pub fn slow_target() -> Plan {
+pub fn slow_target(slow_for: Duration) -> Plan {
     with(gray_plan(&[Gray::Disk(1, DiskTrouble::Slow(ms(870)))], LastFault::Haproxy), |c| {
-        c.setup.witnesses = 1
+        c.setup.witnesses = 1;
+        c.gray.iter_mut().for_each(|scenario| scenario.lead = slow_for);
     })
 }
 
@@ -142,7 +146,12 @@ fn slow_disks_elect_a_leader() {
 
 #[test]
 fn a_target_with_a_slow_disk_is_elected() {
-    assert_served(&slow_target(), "save on a slow disk");
+    assert_served(&slow_target(DISK_KNOWN_AFTER), "save on a slow disk");
+}
+
+#[test]
+fn a_target_with_a_newly_slow_disk_is_elected() {
+    assert_served(&slow_target(ms(3_000)), "save on a slow disk");
 }
 
 #[test]

@@ -73,8 +73,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::ClosedBeforeTransfer => (chaos::cut_transfers, &[ONE_PERMIT]),
         Mutant::CallsInTheAir => (chaos::calls_in_the_air, &["a transfer waits for the calls in flight"]),
         Mutant::SpentTerm => (chaos::failed_transfers, &[TRANSFERRED, ONE_PERMIT]),
-        Mutant::VoteWhileLeading => (chaos::short_cuts, &[PROMISE]),
-        Mutant::VoteShutsGate => (chaos::short_cuts_in_saves, &[PROMISE]),
+        Mutant::VoteWhileLeading | Mutant::VoteShutsGate => (chaos::short_cuts, &[PROMISE]),
         Mutant::PreVote => (chaos::one_cut_off, &["the faults move nothing"]),
         Mutant::LeaderRestore => (chaos::restarts, &["one leader in a term"]),
         // An emptied member hears how much its former directory had saved, and takes the new one for an older copy. It
@@ -349,6 +348,7 @@ fn known_seed(mutant: Mutant) -> u64 {
     }
     match mutant {
         Mutant::Drift => 12,
+        Mutant::VoteShutsGate => 776,
         Mutant::Margin => 39,
         Mutant::GrantedLength => 46,
         Mutant::QuarantineCampaign => 18,

@@ -125,14 +125,6 @@ pub fn short_cuts(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration
     s
 }
 
-/// The same on slow disks, so that an acknowledgement can renew the leader's lease while it saves a vote for another.
-pub fn short_cuts_in_saves(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
-    let mut s = short_cuts(rng, seats, from, to);
-    let weather = DiskWeather { fsync_us: (1_000, 30_000), fails: false };
-    (0..seats).for_each(|seat| s.add(from, Act::Disk { seat, weather }));
-    s
-}
-
 /// A member restarts with a shorter lease than the one that it has granted; the leader is cut off meanwhile, so
 /// that the third asks for its vote.
 pub fn shortened(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {

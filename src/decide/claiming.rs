@@ -74,15 +74,17 @@ impl Engine {
             self.routes.read_again(now.time);
             return self.own(now, Box::new(owning), out);
         }
-        // The log may still have the handover that chose this member.
-        let may_be_chosen = self.applied < claiming.log_end && self.fitness().is_unknown();
-        if !claiming.claim.is_due(now.time) || self.may_learn_of_owner(now, &claiming) || may_be_chosen {
-            return Stage::Claiming(claiming);
-        }
-        if self.expects_owners_answer(now.time, &claiming) {
+        if !claiming.claim.is_due(now.time)
+            || self.may_learn_of_owner(now, &claiming)
+            || self.expects_owners_answer(now.time, &claiming)
+        {
             return Stage::Claiming(claiming);
         }
         if let Some((reason, filter)) = self.reason_not_to_claim(now.time) {
+            // The rest of the log may have the handover that chose this member, and that decides who is next.
+            if self.applied < claiming.log_end {
+                return Stage::Claiming(claiming);
+            }
             return self.yield_to(now, claiming, reason, filter, out);
         }
         if self.owner_may_return(now.time, &claiming) {

@@ -17,15 +17,15 @@ use crate::mutant::{self, Mutant};
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The longest wait for the target of a transfer. The group has no leader meanwhile.
-const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
+pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 
-/// How much longer a transfer takes if each sync of its target takes `sync`: one sync that is under way, the vote, and
-/// one to spare.
+/// How much longer a transfer takes if each sync of its target takes `sync`. The target may still have to
+/// sync a probe, its vote for the leader and the leader's last entry, and then its own vote. One more is to spare.
 pub(super) fn transfer_delay(sync: Duration) -> Duration {
     if mutant::on(Mutant::WaitForTarget) {
         Duration::ZERO
     } else {
-        sync.saturating_mul(3).min(LONGEST_TRANSFER)
+        sync.saturating_mul(5).min(LONGEST_TRANSFER)
     }
 }
 
@@ -87,8 +87,8 @@ mod tests {
         elections.on_transfer(now, Duration::from_millis(500));
         // The old leader's last append may come after its transfer.
         elections.on_leader_known();
-        assert!(!elections.may_start(now + Duration::from_millis(1_499)));
-        assert!(elections.may_start(now + Duration::from_millis(1_500)));
+        assert!(!elections.may_start(now + Duration::from_millis(2_499)));
+        assert!(elections.may_start(now + Duration::from_millis(2_500)));
     }
 
     #[test]

@@ -55,7 +55,7 @@ use std::time::Duration;
 
 pub use crate::model::route::Fenced;
 pub use address::ANSWERS_FOR;
-pub use elections::Elections;
+pub use elections::{Elections, LONGEST_TRANSFER};
 pub use event::{
     Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
     RequestedBy, Role, Settings, TransferMode, Tunable, WhilePaused,

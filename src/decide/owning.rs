@@ -30,9 +30,9 @@ pub(super) const SIGNATURE_LIVES: Duration = Duration::from_secs(15 * 60);
 /// How far a read may lag behind the true routes (FAULTS 42).
 pub(super) const READ_LAG: Duration = Duration::from_secs(15);
 
-/// For how long after a member has lost the VIP reads may show routes that lead to it: the next owner's swaps may take
-/// several attempts, and then the reads lag.
-const RECENT_LOSS: Duration = READ_LAG.saturating_mul(4);
+/// How long after a move reads may still show the routes from before it: its swaps may take several attempts, and then
+/// the reads lag.
+const MOVE_SHOWS_WITHIN: Duration = READ_LAG.saturating_mul(4);
 
 /// How long a failed swap waits for a read before it is repeated without one. A read may show that the route has to be
 /// created, or needs no swap.
@@ -48,8 +48,8 @@ pub(super) struct Owning {
     pub(super) epoch: Epoch,
     pub(super) term: Term,
     pub(super) since: Time,
-    /// Whether this member lost the VIP so short a time ago that reads may still show its earlier routes.
-    is_back_soon: bool,
+    /// Whether the move before this one is so recent that reads may still show the routes from before it.
+    follows_recent_move: bool,
     marks: Marks,
     /// Swaps that a committed intent covers, and that were not tried yet.
     to_swap: Vec<Swap>,
@@ -152,7 +152,7 @@ impl Owning {
             epoch: claim.epoch,
             term: claim.term,
             since: now.time,
-            is_back_soon: is_back_soon(&engine.ledger, claim),
+            follows_recent_move: follows_recent_move(&engine.ledger, claim),
             marks: Marks { claimed: now.time, ..marks },
             to_swap: Vec::new(),
             in_flight: BTreeSet::new(),
@@ -211,7 +211,7 @@ impl Owning {
     /// Whether a read that shows `route` leading here may be from before the last move. If EC2 has accepted no swap of
     /// ours, such a read is no proof. The former owner would give up its address while the route still leads to it.
     fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
-        let may_be_old = self.is_back_soon && now.since(self.since) < READ_LAG;
+        let may_be_old = self.follows_recent_move && now.since(self.since) < READ_LAG;
         may_be_old
             && self.unconfirmed.get(route) == Some(Progress::NotAccepted)
             && !mutant::on(Mutant::DistrustOldRead)
@@ -272,13 +272,13 @@ impl Owning {
     }
 }
 
-/// Whether the member of `claim` lost the VIP shortly before it. The member's process may have restarted since, so this
-/// goes by the times in the ledger.
-fn is_back_soon(ledger: &Ledger, claim: &Claim) -> bool {
-    let mut losses = ledger.moves.iter().rev().filter(|moved| moved.from.as_ref() == Some(&claim.member));
-    losses
-        .next()
-        .is_some_and(|lost| Duration::from_millis(claim.at.0.saturating_sub(lost.at.0)) < RECENT_LOSS)
+/// Whether the move before the newest one was made shortly before `claim`. This process may have started since, so it goes
+/// by the times in the ledger.
+fn follows_recent_move(ledger: &Ledger, claim: &Claim) -> bool {
+    let earlier = ledger.moves.iter().rev().nth(1);
+    earlier.is_some_and(|earlier| {
+        Duration::from_millis(claim.at.0.saturating_sub(earlier.at.0)) < MOVE_SHOWS_WITHIN
+    })
 }
 
 impl Engine {

@@ -21,6 +21,8 @@ pub(super) struct Contacts {
     /// When each incarnation last acknowledged an append.
     answers: Mutex<BTreeMap<Incarnation, Time>>,
     elections: Mutex<Elections>,
+    /// The newest term whose leader has asked this member to take over.
+    asked_in: AtomicU64,
     /// This member sends no append of this term before this time.
     silence: Mutex<(Term, Time)>,
 }
@@ -33,6 +35,7 @@ impl Contacts {
             led_since: AtomicU64::new(u64::MAX),
             answers: Mutex::default(),
             elections: Mutex::new(Elections::new(election_min)),
+            asked_in: AtomicU64::new(0),
             silence: Mutex::default(),
         }
     }
@@ -47,6 +50,11 @@ impl Contacts {
 
     pub(super) fn note_transfer(&self, targets_sync: Duration) {
         self.elections().on_transfer(clock::now(), targets_sync);
+    }
+
+    /// Notes that the leader of `term` asks this member to take over. Returns false if it has asked before.
+    pub(super) fn note_asked_to_lead(&self, term: Term) -> bool {
+        self.asked_in.fetch_max(term.0, Ordering::Relaxed) < term.0
     }
 
     pub(super) fn may_start_election(&self) -> bool {

@@ -33,6 +33,7 @@ mod reports;
 mod reverted;
 mod serve;
 pub mod store;
+mod takeover;
 pub mod types;
 pub(crate) mod unpack;
 

@@ -13,14 +13,15 @@ use openraft::raft::{
 
 use super::codec::{SnapshotPush, TransferAnswer, Wire, in_reach};
 use super::reverted::OLDER_COPY;
-use super::types::{Raft, Snapshot, Vote};
-use super::{Forwarded, Shared, Who};
+use super::types::{Raft, Snapshot, TypeConfig, Vote};
+use super::{Forwarded, Shared, Who, takeover};
 use crate::clock;
 use crate::decide::AppendVerdict;
 use crate::model::{GroupId, Incarnation, Name, Term};
 use crate::mutant::{self, Mutant};
 use crate::proto;
 use crate::proto::peer_server::Peer;
+use crate::runtime;
 use crate::tls::{Principal, Role};
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -197,6 +198,17 @@ impl PeerService {
         }
     }
 
+    /// Allows for a slow disk on the target of a transfer: the target keeps trying, and the other voters wait for it.
+    fn expect_takeover(&self, request: &TransferLeaderRequest<TypeConfig>) {
+        let target = Incarnation(*request.to_node_id());
+        if target != self.0.me {
+            let sync = self.0.node(target).map(|node| self.0.reports.sync_time(&node.name));
+            self.0.contacts.note_transfer(sync.unwrap_or_default());
+        } else if self.0.contacts.note_asked_to_lead(Term(request.from_leader().leader_id.term)) {
+            runtime::spawn(takeover::retry_until_synced(Arc::clone(&self.0), request.clone()));
+        }
+    }
+
     /// Whether messages of this leader are accepted. For a while after its lifeline has ended, they are not.
     fn hears(&self, vote: &Vote) -> Result<(), Status> {
         let term = Term(vote.leader_id.term);
@@ -335,9 +347,7 @@ impl Peer for PeerService {
         let rpc = TransferLeaderRequest::from_proto(request).map_err(garbled)?;
         fault!(wait "serve.transfer", error(e) => return Err(internal(e)));
         self.0.promise().release(Term(rpc.from_leader().leader_id.term));
-        if let Some(target) = self.0.node(Incarnation(*rpc.to_node_id())) {
-            self.0.contacts.note_transfer(self.0.reports.sync_time(&target.name));
-        }
+        self.expect_takeover(&rpc);
         let answer = raft.handle_transfer_leader(rpc).await.map_err(internal)?;
         Ok(Response::new(TransferAnswer::from(answer).to_proto().map_err(internal)?))
     }

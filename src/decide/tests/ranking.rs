@@ -141,11 +141,11 @@ fn a_member_with_a_sick_disk_is_not_in_service() {
 }
 
 #[test]
-fn a_leader_gives_a_target_with_a_slow_disk_three_syncs_more() {
+fn a_leader_gives_a_target_with_a_slow_disk_five_syncs_more() {
     let mut w = World::steady();
     report(&mut w, SlowDisk);
     w.ask(1, Some("b"), TransferMode::Do);
-    w.run(ms(1_850));
+    w.run(ms(2_850));
     assert_eq!(w.transfers(), [B]);
     w.run(ms(100));
     assert_eq!(w.transfers(), [B, C]);

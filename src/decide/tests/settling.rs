@@ -135,7 +135,13 @@ fn the_end_of_a_move_is_proposed_until_the_log_has_it_once_a_second() {
 
 #[test]
 fn fault_36_known_outcomes_are_settled_and_unknown_ones_stay() {
-    let mut w = World::failed_over();
+    // b has owned the VIP for long, so no read can be from before that.
+    let mut w = World::new();
+    w.claimed_at("b", 1, &[], WallMs(0));
+    w.lead(2);
+    w.acknowledge();
+    w.apply_all();
+    w.put_addresses();
     for (swap, permit) in std::mem::take(&mut w.air) {
         let outcome = if swap.route == route("rtb-1") { done() } else { Outcome::Unknown(timeout()) };
         // Fault 36: EC2 did it all the same.

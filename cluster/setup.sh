@@ -148,7 +148,7 @@ setup_version() {
     local root dir from
     root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
     dir="${XDG_CACHE_HOME:-$HOME/.cache}/vipd/released/$1"
-    if [[ -x "$dir/vipd" ]]; then return 0; fi
+    if [[ -x "$dir/vipd" && "$(cat "$dir/commit" 2>/dev/null)" == "$2" ]]; then return 0; fi
     if ! git -C "$root" cat-file -e "$2^{commit}"; then
         echo "setup: this checkout lacks commit ${2:0:7}, from which vipd $1 is built: git fetch --unshallow" >&2
         return 1
@@ -172,6 +172,7 @@ setup_version() {
     mv "$dir/target/debug/vipd" "$dir/vipd.part"
     rm -rf "$dir/source" "$dir/target"
     mv "$dir/vipd.part" "$dir/vipd"
+    echo "$2" >"$dir/commit"
 }
 
 # Reports a toolchain that is too old at once, and not after minutes of building.

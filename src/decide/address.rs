@@ -1,8 +1,8 @@
 //! The VIP on this member's interface.
 //!
 //! The route decides who gets the clients' packets. The address decides only whether they are answered, so it is not a
-//! fence. Taking it needs a permit, unless the last owner only restores it after a restart of its host. A member that does not own the VIP keeps the address while a route leads here.
-//! Nobody else answers the clients behind that route.
+//! fence. Taking it needs a permit, unless the last owner only restores it after a restart of its host. A member that
+//! does not own the VIP keeps the address while a route leads here. Nobody else answers the clients behind that route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -234,7 +234,8 @@ impl Engine {
     pub fn healthy_peers(&self) -> impl Iterator<Item = &Name> {
         let is_healthy = |(name, peer): &(&Name, &Peer)| {
             let is_able = self.peer_capability(peer).outcome() == Service::AllVips;
-            is_able && peer.reachable && !self.ledger.drained.contains(*name)
+            let can_vote = !matches!(peer.disk, Some(DiskProblem::Stalled(_)));
+            is_able && can_vote && peer.reachable && !self.ledger.drained.contains(*name)
         };
         self.peers.iter().filter(is_healthy).map(|(name, _)| name)
     }

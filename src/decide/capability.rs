@@ -121,7 +121,8 @@ impl Engine {
         }
     }
 
-    /// The access that `peer` has at best, if it shares every problem of ours that EC2 has not disproved since.
+    /// The access that we credit `peer` with. We assume that it shares our problems with EC2, until EC2 has answered it
+    /// more recently.
     fn proven_access(&self, peer: &Peer, doubts: Doubts) -> Access {
         if self.reach.lost_at().is_some_and(|lost| peer.reached <= Some(lost + REPORT_AGE)) {
             return Access::NoTable;
@@ -184,8 +185,8 @@ impl Engine {
     }
 }
 
-/// The service that another member counts for in a comparison with ours. Unknown health on either side proves nothing,
-/// unless our side serves nobody.
+/// The service that we credit the other member with. Its unknown health counts as better only if we serve nobody. While
+/// our own health is in doubt, nobody counts as better.
 fn proven_service(theirs: Service, ours: Service, doubts: Doubts) -> Service {
     let ours_is_in_doubt = doubts.health && matches!(ours, Service::Unknown | Service::Absent);
     let theirs_is_in_doubt = theirs == Service::Unknown && ours != Service::Nothing;

@@ -237,11 +237,20 @@ impl Engine {
             .is_some_and(|h| h.to == self.settings.me && h.term.0.checked_add(1) == Some(term))
     }
 
-    /// Members that a re-elected owner does not hand over to, because they lost the VIP within `policy.min_hold_s`. If
-    /// another member owned the VIP, that member is gone, and a failover does not wait.
+    /// The members to which this leader does not give way, although they may look better.
+    ///
+    /// A re-elected owner skips those that lost the VIP within `policy.min_hold_s`; a failover does not wait for that. A
+    /// member whose turn it is skips the owner that has just failed, because the owner's report may not show why.
     fn excluded_targets(&self, now: Time) -> BTreeSet<&Name> {
-        let is_owner = self.ledger.owner() == Some(&self.settings.me);
-        if is_owner && self.ineligible().is_none() { self.recent_owners(now) } else { BTreeSet::new() }
+        if self.ineligible().is_some() {
+            return BTreeSet::new();
+        }
+        if self.ledger.owner() == Some(&self.settings.me) {
+            return self.recent_owners(now);
+        }
+        let handover = self.ledger.handover.as_ref().filter(|_| self.was_chosen() && !self.serves_nobody());
+        let turn = handover.filter(|handover| Cause::of(&handover.from, &handover.reason) == Cause::Unserved);
+        turn.map(|turn| &turn.from).into_iter().collect()
     }
 
     fn yield_to(

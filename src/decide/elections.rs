@@ -19,8 +19,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// The longest wait for the target of a transfer. The group has no leader meanwhile.
 pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 
-/// How much longer a transfer takes if each sync of its target takes `sync`. The target may still have to
-/// sync a probe, its vote for the leader and the leader's last entry, and then its own vote. One more is to spare.
+/// The extra time for a transfer: up to four syncs on the target (a probe, its vote for the leader, the last entry, its
+/// own vote), plus one as a margin.
 pub(super) fn transfer_delay(sync: Duration) -> Duration {
     if mutant::on(Mutant::WaitForTarget) {
         Duration::ZERO

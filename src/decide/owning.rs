@@ -57,8 +57,10 @@ pub(super) struct Owning {
     /// When the newest attempt on each route ended. A read that began before proves nothing about that route.
     ended: BTreeMap<RouteKey, Time>,
     pub(super) unconfirmed: Unconfirmed,
-    /// Since when some route has led to nobody who serves.
-    pub(super) stranded_since: Option<Time>,
+    /// Since when each stranded route has led to nobody who serves.
+    pub(super) stranded_since: BTreeMap<RouteKey, Time>,
+    /// When EC2 last accepted a swap while others waited for the budget.
+    advanced_at: Option<Time>,
     proposed: Option<Proposed>,
     /// When the newest intent was proposed.
     proposed_at: Time,
@@ -158,7 +160,8 @@ impl Owning {
             in_flight: BTreeSet::new(),
             ended: BTreeMap::new(),
             unconfirmed: Unconfirmed::default(),
-            stranded_since: None,
+            stranded_since: BTreeMap::new(),
+            advanced_at: None,
             proposed: None,
             proposed_at: now.time,
             settled: BTreeSet::new(),
@@ -201,6 +204,11 @@ impl Owning {
     /// The routes whose swap is in flight, or is about to be.
     pub(super) fn routes_under_way(&self) -> impl Iterator<Item = &RouteKey> {
         self.in_flight.iter().chain(self.to_swap.iter().map(|swap| &swap.route))
+    }
+
+    /// Whether swaps wait for EC2's budget, and EC2 has accepted one within `recently`.
+    pub(super) fn is_advancing(&self, now: Time, recently: Duration) -> bool {
+        !self.to_swap.is_empty() && self.advanced_at.is_some_and(|at| now.since(at) < recently)
     }
 
     /// Whether a read that began at `asked` says nothing about `route`, because a swap of it had not ended by then.
@@ -452,6 +460,9 @@ impl Engine {
         o.ended.insert(swap.route.clone(), now.time);
         if matches!(outcome, Outcome::Done { .. }) {
             o.unconfirmed.on_accepted(swap.route.clone());
+            if !o.to_swap.is_empty() {
+                o.advanced_at = Some(now.time);
+            }
         } else {
             o.unconfirmed.on_not_accepted(swap.route.clone());
         }

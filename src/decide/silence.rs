@@ -19,7 +19,7 @@ const SILENT_TIMEOUTS: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Silence {
-    /// Since when this leader has sent appends without getting a lease. During a silence, the end of that silence.
+    /// When the current wait for a lease began. After a silence, the wait begins at its end.
     blocking_since: Option<Time>,
     /// The newest term in which a silence was logged.
     reported: Term,

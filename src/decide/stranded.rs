@@ -102,7 +102,8 @@ impl Engine {
         Service::Nothing
     }
 
-    /// What clients of `vip` get from `name` now. A member that does not report may be dead, so it counts for nothing.
+    /// What clients of `vip` get from `name` now. A member that does not report may be dead, so we assume that it
+    /// serves nobody.
     fn service_of(&self, name: &Name, vip: &Vip) -> Service {
         if *name == self.settings.me {
             return self.own_service(vip);

@@ -14,7 +14,7 @@ use super::leaving::Departure;
 use super::owning::{Owning, READ_LAG};
 use super::stranded::{Stranded, Target};
 use super::{Engine, Peer};
-use crate::model::{Name, Time};
+use crate::model::{Name, RouteKey, Time};
 use crate::mutant::{self, Mutant};
 
 /// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
@@ -44,13 +44,22 @@ struct Outage {
 }
 
 impl Engine {
-    /// Keeps the time since which routes have been stranded, and forgets failed turns once all clients are served.
+    /// Keeps the time since which each route has been stranded. A long move cannot repeat a failed swap before it has
+    /// tried all others, so the clocks start only when it has done that, or makes no progress.
     pub(super) fn time_outage(&self, now: Time, owning: &mut Owning) {
-        let is_served = self.serves_every_route(owning) || self.outage(owning).stranded.is_empty();
-        owning.stranded_since = if is_served { None } else { owning.stranded_since.or(Some(now)) };
+        if self.serves_every_route(owning) {
+            return owning.stranded_since.clear();
+        }
+        let is_advancing = owning.is_advancing(now, STRANDED_LIMIT);
+        let stranded = self.outage(owning).stranded.into_iter();
+        let overdue = stranded.filter(|stranded| !is_advancing || stranded.target == Target::Here);
+        let since = |route: &RouteKey| owning.stranded_since.get(route).copied().unwrap_or(now);
+        owning.stranded_since =
+            overdue.map(|Stranded { route, .. }| (route.clone(), since(&route))).collect();
     }
 
-    /// Every member does this, because any of them may be the owner in the next outage.
+    /// Resets the failed turns once all clients are served. Followers do this too, because any of them may own the VIP
+    /// next.
     pub(super) fn forget_failed_turns(&mut self) {
         if !self.past_owners.has_failed_turns() || self.ledger.is_out_of_sync() {
             return;
@@ -62,18 +71,25 @@ impl Engine {
 
     /// The handover that gives another member its turn, if one is due.
     pub(super) fn next_turn(&self, now: Time, owning: &Owning) -> Option<Departure> {
-        let lasted = now.since(owning.stranded_since?);
-        if lasted < STRANDED_LIMIT || mutant::on(Mutant::Turns) {
+        if owning.stranded_since.is_empty() || mutant::on(Mutant::Turns) {
             return None;
         }
         let mut outage = self.outage(owning);
-        outage.stranded.retain(|stranded| !stranded.may_be_right || lasted >= READ_LAG);
-        let reason = self.why_stranded(outage.stranded.first()?);
+        outage.stranded.retain(|stranded| {
+            let limit = if stranded.may_be_right { READ_LAG } else { STRANDED_LIMIT };
+            owning.stranded_since.get(&stranded.route).is_some_and(|since| now.since(*since) >= limit)
+        });
+        let first = outage.stranded.first()?;
         if let Some(to) = self.next_in_turn(now, &outage) {
-            return Some(Departure { to, filter: TargetFilter::Turn, reason });
+            return Some(Departure { to, filter: TargetFilter::Turn, reason: self.why_stranded(first) });
         }
         let to = self.detour(now, &outage)?;
-        Some(Departure { to, filter: TargetFilter::Voter, reason })
+        let why = format!("it has lost touch with a healthy member, and {to} has not");
+        Some(Departure {
+            to,
+            filter: TargetFilter::Voter,
+            reason: Cause::Unserved.words(&self.settings.me, &why),
+        })
     }
 
     /// A pause holds the VIP with an owner to which the routes lead. So only the routes count that an unfinished move
@@ -116,7 +132,10 @@ impl Engine {
         let would_answer = |stranded: &&Stranded| {
             let is_refused =
                 peer.refused.contains(&stranded.route.vip) && !mutant::on(Mutant::RepairForRefused);
-            service < stranded.service && !is_refused
+            // Unknown health proves nothing against a missing socket, whose path may only be wrong. Version 0.2 also
+            // reports a missing socket as unknown.
+            let is_doubtful = service == Service::Unknown && stranded.service == Service::Absent;
+            service < stranded.service && !is_doubtful && !is_refused
         };
         let answered = outage.stranded.iter().filter(would_answer);
         answered.filter_map(|stranded| self.prospect_for(name, peer, stranded)).min()
@@ -147,10 +166,11 @@ impl Engine {
     /// even if it must not own the VIP itself.
     fn detour(&self, now: Time, outage: &Outage) -> Option<Name> {
         let is_beyond_reach = |name: &Name| self.raft.is_voter(name) && !self.is_present(name);
+        let recent = self.recent_owners(now);
         let leads_further = |name: &Name| {
             let hears_more =
                 self.peers.get(name).is_some_and(|peer| peer.healthy_peers.iter().any(is_beyond_reach));
-            hears_more && self.has_waited(now, name, outage.is_partial)
+            hears_more && !recent.contains(name) && self.has_waited(now, name, outage.is_partial)
         };
         self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
     }

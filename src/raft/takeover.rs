@@ -14,7 +14,7 @@ use crate::clock;
 use crate::decide::LONGEST_TRANSFER;
 use crate::runtime;
 
-/// The pause before each further attempt. With a fast disk the member leads by then, and no attempt follows.
+/// The pause before each further attempt. With a fast disk the term has ended by then, and openraft ignores the repeat.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Gives the request to openraft again until the log is synced. That is as safe as a request that arrives late: openraft

@@ -58,6 +58,9 @@ pub struct Scenario {
 /// Longer than `policy.min_hold_s` and a failed turn together, so that a VIP that goes round is seen.
 pub const SHORT_REST: Duration = Duration::from_secs(16);
 
+/// A VIP that goes round slowly is seen only in a longer time, which few seeds can afford.
+const LONG_REST: Duration = Duration::from_secs(60);
+
 /// With one trouble. An owner may have to wait for `policy.min_hold_s`, and 15 s until it distrusts EC2's answers.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 
@@ -97,7 +100,7 @@ impl Scenario {
             blow,
             served_within,
             recovers: setup.preferred.is_some() || rng.random_range(0..2) == 0,
-            rest: SHORT_REST,
+            rest: if rng.random_range(0..16) == 0 { LONG_REST } else { SHORT_REST },
         }
     }
 }

@@ -21,6 +21,9 @@ use crate::world::{Faults, Plan, Report};
 /// How many seeds a mutant may take to be caught.
 const WITHIN: u64 = 1_000;
 
+/// The same for a race of two milliseconds, which about one seed in a thousand meets.
+const WITHIN_RARE: u64 = 10_000;
+
 /// How many seeds each guard of a pair must hold alone at least, and as many as both out together take.
 const HOLDS_ALONE: u64 = 60;
 
@@ -370,7 +373,8 @@ fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&
     };
     let mut tally = many(known_seed(out[0]), 1, plan, out, After::GoOn);
     if tally.failed.iter().find_map(of_seed).is_none() {
-        tally = many(0, crate::setting("VIPD_SIM_WITHIN").unwrap_or(WITHIN), plan, out, After::StopAt(by));
+        let within = if out == [Mutant::VoteShutsGate] { WITHIN_RARE } else { WITHIN };
+        tally = many(0, crate::setting("VIPD_SIM_WITHIN").unwrap_or(within), plan, out, After::StopAt(by));
     }
     for v in tally.failed.values().flat_map(|r| &r.violations).take(3) {
         println!("    {v:?}");

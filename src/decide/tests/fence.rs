@@ -144,6 +144,7 @@ fn fault_24_after_a_suspension_the_gate_is_shut_whatever_comes_first() {
     w.claimed_by("b", 3, &[]);
     w.run(ms(20));
     w.routes_lead_to("eni-b");
-    w.run(secs(12));
+    // Only a read that must show its own swaps proves that no route leads here.
+    w.run(secs(17));
     assert_eq!(w.told(|e| matches!(e, Effect::RemoveAddress(_))).len(), 1, "as for one that was frozen");
 }

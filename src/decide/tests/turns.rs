@@ -174,6 +174,7 @@ fn an_owner_whose_haproxy_never_started_leaves_for_a_member_that_has_one() {
     let cases = [
         (absent(), Health::Healthy, true),
         (absent(), absent(), false),
+        (absent(), unreadable(), false),
         (unreadable(), Health::Healthy, false),
     ];
     for (ours, theirs, leaves) in cases {
@@ -239,4 +240,72 @@ fn an_owner_without_a_lease_counts_no_repair() {
     w.run(secs(30));
     assert!(!w.told(is_look).is_empty());
     assert_eq!((w.engine.repairs(), w.told(|e| matches!(e, Effect::Propose(_))).len()), (0, 0));
+}
+
+#[test]
+fn a_member_takes_its_turn_although_the_owner_looks_better() {
+    for (cause, takes_it) in [(Cause::Unserved, true), (Cause::Stop, false)] {
+        let mut w = World::with(|s| s.vips.push("fd00:77::10/128".parse().expect("a vip")));
+        w.event(Event::AddressesBlocked(Some("IPv6 is off".into())));
+        w.peer("c", |p| p.reachable = false);
+        w.claimed_by("b", 1, &[]);
+        let reason = cause.words(&name("b"), "refused");
+        w.apply(
+            Term(1),
+            &Command::Handover { from: name("b"), to: name("a"), term: Term(1), reason, at: w.wall() },
+        );
+        w.lead(2);
+        assert_eq!((w.claims(), w.transfers()), if takes_it { (1, vec![]) } else { (0, vec![B]) });
+    }
+}
+
+#[test]
+fn a_leader_reads_the_whole_log_before_it_chooses_the_next_owner() {
+    let mut w = World::with(|s| s.members[0].witness = true);
+    w.claimed_by("b", 1, &[]);
+    w.view.last_index = w.index + 1;
+    w.lead(2);
+    assert!(w.transfers().is_empty());
+    w.hand_over("b", "a", 1);
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn a_long_move_is_not_given_up_for_one_failed_swap() {
+    let tables = (1..=100).map(|n| table(&format!("rtb-{n}"))).collect();
+    let mut w = World::failed_over_with(|s| s.tables = tables);
+    let (swap, permit) = w.air.remove(0);
+    w.finish_one(swap, permit, Outcome::Refused(unavailable()));
+    w.run_by(secs(15), ms(100));
+    assert!(w.transfers().is_empty() && !w.ledger.is_out_of_sync());
+}
+
+#[test]
+fn each_stranded_route_has_its_own_five_seconds() {
+    let mut w = after_failover();
+    w.deny.insert(table("rtb-1"));
+    w.run(secs(60));
+    w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+    w.hands.swap = false;
+    w.until(|w| w.air.iter().any(|(swap, _)| swap.route == route("rtb-2")));
+    let at = w.air.iter().position(|(swap, _)| swap.route == route("rtb-2")).expect("a swap");
+    let (swap, permit) = w.air.remove(at);
+    w.finish_one(swap, permit, Outcome::Refused(unavailable()));
+    w.hands.swap = true;
+    w.run(secs(10));
+    assert!(w.transfers().is_empty());
+}
+
+#[test]
+fn a_detour_does_not_lead_back_to_a_member_that_has_just_made_one() {
+    let mut w = after_failover();
+    w.peer("c", |p| (p.health, p.healthy_peers) = (Health::Unhealthy("down".into()), [name("b")].into()));
+    w.unhealthy();
+    let began = w.now;
+    for due in [5, 15, 35] {
+        w.forget();
+        refuse_swaps(&mut w, &[], secs(60));
+        assert_eq!((w.transfers(), w.cause(), w.now.since(began).as_secs()), (vec![C], Cause::Unserved, due));
+        c_fails_its_turn(&mut w);
+    }
 }

@@ -6,6 +6,7 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use crate::chaos::{self, Act, Schedule};
+use crate::conditions::{Conditions, LastFault, Trouble};
 use crate::disk::DiskWeather;
 use crate::runner::{After, Tally, many};
 use crate::stories::{self, Notice};
@@ -190,4 +191,22 @@ fn fault_45_a_call_executed_up_to_ten_minutes_late_is_repaired_within_r() {
     assert!(tally.faults["EC2 executes late"] >= SEEDS);
     // The story wants one of each run; here once more, summed up.
     assert!(tally.faults["late write turns a route away"] >= SEEDS);
+}
+
+/// The owner of two VIPs loses power, and the two members that are left have `troubles`.
+fn owner_is_lost_beside(troubles: [Trouble; 2]) {
+    let mut conditions = Conditions::none(Plan::default().seats);
+    conditions.setup.vips = 2;
+    (conditions.troubles, conditions.last) = (troubles.into(), LastFault::Power);
+    hold(SEEDS, &Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() });
+}
+
+#[test]
+fn a_member_with_one_address_serves_if_the_member_with_both_has_no_ec2() {
+    owner_is_lost_beside([Trouble::WithoutEc2 { seat: 1 }, Trouble::Ipv6Off { seat: 2 }]);
+}
+
+#[test]
+fn two_members_without_ipv6_still_serve_the_other_vip() {
+    owner_is_lost_beside([0, 1].map(|seat| Trouble::Ipv6Off { seat }));
 }

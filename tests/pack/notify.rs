@@ -149,7 +149,8 @@ fn a_reload_is_told_from_its_beginning_to_its_end() {
         member.signal(Signal::HUP);
         member.wait_for(&format!("RELOADING=1\nMONOTONIC_USEC={}", now / 100));
         member.wait_for("READY=1");
-        assert!(member.log().contains(words), "{}", member.log());
+        // A thread of its own writes the log, so the line may come a moment later.
+        until(words, BOUND, || if member.log().contains(words) { Ok(()) } else { Err(member.log()) });
     }
     member.is_fed();
 }

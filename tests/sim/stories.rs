@@ -354,16 +354,24 @@ impl World {
     /// over meanwhile: one that EC2 does not answer does so after `policy.min_hold_s`, which is as long as that silence.
     /// No founder does so twice, because what is wrong does not change.
     pub async fn until_all_vote(&mut self) -> Result<(), Broken> {
+        self.until_rejoined("an emptied member votes again", Self::all_vote).await
+    }
+
+    async fn until_rejoined(
+        &mut self,
+        property: &'static str,
+        is_done: impl Fn(&Self) -> bool,
+    ) -> Result<(), Broken> {
         let last = true_now() + HEALS_WITHIN * self.around.founders as u32;
         let (mut term, mut end) = (self.around.referee.newest_term(), true_now() + HEALS_WITHIN);
-        while !self.all_vote() {
+        while !is_done(self) {
             let newest = self.around.referee.newest_term();
             if newest > term {
                 (term, end) = (newest, last.min(true_now() + HEALS_WITHIN));
             }
             if true_now() >= end {
                 let words = format!("not within {HEALS_WITHIN:?} of the beginning of term {term}");
-                return Err(("an emptied member votes again", words));
+                return Err((property, words));
             }
             self.pass(true_now() + Duration::from_millis(100)).await;
         }
@@ -385,13 +393,9 @@ impl World {
             return Ok(());
         }
         *self.faults.entry("older copy of a disk").or_default() += 1;
-        let end = true_now() + HEALS_WITHIN;
-        while self.around.referee.directories().get(&seat).copied() == old || !self.all_vote() {
-            if true_now() >= end {
-                return Err(("an older copy of a disk starts over", format!("not within {HEALS_WITHIN:?}")));
-            }
-            self.pass(true_now() + Duration::from_millis(100)).await;
-        }
+        let has_started_over =
+            |w: &Self| w.around.referee.directories().get(&seat).copied() != old && w.all_vote();
+        self.until_rejoined("an older copy of a disk starts over", has_started_over).await?;
         self.whole("after healing route = owner = address").await
     }
 

@@ -157,6 +157,9 @@ impl Engine {
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
+        if self.has_turn() {
+            return None;
+        }
         // A leader of unknown health leaves the VIP to a healthy member, unless the previous owner chose it. A denial is
         // not doubted here, because no DryRun is sent during a move.
         let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
@@ -237,20 +240,18 @@ impl Engine {
             .is_some_and(|h| h.to == self.settings.me && h.term.0.checked_add(1) == Some(term))
     }
 
-    /// The members to which this leader does not give way, although they may look better.
-    ///
-    /// A re-elected owner skips those that lost the VIP within `policy.min_hold_s`; a failover does not wait for that. A
-    /// member whose turn it is skips the owner that has just failed, because the owner's report may not show why.
+    /// Whether the owner has given this member a turn (`turns.rs`). It then claims even if others look better, because
+    /// the owner has weighed what their reports do not show.
+    fn has_turn(&self) -> bool {
+        let is_turn = |handover: &Handover| Cause::of(&handover.from, &handover.reason) == Cause::Unserved;
+        self.was_chosen() && !self.serves_nobody() && self.ledger.handover.as_ref().is_some_and(is_turn)
+    }
+
+    /// Members that a re-elected owner does not hand over to, because they lost the VIP within `policy.min_hold_s`. If
+    /// another member owned the VIP, that member is gone, and a failover does not wait.
     fn excluded_targets(&self, now: Time) -> BTreeSet<&Name> {
-        if self.ineligible().is_some() {
-            return BTreeSet::new();
-        }
-        if self.ledger.owner() == Some(&self.settings.me) {
-            return self.recent_owners(now);
-        }
-        let handover = self.ledger.handover.as_ref().filter(|_| self.was_chosen() && !self.serves_nobody());
-        let turn = handover.filter(|handover| Cause::of(&handover.from, &handover.reason) == Cause::Unserved);
-        turn.map(|turn| &turn.from).into_iter().collect()
+        let is_owner = self.ledger.owner() == Some(&self.settings.me);
+        if is_owner && self.ineligible().is_none() { self.recent_owners(now) } else { BTreeSet::new() }
     }
 
     fn yield_to(

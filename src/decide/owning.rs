@@ -7,7 +7,7 @@ use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
 use super::unconfirmed::{Progress, Unconfirmed};
 use super::{Effect, Engine, Notice, Now, PROPOSAL_WAIT, Stage};
-use crate::ledger::{Claim, Command, Kind, Ledger, Phases, REQUEST_IDS_KEPT};
+use crate::ledger::{Claim, Command, Kind, Phases, REQUEST_IDS_KEPT};
 use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, Verb, create_command};
 use crate::model::{EniId, Epoch, Name, Observed, RouteKey, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
@@ -154,7 +154,7 @@ impl Owning {
             epoch: claim.epoch,
             term: claim.term,
             since: now.time,
-            follows_recent_move: follows_recent_move(&engine.ledger, claim),
+            follows_recent_move: engine.past_owners.earlier_move_within(now.time, MOVE_SHOWS_WITHIN),
             marks: Marks { claimed: now.time, ..marks },
             to_swap: Vec::new(),
             in_flight: BTreeSet::new(),
@@ -278,15 +278,6 @@ impl Owning {
         self.to_swap.drain(..).for_each(|swap| self.unconfirmed.on_not_accepted(swap.route));
         self.proposed = None;
     }
-}
-
-/// Whether the move before the newest one was made shortly before `claim`. This process may have started since, so it goes
-/// by the times in the ledger.
-fn follows_recent_move(ledger: &Ledger, claim: &Claim) -> bool {
-    let earlier = ledger.moves.iter().rev().nth(1);
-    earlier.is_some_and(|earlier| {
-        Duration::from_millis(claim.at.0.saturating_sub(earlier.at.0)) < MOVE_SHOWS_WITHIN
-    })
 }
 
 impl Engine {

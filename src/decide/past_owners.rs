@@ -41,12 +41,18 @@ pub(super) struct PastOwners {
     records: BTreeMap<Name, Record>,
     /// When the present owner got the VIP, if it got it by a failback.
     failback_at: Option<Time>,
+    /// When this process learned of the last two moves, the older one first.
+    moves_learned: [Option<Time>; 2],
 }
 
 impl PastOwners {
     /// Notes the claims that `newer` has and `known` lacks. Claims of terms before `term` are left out: a member that
     /// has just started, or that catches up, does not know when they were made.
     pub(super) fn on_applied(&mut self, now: Time, term: Term, known: &Ledger, newer: &Ledger) {
+        let last_known = known.last_move().map(|moved| moved.epoch);
+        for _ in newer.moves.iter().filter(|moved| Some(moved.epoch) > last_known) {
+            self.moves_learned = [self.moves_learned[1], Some(now)];
+        }
         let (Some(old), Some(new)) = (&known.claim, &newer.claim) else { return };
         if new.epoch <= old.epoch || new.term < term {
             return;
@@ -93,6 +99,12 @@ impl PastOwners {
     /// Forgets the members that have left the group.
     pub(super) fn forget_removed(&mut self, view: &RaftView) {
         self.records.retain(|name, _| view.member(name).is_some());
+    }
+
+    /// Whether the move before the newest one may have been made within `span`. The ledger's times cannot tell, because
+    /// they come from the wall clocks of different hosts.
+    pub(super) fn earlier_move_within(&self, now: Time, span: Duration) -> bool {
+        self.moves_learned[0].is_some_and(|learned| now.since(learned) < span)
     }
 
     /// When each member last lost the VIP.

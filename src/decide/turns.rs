@@ -20,7 +20,8 @@ use crate::mutant::{self, Mutant};
 /// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
 const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
-/// The wait after a failed turn, while no client is served. Another turn then costs nothing.
+/// The wait after a failed turn, while no client is served or the member's prospect is proven. Another turn then costs
+/// nothing, or is worth its cost.
 const RETRY_FREE: Backoff = Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
 
 /// The same while some clients are served, who would be moved, or if the member itself reports that it does not reach
@@ -81,7 +82,9 @@ impl Engine {
         });
         let first = outage.stranded.first()?;
         if let Some(to) = self.next_in_turn(now, &outage) {
-            return Some(Departure { to, filter: TargetFilter::Turn, reason: self.why_stranded(first) });
+            let leads_there = |stranded: &&Stranded| stranded.target == Target::Member(to.clone());
+            let reason = self.why_stranded(outage.stranded.iter().find(leads_there).unwrap_or(first), &to);
+            return Some(Departure { to, filter: TargetFilter::Turn, reason });
         }
         let to = self.detour(now, &outage)?;
         let why = format!("it has lost touch with a healthy member, and {to} has not");
@@ -109,9 +112,9 @@ impl Engine {
         let place = |name: &Name| {
             let peer = self.peers.get(name).filter(|_| !recent.contains(name))?;
             let prospect = self.prospect(name, peer, outage)?;
-            let is_costly = outage.is_partial || peer.cut_off.is_some();
-            let may_try = prospect == Prospect::Proven || self.has_waited(now, name, is_costly);
-            may_try.then(|| (prospect, self.past_owners.failed_turns(name).count))
+            let is_costly = prospect == Prospect::Open && (outage.is_partial || peer.cut_off.is_some());
+            self.has_waited(now, name, is_costly)
+                .then(|| (prospect, self.past_owners.failed_turns(name).count))
         };
         self.best_by(&TargetFilter::Turn, place)
     }
@@ -176,10 +179,14 @@ impl Engine {
     }
 
     /// The reason that the ledger keeps.
-    fn why_stranded(&self, stranded: &Stranded) -> String {
+    fn why_stranded(&self, stranded: &Stranded, to: &Name) -> String {
         let (me, table) = (&self.settings.me, &stranded.route.table);
         if stranded.target == Target::Here {
             return self.why_not_serving();
+        }
+        if stranded.target == Target::Member(to.clone()) {
+            let why = format!("the route in {table} still leads to {to}, which lacks the address");
+            return Cause::Unserved.words(me, &why);
         }
         if let Some(why) = self.denial().filter(|_| self.permissions.is_denied(table)) {
             return Cause::Permission.words(me, &why);

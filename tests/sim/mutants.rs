@@ -351,7 +351,7 @@ fn known_seed(mutant: Mutant) -> u64 {
     }
     match mutant {
         Mutant::Drift => 12,
-        Mutant::VoteShutsGate => 776,
+        Mutant::VoteShutsGate => 828,
         Mutant::Margin => 39,
         Mutant::GrantedLength => 46,
         Mutant::QuarantineCampaign => 18,

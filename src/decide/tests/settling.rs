@@ -137,7 +137,7 @@ fn the_end_of_a_move_is_proposed_until_the_log_has_it_once_a_second() {
 fn fault_36_known_outcomes_are_settled_and_unknown_ones_stay() {
     // b has owned the VIP for long, so no read can be from before that.
     let mut w = World::new();
-    w.claimed_at("b", 1, &[], WallMs(0));
+    w.claimed_long_ago_by("b", 1);
     w.lead(2);
     w.acknowledge();
     w.apply_all();

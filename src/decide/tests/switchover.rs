@@ -213,7 +213,7 @@ fn the_trigger_waits_for_calls_in_the_air_but_not_longer_than_they_may_last() {
 fn swaps_that_were_not_begun_are_dropped() {
     let start = || {
         let mut w = World::new();
-        w.claimed_at("b", 1, &[], WallMs(0));
+        w.claimed_long_ago_by("b", 1);
         w.lead(2);
         w.acknowledge();
         w.apply_all();

@@ -243,11 +243,10 @@ fn an_owner_without_a_lease_counts_no_repair() {
 }
 
 #[test]
-fn a_member_takes_its_turn_although_the_owner_looks_better() {
+fn a_member_takes_its_turn_although_others_look_better() {
     for (cause, takes_it) in [(Cause::Unserved, true), (Cause::Stop, false)] {
         let mut w = World::with(|s| s.vips.push("fd00:77::10/128".parse().expect("a vip")));
         w.event(Event::AddressesBlocked(Some("IPv6 is off".into())));
-        w.peer("c", |p| p.reachable = false);
         w.claimed_by("b", 1, &[]);
         let reason = cause.words(&name("b"), "refused");
         w.apply(
@@ -255,7 +254,7 @@ fn a_member_takes_its_turn_although_the_owner_looks_better() {
             &Command::Handover { from: name("b"), to: name("a"), term: Term(1), reason, at: w.wall() },
         );
         w.lead(2);
-        assert_eq!((w.claims(), w.transfers()), if takes_it { (1, vec![]) } else { (0, vec![B]) });
+        assert_eq!((w.claims(), w.transfers()), if takes_it { (1, vec![]) } else { (0, vec![C]) });
     }
 }
 
@@ -308,4 +307,34 @@ fn a_detour_does_not_lead_back_to_a_member_that_has_just_made_one() {
         assert_eq!((w.transfers(), w.cause(), w.now.since(began).as_secs()), (vec![C], Cause::Unserved, due));
         c_fails_its_turn(&mut w);
     }
+}
+
+#[test]
+fn a_member_that_a_route_leads_to_gets_a_turn_and_waits_if_it_does_not_take_it() {
+    let mut w = after_failover();
+    w.deny.insert(table("rtb-1"));
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), false));
+    w.peer("c", |p| p.reachable = false);
+    // The first wait is `policy.min_hold_s`.
+    for wait in [10, 10, 20, 40] {
+        let began = w.now;
+        while w.transfers().is_empty() && w.now.since(began) < secs(60) {
+            w.run_by(ms(100), ms(100));
+        }
+        assert_eq!((w.transfers(), w.cause()), (vec![B], Cause::Unserved));
+        assert_eq!(w.now.since(began).as_secs(), wait);
+        w.forget();
+        w.lead(w.view.term.0 + 2);
+    }
+}
+
+#[test]
+fn an_old_read_is_distrusted_whatever_the_wall_clocks_say() {
+    let mut w = World::new();
+    w.claimed_at("b", 1, &[], WallMs(0));
+    w.routes_lead_to("eni-a");
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    w.lead(2);
+    refuse_swaps(&mut w, ALL_TABLES, secs(4));
+    assert!(w.claims() == 1 && w.ledger.is_out_of_sync());
 }

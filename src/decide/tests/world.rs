@@ -243,6 +243,12 @@ impl World {
         self.claimed_at(who, term, routes, self.wall())
     }
 
+    /// A claim so old that no read can still show the routes from before it.
+    pub fn claimed_long_ago_by(&mut self, who: &str, term: u64) {
+        self.claimed_by(who, term, &[]);
+        self.now = self.now + secs(60);
+    }
+
     pub fn claimed_at(&mut self, who: &str, term: u64, routes: &[&str], at: WallMs) -> Vec<Effect> {
         let claim = Command::Claim {
             member: name(who),

@@ -116,8 +116,6 @@ pub enum Mutant {
     TakeFromTheOnlyOne,
     /// An owner does not leave for a member that a denied route leads to already.
     RepairByChange,
-    /// An owner leaves for a member whose kernel refuses the VIP that nobody serves.
-    RepairForRefused,
     /// A member that EC2 denies a table leaves for one that it denies nothing, whatever the health of that one.
     YieldToUnknown,
     /// A read of the route tables that takes longer than three attempts is ignored.
@@ -223,7 +221,6 @@ impl Mutant {
         Mutant::SilentLeader,
         Mutant::TakeFromTheOnlyOne,
         Mutant::RepairByChange,
-        Mutant::RepairForRefused,
         Mutant::YieldToUnknown,
         Mutant::WaitForWholeRead,
         Mutant::RelayLimit,

@@ -133,8 +133,7 @@ impl Engine {
             return None;
         }
         let would_answer = |stranded: &&Stranded| {
-            let is_refused =
-                peer.refused.contains(&stranded.route.vip) && !mutant::on(Mutant::RepairForRefused);
+            let is_refused = peer.refused.contains(&stranded.route.vip);
             // Unknown health proves nothing against a missing socket, whose path may only be wrong. Version 0.2 also
             // reports a missing socket as unknown.
             let is_doubtful = service == Service::Unknown && stranded.service == Service::Absent;

@@ -6,7 +6,7 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use crate::chaos::{self, Act, Schedule};
-use crate::conditions::{Conditions, LastFault, Trouble};
+use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
 use crate::disk::DiskWeather;
 use crate::runner::{After, Tally, many};
 use crate::stories::{self, Notice};
@@ -209,4 +209,13 @@ fn a_member_with_one_address_serves_if_the_member_with_both_has_no_ec2() {
 #[test]
 fn two_members_without_ipv6_still_serve_the_other_vip() {
     owner_is_lost_beside([0, 1].map(|seat| Trouble::Ipv6Off { seat }));
+}
+
+#[test]
+fn the_vip_rests_if_nobody_has_ipv6_and_each_member_is_denied_another_table() {
+    let mut conditions = Conditions::none(Plan::default().seats);
+    let troubles_of = |seat| [Trouble::Ipv6Off { seat }, Trouble::Denied { table: seat, seat }];
+    conditions.setup.vips = 2;
+    (conditions.troubles, conditions.known_for) = ((0..3).flat_map(troubles_of).collect(), ALL_KNOWN);
+    hold(SEEDS / 4, &Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() });
 }

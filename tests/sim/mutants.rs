@@ -125,7 +125,6 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::CheckInTurn
         | Mutant::AllOrNothing
         | Mutant::AskAgain => (stories::none, &[SERVED]),
-        Mutant::RepairForRefused => (stories::none, &[AT_REST]),
         Mutant::YieldToUnknown => (stories::none, &[staying::HEALTHY]),
         Mutant::StayInPause => (stories::none, &[staying::PAUSED]),
         Mutant::DoubtOldDenial => (stories::none, &[staying::CORRECTED]),
@@ -263,13 +262,6 @@ fn conditions(mutant: Mutant) -> Option<Conditions> {
             conditions.setup.vips = 2;
             conditions.troubles = vec![Trouble::Ipv6Off { seat: 1 }, Trouble::ClosedPort { seat: 2 }];
             conditions.last = LastFault::Haproxy;
-        }
-        // Nobody has the IPv6 address, and each can change a table that another cannot.
-        Mutant::RepairForRefused => {
-            conditions.setup.vips = 2;
-            let of = |seat| [Trouble::Ipv6Off { seat }, denied(seat, seat)];
-            conditions.troubles = (0..3).flat_map(of).collect();
-            conditions.known_for = ALL_KNOWN;
         }
         Mutant::WaitForWholeRead => conditions.troubles = vec![Trouble::ManyPages],
         _ => return None,

@@ -50,7 +50,7 @@ impl Default for Weather {
 pub enum LinkTrouble {
     /// A round trip takes this long, and up to a quarter more. No heartbeat is that slow.
     Slow(Duration),
-    /// So many of a thousand messages are lost.
+    /// The link loses this many of every thousand messages.
     Lossy(u32),
     Cut,
 }
@@ -228,7 +228,7 @@ impl Wires {
         self.lock().doors.insert(seat, Arc::new(Door { host, port, lifelines }));
     }
 
-    /// Who takes lifelines at `seat`.
+    /// The host that accepts lifelines at `seat`.
     pub(crate) fn door(&self, seat: usize) -> Option<(Host, Lifelines)> {
         self.lock().doors.get(&seat).map(|door| (door.host.clone(), door.lifelines.clone()))
     }
@@ -405,7 +405,7 @@ impl Wire {
     async fn deliver(self: Arc<Self>, delay: Duration, request: Arc<Request>, reply: Option<Reply>) {
         let left = true_now();
         Simulation::sleep(delay).await;
-        // Whoever answers there by now.
+        // Another process may have taken the seat meanwhile.
         let Some(door) = self.wires.lock().doors.get(&self.to).cloned() else { return };
         door.host.clone().spawn(async move {
             let Self { wires, from, to } = &*self;

@@ -56,7 +56,7 @@ struct Executor {
 struct Slot {
     /// `None` while it is polled, and in a free slot.
     task: Option<Task>,
-    /// Of a free slot.
+    /// A free slot keeps its waker for the next task.
     spare_waker: Option<Waker>,
     is_runnable: bool,
     deadline: u64,

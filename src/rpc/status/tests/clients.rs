@@ -27,7 +27,7 @@ impl Scene {
         scene
     }
 
-    /// Reads one table for each target. So much time passes that the lease ends.
+    /// Reads one table for each target. The lease ends meanwhile.
     fn read_routes(&mut self, targets: &[Observed]) {
         let vip = self.config.vip.addresses[0];
         let tables = ["rtb-0a", "rtb-0b"].into_iter().take(targets.len());

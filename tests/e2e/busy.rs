@@ -1,0 +1,1 @@
+//! A HAProxy that is full, or that runs and cannot serve.

@@ -1,0 +1,1 @@
+//! `health.tcp`, and the commands that `vipctl check` runs.

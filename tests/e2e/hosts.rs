@@ -1,0 +1,1 @@
+//! Cloned hosts, and names that do not resolve.

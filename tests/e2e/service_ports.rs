@@ -1,0 +1,1 @@
+//! What `doctor` says about the ports of the service and of vipd.

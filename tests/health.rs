@@ -129,6 +129,7 @@ fn config(socket: Option<&Path>, http: Option<String>) -> HealthConfig {
         fall: 2,
         is_fall_given: false,
         rise: 2,
+        ..defaults().health
     }
 }
 

@@ -39,6 +39,12 @@ pub const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Names this member if one file serves all members. It takes precedence over the file's `member`.
 pub const MEMBER_ENV: &str = "VIPD_MEMBER";
 
+/// The most addresses in `health.tcp`, and the most `[health.checks.NAME]`. Each one costs vipd a connection.
+pub const MAX_CHECKS: usize = 16;
+
+/// The user of `vipd-check@.service`. It may report the results of a check that names no other user.
+pub const CHECK_USER: &str = "vipd-check";
+
 /// What the process was started with, in addition to the file.
 struct Environment {
     /// The value of `VIPD_MEMBER`. An empty one counts as none.
@@ -255,12 +261,41 @@ impl Timing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HealthConfig {
     pub haproxy_socket: Option<PathBuf>,
+    /// Whether the check of `haproxy_socket` also reads whether frontends are open and have a server. Otherwise it
+    /// checks only that the process answers.
+    pub haproxy_serving: bool,
     pub http: Option<String>,
+    /// Each `HOST:PORT` has to accept a connection.
+    pub tcp: Vec<String>,
     pub interval: Duration,
     pub timeout: Duration,
     pub fall: u32,
     /// Whether the file sets `fall`. Then the HTTP check counts a refused connection like any other failure.
     pub is_fall_given: bool,
+    pub rise: u32,
+    /// Sorted by name.
+    pub checks: Vec<ExternalCheck>,
+}
+
+impl HealthConfig {
+    /// Whether any check is configured. Without one, the member always counts as healthy.
+    pub fn has_check(&self) -> bool {
+        self.haproxy_socket.is_some()
+            || self.http.is_some()
+            || !self.tcp.is_empty()
+            || !self.checks.is_empty()
+    }
+}
+
+/// `[health.checks.NAME]`: a command that `vipctl check` runs outside vipd.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExternalCheck {
+    pub name: String,
+    /// The user who may report results, besides root.
+    pub user: String,
+    pub interval: Duration,
+    pub timeout: Duration,
+    pub fall: u32,
     pub rise: u32,
 }
 

@@ -1,7 +1,10 @@
 //! The shape of the file: its tables and keys, and the TOML type of each. Every key is optional here, so that `check`
 //! can report all missing ones at once.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
+use serde::de::{Deserializer, SeqAccess, Visitor};
 use toml::Spanned;
 
 use super::reason::Reason;
@@ -97,11 +100,67 @@ pub(super) struct Raft {
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct Health {
     pub haproxy_socket: Word,
+    pub haproxy_serving: Flag,
     pub http: Word,
+    pub tcp: Option<Spanned<OneOrMany>>,
     pub interval_ms: Number,
     pub timeout_ms: Number,
     pub fall: Number,
     pub rise: Number,
+    #[serde(default)]
+    pub checks: BTreeMap<Spanned<String>, ExternalCheck>,
+}
+
+impl Health {
+    /// The addresses in `tcp`, each with its place in the file.
+    pub fn tcp_addresses(&self) -> Vec<Spanned<String>> {
+        let Some(tcp) = &self.tcp else { return Vec::new() };
+        match tcp.get_ref() {
+            OneOrMany::One(address) => vec![Spanned::new(tcp.span(), address.clone())],
+            OneOrMany::Many(addresses) => addresses.clone(),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table, for instance [health.checks.NAME]")]
+pub(super) struct ExternalCheck {
+    pub interval_ms: Number,
+    pub timeout_ms: Number,
+    pub fall: Number,
+    pub rise: Number,
+    pub user: Word,
+}
+
+/// A string, or an array of strings. serde's `untagged` would lose the places of the array's elements.
+pub(super) enum OneOrMany {
+    One(String),
+    Many(Vec<Spanned<String>>),
+}
+
+impl<'de> Deserialize<'de> for OneOrMany {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(OneOrManyVisitor)
+    }
+}
+
+struct OneOrManyVisitor;
+
+impl<'de> Visitor<'de> for OneOrManyVisitor {
+    type Value = OneOrMany;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("\"HOST:PORT\", or an array of them")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<OneOrMany, E> {
+        Ok(OneOrMany::One(text.to_owned()))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<OneOrMany, A::Error> {
+        let elements = std::iter::from_fn(|| array.next_element().transpose());
+        elements.collect::<Result<_, _>>().map(OneOrMany::Many)
+    }
 }
 
 #[derive(Deserialize)]

@@ -101,6 +101,25 @@ pub enum Reason {
     #[diagnostic(help("write for instance \"info\" or \"info,vipd=debug\""))]
     LogFilter { value: String, source: FilterError },
 
+    // The health checks.
+    #[error("{key} = {value:?} is not a host and a port to connect to")]
+    #[diagnostic(help(
+        "write HOST:PORT, for instance \"127.0.0.1:443\" or \"[::1]:443\"; for a service that listens on all addresses, use 127.0.0.1"
+    ))]
+    NotLocalHostPort { key: &'static str, value: String },
+    #[error("{value:?} is not a name for a check")]
+    #[diagnostic(help("use 1 to 63 letters, digits, _ and -, for instance [health.checks.nginx]"))]
+    CheckName { value: String },
+    #[error("health.checks.NAME.user = {value:?} is not the name of a user")]
+    #[diagnostic(help("name the user that runs vipctl check, or leave the key out for \"vipd-check\""))]
+    CheckUser { value: String },
+    #[error("health.checks needs admin.socket, which is switched off: vipctl check could not report")]
+    #[diagnostic(help("remove socket = \"\" from [admin], or remove the check"))]
+    CheckWithoutSocket,
+    #[error("{key} has more than {max} entries")]
+    #[diagnostic(help("combine several checks in one script, and run it with vipctl check"))]
+    TooManyChecks { key: &'static str, max: usize },
+
     // The group.
     #[error("this member, \"{member}\", is not among [[members]]: {names}")]
     #[diagnostic(help(

@@ -87,7 +87,16 @@ impl Config {
             let note = format!("health.interval_ms + health.timeout_ms x {}", h.fall);
             lines.push(row(name, h.interval + h.timeout * h.fall, &note));
         }
-        if lines.len() == 1 {
+        if !h.tcp.is_empty() {
+            let note = format!("health.interval_ms + health.timeout_ms x {}", h.fall);
+            lines.push(row("TCP check failing", h.interval + h.timeout * h.fall, &note));
+        }
+        for check in &h.checks {
+            let note = format!("{}: at worst, if its command hangs {} times", check.name, check.fall);
+            let worst = check.interval.max(check.timeout) * (check.fall - 1) + check.interval + check.timeout;
+            lines.push(row("external check failing", worst, &note));
+        }
+        if !h.has_check() {
             lines.push(count("no check", "this member always counts as healthy"));
         }
         lines

@@ -14,7 +14,7 @@ impl Config {
         self.warn_of_size(&mut all);
         self.warn_of_zones(&mut all);
         self.warn_of_addresses(&mut all);
-        if self.health.haproxy_socket.is_none() && self.health.http.is_none() {
+        if !self.health.has_check() {
             all.push("no health check: a member whose HAProxy is dead stays owner; set health.haproxy_socket, health.http or both".to_owned());
         }
         if self.tls.insecure {

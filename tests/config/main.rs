@@ -11,6 +11,7 @@ use vipd::config::{Config, ConfigError};
 
 mod accepted;
 mod faults;
+mod health;
 mod iam;
 mod reload;
 mod values;

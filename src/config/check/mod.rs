@@ -16,6 +16,7 @@ pub use values::reachable_address;
 use values::{Checker, host_of};
 
 mod cloud;
+mod health;
 mod timing;
 mod tls;
 mod values;
@@ -53,7 +54,7 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
         cloud::routes(c, raw, vip, aws);
     }
     let timing = timing::timing(c, inner(&raw.raft));
-    let health = timing::health(c, inner(&raw.health));
+    let health = health::health(c, inner(&raw.health), admin_socket.is_some());
     let policy = policy(c, raw);
     let limit = inner(&raw.relay).map_or(&None, |relay| &relay.limit_s);
     // A day: whoever needs longer connections has to drain and wait.
@@ -266,6 +267,8 @@ fn not_on_a_vip(c: &mut Checker, raw: &Raw, vips: &[Vip]) {
         ("metrics.listen", inner(&raw.metrics).and_then(|t| t.listen.as_ref())),
         ("health.http", inner(&raw.health).and_then(|t| t.http.as_ref())),
     ];
+    let tcp = inner(&raw.health).map(super::raw::Health::tcp_addresses).unwrap_or_default();
+    places.extend(tcp.iter().map(|address| ("health.tcp", Some(address))));
     for member in &raw.members {
         places.push(("members.peer", member.get_ref().peer.as_ref()));
         places.push(("members.admin", member.get_ref().admin.as_ref()));

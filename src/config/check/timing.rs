@@ -1,12 +1,12 @@
-//! Checks `[raft]` and `[health]`: the timings, and the inequalities on which the lease rests.
+//! Checks `[raft]`: the timings, and the inequalities on which the lease rests.
 
 use std::time::Duration;
 
 use super::values::Checker;
+use crate::config::Timing;
 use crate::config::raw;
 use crate::config::reason::Reason;
 use crate::config::report::Place;
-use crate::config::{HealthConfig, Timing};
 
 /// Heartbeat, election min and max, in ms.
 type Profile = (u64, u64, u64);
@@ -17,11 +17,6 @@ const BALANCED: Profile = (30, 100, 200);
 /// A minute. The longest election timeout is also the lease, and so the longest silence before a failover and after a
 /// start.
 const MAX_ELECTION_MS: u64 = 60_000;
-
-/// With these a frozen HAProxy is noticed half an interval and two timeouts after it froze, in the median: 400 ms. A
-/// busy HAProxy has 350 ms to answer, which is longer than a stall of 200 ms.
-const INTERVAL_MS: u64 = 100;
-const TIMEOUT_MS: u64 = 175;
 
 /// `None` if one of the inequalities does not hold.
 pub(super) fn timing(c: &mut Checker, raft: Option<&raw::Raft>) -> Option<Timing> {
@@ -94,33 +89,4 @@ fn places(raft: Option<&raw::Raft>) -> Vec<Place> {
     places.extend(raft.election_ms.as_ref().map(|v| (v.span(), "election min and max")));
     places.extend(raft.profile.as_ref().map(|v| (v.span(), "the profile for what is not given")));
     places
-}
-
-pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>) -> HealthConfig {
-    // A minute and a hundred at most. Anything slower or more patient would not be a check.
-    let interval = health.map_or(&None, |h| &h.interval_ms);
-    let interval = c.number("health.interval_ms", interval, INTERVAL_MS, 1..=60_000);
-    let timeout = health.map_or(&None, |h| &h.timeout_ms);
-    let timeout = c.number("health.timeout_ms", timeout, TIMEOUT_MS, 1..=60_000);
-    let given_fall = health.map_or(&None, |h| &h.fall);
-    let fall = c.number("health.fall", given_fall, 2, 1..=100);
-    let rise = c.number("health.rise", health.map_or(&None, |h| &h.rise), 2, 1..=100);
-    let socket = health.and_then(|h| h.haproxy_socket.as_ref());
-    let http = health.and_then(|h| h.http.as_ref());
-    HealthConfig {
-        haproxy_socket: socket.and_then(|v| c.haproxy_socket(v)),
-        http: http.and_then(|v| {
-            c.url(v, &["http://"], |value| Reason::NotUrl {
-                key: "health.http",
-                value,
-                wanted: "a plain http",
-                example: "\"http://127.0.0.1:8404/healthz\"; the check does not speak TLS",
-            })
-        }),
-        interval: Duration::from_millis(interval),
-        timeout: Duration::from_millis(timeout),
-        fall: u32::try_from(fall).unwrap_or(2),
-        is_fall_given: given_fall.is_some(),
-        rise: u32::try_from(rise).unwrap_or(2),
-    }
 }

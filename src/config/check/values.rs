@@ -119,6 +119,16 @@ impl Checker {
         reachable
     }
 
+    /// Like [`host_port`](Self::host_port), for a service of this host.
+    pub fn local_host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
+        let reachable = reachable_address(value.get_ref());
+        if reachable.is_none() {
+            let reason = Reason::NotLocalHostPort { key, value: value.get_ref().clone() };
+            self.refuse(reason, vec![(value.span(), "not HOST:PORT")]);
+        }
+        reachable
+    }
+
     pub fn path(&mut self, key: &'static str, value: &Word) -> Option<PathBuf> {
         let value = value.as_ref()?;
         let text = value.get_ref();

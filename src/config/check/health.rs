@@ -1,0 +1,123 @@
+//! Checks `[health]` and `[health.checks.NAME]`.
+
+use std::time::Duration;
+
+use toml::Spanned;
+
+use super::Unique;
+use super::values::Checker;
+use crate::config::raw;
+use crate::config::reason::Reason;
+use crate::config::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS};
+
+/// With these a frozen HAProxy is noticed half an interval and two timeouts after it froze, in the median: 400 ms. A
+/// busy HAProxy has 350 ms to answer, which is longer than a stall of 200 ms.
+const INTERVAL_MS: u64 = 100;
+const TIMEOUT_MS: u64 = 175;
+
+/// An external check starts a process for each result, which takes far longer than a request on an open connection.
+const EXTERNAL_INTERVAL_MS: u64 = 1000;
+const EXTERNAL_TIMEOUT_MS: u64 = 2000;
+
+/// A day. Scripts that watch a certificate or a disk run seldom.
+const MAX_EXTERNAL_MS: u64 = 86_400_000;
+
+/// `has_socket` tells whether vipd listens on `admin.socket`, where external checks report.
+pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: bool) -> HealthConfig {
+    // A minute at most. Anything slower would not be a check of HAProxy.
+    let interval = health.map_or(&None, |h| &h.interval_ms);
+    let interval = c.number("health.interval_ms", interval, INTERVAL_MS, 1..=60_000);
+    let timeout = health.map_or(&None, |h| &h.timeout_ms);
+    let timeout = c.number("health.timeout_ms", timeout, TIMEOUT_MS, 1..=60_000);
+    let given_fall = health.map_or(&None, |h| &h.fall);
+    let socket = health.and_then(|h| h.haproxy_socket.as_ref());
+    let serving = health.and_then(|h| h.haproxy_serving.as_ref());
+    let http = health.and_then(|h| h.http.as_ref());
+    HealthConfig {
+        haproxy_socket: socket.and_then(|v| c.haproxy_socket(v)),
+        haproxy_serving: serving.is_none_or(|flag| *flag.get_ref()),
+        http: http.and_then(|v| {
+            c.url(v, &["http://"], |value| Reason::NotUrl {
+                key: "health.http",
+                value,
+                wanted: "a plain http",
+                example: "\"http://127.0.0.1:8404/healthz\"; the check does not speak TLS: for https, use \
+                          [health.checks.NAME] and vipctl check -- curl",
+            })
+        }),
+        tcp: health.map(|h| tcp(c, h)).unwrap_or_default(),
+        interval: Duration::from_millis(interval),
+        timeout: Duration::from_millis(timeout),
+        fall: count(c, "health.fall", given_fall),
+        is_fall_given: given_fall.is_some(),
+        rise: count(c, "health.rise", health.map_or(&None, |h| &h.rise)),
+        checks: health.map(|h| external_checks(c, h, has_socket)).unwrap_or_default(),
+    }
+}
+
+/// `rise` or `fall`.
+fn count(c: &mut Checker, key: &'static str, value: &raw::Number) -> u32 {
+    u32::try_from(c.number(key, value, 2, 1..=100)).unwrap_or(2)
+}
+
+fn tcp(c: &mut Checker, health: &raw::Health) -> Vec<String> {
+    let given = health.tcp_addresses();
+    if let Some(tcp) = &health.tcp
+        && given.is_empty()
+    {
+        c.refuse(Reason::Empty { key: "health.tcp" }, vec![(tcp.span(), "empty")]);
+    }
+    refuse_excess(c, "health.tcp", given.iter());
+    let mut unique = Unique::new("the address");
+    let mut addresses = Vec::new();
+    for value in given {
+        if let Some(address) = c.local_host_port("health.tcp", &value) {
+            unique.add(c, address.to_ascii_lowercase(), value.span());
+            addresses.push(address);
+        }
+    }
+    addresses
+}
+
+fn external_checks(c: &mut Checker, health: &raw::Health, has_socket: bool) -> Vec<ExternalCheck> {
+    if let Some(name) = health.checks.keys().next()
+        && !has_socket
+    {
+        c.refuse(Reason::CheckWithoutSocket, vec![(name.span(), "this check")]);
+    }
+    refuse_excess(c, "health.checks", health.checks.keys());
+    health.checks.iter().map(|(name, check)| external_check(c, name, check)).collect()
+}
+
+fn external_check(c: &mut Checker, name: &Spanned<String>, check: &raw::ExternalCheck) -> ExternalCheck {
+    if !is_word(name.get_ref(), 63, &['_', '-']) {
+        c.refuse(Reason::CheckName { value: name.get_ref().clone() }, vec![(name.span(), "this name")]);
+    }
+    if let Some(user) = &check.user
+        && !is_word(user.get_ref(), 32, &['_', '-', '.'])
+    {
+        c.refuse(Reason::CheckUser { value: user.get_ref().clone() }, vec![(user.span(), "this user")]);
+    }
+    // Below 10 ms the checker would do nothing but start processes.
+    let mut time =
+        |key, value, default| Duration::from_millis(c.number(key, value, default, 10..=MAX_EXTERNAL_MS));
+    ExternalCheck {
+        name: name.get_ref().clone(),
+        user: check.user.as_ref().map_or(CHECK_USER, |user| user.get_ref()).to_owned(),
+        interval: time("health.checks.NAME.interval_ms", &check.interval_ms, EXTERNAL_INTERVAL_MS),
+        timeout: time("health.checks.NAME.timeout_ms", &check.timeout_ms, EXTERNAL_TIMEOUT_MS),
+        fall: count(c, "health.checks.NAME.fall", &check.fall),
+        rise: count(c, "health.checks.NAME.rise", &check.rise),
+    }
+}
+
+/// Whether `text` consists of 1 to `max` letters, digits and `signs`.
+fn is_word(text: &str, max: usize, signs: &[char]) -> bool {
+    (1..=max).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(&c))
+}
+
+fn refuse_excess<'a>(c: &mut Checker, key: &'static str, mut all: impl Iterator<Item = &'a Spanned<String>>) {
+    if let Some(excess) = all.nth(MAX_CHECKS) {
+        c.refuse(Reason::TooManyChecks { key, max: MAX_CHECKS }, vec![(excess.span(), "one too many")]);
+    }
+}

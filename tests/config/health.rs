@@ -1,0 +1,76 @@
+//! `health.tcp`, `health.haproxy_serving` and `[health.checks.NAME]`.
+
+use std::time::Duration;
+
+use vipd::config::{ExternalCheck, HealthConfig, MAX_CHECKS};
+
+use super::*;
+
+fn health(table: &str) -> HealthConfig {
+    parse(least_and(table)).unwrap_or_else(|e| panic!("{}", shown(&e))).health
+}
+
+#[test]
+fn tcp_takes_one_address_or_several() {
+    assert_eq!(health("[health]\ntcp = \"127.0.0.1:443\"").tcp, ["127.0.0.1:443"]);
+    assert_eq!(health("[health]\ntcp = [\"[::1]:80\", \"localhost:25\"]").tcp, ["[::1]:80", "localhost:25"]);
+}
+
+#[test]
+fn haproxy_serving_is_on_by_default() {
+    assert!(health("").haproxy_serving);
+    assert!(!health("[health]\nhaproxy_serving = false").haproxy_serving);
+}
+
+#[test]
+fn an_external_check_has_timings_of_its_own() {
+    let slow = "interval_ms = 60000\ntimeout_ms = 120000\nfall = 3\nrise = 1\nuser = \"nagios\"";
+    let checks = health(&format!("[health.checks.chk_Disk-1]\n{slow}\n[health.checks.plain]")).checks;
+    let check = |name: &str, user: &str, interval, timeout, fall, rise| ExternalCheck {
+        name: name.to_owned(),
+        user: user.to_owned(),
+        interval: Duration::from_secs(interval),
+        timeout: Duration::from_secs(timeout),
+        fall,
+        rise,
+    };
+    assert_eq!(
+        checks,
+        [check("chk_Disk-1", "nagios", 60, 120, 3, 1), check("plain", "vipd-check", 1, 2, 2, 2)]
+    );
+}
+
+#[test]
+fn each_kind_of_check_counts_as_a_check() {
+    for (table, line) in [
+        ("[health]\ntcp = \"127.0.0.1:443\"", "TCP check failing"),
+        ("[health.checks.nginx]", "5000 ms   nginx"),
+    ] {
+        let config = parse(least_and(table)).unwrap();
+        assert!(!config.warnings().concat().contains("no health check"), "{table}");
+        let timeline = config.timeline();
+        assert!(timeline.contains(line) && !timeline.contains("no check"), "{timeline}");
+    }
+}
+
+#[test]
+fn a_wrong_check_is_refused_at_its_place() {
+    for (table, marked, words) in [
+        ("[health]\ntcp = \"443\"", "\"443", "127.0.0.1:443"),
+        ("[health]\ntcp = 443", "443", "HOST:PORT"),
+        ("[health]\ntcp = []", "[]", "health.tcp is empty"),
+        ("[health]\ntcp = [\"127.0.0.1:80\", \"0.0.0.0:81\"]", "\"0.0.0.0", "use 127.0.0.1"),
+        ("[health]\ntcp = [\"localhost:80\", \"LOCALHOST:80\"]", "\"LOCAL", "twice"),
+        ("[health]\ntcp = [\"192.168.77.10:443\"]", "\"192.168.77.10:", "is the VIP"),
+        ("[health.checks.\"a/b\"]", "\"a/b", "not a name for a check"),
+        ("[health.checks]\nfall = 333", "333", "[health.checks.NAME]"),
+        ("[health.checks.a]\ncommand = \"true\"", "command", "unknown key command"),
+        ("[health.checks.a]\ninterval_ms = 2", "2\n", "outside 10 to 86400000"),
+        ("[health.checks.a]\nuser = \"a b\"", "\"a b", "not the name of a user"),
+        ("[admin]\nsocket = \"\"\n[health.checks.nginx]", "nginx", "needs admin.socket"),
+    ] {
+        refused_at(&least_and(table), marked, &[words]);
+    }
+    let many: String = (0..=MAX_CHECKS).map(|n| format!("[health.checks.c{n:02}]\n")).collect();
+    refused_at(&least_and(&many), "c16", &["more than 16"]);
+}

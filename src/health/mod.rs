@@ -16,6 +16,7 @@
 mod http;
 mod judge;
 mod socket;
+mod tcp;
 
 #[cfg(any(test, fuzzing))]
 pub use socket::fuzz;
@@ -30,6 +31,7 @@ use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
 use self::judge::{Judge, Probe, Verdict, combine};
 use self::socket::RuntimeSocket;
+use self::tcp::TcpCheck;
 use crate::config::{HealthConfig, InForce};
 use crate::model::Health;
 
@@ -43,6 +45,9 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Health> {
     }
     if let Some(url) = &config.http {
         checks.push(Check::Http(HttpCheck::new(url, config.timeout, config.is_fall_given)));
+    }
+    for address in &config.tcp {
+        checks.push(Check::Tcp(TcpCheck::new(address, config.timeout, config.is_fall_given)));
     }
     let (tx, rx) = watch::channel(Health::NotChecked);
     let tx = Arc::new(tx);
@@ -116,6 +121,7 @@ const BUSY_MAX: Duration = Duration::from_secs(5);
 enum Check {
     Socket(RuntimeSocket),
     Http(HttpCheck),
+    Tcp(TcpCheck),
 }
 
 impl Check {
@@ -123,6 +129,7 @@ impl Check {
         match self {
             Check::Socket(socket) => socket.probe().await,
             Check::Http(http) => http.probe().await,
+            Check::Tcp(tcp) => tcp.probe().await,
         }
     }
 
@@ -131,6 +138,7 @@ impl Check {
         match self {
             Check::Socket(socket) => socket.closed().await,
             Check::Http(http) => http.closed().await,
+            Check::Tcp(_) => std::future::pending().await,
         }
     }
 

@@ -1,0 +1,56 @@
+//! The TCP check: one connection, on which nothing is sent.
+//!
+//! The kernel accepts connections for a frozen process too. So this check shows that a port is open, and no more.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::AGAIN_AFTER;
+use super::judge::Probe;
+
+pub(super) struct TcpCheck {
+    /// `HOST:PORT`
+    address: String,
+    timeout: Duration,
+    /// Whether a refused connection is one failure among `health.fall`, because the configuration sets `fall`.
+    /// Otherwise it is proof of death.
+    counts_each: bool,
+}
+
+impl TcpCheck {
+    pub(super) fn new(address: &str, timeout: Duration, counts_each: bool) -> Self {
+        Self { address: address.to_owned(), timeout, counts_each }
+    }
+
+    pub(super) async fn probe(&self) -> Probe {
+        let reason = |what: String| format!("tcp check {}: {what}", self.address);
+        match timeout(self.timeout, self.connect()).await {
+            Ok(Ok(_closed_at_once)) => Probe::Passed,
+            Ok(Err(error)) if self.proves_death(&error) => {
+                Probe::Refused(reason(format!("connecting failed: {error}")))
+            }
+            Ok(Err(error)) => Probe::Failed(reason(format!("connecting failed: {error}"))),
+            Err(_elapsed) => {
+                Probe::Failed(reason(format!("no connection within {} ms", self.timeout.as_millis())))
+            }
+        }
+    }
+
+    /// Tries again at once if nobody listens, because a reload may leave such a moment.
+    async fn connect(&self) -> io::Result<TcpStream> {
+        for pause in AGAIN_AFTER {
+            match TcpStream::connect(&self.address).await {
+                Err(error) if self.proves_death(&error) => sleep(pause).await,
+                connected => return connected,
+            }
+        }
+        TcpStream::connect(&self.address).await
+    }
+
+    fn proves_death(&self, error: &io::Error) -> bool {
+        error.kind() == ErrorKind::ConnectionRefused && !self.counts_each
+    }
+}

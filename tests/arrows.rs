@@ -22,7 +22,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("service", &[]),
     ("net", &["model", "decide"]),
     ("vpc", &["model", "decide", "config", "clock", "mutant", "tls"]),
-    ("health", &["model", "config"]),
+    ("health", &["model", "config", "conn", "log_limit"]),
     ("tls", &["model", "config", "clock"]),
     (
         "raft",

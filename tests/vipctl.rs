@@ -14,6 +14,8 @@ use vipd::proto::{Member, Move, Right, Route, Status, TransferLeaderResponse};
 
 #[path = "vipctl/certs.rs"]
 mod certs;
+#[path = "vipctl/check.rs"]
+mod check;
 #[path = "vipctl/doctor.rs"]
 mod doctor;
 #[path = "vipctl/fake.rs"]
@@ -547,12 +549,15 @@ async fn every_verb_has_an_example_and_says_what_its_arguments_are() {
         "certs issue",
         "certs revoke",
         "certs show",
+        "check",
         "follow",
         "import",
         "completion",
     ];
     // What reaches a member is tested against one that does not answer, verb by verb.
-    let alone = |verb: &&&str| verb.starts_with("certs") || ["follow", "import", "completion"].contains(verb);
+    let alone = |verb: &&&str| {
+        verb.starts_with("certs") || ["check", "follow", "import", "completion"].contains(verb)
+    };
     let to_a_member: Vec<&str> = verbs.iter().filter(|verb| !alone(verb)).copied().collect();
     let tested = TO_A_MEMBER.map(|words| words[..if words[0] == "member" { 2 } else { 1 }].join(" "));
     assert_eq!(tested.to_vec(), to_a_member);

@@ -289,7 +289,7 @@ async fn run(
         Addresses::open(&config.vip.interface, config.vip.addresses.clone(), config.vip.lifetime_s).await?;
     let loops = LoopGuard::set(config.vip.addresses.clone());
     let (in_force, in_force_rx) = watch::channel(InForce::new(Arc::clone(&config)));
-    let health = health::follow(in_force_rx.clone());
+    let health = health::external::serve(in_force_rx.clone(), health::follow(in_force_rx.clone()))?;
     let (stamp, stamp_rx) = watch::channel(Stamp::default());
     let waits = starting.waits();
     let doctor = Arc::new(Doctor {

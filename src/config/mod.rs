@@ -27,7 +27,7 @@ mod report;
 mod timeline;
 mod warnings;
 
-pub use check::{key_exposure, reachable_address, region_of_zone};
+pub use check::{check_socket_beside, key_exposure, reachable_address, region_of_zone};
 pub use filter::{FilterError, log_filter};
 pub use reason::Reason;
 pub use reload::InForce;
@@ -126,6 +126,11 @@ impl Config {
             priority: USUAL_PRIORITY,
             witness: false,
         })
+    }
+
+    /// The socket on which checkers report. `None` without `admin.socket`, or if its path leaves no room.
+    pub fn check_socket(&self) -> Option<PathBuf> {
+        self.admin_socket.as_deref().and_then(check_socket_beside)
     }
 
     /// Whether this member votes and never owns the VIP.

@@ -113,8 +113,10 @@ pub enum Reason {
     #[error("health.checks.NAME.user = {value:?} is not the name of a user")]
     #[diagnostic(help("name the user that runs vipctl check, or leave the key out for \"vipd-check\""))]
     CheckUser { value: String },
-    #[error("health.checks needs admin.socket, which is switched off: vipctl check could not report")]
-    #[diagnostic(help("remove socket = \"\" from [admin], or remove the check"))]
+    #[error(
+        "health.checks needs admin.socket, with a path of at most 101 bytes: vipctl check reports beside it"
+    )]
+    #[diagnostic(help("give admin.socket a short path, or leave that key out"))]
     CheckWithoutSocket,
     #[error("{key} has more than {max} entries")]
     #[diagnostic(help("combine several checks in one script, and run it with vipctl check"))]

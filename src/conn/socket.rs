@@ -89,33 +89,69 @@ impl SocketAuthenticator {
     /// Creates the socket at `path` with mode 0660 for the group. Replaces one that an earlier process left behind.
     pub fn listen(&self, path: &Path, group: Option<&str>) -> Result<UnixListener, SocketError> {
         let failed = |source| SocketError::Listen { path: path.to_owned(), source };
-        if let Some(dir) = path.parent() {
-            std::fs::create_dir_all(dir).map_err(failed)?;
-        }
-        match std::fs::symlink_metadata(path) {
-            Ok(found) if found.file_type().is_socket() => {
-                if is_in_use(path) {
-                    return Err(SocketError::InUse(path.to_owned()));
-                }
-                std::fs::remove_file(path).map_err(failed)?;
-            }
-            Ok(_) => return Err(SocketError::NoSocket(path.to_owned())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(failed(error)),
-        }
-        // With this umask, only vipd's own user may open the socket until its group and mode are set. A umask
-        // applies to the whole process, so files that other threads create meanwhile get fewer permissions,
-        // never more. The owner's x bit is not masked. Without it, another thread could not enter a directory
-        // that it creates meanwhile. On a socket, the bit grants nothing.
-        let before = umask(Mode::RWXG | Mode::RWXO);
-        let bound = UnixListener::bind(path);
-        umask(before);
-        let listener = bound.map_err(failed)?;
+        let listener = bind(path)?;
         if let (Some(gid), Some(group)) = (self.group, group) {
             set_group(path, gid, group)?;
         }
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660)).map_err(failed)?;
         Ok(listener)
+    }
+}
+
+/// Creates a socket that every user may open. The caller has to authorize each connection.
+pub(crate) fn listen_for_everybody(path: &Path) -> Result<UnixListener, SocketError> {
+    let listener = bind(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
+        .map_err(|source| SocketError::Listen { path: path.to_owned(), source })?;
+    Ok(listener)
+}
+
+/// Creates a socket that only vipd's own user may open. Replaces one that an earlier process left behind.
+fn bind(path: &Path) -> Result<UnixListener, SocketError> {
+    let failed = |source| SocketError::Listen { path: path.to_owned(), source };
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir).map_err(failed)?;
+    }
+    match std::fs::symlink_metadata(path) {
+        Ok(found) if found.file_type().is_socket() => {
+            if is_in_use(path) {
+                return Err(SocketError::InUse(path.to_owned()));
+            }
+            std::fs::remove_file(path).map_err(failed)?;
+        }
+        Ok(_) => return Err(SocketError::NoSocket(path.to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(failed(error)),
+    }
+    // With this umask, only vipd's own user may open the socket until its group and mode are set. A umask
+    // applies to the whole process, so files that other threads create meanwhile get fewer permissions,
+    // never more. The owner's x bit is not masked. Without it, another thread could not enter a directory
+    // that it creates meanwhile. On a socket, the bit grants nothing.
+    let before = umask(Mode::RWXG | Mode::RWXO);
+    let bound = UnixListener::bind(path);
+    umask(before);
+    bound.map_err(failed)
+}
+
+/// Looks up users, with limits on the time and the threads that this takes.
+#[derive(Debug)]
+pub(crate) struct UserDatabase(Arc<Semaphore>);
+
+impl Default for UserDatabase {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(LOOKUPS_MAX)))
+    }
+}
+
+impl UserDatabase {
+    /// Whether `user`, a name or a number, stands for `uid`. False if the database does not answer in time.
+    pub(crate) async fn has_uid(&self, user: &str, uid: u32) -> bool {
+        if let Ok(number) = user.parse::<u32>() {
+            return number == uid;
+        }
+        let name = user.to_owned();
+        let lookup = move || matches!(User::from_name(&name), Ok(Some(user)) if user.uid.as_raw() == uid);
+        is_confirmed(&self.0, LOOKUP_DEADLINE, lookup).await
     }
 }
 

@@ -11,8 +11,10 @@
 //! ```
 //!
 //! A check makes one probe, once, with a deadline. Its judge counts the results and gives the verdict, without a clock
-//! or IO. Each check runs by itself, so one that hangs does not delay the other.
+//! or IO. Each check runs by itself, so one that hangs does not delay the other. [`external`] adds the checks
+//! that run outside vipd.
 
+pub mod external;
 mod http;
 mod judge;
 mod socket;

@@ -71,6 +71,9 @@ fn a_wrong_check_is_refused_at_its_place() {
     ] {
         refused_at(&least_and(table), marked, &[words]);
     }
+    let long = format!("[admin]\nsocket = \"/{}\"\n", "s".repeat(101));
+    assert_eq!(parse(least_and(&long)).unwrap().check_socket(), None);
+    refused_at(&least_and(&format!("{long}[health.checks.nginx]")), "nginx", &["at most 101 bytes"]);
     let many: String = (0..=MAX_CHECKS).map(|n| format!("[health.checks.c{n:02}]\n")).collect();
     refused_at(&least_and(&many), "c16", &["more than 16"]);
 }

@@ -35,7 +35,7 @@ impl Lab {
         });
     }
 
-    fn configure(&self, sets: &[&str]) {
+    pub fn configure(&self, sets: &[&str]) {
         let sets = sets.iter().flat_map(|s| ["--set", s]);
         self.ok(&["config"].into_iter().chain(sets).collect::<Vec<_>>());
     }

@@ -6,6 +6,7 @@
 //! ```
 
 mod certs;
+mod check;
 mod client;
 mod completion;
 mod doctor;
@@ -130,6 +131,7 @@ enum Verb {
     IamPolicy(iam_policy::Arguments),
     InService(in_service::Arguments),
     Member(member::Arguments),
+    Check(check::Arguments),
     Follow(follow::Arguments),
     Import(import::Arguments),
     Completion(completion::Arguments),
@@ -180,6 +182,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
         Verb::IamPolicy(arguments) => iam_policy::run(&cli.global, arguments).await,
         Verb::InService(arguments) => in_service::run(&client()?, output, &arguments).await,
         Verb::Member(arguments) => member::run(&client()?, output, arguments).await,
+        Verb::Check(arguments) => check::run(&cli.global, arguments).await,
         Verb::Follow(arguments) => follow::run(&client()?, output, arguments).await,
         Verb::Import(arguments) => import::run(&arguments, output),
         Verb::Completion(arguments) => completion::run(&arguments),

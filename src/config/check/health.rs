@@ -22,7 +22,7 @@ const EXTERNAL_TIMEOUT_MS: u64 = 2000;
 /// A day. Scripts that watch a certificate or a disk run seldom.
 const MAX_EXTERNAL_MS: u64 = 86_400_000;
 
-/// `has_socket` tells whether vipd listens on `admin.socket`, where external checks report.
+/// `has_socket` tells whether vipd has a socket on which checkers can report.
 pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: bool) -> HealthConfig {
     // A minute at most. Anything slower would not be a check of HAProxy.
     let interval = health.map_or(&None, |h| &h.interval_ms);

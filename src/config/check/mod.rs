@@ -12,8 +12,8 @@ use super::{Config, Environment, Host, MEMBER_ENV, Member, OnQuorumLoss, Policy}
 use crate::model::{Name, USUAL_PRIORITY, Vip};
 pub use cloud::region_of_zone;
 pub use tls::key_exposure;
-pub use values::reachable_address;
 use values::{Checker, host_of};
+pub use values::{check_socket_beside, reachable_address};
 
 mod cloud;
 mod health;
@@ -54,7 +54,8 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
         cloud::routes(c, raw, vip, aws);
     }
     let timing = timing::timing(c, inner(&raw.raft));
-    let health = health::health(c, inner(&raw.health), admin_socket.is_some());
+    let check_socket = admin_socket.as_deref().and_then(check_socket_beside);
+    let health = health::health(c, inner(&raw.health), check_socket.is_some());
     let policy = policy(c, raw);
     let limit = inner(&raw.relay).map_or(&None, |relay| &relay.limit_s);
     // A day: whoever needs longer connections has to drain and wait.

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Range, RangeInclusive};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use toml::Spanned;
@@ -195,6 +195,11 @@ impl Checker {
         self.refuse(refusal(text.clone()), vec![(value.span(), "this URL")]);
         None
     }
+}
+
+/// The checkers' socket that belongs to the operators' socket `admin`. `None` if its path would be too long.
+pub fn check_socket_beside(admin: &Path) -> Option<PathBuf> {
+    Some(admin.with_added_extension("check")).filter(|path| path.as_os_str().len() <= MAX_SOCKET_PATH_BYTES)
 }
 
 /// The path of a Unix socket without the prefix that HAProxy (`unix@`) or vipctl (`unix:`) writes before it.

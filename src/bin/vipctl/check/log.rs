@@ -1,0 +1,86 @@
+//! Prints a line when the check begins to pass or to fail, and when vipd cannot be reached.
+//!
+//! A thread does the writing. If the journal stalls, lines are dropped, because a checker that waited would make its
+//! member unhealthy.
+
+use std::sync::mpsc::{SyncSender, sync_channel};
+
+use serde::Serialize;
+use vipd::health::external::protocol::Outcome;
+
+use crate::error::{Error, Kind};
+use crate::{Output, render};
+
+/// How many lines may wait for the thread. A check that flaps fills this within a minute.
+const QUEUE_MAX: usize = 64;
+
+pub struct Log {
+    output: Output,
+    lines: SyncSender<Line>,
+    /// What the newest line has said.
+    state: Option<State>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Passing,
+    Failing,
+    Disconnected,
+}
+
+enum Line {
+    Stdout(String),
+    Stderr(String),
+}
+
+/// A change of the outcome as JSON.
+#[derive(Serialize)]
+struct Change<'a> {
+    name: &'a str,
+    passed: bool,
+    reason: &'a str,
+}
+
+impl Log {
+    pub fn start(output: Output) -> Result<Self, Error> {
+        let (lines, queue) = sync_channel(QUEUE_MAX);
+        let write = move || {
+            for line in queue {
+                match line {
+                    Line::Stdout(text) => render::say_last(&text),
+                    Line::Stderr(text) => render::complain(&text),
+                }
+            }
+        };
+        match std::thread::Builder::new().spawn(write) {
+            Ok(_) => Ok(Self { output, lines, state: None }),
+            Err(error) => {
+                Err(Error::new(Kind::Failed, format!("cannot start a thread: {error}"), "try again"))
+            }
+        }
+    }
+
+    pub fn outcome(&mut self, name: &str, outcome: &Outcome) {
+        let (state, reason) = match outcome {
+            Outcome::Passed => (State::Passing, ""),
+            Outcome::Failed { reason } | Outcome::TimedOut { reason } => (State::Failing, reason.as_str()),
+        };
+        let passed = state == State::Passing;
+        let text = match self.output {
+            Output::Table if passed => format!("check {name} passes\n"),
+            Output::Table => format!("check {name} fails: {reason}\n"),
+            Output::Json => render::json_line(&Change { name, passed, reason }).unwrap_or_default(),
+        };
+        self.print_change(state, Line::Stdout(text));
+    }
+
+    pub fn outage(&mut self, error: &Error) {
+        self.print_change(State::Disconnected, Line::Stderr(error.in_words()));
+    }
+
+    fn print_change(&mut self, state: State, line: Line) {
+        if self.state.replace(state) != Some(state) {
+            let _ = self.lines.try_send(line);
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Accepts checkers, and decides who may report: root, and the user that the check names.
+//!
+//! Everybody may connect to the socket, so a check's user needs no group that would also open the operators' socket.
+//! The kernel identifies the user (SO_PEERCRED, unix(7)).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use super::protocol::{Connection, Hello, Refusal, Request, printable};
+use crate::config::{ExternalCheck, InForce};
+use crate::conn::accept;
+use crate::conn::socket::UserDatabase;
+use crate::log_limit::Refusals;
+
+/// How many connections may wait for admission. When another one arrives, the oldest is closed. Admitted checkers do
+/// not count, so strangers cannot displace them.
+const UNADMITTED_MAX: usize = 64;
+
+/// How long a checker may take to name its check. It does so at once.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A checker that may report for the check `name`.
+pub(super) struct Checker {
+    pub name: String,
+    /// The check's `user` at the time of the admission.
+    pub admitted_for: String,
+    /// The process, for messages.
+    pub process: String,
+    pub connection: Connection,
+}
+
+/// Passes the admitted checkers to `admitted`. Never returns.
+pub(super) async fn run(
+    listener: UnixListener,
+    config: watch::Receiver<InForce>,
+    admitted: mpsc::Sender<Checker>,
+) {
+    let admission = Arc::new(Admission {
+        config,
+        admitted,
+        users: UserDatabase::default(),
+        refusals: Refusals::default(),
+    });
+    let mut waiting: VecDeque<AbortHandle> = VecDeque::new();
+    loop {
+        let (stream, _) = accept::next("checkers' socket", || listener.accept()).await;
+        waiting.retain(|task| !task.is_finished());
+        if waiting.len() >= UNADMITTED_MAX
+            && let Some(oldest) = waiting.pop_front()
+        {
+            oldest.abort();
+        }
+        waiting.push_back(tokio::spawn(Arc::clone(&admission).greet(stream)).abort_handle());
+    }
+}
+
+struct Admission {
+    config: watch::Receiver<InForce>,
+    admitted: mpsc::Sender<Checker>,
+    users: UserDatabase,
+    refusals: Refusals,
+}
+
+impl Admission {
+    async fn greet(self: Arc<Self>, stream: UnixStream) {
+        let Ok(peer) = stream.peer_cred() else { return };
+        // The id is 0 if the process is in another PID namespace.
+        let pid = peer.pid().filter(|pid| *pid > 0);
+        let process = pid.map_or_else(|| "a process".to_owned(), |pid| format!("process {pid}"));
+        let mut connection = Connection::new(stream);
+        let Ok(Ok(hello)) = timeout(HELLO_TIMEOUT, connection.receive::<Hello>()).await else { return };
+        match self.authorize(hello.name.as_deref(), peer.uid()).await {
+            Ok(ExternalCheck { name, user, .. }) => {
+                let _ = self.admitted.send(Checker { name, admitted_for: user, process, connection }).await;
+            }
+            Err(refusal) => {
+                self.refusals.log(&process, format_args!("a checker is refused: {}", refusal.cause));
+                let _ = connection.send(&Request::Refuse(refusal)).await;
+            }
+        }
+    }
+
+    async fn authorize(&self, name: Option<&str>, uid: u32) -> Result<ExternalCheck, Refusal> {
+        let check = find(&self.config.borrow().config.health.checks, name)?;
+        if uid == 0 || self.users.has_uid(&check.user, uid).await {
+            return Ok(check);
+        }
+        let ExternalCheck { name, user, .. } = check;
+        Err(Refusal {
+            is_wrong_name: false,
+            cause: format!(
+                "uid {uid} may not report for the check {name}: that is for root and the user {user}"
+            ),
+            next: format!(
+                "run vipctl check as {user}, or set user in [health.checks.{name}] and reload vipd"
+            ),
+        })
+    }
+}
+
+fn find(checks: &[ExternalCheck], name: Option<&str>) -> Result<ExternalCheck, Refusal> {
+    let found = match (name, checks) {
+        (Some(name), _) => checks.iter().find(|check| check.name == name),
+        (None, [only]) => Some(only),
+        (None, _) => None,
+    };
+    found.cloned().ok_or_else(|| {
+        let names = checks.iter().map(|check| check.name.as_str()).collect::<Vec<_>>().join(", ");
+        let name = name.map(printable);
+        let add =
+            format!("add [health.checks.{}] to vipd.toml and reload vipd", name.as_deref().unwrap_or("NAME"));
+        let (cause, next) = match name {
+            _ if checks.is_empty() => ("vipd has no external check".to_owned(), add),
+            Some(name) => {
+                (format!("vipd has no check {name}, only {names}"), format!("correct --name, or {add}"))
+            }
+            None => (format!("vipd has several checks: {names}"), "choose one with --name".to_owned()),
+        };
+        Refusal { is_wrong_name: true, cause, next }
+    })
+}

@@ -1,0 +1,100 @@
+//! External checks: commands that a checker (`vipctl check`) runs outside vipd (docs/decisions/0057).
+//!
+//! ```text
+//!   checker --socket--> listener --Checker--> Monitor (one for each check) --Health--+
+//!                                                                                    +--worst--> driver
+//!   vipd's own checks -------------------------------------------------------Health--+
+//! ```
+//!
+//! An external check is a further condition, and never evidence that HAProxy works: a script that passes does not
+//! outweigh a runtime socket that is missing or silent.
+
+mod listener;
+mod monitor;
+pub mod protocol;
+
+use std::collections::BTreeMap;
+
+use tokio::sync::{mpsc, watch};
+
+use self::listener::Checker;
+use self::monitor::{MonitorHandle, Verdicts};
+use crate::config::{ExternalCheck, InForce, MAX_CHECKS};
+use crate::conn::socket::{SocketError, listen_for_everybody};
+use crate::model::Health;
+
+/// Serves the checkers, and returns the member's health: `own`, the result of vipd's own checks, together with the
+/// verdicts of the external ones. Follows the newest configuration, until the last receiver is dropped.
+///
+/// # Errors
+/// The checkers' socket cannot be created.
+pub fn serve(
+    mut config: watch::Receiver<InForce>,
+    mut own: watch::Receiver<Health>,
+) -> Result<watch::Receiver<Health>, SocketError> {
+    let Some(path) = config.borrow().config.check_socket() else { return Ok(own) };
+    let (admitted, mut checkers) = mpsc::channel(MAX_CHECKS);
+    let listener = tokio::spawn(listener::run(listen_for_everybody(&path)?, config.clone(), admitted));
+    let (verdicts_tx, mut verdicts) = watch::channel(Verdicts::new());
+    let mut monitors = Monitors { handles: BTreeMap::new(), verdicts: verdicts_tx };
+    monitors.configure(&config.borrow_and_update().config.health.checks);
+    let (tx, rx) = watch::channel(worst(&own.borrow_and_update(), &verdicts.borrow_and_update()));
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                // The configuration comes before a checker, who may have been admitted for a check that is new in it.
+                biased;
+                () = tx.closed() => return listener.abort(),
+                Ok(()) = own.changed() => {}
+                Ok(()) = verdicts.changed() => {}
+                Ok(()) = config.changed() => monitors.configure(&config.borrow_and_update().config.health.checks),
+                Some(checker) = checkers.recv() => monitors.attach(checker),
+            }
+            let health = worst(&own.borrow_and_update(), &verdicts.borrow_and_update());
+            tx.send_if_modified(|shown| std::mem::replace(shown, health.clone()) != health);
+        }
+    });
+    Ok(rx)
+}
+
+/// The member is unhealthy if any check says so, and healthy only if every external check has passed.
+fn worst(own: &Health, external: &Verdicts) -> Health {
+    let all = || std::iter::once(own).chain(external.values());
+    let failures: Vec<&str> = all()
+        .filter_map(|health| if let Health::Unhealthy(why) = health { Some(&**why) } else { None })
+        .collect();
+    if !failures.is_empty() {
+        return Health::Unhealthy(failures.join("; "));
+    }
+    match all().find(|health| !matches!(health, Health::Healthy | Health::NotChecked)) {
+        Some(doubt) => doubt.clone(),
+        None if external.is_empty() => own.clone(),
+        None => Health::Healthy,
+    }
+}
+
+/// The monitors of the configured checks. A check keeps its monitor, and so its verdict and its checker, across reloads.
+struct Monitors {
+    handles: BTreeMap<String, MonitorHandle>,
+    verdicts: watch::Sender<Verdicts>,
+}
+
+impl Monitors {
+    fn configure(&mut self, checks: &[ExternalCheck]) {
+        self.handles.retain(|name, _| checks.iter().any(|check| check.name == *name));
+        self.verdicts.send_modify(|all| all.retain(|name, _| self.handles.contains_key(name)));
+        for check in checks {
+            self.handles
+                .entry(check.name.clone())
+                .and_modify(|monitor| monitor.configure(check))
+                .or_insert_with(|| MonitorHandle::spawn(check.clone(), self.verdicts.clone()));
+        }
+    }
+
+    /// If the check has been removed meanwhile, the checker is disconnected. It is told why when it connects again.
+    fn attach(&self, checker: Checker) {
+        if let Some(monitor) = self.handles.get(&checker.name) {
+            monitor.attach(checker);
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! Monitors one external check: asks its checker for a run in each interval, and turns the outcomes into a verdict.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::listener::Checker;
+use super::protocol::{Outcome, Refusal, Request, printable};
+use crate::config::ExternalCheck;
+use crate::health::judge::{Judge, Probe};
+use crate::model::Health;
+
+/// How long a check may be without a checker before it fails. A restart of the checker or of vipd takes less.
+const CHECKER_GRACE: Duration = Duration::from_secs(5);
+
+/// How long after the command's timeout its outcome may arrive. After that the checker itself hangs.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many checkers may wait for the monitor. It takes each one at once, and a further one connects again.
+const ARRIVALS_MAX: usize = 4;
+
+/// The verdict of each check, by its name.
+pub(super) type Verdicts = BTreeMap<String, Health>;
+
+/// A running monitor. Dropping the handle stops the monitor and disconnects its checker.
+pub(super) struct MonitorHandle {
+    check: watch::Sender<ExternalCheck>,
+    arrivals: mpsc::Sender<Checker>,
+    task: JoinHandle<()>,
+}
+
+impl MonitorHandle {
+    /// Adds the check to `verdicts`, as unknown until its first result.
+    pub(super) fn spawn(check: ExternalCheck, verdicts: watch::Sender<Verdicts>) -> Self {
+        let unknown = Health::Unknown(reason(&check, "no result yet"));
+        verdicts.send_modify(|all| drop(all.insert(check.name.clone(), unknown)));
+        let (check_tx, check_rx) = watch::channel(check.clone());
+        let (arrivals, arrivals_rx) = mpsc::channel(ARRIVALS_MAX);
+        let monitor =
+            Monitor { check, verdicts, judge: None, session: None, missing_since: Some(Instant::now()) };
+        Self { check: check_tx, arrivals, task: tokio::spawn(monitor.run(check_rx, arrivals_rx)) }
+    }
+
+    pub(super) fn configure(&self, check: &ExternalCheck) {
+        self.check.send_if_modified(|old| std::mem::replace(old, check.clone()) != *check);
+    }
+
+    pub(super) fn attach(&self, checker: Checker) {
+        let _ = self.arrivals.try_send(checker);
+    }
+}
+
+impl Drop for MonitorHandle {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Monitor {
+    check: ExternalCheck,
+    verdicts: watch::Sender<Verdicts>,
+    /// `None` until the first result.
+    judge: Option<Judge>,
+    session: Option<Session>,
+    /// When the last checker that reported went away. Only an outcome resets this, not a new connection, so a checker
+    /// that crashes in every run counts as missing. `None` once the check has failed for it.
+    missing_since: Option<Instant>,
+}
+
+/// The connected checker.
+struct Session {
+    checker: Checker,
+    /// When the newest run began.
+    started: Instant,
+    /// When its outcome has to be here. `None` between two runs.
+    deadline: Option<Instant>,
+}
+
+impl Monitor {
+    async fn run(mut self, mut check: watch::Receiver<ExternalCheck>, mut arrivals: mpsc::Receiver<Checker>) {
+        loop {
+            let wake_at = self.wake_at();
+            tokio::select! {
+                // An outcome that has arrived is not late, even if vipd itself was stalled. And a checker that has
+                // exited must not keep its successor out.
+                biased;
+                received = receive(&mut self.session) => self.on_received(received),
+                Ok(()) = check.changed() => self.on_reload(check.borrow_and_update().clone()),
+                Some(checker) = arrivals.recv() => self.on_arrival(checker).await,
+                () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => self.on_timer().await,
+            }
+            self.publish();
+        }
+    }
+
+    fn wake_at(&self) -> Option<Instant> {
+        match &self.session {
+            Some(session) => Some(session.deadline.unwrap_or(session.started + self.check.interval)),
+            None => self.missing_since.map(|since| since + CHECKER_GRACE),
+        }
+    }
+
+    async fn on_timer(&mut self) {
+        match self.session.take() {
+            Some(Session { checker, deadline: None, .. }) => self.start_run(checker).await,
+            Some(Session { checker, deadline: Some(_), .. }) => {
+                self.note(self.failure(&format!("its checker ({}) sent no result in time", checker.process)));
+                self.disconnect();
+            }
+            None => {
+                self.missing_since = None;
+                let name = &self.check.name;
+                self.decide(&self.failure(&format!(
+                    "no checker reports; start it with systemctl enable --now vipd-check@{name}, or see journalctl -u \
+                     vipd-check@{name}"
+                )));
+            }
+        }
+    }
+
+    fn on_received(&mut self, received: io::Result<Outcome>) {
+        let was_running = self.session.as_mut().and_then(|session| session.deadline.take()).is_some();
+        match received {
+            Ok(outcome) if was_running => {
+                self.missing_since = None;
+                self.note(match outcome {
+                    Outcome::Passed => Probe::Passed,
+                    Outcome::Failed { reason } | Outcome::TimedOut { reason } => {
+                        self.failure(&printable(&reason))
+                    }
+                });
+            }
+            Ok(_) | Err(_) => self.disconnect(),
+        }
+    }
+
+    async fn on_arrival(&mut self, mut checker: Checker) {
+        if let Some(Session { checker: first, .. }) = &self.session {
+            let name = &self.check.name;
+            let refusal = Request::Refuse(Refusal {
+                is_wrong_name: false,
+                cause: format!("the check {name} already has a checker: {}", first.process),
+                next: format!(
+                    "stop that one first (systemctl stop vipd-check@{name}), or choose another --name"
+                ),
+            });
+            let _ = timeout(REPORT_TIMEOUT, checker.connection.send(&refusal)).await;
+        } else if checker.admitted_for == self.check.user {
+            self.start_run(checker).await;
+        }
+    }
+
+    /// Keeps the verdict, so that a reload by itself moves nothing.
+    fn on_reload(&mut self, check: ExternalCheck) {
+        let old = std::mem::replace(&mut self.check, check);
+        if old.user != self.check.user {
+            // The checker connects again, and is authorized against the new user.
+            self.disconnect();
+        }
+        match self.judge.as_ref().map(Judge::verdict) {
+            Some(Health::Unhealthy(why)) => self.decide(&Probe::Failed(why)),
+            Some(_) => self.decide(&Probe::Passed),
+            None => {}
+        }
+    }
+
+    async fn start_run(&mut self, mut checker: Checker) {
+        let timeout_ms = u64::try_from(self.check.timeout.as_millis()).unwrap_or(u64::MAX);
+        let request = Request::Run { name: self.check.name.clone(), timeout_ms };
+        // The socket has room for the request, unless the checker has never read the earlier ones.
+        if let Ok(Ok(())) = timeout(REPORT_TIMEOUT, checker.connection.send(&request)).await {
+            let started = Instant::now();
+            let deadline = Some(started + self.check.timeout + REPORT_TIMEOUT);
+            self.session = Some(Session { checker, started, deadline });
+        } else {
+            self.disconnect();
+        }
+    }
+
+    fn disconnect(&mut self) {
+        self.session = None;
+        self.missing_since.get_or_insert_with(Instant::now);
+    }
+
+    /// The first result decides alone, as in keepalived. Otherwise a restart of vipd would hide a failing check for
+    /// `fall` intervals.
+    fn note(&mut self, probe: Probe) {
+        match &mut self.judge {
+            Some(judge) => judge.note(probe),
+            None => self.decide(&probe),
+        }
+    }
+
+    /// Makes `probe` the verdict, whatever `rise` and `fall` are.
+    fn decide(&mut self, probe: &Probe) {
+        let mut judge = Judge::new(self.check.rise, self.check.fall);
+        (0..self.check.fall).for_each(|_| judge.note(probe.clone()));
+        self.judge = Some(judge);
+    }
+
+    fn failure(&self, what: &str) -> Probe {
+        Probe::Failed(reason(&self.check, what))
+    }
+
+    fn publish(&self) {
+        let Some(verdict) = self.judge.as_ref().map(Judge::verdict) else { return };
+        self.verdicts.send_if_modified(|all| {
+            all.get_mut(&self.check.name)
+                .is_some_and(|shown| std::mem::replace(shown, verdict.clone()) != verdict)
+        });
+    }
+}
+
+/// Never returns without a checker. Cancel-safe.
+async fn receive(session: &mut Option<Session>) -> io::Result<Outcome> {
+    match session {
+        Some(session) => session.checker.connection.receive().await,
+        None => pending().await,
+    }
+}
+
+fn reason(check: &ExternalCheck, what: &str) -> String {
+    format!("external check {}: {what}", check.name)
+}

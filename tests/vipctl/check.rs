@@ -1,0 +1,334 @@
+//! `vipctl check` against vipd's side of the external checks, which runs inside the test.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use tokio::process::{Child, Command};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use vipd::config::{Config, InForce};
+use vipd::health::external::protocol::{Connection, Hello, Outcome, Request};
+use vipd::health::external::serve;
+use vipd::model::Health;
+
+const BOUND: Duration = Duration::from_secs(30);
+
+/// A check that runs often, and whose command has all the time that a loaded machine needs.
+const QUICK: &str = "a = { interval_ms = 20, timeout_ms = 20000, fall = 1, rise = 1 }";
+
+/// The users `nobody` and `daemon`, as Debian numbers them.
+const NOBODY: u32 = 65534;
+const DAEMON: u32 = 1;
+
+struct Member {
+    dir: tempfile::TempDir,
+    config: watch::Sender<InForce>,
+    /// The result of vipd's own checks.
+    own: watch::Sender<Health>,
+    health: watch::Receiver<Health>,
+}
+
+fn in_force(dir: &tempfile::TempDir, checks: &str) -> InForce {
+    let text = format!(
+        "cluster = \"edge\"\nmember = \"az-a\"\npeer.listen = \"127.0.0.1:7400\"\nadmin.socket = \"{}/admin.sock\"\n\
+         vip.addresses = [\"192.168.77.10/32\"]\naws.route_tables = [\"rtb-0a\"]\ntls.insecure = true\n\
+         [[members]]\nname = \"az-a\"\npeer = \"127.0.0.1:7400\"\n[health.checks]\n{checks}\n",
+        dir.path().display()
+    );
+    InForce::new(Arc::new(Config::parse(text.as_bytes(), "test", None).unwrap()))
+}
+
+impl Member {
+    /// `checks` are the lines of `[health.checks]`.
+    fn start(checks: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        let config = watch::Sender::new(in_force(&dir, checks));
+        let own = watch::Sender::new(Health::NotChecked);
+        let health = serve(config.subscribe(), own.subscribe()).unwrap();
+        Self { dir, config, own, health }
+    }
+
+    fn reload(&self, checks: &str) {
+        self.config.send_replace(in_force(&self.dir, checks));
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// `vipctl check ARGUMENTS` as the user `uid`, in the member's directory.
+    fn checker_as(&self, uid: u32, arguments: &[&str]) -> Child {
+        let mut command = Command::new("setpriv");
+        command.args([format!("--reuid={uid}"), format!("--regid={uid}"), "--clear-groups".into()]);
+        command.arg(env!("CARGO_BIN_EXE_vipctl")).arg("check");
+        command.arg(format!("--endpoint=unix:{}", self.path("admin.sock").display())).args(arguments);
+        command.current_dir(self.dir.path()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command.kill_on_drop(true).spawn().unwrap()
+    }
+
+    fn checker(&self, script: &str) -> Child {
+        self.checker_as(0, &["--", "sh", "-c", script])
+    }
+
+    /// A connection on which the test itself plays the checker.
+    async fn connect(&self) -> Connection {
+        let mut connection =
+            Connection::new(UnixStream::connect(self.path("admin.sock.check")).await.unwrap());
+        connection.send(&Hello { name: None }).await.unwrap();
+        connection
+    }
+
+    async fn becomes(&mut self, is: impl Fn(&Health) -> bool) -> Health {
+        let seen = timeout(BOUND, self.health.wait_for(is)).await.map(|seen| seen.unwrap().clone());
+        seen.unwrap_or_else(|_| panic!("the health is still {:?}", *self.health.borrow()))
+    }
+
+    async fn healthy(&mut self) {
+        self.becomes(|health| *health == Health::Healthy).await;
+    }
+
+    async fn fails_with(&mut self, words: &str) -> Health {
+        self.becomes(|health| matches!(health, Health::Unhealthy(why) if why.contains(words))).await
+    }
+
+    /// Waits until a command has written a whole line into the file, and returns the line.
+    async fn line_in(&self, file: &str) -> String {
+        let read = || std::fs::read_to_string(self.path(file)).unwrap_or_default();
+        until(file, || read().contains('\n')).await;
+        read().lines().next().unwrap().to_owned()
+    }
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let wait = async {
+        while !holds() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(BOUND, wait).await.expect(what);
+}
+
+/// A zombie counts as dead, because the test's container may have nobody who reaps it.
+async fn dies(pid: &str) {
+    let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat"));
+    until("the process dies", || !stat().is_ok_and(|stat| !stat.contains(") Z "))).await;
+}
+
+fn signal(checker: &Child, signal: Signal) {
+    kill_process(Pid::from_raw(checker.id().unwrap().cast_signed()).unwrap(), signal).unwrap();
+}
+
+async fn exits(checker: Child, code: i32, words: &str) {
+    let output = timeout(BOUND, checker.wait_with_output()).await.unwrap().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(code) && said.contains(words), "{}: {said}", output.status);
+}
+
+/// Waits for the next request to run the command, and returns its timeout in milliseconds.
+async fn requested(connection: &mut Connection) -> u64 {
+    match timeout(BOUND, connection.receive()).await.unwrap().unwrap() {
+        Request::Run { timeout_ms, .. } => timeout_ms,
+        Request::Refuse(refusal) => panic!("{refusal:?}"),
+    }
+}
+
+/// Sends an outcome, and waits for the next request. vipd has counted the outcome by then.
+async fn report(connection: &mut Connection, outcome: Outcome) -> u64 {
+    connection.send(&outcome).await.unwrap();
+    requested(connection).await
+}
+
+#[tokio::test]
+async fn the_exit_code_decides_and_the_first_line_explains() {
+    let mut member = Member::start(QUICK);
+    let _checker = member.checker(
+        r"test -e down || exit 0; printf '\n disk\033[2J full\342\200\256\377\n' >&2; yes | head -c 1000000; exit 3",
+    );
+    member.healthy().await;
+    std::fs::write(member.path("down"), "").unwrap();
+    let why = "external check a: the command failed (exit status: 3): disk [2J full \u{fffd}";
+    assert_eq!(member.fails_with("").await, Health::Unhealthy(why.to_owned()));
+    std::fs::remove_file(member.path("down")).unwrap();
+    member.healthy().await;
+}
+
+#[tokio::test]
+async fn a_timeout_kills_the_whole_process_group() {
+    let mut member = Member::start("a = { timeout_ms = 500 }");
+    let _checker = member.checker("trap '' TERM; sleep 600 & echo $! >>child; wait");
+    member.fails_with("killed after 500 ms").await;
+    dies(&member.line_in("child").await).await;
+}
+
+#[tokio::test]
+async fn a_background_process_neither_delays_nor_outlives_a_run() {
+    let mut member = Member::start("a = { timeout_ms = 600000 }");
+    let _checker = member.checker("sleep 600 & echo $! >>child");
+    member.healthy().await;
+    dies(&member.line_in("child").await).await;
+}
+
+#[tokio::test]
+async fn a_restart_of_the_checker_is_no_failure() {
+    let mut member = Member::start(QUICK);
+    let first = member.checker("test -e hang || exit 0; echo $$ >pid; exec sleep 600");
+    member.healthy().await;
+    std::fs::write(member.path("hang"), "").unwrap();
+    let command = member.line_in("pid").await;
+    signal(&first, Signal::TERM);
+    exits(first, 0, "").await;
+    dies(&command).await;
+    let mut second = member.connect().await;
+    requested(&mut second).await;
+    report(&mut second, Outcome::Passed).await;
+    assert!(!member.health.has_changed().unwrap(), "{:?}", *member.health.borrow());
+}
+
+#[tokio::test]
+async fn a_checker_that_never_starts_is_a_failure() {
+    let mut member = Member::start("a = { interval_ms = 600000, fall = 100 }");
+    member.own.send_replace(Health::Healthy);
+    assert!(member.becomes(|_| true).await.is_unknown());
+    member.fails_with("no checker reports; start it with systemctl enable --now vipd-check@a").await;
+}
+
+#[tokio::test]
+async fn a_checker_that_dies_is_a_failure() {
+    let mut member = Member::start("a = { interval_ms = 600000, timeout_ms = 20000, fall = 100 }");
+    let checker = member.checker("true");
+    member.healthy().await;
+    signal(&checker, Signal::KILL);
+    member.fails_with("no checker reports").await;
+}
+
+#[tokio::test]
+async fn a_checker_that_crashes_in_every_run_is_a_failure() {
+    let member = Member::start(QUICK);
+    let crash_loop = async {
+        while !member.health.borrow().is_unhealthy() {
+            requested(&mut member.connect().await).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(BOUND, crash_loop).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_checker_that_hangs_is_a_failure_until_it_continues() {
+    let mut member = Member::start("a = { interval_ms = 20, timeout_ms = 1000, fall = 1, rise = 1 }");
+    let checker = member.checker("true");
+    member.healthy().await;
+    signal(&checker, Signal::STOP);
+    member.fails_with("sent no result in time").await;
+    signal(&checker, Signal::CONT);
+    member.healthy().await;
+}
+
+#[tokio::test]
+async fn rise_and_fall_count_results_and_a_reload_keeps_the_verdict() {
+    let mut member = Member::start("a = { interval_ms = 10, timeout_ms = 20000, fall = 3, rise = 2 }");
+    let mut checker = member.connect().await;
+    assert_eq!(requested(&mut checker).await, 20000);
+    let failed = || Outcome::Failed { reason: format!("no\n{}", "x".repeat(1000)) };
+    let unhealthy = Health::Unhealthy(format!("external check a: no {}", "x".repeat(197)));
+    // The first result decides alone.
+    let (up, down) = (&Health::Healthy, &unhealthy);
+    for (passes, expected) in
+        [(false, down), (true, down), (true, up), (false, up), (false, up), (false, down)]
+    {
+        report(&mut checker, if passes { Outcome::Passed } else { failed() }).await;
+        assert_eq!(*member.health.borrow_and_update(), *expected);
+    }
+    member.reload("a = { interval_ms = 10, timeout_ms = 21000, fall = 50, rise = 3 }");
+    assert_eq!(report(&mut checker, failed()).await, 21000);
+    for _ in 0..2 {
+        report(&mut checker, Outcome::Passed).await;
+    }
+    assert!(!member.health.has_changed().unwrap(), "{:?}", *member.health.borrow());
+    report(&mut checker, Outcome::Passed).await;
+    assert_eq!(*member.health.borrow(), Health::Healthy);
+}
+
+#[tokio::test]
+async fn a_passing_command_does_not_outweigh_haproxy() {
+    let mut member = Member::start(QUICK);
+    let _checker = member.checker("true");
+    member.healthy().await;
+    for own in [Health::Absent("no socket".to_owned()), Health::Unhealthy("frozen".to_owned())] {
+        member.own.send_replace(own.clone());
+        member.becomes(|health| *health == own).await;
+    }
+}
+
+#[tokio::test]
+async fn only_root_and_the_checks_user_may_report() {
+    assert!(rustix::process::geteuid().is_root(), "this test changes users: run it as root");
+    let of = |user: &str| format!("a = {{ timeout_ms = 20000, rise = 1, user = \"{user}\" }}");
+    let mut member = Member::start(&of("nobody"));
+    let refused = |uid| format!("uid {uid} may not report for the check a");
+    exits(member.checker_as(DAEMON, &["--", "true"]), 4, &refused(DAEMON)).await;
+    let checker = member.checker_as(NOBODY, &["--", "true"]);
+    member.healthy().await;
+    // A reload also applies to a checker that is connected.
+    member.reload(&of("1"));
+    exits(checker, 4, &refused(NOBODY)).await;
+    let _checker = member.checker_as(DAEMON, &["--", "false"]);
+    member.fails_with("exit status: 1").await;
+    std::fs::set_permissions(member.dir.path(), std::fs::Permissions::from_mode(0o700)).unwrap();
+    exits(member.checker_as(NOBODY, &["--", "true"]), 5, "enter the socket's directory").await;
+}
+
+#[tokio::test]
+async fn wrong_use_is_named() {
+    let mut member = Member::start("");
+    exits(member.checker("true"), 2, "add [health.checks.NAME] to vipd.toml").await;
+    member.reload(QUICK);
+    let first = member.checker("true");
+    member.healthy().await;
+    exits(member.checker("true"), 4, &format!("already has a checker: process {}", first.id().unwrap()))
+        .await;
+    member.reload(&format!("{QUICK}\nb = {{}}"));
+    for (arguments, words) in [
+        (&["--", "true"][..], "several checks: a, b"),
+        (&["--name", "c", "--", "true"], "no check c, only a, b"),
+        (&["--name", "b", "--", "/no/such"], "\"/no/such\" is not a program"),
+        (&["--name", "b", "--", "pidof nginx"], "sh -c"),
+        (&["--endpoint", "http://127.0.0.1:9", "--", "true"], "one member on this host"),
+    ] {
+        exits(member.checker_as(0, arguments), 2, words).await;
+    }
+    // The first checker stays with its check, although it has named none and only another one is left.
+    member.reload("b = {}");
+    exits(first, 2, "no check a, only b").await;
+    member.reload("");
+    member.becomes(|health| *health == Health::NotChecked).await;
+}
+
+#[tokio::test]
+async fn idle_and_garbled_connections_do_not_disturb_a_checker() {
+    let member = Member::start(QUICK);
+    let mut checker = member.connect().await;
+    requested(&mut checker).await;
+    let connect = async || UnixStream::connect(member.path("admin.sock.check")).await.unwrap();
+    // Both limits apply well before the five seconds in which a connection has to name its check.
+    let is_closed = async |stream: &mut UnixStream| {
+        matches!(timeout(Duration::from_secs(4), stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
+    };
+    let mut endless = connect().await;
+    endless.write_all(&[b' '; 4096]).await.unwrap();
+    assert!(is_closed(&mut endless).await);
+    let mut idle = Vec::new();
+    for _ in 0..=64 {
+        idle.push(connect().await);
+    }
+    assert!(is_closed(&mut idle[0]).await);
+    report(&mut checker, Outcome::Passed).await;
+    assert_eq!(*member.health.borrow(), Health::Healthy);
+}

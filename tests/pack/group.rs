@@ -86,7 +86,7 @@ fn the_group_of_the_socket_takes_the_drop_in_that_the_documents_name() {
         holds(of("/run/vipd/admin.sock").status.success(), || booted.journal())
     });
     assert_eq!(text(&of("/run/vipd/admin.sock").stdout).trim(), "660 vipd-ops");
-    assert_eq!(text(&of("/run/vipd").stdout).trim(), "750 vipd-ops");
+    assert_eq!(text(&of("/run/vipd").stdout).trim(), "751 vipd-ops");
     // The rest of it is as it was.
     assert_eq!(booted.show(UNIT, "DynamicUser"), "yes");
     assert_eq!(text(&of("/var/lib/private/vipd").stdout).split(' ').next(), Some("700"));

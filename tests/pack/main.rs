@@ -10,6 +10,7 @@
 //!   others    what is made of it: the .rpm, and the archive with an installer
 //!   groups    several groups on one host
 //!   follow    scripts that run when the VIP comes or goes
+//!   check     the unit that runs an external health check
 //!   programs  what the programs need of their system
 //!   walk      three such hosts in the lab's VPC, by the steps of docs/OPERATIONS.md alone
 //!   boot      another in the place of a lost one, by the script that Auto Scaling's hosts boot with
@@ -23,6 +24,7 @@
 
 mod boot;
 mod booted;
+mod check;
 mod files;
 mod follow;
 mod group;

@@ -230,7 +230,7 @@ fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
     assert_eq!((owner_of("status"), owner_of("mem")), (0, 0));
     assert_eq!(booted.ok(&["stat", "-Lc", "%a", "/var/lib/vipd"]).trim(), "700");
     let modes = booted.ok(&["stat", "-Lc", "%a", "/var/lib/vipd/data", "/run/vipd", "/run/vipd/admin.sock"]);
-    assert_eq!(modes.split_whitespace().collect::<Vec<_>>(), ["700", "750", "660"]);
+    assert_eq!(modes.split_whitespace().collect::<Vec<_>>(), ["700", "751", "660"]);
     // A /tmp of its own, and nothing in it.
     let own = booted.ok(&["sh", "-c", "ls -d /tmp/systemd-private-*-vipd.service-*/tmp"]);
     assert_eq!(booted.ok(&["ls", "-A", own.trim()]), "", "{own}");

@@ -1,0 +1,60 @@
+//! The unit `vipd-check@NAME`.
+
+use serde_json::Value;
+
+use crate::booted::Booted;
+use crate::package::configured;
+use crate::tools::{BOUND, holds, text, until};
+
+const UNIT: &str = "vipd-check@host-1.service";
+
+/// Passes only if the sandbox shows the host's processes and files, and gives the script no privilege.
+const SCRIPT: &str = r#"#!/bin/sh
+fail() { echo "$1"; exit 1; }
+pidof vipd >/dev/null && pgrep -x vipd >/dev/null || fail "no process is visible"
+rm "$(mktemp)" || fail "no temporary file"
+[ "$(id -Gn)" = vipd-check ] || fail "in other groups"
+grep -q '^CapBnd:.0*$' /proc/self/status || fail "has capabilities"
+[ -e /etc/vipd/member.key ] && [ ! -r /etc/vipd/member.key ] || fail "reads the key"
+vipctl status >/dev/null 2>&1
+[ $? = 5 ] || fail "opens the operators' socket"
+[ ! -e /tmp/maintenance ] || fail "in maintenance as $(id -un)"
+"#;
+
+fn health_becomes(booted: &Booted, health: &str, words: &str) {
+    until(&format!("the member is {health}"), BOUND + BOUND, || {
+        let output = booted.run(&["vipctl", "-o", "json", "status"]);
+        let status: Value = serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stderr))?;
+        let member = &status["members"][0];
+        let is_so = member["health"] == health && member["health_reason"].to_string().contains(words);
+        holds(is_so, || format!("{member}\n{}", booted.journal()))
+    });
+}
+
+#[test]
+fn a_check_sees_the_host_and_has_no_privilege() {
+    let booted = configured("[health.checks.host-1]\ninterval_ms = 200\ntimeout_ms = 10000\n");
+    booted.put("/etc/vipd/member.key", b"a key");
+    booted.put("/etc/vipd/checks/host-1", SCRIPT.as_bytes());
+    booted.ok(&[
+        "sh",
+        "-ec",
+        "cd /etc/vipd; chgrp vipd-tls member.key; chmod 640 member.key; chmod 755 checks/*",
+    ]);
+    booted.ok(&["systemd-analyze", "verify", "--man=no", UNIT]);
+    booted.ok(&["systemctl", "enable", "--now", UNIT]);
+    booted.ok(&["systemctl", "start", "vipd.service"]);
+    health_becomes(&booted, "healthy", "");
+    booted.ok(&["touch", "/tmp/maintenance"]);
+    health_becomes(&booted, "unhealthy", "in maintenance as vipd-check");
+
+    // The same checker finds vipd again, although systemd has replaced the socket's directory.
+    booted.ok(&["rm", "/tmp/maintenance"]);
+    booted.ok(&["systemctl", "restart", "vipd.service"]);
+    health_becomes(&booted, "healthy", "");
+    assert_eq!(booted.show(UNIT, "NRestarts"), "0");
+
+    booted.ok(&["dpkg", "--remove", "vipd"]);
+    assert_eq!(booted.show(UNIT, "ActiveState"), "inactive");
+    booted.ok(&["test", "!", "-L", &format!("/etc/systemd/system/multi-user.target.wants/{UNIT}")]);
+}

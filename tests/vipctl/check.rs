@@ -1,5 +1,7 @@
 //! `vipctl check` against vipd's side of the external checks, which runs inside the test.
 
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "tests")]
+
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -9,6 +9,15 @@ use vipd::config::Config;
 
 use super::*;
 
+#[path = "import/checks.rs"]
+mod checks;
+#[path = "import/hosts.rs"]
+mod hosts;
+#[path = "import/notify.rs"]
+mod notify;
+#[path = "import/property.rs"]
+mod property;
+
 /// Two hosts on AWS, as a user may have them.
 const ON_AWS: &str = r#"! Configuration File for keepalived
 global_defs {
@@ -62,6 +71,44 @@ async fn import(dir: &TempDir, file: &str, more: &[&str]) -> Value {
     json(&output)
 }
 
+/// The result of importing a text.
+struct Imported {
+    dir: TempDir,
+    report: Value,
+}
+
+impl Imported {
+    /// Imports the text for the host `here`.
+    async fn from(text: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let report = import(&dir, &put(&dir, "keepalived.conf", text), &["--config-id", "here"]).await;
+        Self { dir, report }
+    }
+
+    fn pages(&self) -> Vec<String> {
+        let files = self.report["files"].as_array().unwrap();
+        files.iter().map(|file| std::fs::read_to_string(file["path"].as_str().unwrap()).unwrap()).collect()
+    }
+
+    /// Returns the first group's configuration, once its marks are filled in.
+    fn config(&self) -> Config {
+        checked(&filled_in(&self.pages()[0])).unwrap()
+    }
+
+    /// Returns each entry of the report that covers the line, as `what: why`.
+    fn listed(&self, line: usize) -> Vec<String> {
+        let line = u64::try_from(line).unwrap();
+        let covers =
+            |l: &&Value| (l["line"].as_u64().unwrap()..=l["last_line"].as_u64().unwrap()).contains(&line);
+        let entries = self.report["left_out"].as_array().unwrap().iter().filter(covers);
+        entries.map(|l| format!("{}: {}", l["what"].as_str().unwrap(), l["why"].as_str().unwrap())).collect()
+    }
+
+    fn says(&self, line: usize, words: &str) -> bool {
+        self.listed(line).iter().any(|entry| entry.contains(words))
+    }
+}
+
 fn written(dir: &TempDir, path: &str) -> String {
     std::fs::read_to_string(dir.path().join("out").join(path)).unwrap()
 }
@@ -69,13 +116,17 @@ fn written(dir: &TempDir, path: &str) -> String {
 /// Fills in each mark as its comment says.
 fn filled_in(page: &str) -> String {
     let mut hosts = 0;
+    let first = page.split("\nname = ").nth(1).unwrap().split_whitespace().next().unwrap();
+    let member = format!("member = {}", if page.contains("name = \"FILL IN") { "\"host-1\"" } else { first });
     let fill = |line: &str| {
         if line.starts_with("name = \"FILL IN\"") {
             hosts += 1;
             return format!("name = \"host-{hosts}\"");
         }
         let host = format!("10.0.9.{hosts}:7400");
-        line.replace("member = \"FILL IN\"", "member = \"host-1\"")
+        line.replace("member = \"FILL IN\"", &member)
+            .replace("priority = \"FILL IN\"", "priority = 1000")
+            .replace("haproxy_socket = \"FILL IN\"", "haproxy_socket = \"/run/haproxy/admin.sock\"")
             .replace("listen = \"FILL IN\"", "listen = \"10.0.9.1:7400\"")
             .replace("peer = \"FILL IN\"", &format!("peer = \"{host}\""))
             .replace("route_tables = [\"FILL IN\"]", "route_tables = [\"rtb-0a1b2c3d\"]")
@@ -93,14 +144,14 @@ fn checked(text: &str) -> Result<Config, String> {
 }
 
 #[tokio::test]
-async fn a_configuration_of_two_hosts_on_aws_lacks_a_third_host_alone() {
+async fn two_hosts_on_aws_are_imported() {
     let dir = tempfile::tempdir().unwrap();
     let report = import(&dir, &put(&dir, "keepalived.conf", ON_AWS), &[]).await;
     let page = written(&dir, "vipd.toml");
     let marked: Vec<_> =
         (1..).zip(page.lines()).skip(1).filter(|(_, l)| l.contains("FILL IN")).map(|(n, _)| n).collect();
     assert_eq!(report["files"][0]["fill_in"], serde_json::json!(marked));
-    assert_eq!(marked.len(), 2, "{page}");
+    assert_eq!(marked.len(), 4, "the other priority, the third host's name and address, the socket: {page}");
     assert!(checked(&page).is_err(), "a mark is no value");
 
     let config = checked(&filled_in(&page)).unwrap();
@@ -108,7 +159,7 @@ async fn a_configuration_of_two_hosts_on_aws_lacks_a_third_host_alone() {
     assert_eq!(config.peer_listen.to_string(), "10.0.1.10:7400");
     let members: Vec<_> =
         config.members.iter().map(|m| (m.name.as_str(), m.peer.as_str(), m.priority)).collect();
-    let two = [("ip-10-0-1-10", "10.0.1.10:7400", 150), ("ip-10-0-2-10", "10.0.2.10:7400", 100)];
+    let two = [("ip-10-0-1-10", "10.0.1.10:7400", 150), ("ip-10-0-2-10", "10.0.2.10:7400", 1000)];
     assert_eq!(members[..2], two);
     assert_eq!(
         config.vip.addresses.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -134,15 +185,19 @@ async fn a_configuration_of_two_hosts_on_aws_lacks_a_third_host_alone() {
         (18, "interface ens5"),
         (19, "virtual_router_id 51"),
         (26, "authentication"),
+        (30, "the prefix of 192.168.77.10/24"),
+        (31, "chk_haproxy weight 5"),
         (31, "chk_haproxy weight 5"),
         (33, "notify_master"),
         (34, "notify"),
+        (34, "root"),
+        (34, "notify runs /etc/keepalived/notify.sh"),
     ];
     assert_eq!(listed, expected);
     assert!(
         left_out.iter().all(|l| l["why"].as_str().unwrap().len() > 20 && !l.to_string().contains("secret"))
     );
-    let notify = left_out.last().unwrap()["why"].as_str().unwrap();
+    let notify = left_out.iter().find(|l| l["what"] == "notify").unwrap()["why"].as_str().unwrap();
     assert!(notify.contains("VIPCTL_NOTIFY=\"/etc/keepalived/notify.sh 'a b'\""), "{notify}");
 }
 
@@ -184,51 +239,6 @@ async fn a_sync_group_is_one_group_and_each_other_instance_another() {
     assert!(left_out.contains("preempt_delay 1.5") && left_out.contains("unhealthy owner"), "{left_out}");
 }
 
-/// Returns the reasons for what was left out in these lines.
-fn reasons(report: &Value, lines: &[u64]) -> Vec<String> {
-    let left_out = report["left_out"].as_array().unwrap();
-    let in_lines = left_out.iter().filter(|l| lines.contains(&l["line"].as_u64().unwrap()));
-    in_lines.map(|l| l["why"].as_str().unwrap().to_owned()).collect()
-}
-
-#[tokio::test]
-async fn a_group_has_one_script_for_each_event() {
-    let dir = tempfile::tempdir().unwrap();
-    let text = "vrrp_sync_group G {\n group {\n A\n B\n }\n notify /bin/g.sh\n notify_fault /bin/f.sh\n}\n\
-                vrrp_instance A {\n notify /bin/a.sh\n notify_master /bin/m.sh\n}\n\
-                vrrp_instance B {\n notify /bin/b.sh\n}\n";
-    let report = import(&dir, &put(&dir, "keepalived.conf", text), &[]).await;
-    let first = reasons(&report, &[7, 10, 11]);
-    assert_eq!(first.len(), 3);
-    assert!(first.iter().all(|why| why.contains("into /etc/vipd/notify.conf")), "{first:?}");
-    assert!(first[1].contains("VIPCTL_NOTIFY_INSTANCE=\"A\""), "{first:?}");
-    // A second value would replace the first, and vipctl follow refuses an instance beside a group.
-    let more = reasons(&report, &[6, 14]);
-    assert_eq!(more.len(), 2);
-    assert!(more.iter().all(|why| why.ends_with("call both from one script")), "{more:?}");
-}
-
-#[tokio::test]
-async fn what_a_check_does_besides_asking_for_a_page_is_listed() {
-    let dir = tempfile::tempdir().unwrap();
-    for (script, dropped) in [
-        ("/usr/bin/curl -fsS -o /dev/null 'http://127.0.0.1/up'", None),
-        ("wget -qO- http://127.0.0.1/up >/dev/null 2>&1", None),
-        ("curl -s -H 'Host: shop' http://127.0.0.1/up | grep ready", Some("-H 'Host: shop' | grep ready")),
-        ("/usr/local/bin/check.sh http://127.0.0.1/up", Some("/usr/local/bin/check.sh")),
-    ] {
-        let text = format!(
-            "vrrp_script up {{\n script \"{script}\"\n}}\nvrrp_instance A {{\n track_script {{\n up\n }}\n}}\n"
-        );
-        let report = import(&dir, &put(&dir, "keepalived.conf", text), &[]).await;
-        assert!(written(&dir, "vipd.toml").contains("http = \"http://127.0.0.1/up\""), "{script}");
-        let listed: Vec<_> =
-            report["left_out"].as_array().unwrap().iter().map(|l| l["what"].as_str().unwrap()).collect();
-        assert_eq!(listed, Vec::from_iter(dropped), "{script}");
-        std::fs::remove_dir_all(dir.path().join("out")).unwrap();
-    }
-}
-
 /// Members found a group only if their lists are the same, and a file without `unicast_src_ip` names its own host last.
 #[tokio::test]
 async fn a_list_that_every_host_would_order_differently_is_to_be_copied() {
@@ -258,6 +268,30 @@ async fn included_files_conditions_and_parameters_are_followed() {
     for part in ["a.conf", "no instance tracks it", "include gone.conf", "~SEQ"] {
         assert!(left_out.contains(part), "{part}: {left_out}");
     }
+}
+
+#[tokio::test]
+async fn lines_that_no_statement_remains_of_are_listed_without_passwords() {
+    let text = "$UNUSED=secret\n$NOTHING=\nvrrp_instance A {\n @there priority 7\n @^here auth_pass secret\n \
+                $NOTHING\n auth_pass secret\n}\n";
+    let imported = Imported::from(text).await;
+    for (line, words) in
+        [(1, "no effect"), (4, "--config-id"), (5, "--config-id"), (6, "no effect"), (7, "auth_pass")]
+    {
+        assert!(imported.says(line, words), "{line}: {}", imported.report);
+    }
+    assert!(!imported.report.to_string().contains("secret"), "{}", imported.report);
+}
+
+#[tokio::test]
+async fn a_listed_block_lists_the_lines_that_it_includes() {
+    let dir = tempfile::tempdir().unwrap();
+    put(&dir, "servers.conf", "real_server 10.0.0.1 80 {\n weight 1\n}\n");
+    let main = "virtual_server 10.0.0.9 80 {\n @a include servers.conf\n}\nvrrp_instance A {\n}\n";
+    let report = import(&dir, &put(&dir, "keepalived.conf", main), &["--config-id", "a"]).await;
+    let included = &report["left_out"][1];
+    assert_eq!((&included["what"], &included["last_line"]), (&"real_server 10.0.0.1 80".into(), &3.into()));
+    assert_eq!(included["why"], report["left_out"][0]["why"]);
 }
 
 #[tokio::test]
@@ -302,6 +336,7 @@ async fn import_refuses_what_is_no_configuration_and_writes_over_nothing() {
         ("frontend web\n  bind *:80\n", "has no vrrp_instance"),
         ("vrrp_instance A {\n  priority 1\n", "keepalived.conf:1: the block that begins here is not closed"),
         ("vrrp_instance A {\n}\n}\n", "keepalived.conf:3: this } closes nothing"),
+        ("vrrp_instance A {\n}\n{\n}\n", "keepalived.conf:3: no keyword comes before this {"),
         ("PK\0\0", "is not text"),
         ("include keepalived.conf\n", "does one include itself?"),
         ("$A= \\\n $A \\\n $A\n$A\n", "does one contain itself?"),

@@ -5,14 +5,19 @@ use super::source::{Line, Place};
 /// keepalived itself has at most four levels.
 const DEPTH_MAX: usize = 16;
 
+/// The keywords whose arguments the report must not show.
+const SECRETS: [&str; 2] = ["auth_pass", "key"];
+
 /// A keyword with its arguments, or an entry of a list.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub struct Statement {
+    /// Tells statements apart. One line may hold several.
+    pub id: usize,
     pub at: Place,
+    /// The line of the closing brace, or that of `at`.
+    pub last_line: usize,
     pub words: Vec<String>,
-    /// The whole line. Some keywords have an argument with quotes inside quotes.
-    pub text: String,
-    pub block: Option<Vec<Statement>>,
+    block: Option<Vec<Statement>>,
 }
 
 impl Statement {
@@ -25,14 +30,25 @@ impl Statement {
         self.words.get(index).map_or("", String::as_str)
     }
 
+    pub fn words_from(&self, index: usize) -> &[String] {
+        self.words.get(index..).unwrap_or_default()
+    }
+
     /// Returns the statements in its braces.
     pub fn inside(&self) -> &[Statement] {
         self.block.as_deref().unwrap_or_default()
     }
 
-    /// Returns every word in its braces, on one line or on several.
-    pub fn entries(&self) -> impl Iterator<Item = &str> {
-        self.inside().iter().flat_map(|statement| &statement.words).map(String::as_str)
+    /// Returns the statements in its braces that have one of these keywords.
+    pub fn all(&self, keywords: &[&str]) -> Vec<&Statement> {
+        self.inside().iter().filter(|inner| keywords.contains(&inner.keyword())).collect()
+    }
+
+    /// Returns its text for the report, without its block and without a password.
+    pub fn shown(&self) -> String {
+        let secret = self.words.iter().position(|word| SECRETS.contains(&word.as_str()));
+        let words = secret.and_then(|at| self.words.get(..=at)).unwrap_or(&self.words);
+        words.join(" ")
     }
 }
 
@@ -42,7 +58,9 @@ pub enum BlockError {
     Open(Place),
     #[error("{0}: this }} closes nothing")]
     Stray(Place),
-    #[error("{0}: blocks are nested more deeply than keepalived knows any")]
+    #[error("{0}: no keyword comes before this {{")]
+    NoKeyword(Place),
+    #[error("{0}: blocks are nested more deeply than in any configuration of keepalived")]
     TooDeep(Place),
 }
 
@@ -54,82 +72,134 @@ enum Token {
 
 /// Parses a whole configuration.
 pub fn parse(lines: &[Line]) -> Result<Vec<Statement>, BlockError> {
-    // One list of statements for each open block, the outermost first.
-    let mut open: Vec<Vec<Statement>> = vec![Vec::new()];
+    let mut parser = Parser::default();
     for line in lines {
-        let mut words = Vec::new();
         for token in tokens(&line.text) {
             match token {
-                Token::Word(word) => words.push(word),
-                Token::Open => {
-                    end_statement(&mut open, &mut words, line);
-                    if open.len() > DEPTH_MAX {
-                        return Err(BlockError::TooDeep(line.at.clone()));
-                    }
-                    open.push(Vec::new());
-                }
-                Token::Close => {
-                    end_statement(&mut open, &mut words, line);
-                    let block = open.pop().unwrap_or_default();
-                    // The keyword may be on an earlier line than its brace.
-                    let owner = open.last_mut().and_then(|statements| statements.last_mut());
-                    match owner {
-                        Some(owner) => owner.block = Some(block),
-                        None => return Err(BlockError::Stray(line.at.clone())),
-                    }
-                }
+                Token::Word(word) => parser.words.push(word),
+                Token::Open => parser.open(&line.at)?,
+                Token::Close => parser.close(&line.at)?,
             }
         }
-        end_statement(&mut open, &mut words, line);
+        parser.end_statement(&line.at);
     }
-    let all = open.swap_remove(0);
-    match all.last() {
-        Some(last) if !open.is_empty() => Err(BlockError::Open(last.at.clone())),
-        _ => Ok(all),
-    }
-}
-
-fn end_statement(open: &mut [Vec<Statement>], words: &mut Vec<String>, line: &Line) {
-    if words.is_empty() {
-        return;
-    }
-    let statement =
-        Statement { at: line.at.clone(), words: std::mem::take(words), text: line.text.clone(), block: None };
-    if let Some(statements) = open.last_mut() {
-        statements.push(statement);
+    match parser.outer.first() {
+        Some((_, owner)) => Err(BlockError::Open(owner.at.clone())),
+        None => Ok(parser.statements),
     }
 }
 
-/// White space and double quotes separate words. A brace also counts if it touches a word.
+#[derive(Default)]
+struct Parser {
+    /// For each open block, the outermost first: the statements before it, and the statement that it belongs to.
+    outer: Vec<(Vec<Statement>, Statement)>,
+    /// The statements of the innermost open block.
+    statements: Vec<Statement>,
+    words: Vec<String>,
+    next_id: usize,
+}
+
+impl Parser {
+    fn open(&mut self, at: &Place) -> Result<(), BlockError> {
+        self.end_statement(at);
+        if self.outer.len() >= DEPTH_MAX {
+            return Err(BlockError::TooDeep(at.clone()));
+        }
+        // The keyword may be on an earlier line than its brace.
+        let owner = self.statements.pop_if(|statement| statement.block.is_none());
+        let owner = owner.ok_or_else(|| BlockError::NoKeyword(at.clone()))?;
+        self.outer.push((std::mem::take(&mut self.statements), owner));
+        Ok(())
+    }
+
+    fn close(&mut self, at: &Place) -> Result<(), BlockError> {
+        self.end_statement(at);
+        let (before, mut owner) = self.outer.pop().ok_or_else(|| BlockError::Stray(at.clone()))?;
+        owner.block = Some(std::mem::replace(&mut self.statements, before));
+        if at.file == owner.at.file {
+            owner.last_line = owner.last_line.max(at.line);
+        }
+        self.statements.push(owner);
+        Ok(())
+    }
+
+    fn end_statement(&mut self, at: &Place) {
+        if self.words.is_empty() {
+            return;
+        }
+        let (id, words) = (self.next_id, std::mem::take(&mut self.words));
+        self.next_id += 1;
+        self.statements.push(Statement { id, at: at.clone(), last_line: at.line, words, block: None });
+    }
+}
+
+/// White space outside of quotes separates words. A brace also counts if it touches a word.
 fn tokens(text: &str) -> Vec<Token> {
     let mut found = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
-        if let Some(quoted) = rest.strip_prefix('"') {
-            // A command with escaped quotes may look like an open quote. Then the rest of the line is one word.
-            let (word, after) = quoted.split_once('"').unwrap_or((quoted, ""));
-            found.push(Token::Word(word.to_owned()));
-            rest = after.trim_start();
-            continue;
-        }
-        let end = rest.find(|c: char| c.is_whitespace() || c == '"').unwrap_or(rest.len());
-        let (word, after) = rest.split_at(end);
+        // keepalived accepts single quotes around a command, and nowhere else.
+        let is_command = matches!(found.last(), Some(Token::Word(word)) if takes_command(word));
+        let quotes: &[char] = if is_command { &['"', '\''] } else { &['"'] };
+        let (written, after) = first_word(rest, quotes);
         rest = after.trim_start();
-        if word.contains("${") {
+        if written.contains("${") {
             // The braces belong to a parameter that is not defined.
-            found.push(Token::Word(word.to_owned()));
+            found.push(Token::Word(unquoted(written, quotes)));
             continue;
         }
-        let inner = word.trim_start_matches(['{', '}']);
-        let name = inner.trim_end_matches(['{', '}']);
-        let (before, behind) = (word.len() - inner.len(), inner.len() - name.len());
-        found.extend(word.chars().take(before).map(brace));
-        if !name.is_empty() {
-            found.push(Token::Word(name.to_owned()));
+        let inner = written.trim_start_matches(['{', '}']);
+        let word = inner.trim_end_matches(['{', '}']);
+        found.extend(written.strip_suffix(inner).unwrap_or_default().chars().map(brace));
+        if !word.is_empty() {
+            found.push(Token::Word(unquoted(word, quotes)));
         }
-        found.extend(word.chars().skip(word.chars().count() - behind).map(brace));
+        found.extend(inner.strip_prefix(word).unwrap_or_default().chars().map(brace));
     }
     found
+}
+
+fn takes_command(keyword: &str) -> bool {
+    keyword == "script" || keyword.starts_with("notify")
+}
+
+/// Splits the text behind its first word. A quote that is not closed makes the rest of the line one word.
+fn first_word<'a>(text: &'a str, quotes: &[char]) -> (&'a str, &'a str) {
+    let end = roles(text, quotes).find(|(_, c, role)| *role == Role::Bare && c.is_whitespace());
+    text.split_at(end.map_or(text.len(), |(at, _, _)| at))
+}
+
+/// Removes the quotes. Backslashes stay, because keepalived splits a command a second time.
+fn unquoted(word: &str, quotes: &[char]) -> String {
+    roles(word, quotes).filter(|(_, _, role)| *role != Role::Quote).map(|(_, c, _)| c).collect()
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Bare,
+    /// A quote that opens or closes.
+    Quote,
+    /// In quotes, or behind a backslash.
+    Text,
+}
+
+/// Returns each character with its position and its role.
+pub fn roles(text: &str, quotes: &[char]) -> impl Iterator<Item = (usize, char, Role)> {
+    let (mut open, mut is_escaped) = (None, false);
+    text.char_indices().map(move |(at, c)| {
+        let role = if is_escaped {
+            Role::Text
+        } else if open == Some(c) || (open.is_none() && quotes.contains(&c)) {
+            open = open.xor(Some(c));
+            Role::Quote
+        } else if open.is_some() {
+            Role::Text
+        } else {
+            Role::Bare
+        };
+        is_escaped = c == '\\' && !is_escaped;
+        (at, c, role)
+    })
 }
 
 fn brace(c: char) -> Token {

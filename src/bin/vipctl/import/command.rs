@@ -1,4 +1,7 @@
 //! Splits a command as keepalived does, by white space, quotes and backslashes. Nothing is expanded as in a shell.
+//! Also quotes commands for the files that they go into.
+
+use super::blocks::{Role, roles};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommandError {
@@ -36,6 +39,48 @@ pub fn split(text: &str) -> Result<Vec<String>, CommandError> {
     }
     words.extend(word);
     if words.first().is_none_or(String::is_empty) { Err(CommandError::Empty) } else { Ok(words) }
+}
+
+/// Tells whether a command works only in a shell: it has a pipe, a list or a redirection, or does not begin with a
+/// program. keepalived 1 passed every command to a shell, and keepalived 2 does not.
+pub fn needs_shell(text: &str) -> bool {
+    const BUILT_IN: [&str; 12] =
+        ["if", "for", "while", "case", "[[", "!", ":", ".", "source", "cd", "exit", "exec"];
+    let bare = outside_of_quotes(text);
+    let is_operator = |word: &str| {
+        ["|", "||", "&&", "&"].contains(&word)
+            || word.trim_start_matches(['1', '2', '&']).starts_with(['<', '>'])
+    };
+    let first = bare.split_whitespace().next().unwrap_or_default();
+    BUILT_IN.contains(&first) || first.contains(['=', '(']) || bare.split_whitespace().any(is_operator)
+}
+
+/// Tells whether a shell would read more into the command than [`split`] does.
+pub fn has_shell_characters(text: &str) -> bool {
+    outside_of_quotes(text).contains(['$', '`', ';', '|', '&', '<', '>', '*'])
+}
+
+/// Replaces each quoted or escaped character by `_`.
+fn outside_of_quotes(text: &str) -> String {
+    roles(text, &['"', '\'']).map(|(_, c, role)| if role == Role::Bare { c } else { '_' }).collect()
+}
+
+/// Quotes words so that a shell passes each of them on unchanged.
+pub fn in_shell<S: AsRef<str>>(words: &[S]) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:,@%=".contains(c);
+    let quoted = words.iter().map(AsRef::as_ref).map(|word| {
+        if !word.is_empty() && word.chars().all(is_plain) {
+            word.to_owned()
+        } else {
+            format!("'{}'", word.replace('\'', r"'\''"))
+        }
+    });
+    quoted.collect::<Vec<_>>().join(" ")
+}
+
+/// Tells whether the report can show a command unchanged, so that it is safe to paste.
+pub fn is_printable(text: &str) -> bool {
+    !text.contains(char::REPLACEMENT_CHARACTER) && crate::render::clean(text) == text
 }
 
 /// Quotes a value for an environment file of systemd.

@@ -1,47 +1,49 @@
 //! `vipctl import` converts keepalived's configuration into vipd's.
 //!
 //! ```text
-//! source (lines) -> blocks (statements) -> keepalived (what they mean) -> groups -> page (vipd.toml)
-//!                                                reasons, command
+//! source (lines) -> blocks (statements) -> groups -> page (vipd.toml)
+//!                                            instances    hosts, VIPs, priority
+//!                                            checks       [health], with probe, trackers and command
+//!                                            notify       advice for vipctl follow, with effects
 //! ```
+//!
+//! Every step tells the [`account`] what it takes over. The [`report`] lists all the rest, with its [`reasons`].
 
+mod account;
 mod blocks;
+mod checks;
 pub mod command;
+mod effects;
 mod groups;
-mod keepalived;
+mod instances;
+mod notify;
 mod page;
+mod probe;
 mod reasons;
+mod report;
 mod source;
+mod trackers;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use serde::Serialize;
 
-use self::groups::Group;
-use self::keepalived::Keepalived;
-use self::page::{Home, MARK};
-use self::source::{LeftOut, Place};
+use self::account::{Account, LeftOut};
+use self::groups::{GROUPS_MAX, Group};
+use self::report::Report;
 use crate::Output;
 use crate::error::{Error, Kind};
 use crate::new_file::{create, exists};
-use crate::render::{self, Tone, clean, tone};
-
-/// The first group's port for members. Each further group on the host gets a port that is 10 higher.
-const PORT: u16 = 7400;
-const PORTS_EACH: u16 = 10;
-
-/// The ports of more groups would reach those that are used for metrics.
-const GROUPS_MAX: usize = 200;
+use crate::render;
 
 /// Write a vipd.toml from keepalived's configuration
 ///
-/// The file says FILL IN wherever a value is missing. vipctl lists everything that it did not take over, with the
-/// reason. The instances of a vrrp_sync_group become one group with several VIPs, and each other instance becomes a
-/// group of its own. If there are several groups, each gets a folder, as the unit vipd@NAME expects it. vipctl reads
-/// notify scripts to find route tables, but runs none of them. It never overwrites a file.
+/// The file says FILL IN wherever a value is missing. Every line is either taken over with the same meaning, or listed
+/// with the reason. For a check that vipd has not built in, vipctl prints the commands that install it. The instances
+/// of a vrrp_sync_group become one group with several VIPs, and each other instance becomes a group of its own. If
+/// there are several groups, each gets a folder, as the unit vipd@NAME expects it. vipctl reads the scripts to find
+/// route tables and what else they change, but runs none of them. It never overwrites a file.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -59,66 +61,29 @@ pub struct Arguments {
     config_id: Option<String>,
 }
 
-/// The result as JSON.
-#[derive(Serialize)]
-struct Report {
-    files: Vec<Written>,
-    left_out: Vec<Skipped>,
-}
-
-#[derive(Serialize)]
-struct Written {
-    path: String,
-    group: String,
-    /// The instance or sync group in keepalived's configuration.
-    from: String,
-    /// The lines with a missing value.
-    fill_in: Vec<usize>,
-}
-
-#[derive(Serialize)]
-struct Skipped {
-    file: String,
-    line: usize,
-    what: String,
-    why: String,
-}
-
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let (groups, left_out) = read(arguments)?;
-    let mut files: Vec<Written> = Vec::new();
-    let pages: Vec<_> =
-        groups.iter().enumerate().map(|(at, group)| written(arguments, &groups, group, at)).collect();
+    let path_of = |group: &Group| match groups.len() {
+        1 => arguments.dir.join("vipd.toml"),
+        _ => arguments.dir.join(&group.name).join("vipd.toml"),
+    };
     // Either all files are written or none.
-    if let Some((path, _)) = pages.iter().find(|(path, _)| path.symlink_metadata().is_ok()) {
-        return Err(exists(path));
+    if let Some(path) = groups.iter().map(path_of).find(|path| path.symlink_metadata().is_ok()) {
+        return Err(exists(&path));
     }
-    for (group, (path, text)) in groups.iter().zip(pages) {
+    let mut report = Report::new(left_out);
+    for (written, group) in groups.iter().enumerate() {
+        let (path, text) = (path_of(group), page::page(group));
         make_dir_of(&path).and_then(|()| create(&path, &text, 0o666)).inspect_err(|_| {
-            for earlier in &files {
-                let _ = std::fs::remove_file(&earlier.path);
+            for earlier in groups.iter().take(written) {
+                let _ = std::fs::remove_file(path_of(earlier));
             }
         })?;
-        let marked = text.lines().enumerate().skip(1).filter(|(_, line)| line.contains(MARK));
-        files.push(Written {
-            path: path.display().to_string(),
-            group: group.name.clone(),
-            from: group.was.clone(),
-            fill_in: marked.map(|(at, _)| at + 1).collect(),
-        });
+        report.add(group, &path, &text);
     }
     match output {
-        Output::Table => render::print(&in_words(&files, &left_out))?,
-        Output::Json => {
-            let skipped = |l: LeftOut| Skipped {
-                file: l.at.file.to_string(),
-                line: l.at.line,
-                what: l.what,
-                why: l.why,
-            };
-            let left_out = left_out.into_iter().map(skipped).collect();
-            render::print(&render::json(&Report { files, left_out })?)?;
-        }
+        Output::Table => render::print(&report.in_words())?,
+        Output::Json => render::print(&render::json(&report)?)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -126,33 +91,24 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
 fn read(arguments: &Arguments) -> Result<(Vec<Group>, Vec<LeftOut>), Error> {
     let wrong = |cause: String| Error::new(Kind::Usage, cause, "name keepalived's main configuration file");
     let config_id = arguments.config_id.clone().unwrap_or_else(host_name);
-    let source = source::read(&arguments.file, &config_id).map_err(|error| wrong(error.to_string()))?;
-    let statements = blocks::parse(&source.lines).map_err(|error| {
-        Error::new(Kind::Usage, error.to_string(), "correct the braces there, and import the file again")
+    let mut account = Account::default();
+    let lines =
+        source::read(&arguments.file, &config_id, &mut account).map_err(|error| wrong(error.to_string()))?;
+    let statements = blocks::parse(&lines).map_err(|error| {
+        let next = "correct the braces there. If the file is a template, import what is rendered from it";
+        Error::new(Kind::Usage, error.to_string(), next)
     })?;
-    let (groups, mut left_out) = groups::groups(Keepalived::read(&statements));
-    left_out.splice(0..0, source.left_out);
-    if groups.is_empty() {
+    let parts = groups::partition(&statements, &mut account);
+    if parts.is_empty() {
         return Err(wrong(format!("{} has no vrrp_instance", arguments.file.display())));
     }
-    if groups.len() > GROUPS_MAX {
-        let cause = format!("{} has {} independent instances", arguments.file.display(), groups.len());
-        let next =
-            format!("put them into vrrp_sync_groups: a host bears at most {GROUPS_MAX} groups of vipd");
+    if parts.len() > GROUPS_MAX {
+        let cause = format!("{} has {} independent instances", arguments.file.display(), parts.len());
+        let next = format!("put them into vrrp_sync_groups: a host runs at most {GROUPS_MAX} groups of vipd");
         return Err(Error::new(Kind::Usage, cause, next));
     }
-    Ok((groups, left_out))
-}
-
-/// Returns the path and the text of a group's file.
-fn written(arguments: &Arguments, groups: &[Group], group: &Group, at: usize) -> (PathBuf, String) {
-    let port = u16::try_from(at).map_or(PORT, |at| PORT + at * PORTS_EACH);
-    let (dir, folder) = if groups.len() == 1 {
-        (arguments.dir.clone(), "/etc/vipd".to_owned())
-    } else {
-        (arguments.dir.join(&group.name), format!("/etc/vipd/{}", group.name))
-    };
-    (dir.join("vipd.toml"), page::page(group, &Home { folder, port }))
+    let groups = groups::convert(&parts, &statements, &mut account);
+    Ok((groups, account.close(&statements)))
 }
 
 fn make_dir_of(path: &Path) -> Result<(), Error> {
@@ -167,55 +123,4 @@ fn make_dir_of(path: &Path) -> Result<(), Error> {
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().split('.').next().unwrap_or_default().to_owned()
-}
-
-fn in_words(files: &[Written], left_out: &[LeftOut]) -> String {
-    let mut page = String::new();
-    for file in files {
-        let lines = file.fill_in.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        let path = tone(Tone::Bold, &file.path);
-        let next = if lines.is_empty() { String::new() } else { format!("; fill in lines {lines}") };
-        page.push_str(&format!("{path}  from {}{next}\n", clean(&file.from)));
-    }
-    if left_out.is_empty() {
-        return page;
-    }
-    page.push_str("\nNot taken over:\n");
-    // Each reason is shown once, in the order in which it first applies.
-    let mut reasons: Vec<&str> = Vec::new();
-    let mut of_reason: BTreeMap<&str, Vec<(&str, Vec<&Place>)>> = BTreeMap::new();
-    for LeftOut { at, what, why } in left_out {
-        if !reasons.contains(&why.as_str()) {
-            reasons.push(why);
-        }
-        let all = of_reason.entry(why).or_default();
-        match all.iter_mut().find(|(other, _)| other == what) {
-            Some((_, places)) => places.push(at),
-            None => all.push((what, vec![at])),
-        }
-    }
-    for why in reasons {
-        page.push('\n');
-        for (what, places) in of_reason.get(why).into_iter().flatten() {
-            page.push_str(&format!("  {}  {}\n", tone(Tone::Bold, what), tone(Tone::Dim, &listed(places))));
-        }
-        page.push_str(&format!("    {}\n", clean(why)));
-    }
-    page
-}
-
-/// Lists places as in `keepalived.conf:12, 30`.
-fn listed(places: &[&Place]) -> String {
-    let mut text = String::new();
-    let mut file = "";
-    for place in places {
-        let gap = if text.is_empty() { "" } else { ", " };
-        if *place.file == *file {
-            text.push_str(&format!("{gap}{}", place.line));
-        } else {
-            text.push_str(&format!("{gap}{place}"));
-            file = &place.file;
-        }
-    }
-    text
 }

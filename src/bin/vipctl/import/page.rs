@@ -1,24 +1,18 @@
 //! Writes the text of a `vipd.toml`, with a mark wherever a value is missing.
 
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
+use super::checks::Timings;
 use super::groups::Group;
 
 /// The mark for a missing value. `vipd --check` refuses it.
 pub const MARK: &str = "FILL IN";
 
-/// The folder and the port of a group.
-pub struct Home {
-    /// `/etc/vipd` for the only group of a host, `/etc/vipd/NAME` for one of several.
-    pub folder: String,
-    pub port: u16,
-}
-
 /// A key and its value, with a comment behind it.
 struct Entry(&'static str, String, String);
 
-pub fn page(group: &Group, home: &Home) -> String {
+pub fn page(group: &Group) -> String {
+    let home = &group.home;
     let mut page = format!(
         "# From {} ({}). Fill in what is marked {MARK}, and check the file with vipd --check --config FILE.\n",
         one_line(&group.was),
@@ -29,16 +23,20 @@ pub fn page(group: &Group, home: &Home) -> String {
         "",
         vec![
             entry("cluster", &group.name, "the same on every host"),
-            match group.own {
+            match group.hosts.own {
                 Some(own) => entry("member", &host_name(own), "this host's name in the list below"),
-                None => entry("member", MARK, "FILL IN: this host's name in the list below"),
+                None => entry(
+                    "member",
+                    MARK,
+                    "FILL IN: this host's name in the list below; add it if it is missing",
+                ),
             },
         ],
     );
     table(
         &mut page,
         "[peer]",
-        vec![match group.own {
+        vec![match group.hosts.own {
             Some(own) => entry("listen", &address(own, home.port), ""),
             None => entry(
                 "listen",
@@ -47,10 +45,13 @@ pub fn page(group: &Group, home: &Home) -> String {
             ),
         }],
     );
-    members(&mut page, group, home);
+    members(&mut page, group);
     table(&mut page, "[vip]", vec![vips(group)]);
     table(&mut page, "[aws]", vec![route_tables(group)]);
     table(&mut page, "[health]", health(group));
+    for check in &group.health.external {
+        table(&mut page, &format!("[health.checks.{}]", check.name), timings(check.timings));
+    }
     table(&mut page, "[policy]", policy(group));
     let file = |name: &str| format!("{}/{name}", home.folder);
     table(
@@ -65,33 +66,38 @@ pub fn page(group: &Group, home: &Home) -> String {
     page
 }
 
-fn members(page: &mut String, group: &Group, home: &Home) {
-    let priority = || {
-        let comment = "this host's; that of another one is in its own file";
-        group.priority.map(|priority| Entry("priority", priority.to_string(), comment.to_owned()))
-    };
-    let missing = |what: &str| {
-        let address = format!("FILL IN: its address and port, as 10.0.3.10:{}", home.port);
-        vec![entry("name", MARK, &format!("FILL IN: {what}")), entry("peer", MARK, &address)]
+fn members(page: &mut String, group: &Group) {
+    let (hosts, port) = (&group.hosts, group.home.port);
+    let own_priority = || group.priority.map(|n| Entry("priority", n.to_string(), "this host's".to_owned()));
+    // The default of 100 could outrank this host, or fall behind it, against keepalived's order.
+    let priority_to_fill = |comment: &str| group.priority.map(|_| entry("priority", MARK, comment));
+    let other_priority = || priority_to_fill("FILL IN: the number in that host's keepalived.conf");
+    let missing = |what: &str, priority: Option<Entry>| {
+        let address = format!("FILL IN: its address and port, as 10.0.3.10:{port}");
+        let member = [entry("name", MARK, &format!("FILL IN: {what}")), entry("peer", MARK, &address)];
+        member.into_iter().chain(priority).collect()
     };
     let mut members: Vec<Vec<Entry>> = Vec::new();
-    for host in &group.hosts {
-        let mut member =
-            vec![entry("name", &host_name(*host), ""), entry("peer", &address(*host, home.port), "")];
-        member.extend(priority().filter(|_| group.own == Some(*host)));
+    for host in &hosts.all {
+        let mut member = vec![entry("name", &host_name(*host), ""), entry("peer", &address(*host, port), "")];
+        member.extend(if hosts.own == Some(*host) { own_priority() } else { other_priority() });
         members.push(member);
     }
-    if group.own.is_none() {
-        let mut member = missing("this host");
-        member.extend(priority());
-        members.push(member);
+    if hosts.own.is_none() && !hosts.may_include_own() {
+        members.push(missing("this host", own_priority()));
     }
     if members.len() < 2 {
-        members.push(missing("another host"));
+        members.push(missing("another host", other_priority()));
     }
     // A group of two has no majority without both of them.
-    if members.len() < 3 {
-        members.push(missing("a third host. With witness = true it votes and needs no HAProxy"));
+    if members.len() < 3 && hosts.may_include_own() {
+        let priority = priority_to_fill("FILL IN: the number in its keepalived.conf, or 0 for a new host");
+        members.push(missing("this host or, if it is listed above, a third host", priority));
+    } else if members.len() < 3 {
+        let comment = "below keepalived's hosts, so that a new host does not draw the VIP";
+        let priority = Entry("priority", "0".to_owned(), comment.to_owned());
+        members
+            .push(missing("a third host. With witness = true it votes and needs no HAProxy", Some(priority)));
     }
     page.push_str("\n# Copy this list, in this order, into every file.");
     for member in members {
@@ -109,41 +115,43 @@ fn vips(group: &Group) -> Entry {
 }
 
 fn route_tables(group: &Group) -> Entry {
-    if group.route_tables.is_empty() {
+    if group.tables.ids.is_empty() {
         let comment = "FILL IN: the VPC's route tables, as rtb-0a1b2c3d";
         return Entry("route_tables", list([MARK.to_owned()]), comment.to_owned());
     }
-    let comment = format!("from {}: is the list complete?", one_line(&group.tables_from));
-    Entry("route_tables", list(group.route_tables.iter().cloned()), comment)
+    let comment = format!("from {}: is the list complete?", one_line(&group.tables.origin));
+    Entry("route_tables", list(group.tables.ids.iter().cloned()), comment)
 }
 
 fn health(group: &Group) -> Vec<Entry> {
-    let on_red_hat = "on RHEL and Amazon Linux /var/lib/haproxy/admin.sock";
-    let mut entries = vec![entry("haproxy_socket", "/run/haproxy/admin.sock", on_red_hat)];
-    let Some(http) = &group.http else { return entries };
-    let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).clamp(1, 60_000);
-    let numbers = [
-        ("interval_ms", http.interval.map(milliseconds)),
-        ("timeout_ms", http.timeout.map(milliseconds)),
-        ("fall", http.fall.map(|n| u64::from(n.clamp(1, 100)))),
-        ("rise", http.rise.map(|n| u64::from(n.clamp(1, 100)))),
-    ];
-    let given =
-        numbers.into_iter().filter_map(|(key, value)| Some(Entry(key, value?.to_string(), String::new())));
-    let given: Vec<_> = given.collect();
-    let comment =
-        if given.is_empty() { "" } else { "with keepalived's timings: without them vipd is faster" };
-    entries.push(entry("http", &http.url, comment));
-    entries.extend(given);
+    let comment = "FILL IN: the path of stats socket in haproxy.cfg, as /run/haproxy/admin.sock";
+    let mut entries = vec![entry("haproxy_socket", MARK, comment)];
+    let health = &group.health;
+    entries.extend(health.http.iter().map(|url| entry("http", url, "")));
+    if !health.tcp.is_empty() {
+        entries.push(Entry("tcp", list(health.tcp.iter().cloned()), String::new()));
+    }
+    let mut shared = health.timings.map(timings).unwrap_or_default();
+    if let Some(Entry(_, _, comment)) = shared.first_mut() {
+        comment.push_str("keepalived's four timings also apply to the socket; vipd's defaults are faster");
+    }
+    entries.extend(shared);
     entries
 }
 
+/// All four are written, because keepalived's defaults differ from vipd's.
+fn timings(Timings { interval_ms, timeout_ms, fall, rise }: Timings) -> Vec<Entry> {
+    let numbers = [("interval_ms", interval_ms), ("timeout_ms", timeout_ms), ("fall", fall), ("rise", rise)];
+    numbers.into_iter().map(|(key, value)| Entry(key, value.to_string(), String::new())).collect()
+}
+
 fn policy(group: &Group) -> Vec<Entry> {
-    if !group.failback {
-        return vec![Entry("failback", "false".to_owned(), "as nopreempt".to_owned())];
-    }
-    let comment = "as keepalived without nopreempt: the VIP returns to the preferred host";
-    vec![Entry("failback", "true".to_owned(), comment.to_owned())]
+    let meaning = if group.failback {
+        "as keepalived without nopreempt: the VIP returns to the preferred host"
+    } else {
+        "as nopreempt"
+    };
+    vec![Entry("failback", group.failback.to_string(), format!("{meaning}; the same on every host"))]
 }
 
 fn table(page: &mut String, title: &str, entries: Vec<Entry>) {

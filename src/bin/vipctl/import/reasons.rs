@@ -1,12 +1,20 @@
-//! The reasons why a keyword has no counterpart in vipd's configuration.
+//! The reasons why a statement has no counterpart in vipd's configuration.
 
 const VRRP: &str =
     "it belongs to VRRP, which vipd does not speak: its members use one port, TCP and UDP: peer.listen";
 const ARP: &str = "clients find the VIP by its route, and not by ARP or a MAC address";
 const TIMING: &str = "vipd notices a dead owner within half a second; raft.profile changes that";
 const INTERFACE: &str = "the VIP is on lo, and a member whose network fails loses the VIP by itself";
-const HEALTH: &str =
-    "vipd asks HAProxy's socket and an HTTP page: have that page show this state, and name it in health.http";
+const BFD: &str = "vipd does not speak BFD: its members watch each other";
+const WEIGHTS: &str = "a member is healthy or not: vipd has no weights";
+const UNTRACKED: &str = "no instance tracks it";
+const CHECK_USER: &str =
+    "vipd runs its built-in checks itself, and the unit vipd-check@ runs the others as the user vipd-check";
+const INITIAL: &str = "vipd assumes no initial state: the first results of the check decide";
+const FILE_UNCHANGED: &str = "vipd does not write the file. A file that is missing counts as 0";
+const PROCESS_DELAY: &str =
+    "the check looks for the process once a second: to wait longer, raise its rise and fall";
+const NO_ADDRESS: &str = "vipd needs the address whose routes it changes: vip.addresses";
 const MAIL: &str = "vipd sends no mail: use the alerts in vipd-alerts.yml";
 const NETWORK: &str =
     "vipd changes the VIP's routes and nothing else: leave this to the host's network configuration";
@@ -14,15 +22,33 @@ const LVS: &str = "vipd goes with HAProxy, which balances the load here";
 const TLS: &str = "members know each other by certificates: vipctl certs";
 const EVENT: &str = "vipd has no such event: notify_backup and notify_fault cover the loss of the VIP";
 const DAEMON: &str = "it is a setting of keepalived's own process";
-const SCRIPT_USER: &str = "vipctl follow runs scripts as the user of its own unit, vipd-notify";
+const SCRIPT_USER: &str = "checks run as the user vipd-check, and notify scripts as the user vipnotify";
 const DELAY: &str = "policy.min_hold_s is not the same: it also keeps the VIP on an unhealthy owner if the other host lost \
                      the VIP within that time. Its default is 10 seconds";
 const NAME: &str = "members are named in [[members]]";
 const ELECTED: &str = "the members elect the owner; priority says who is preferred";
-pub const UNKNOWN: &str = "vipctl does not know this keyword";
+const UNKNOWN: &str = "vipctl does not know this keyword";
+pub const OVERRIDDEN: &str = "a later line of the same block overrides it";
+pub const SURPLUS: &str = "keepalived expects no further words on this line, and vipctl ignores them";
+pub const NO_EFFECT: &str =
+    "it has no effect: it is empty, or defines a parameter that no imported line uses";
+
+/// Returns the reason for a keyword that was not taken over. `parent` is the keyword of the block around it.
+pub fn of(parent: Option<&str>, keyword: &str) -> &'static str {
+    match (parent, keyword) {
+        (None, _) => of_top(keyword),
+        (Some("global_defs"), _) => of_global(keyword),
+        (Some("vrrp_instance" | "vrrp_sync_group"), _) => of_instance(keyword),
+        (Some("vrrp_script"), "user") => CHECK_USER,
+        (Some("vrrp_script"), "init_fail") => INITIAL,
+        (Some("track_file" | "vrrp_track_file"), "init_file") => FILE_UNCHANGED,
+        (Some("vrrp_track_process"), "delay" | "fork_delay" | "terminate_delay") => PROCESS_DELAY,
+        (Some(_), _) => UNKNOWN,
+    }
+}
 
 /// Returns the reason for a keyword of a `vrrp_instance` or `vrrp_sync_group`.
-pub fn of_instance(keyword: &str) -> &'static str {
+fn of_instance(keyword: &str) -> &'static str {
     match keyword {
         "state" => ELECTED,
         "preempt_delay" => DELAY,
@@ -33,9 +59,9 @@ pub fn of_instance(keyword: &str) -> &'static str {
         | "track_interface"
         | "track_src_ip"
         | "linkbeat_use_polling" => INTERFACE,
-        "track_file" | "track_process" | "track_bfd" | "global_tracking" | "sync_group_tracking_weight" => {
-            HEALTH
-        }
+        "track_bfd" => BFD,
+        "global_tracking" | "sync_group_tracking_weight" => WEIGHTS,
+        "no_virtual_ipaddress" => NO_ADDRESS,
         "authentication" | "auth_hmac" => TLS,
         "virtual_routes" | "virtual_rules" => NETWORK,
         "smtp_alert" => MAIL,
@@ -66,11 +92,12 @@ pub fn of_instance(keyword: &str) -> &'static str {
 }
 
 /// Returns the reason for a keyword outside of every block.
-pub fn of_top(keyword: &str) -> &'static str {
+fn of_top(keyword: &str) -> &'static str {
     match keyword {
         "virtual_server" | "virtual_server_group" | "SSL" => LVS,
         "static_ipaddress" | "static_routes" | "static_rules" | "track_group" => NETWORK,
-        "vrrp_track_process" | "vrrp_track_file" | "track_file" | "track_process" | "bfd_instance" => HEALTH,
+        "vrrp_script" | "vrrp_track_process" | "vrrp_track_file" | "track_file" => UNTRACKED,
+        "bfd_instance" => BFD,
         "linkbeat_interfaces" | "interface_up_down_delays" => INTERFACE,
         "garp_group" => ARP,
         "net_namespace"
@@ -86,7 +113,7 @@ pub fn of_top(keyword: &str) -> &'static str {
 }
 
 /// Returns the reason for a keyword of `global_defs`.
-pub fn of_global(keyword: &str) -> &'static str {
+fn of_global(keyword: &str) -> &'static str {
     match keyword {
         "router_id" => NAME,
         "script_user" => SCRIPT_USER,

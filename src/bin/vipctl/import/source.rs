@@ -7,6 +7,8 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::account::Account;
+
 /// The longest file that is accepted. A configuration with a thousand instances is shorter.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
@@ -40,12 +42,13 @@ pub struct Line {
     pub text: String,
 }
 
-/// A setting that was not taken over, and the reason.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LeftOut {
-    pub at: Place,
-    pub what: String,
-    pub why: String,
+impl Line {
+    /// Returns the start of the line for the report. The rest may be a password.
+    pub fn name(&self) -> String {
+        let count = if self.text.trim_start().starts_with('@') { 2 } else { 1 };
+        let start = self.text.split('=').next().unwrap_or_default();
+        start.split_whitespace().take(count).collect::<Vec<_>>().join(" ")
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -62,30 +65,30 @@ pub enum SourceError {
     TooManyLines(Place),
 }
 
-/// The lines of all files, and those that could not be used.
-#[derive(Default, Debug)]
-pub struct Source {
-    pub lines: Vec<Line>,
-    pub left_out: Vec<LeftOut>,
-}
-
-/// Reads `path` and the files that it includes. `config_id` selects the lines that begin with `@`, as keepalived's
-/// `-i`.
-pub fn read(path: &Path, config_id: &str) -> Result<Source, SourceError> {
-    let (parameters, source) = (BTreeMap::new(), Source::default());
-    let mut reader = Reader { config_id, files: 0, expansions: 0, parameters, source };
+/// Returns the lines of `path` and of the files that it includes. `config_id` selects the lines that begin with `@`, as
+/// keepalived's `-i`.
+pub fn read(path: &Path, config_id: &str, account: &mut Account) -> Result<Vec<Line>, SourceError> {
+    let (parameters, lines) = (BTreeMap::new(), Vec::new());
+    let mut reader = Reader { config_id, account, files: 0, expansions: 0, parameters, lines };
     reader.file(path)?;
-    Ok(reader.source)
+    Ok(reader.lines)
 }
 
 struct Reader<'a> {
     config_id: &'a str,
+    account: &'a mut Account,
     files: usize,
     /// How often a parameter with several lines was replaced.
     expansions: usize,
-    /// The lines of each value. Most have one.
-    parameters: BTreeMap<String, Vec<String>>,
-    source: Source,
+    parameters: BTreeMap<String, Parameter>,
+    lines: Vec<Line>,
+}
+
+struct Parameter {
+    /// The lines of the value. Most have one.
+    value: Vec<String>,
+    /// The lines of the definition. They count as taken over once the parameter is used.
+    unused: Vec<Place>,
 }
 
 impl Reader<'_> {
@@ -97,7 +100,7 @@ impl Reader<'_> {
         let name: Rc<str> = path.display().to_string().into();
         let text = text_of(path)?;
         let folder = path.parent().unwrap_or(Path::new(""));
-        self.parameters.insert("_PWD".to_owned(), vec![folder.display().to_string()]);
+        self.enter(folder);
         let mut lines: VecDeque<Line> = text
             .lines()
             .enumerate()
@@ -106,15 +109,29 @@ impl Reader<'_> {
                 text: without_comment(text),
             })
             .collect();
+        for line in &lines {
+            self.account.open(line);
+        }
         while let Some(line) = lines.pop_front() {
+            let Some(line) = self.evaluated(line, &mut lines)? else { continue };
             if let Some(pattern) = included(&line.text) {
                 self.include(folder, pattern, &line.at)?;
-                self.parameters.insert("_PWD".to_owned(), vec![folder.display().to_string()]);
+                self.enter(folder);
+            } else if line.text.starts_with("~SEQ") || line.text.starts_with("~LST") {
+                let why =
+                    "vipctl does not repeat lines: write out what keepalived makes of it, and import again";
+                self.leave_out(&line.at, line.name(), why);
             } else {
-                self.line(line, &mut lines)?;
+                self.lines.push(line);
             }
         }
         Ok(())
+    }
+
+    /// Sets `_PWD`, the directory of the file that is being read.
+    fn enter(&mut self, folder: &Path) {
+        let value = vec![folder.display().to_string()];
+        self.parameters.insert("_PWD".to_owned(), Parameter { value, unused: Vec::new() });
     }
 
     fn include(&mut self, folder: &Path, pattern: &str, at: &Place) -> Result<(), SourceError> {
@@ -123,26 +140,27 @@ impl Reader<'_> {
             glob::glob(&full.to_string_lossy()).map(|found| found.flatten().collect::<Vec<PathBuf>>());
         let files: Vec<_> = paths.unwrap_or_default().into_iter().filter(|path| path.is_file()).collect();
         if files.is_empty() {
-            self.leave_out(at, format!("include {pattern}"), "no such file was found".to_owned());
+            self.leave_out(at, format!("include {pattern}"), "no such file was found");
         }
         for file in files {
             match self.file(&file) {
-                Ok(()) => {}
+                Ok(()) => self.account.take_line(at),
                 // Reading on would never end.
                 Err(error @ (SourceError::TooManyFiles(_) | SourceError::TooManyLines(_))) => {
                     return Err(error);
                 }
                 // The other files may still be of use.
                 Err(error) => {
-                    self.leave_out(at, format!("include {}", file.display()), error.to_string());
+                    self.leave_out(at, format!("include {}", file.display()), &error.to_string());
                 }
             }
         }
         Ok(())
     }
 
-    /// Processes one line. If it is a parameter with several lines, these are put in front of `lines`.
-    fn line(&mut self, mut line: Line, lines: &mut VecDeque<Line>) -> Result<(), SourceError> {
+    /// Evaluates a line's conditions and parameters, and returns what is left of it. If it is a parameter with several
+    /// lines, these are put in front of `lines`.
+    fn evaluated(&mut self, mut line: Line, lines: &mut VecDeque<Line>) -> Result<Option<Line>, SourceError> {
         for _ in 0..ROUNDS_MAX {
             let text = line.text.trim();
             if let Some(condition) = text.strip_prefix('@') {
@@ -152,15 +170,19 @@ impl Reader<'_> {
                     None => id == self.config_id,
                 };
                 if !holds {
-                    return Ok(());
+                    let why = format!(
+                        "the condition does not hold for the host {}: to import for another host, give --config-id",
+                        self.config_id
+                    );
+                    self.leave_out(&line.at, line.name(), &why);
+                    return Ok(None);
                 }
                 line.text = rest.to_owned();
                 continue;
             }
             if let Some((name, value)) = definition(text) {
-                let value = value_of(value, lines);
-                self.parameters.insert(name.to_owned(), value);
-                return Ok(());
+                self.parameters.insert(name.to_owned(), parameter(&line.at, value, lines));
+                return Ok(None);
             }
             match self.replaced(text) {
                 Replaced::Nothing => break,
@@ -173,22 +195,16 @@ impl Reader<'_> {
                     if lines.len() > LINES_MAX || self.expansions > LINES_MAX {
                         return Err(SourceError::TooManyLines(line.at));
                     }
-                    return Ok(());
+                    return Ok(None);
                 }
             }
         }
         let text = line.text.trim().to_owned();
-        if text.starts_with("~SEQ") || text.starts_with("~LST") {
-            let why = "vipctl does not repeat lines: write out what keepalived makes of it, and import again";
-            self.leave_out(&line.at, text, why.to_owned());
-        } else if !text.is_empty() {
-            self.source.lines.push(Line { text, ..line });
-        }
-        Ok(())
+        Ok((!text.is_empty()).then_some(Line { text, ..line }))
     }
 
     /// Replaces the first parameter in the text. A parameter that is not defined stays, because it may be a shell's.
-    fn replaced(&self, text: &str) -> Replaced {
+    fn replaced(&mut self, text: &str) -> Replaced {
         for (start, _) in text.match_indices('$') {
             let (before, after) = text.split_at(start);
             let after = after.get(1..).unwrap_or_default();
@@ -202,13 +218,18 @@ impl Reader<'_> {
             let value = match name {
                 "_HASH" => "#",
                 "_BANG" => "!",
-                _ => match self.parameters.get(name).map(Vec::as_slice) {
-                    Some([one]) => one,
-                    Some(several) if before.is_empty() && rest.trim().is_empty() => {
-                        return Replaced::Lines(several.to_vec());
+                _ => {
+                    let is_alone = before.is_empty() && rest.trim().is_empty();
+                    let usable = self.parameters.get_mut(name).filter(|p| is_alone || p.value.len() == 1);
+                    let Some(parameter) = usable else { continue };
+                    for at in parameter.unused.drain(..) {
+                        self.account.take_line(&at);
                     }
-                    Some(_) | None => continue,
-                },
+                    match parameter.value.as_slice() {
+                        [one] => one,
+                        several => return Replaced::Lines(several.to_vec()),
+                    }
+                }
             };
             let text = format!("{before}{value}{rest}");
             return if text.len() > LINE_MAX { Replaced::Nothing } else { Replaced::Text(text) };
@@ -216,8 +237,8 @@ impl Reader<'_> {
         Replaced::Nothing
     }
 
-    fn leave_out(&mut self, at: &Place, what: String, why: String) {
-        self.source.left_out.push(LeftOut { at: at.clone(), what, why });
+    fn leave_out(&mut self, at: &Place, what: String, why: &str) {
+        self.account.list(at, at.line, what, why);
     }
 }
 
@@ -234,20 +255,24 @@ fn definition(text: &str) -> Option<(&str, &str)> {
     (!name.is_empty() && name.chars().all(is_name)).then_some((name, value.trim()))
 }
 
-/// Returns the lines of a value. Each but the last ends with a backslash.
-fn value_of(first: &str, lines: &mut VecDeque<Line>) -> Vec<String> {
-    let Some(first) = first.strip_suffix('\\') else { return vec![first.to_owned()] };
+/// Reads the value that begins with `first`. Each of its lines but the last ends with a backslash.
+fn parameter(at: &Place, first: &str, lines: &mut VecDeque<Line>) -> Parameter {
+    let mut unused = vec![at.clone()];
+    let Some(first) = first.strip_suffix('\\') else {
+        return Parameter { value: vec![first.to_owned()], unused };
+    };
     let mut value = vec![first.trim().to_owned()];
     while let Some(line) = lines.pop_front() {
         let text = line.text.trim();
         let continued = text.strip_suffix('\\');
         value.push(continued.unwrap_or(text).trim().to_owned());
+        unused.push(line.at);
         if continued.is_none() {
             break;
         }
     }
     value.retain(|text| !text.is_empty());
-    value
+    Parameter { value, unused }
 }
 
 /// Returns the pattern of an `include`. The variants of the keyword differ only in the errors that keepalived reports.

@@ -1,0 +1,198 @@
+//! Searches the scripts behind a command for what vipd does not do, or what would get in its way.
+//!
+//! The search goes by words, and runs nothing. It knows the names of EC2's calls in the CLI and in the SDKs.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+
+use super::blocks::Statement;
+
+/// A longer file is a program or data, and is not searched.
+const SCRIPT_MAX_BYTES: u64 = 256 * 1024;
+
+/// The most files that are opened for one command. Scripts may call each other.
+const FILES_MAX: usize = 32;
+
+const SCRIPT_ENDINGS: [&str; 5] = [".sh", ".bash", ".py", ".rb", ".pl"];
+
+/// EC2's and Route 53's calls, in lower case and without `-` and `_`, and what they move.
+const MOVES: [(&[&str], &str); 5] = [
+    (&["associateaddress", "eipalloc"], "an Elastic IP"),
+    (&["assignprivateipaddresses", "assignipv6addresses"], "a secondary private address"),
+    (&["attachnetworkinterface", "detachnetworkinterface"], "a network interface"),
+    (&["replaceroutetableassociation", "associateroutetable"], "a subnet to another route table"),
+    (&["changeresourcerecordsets"], "a DNS record"),
+];
+
+pub enum Effect {
+    Moves(&'static str),
+    /// Changes routes, and names this destination, which is not a VIP.
+    OtherRoute(String),
+    ControlsHaproxy,
+    ControlsKeepalived,
+    /// Looks for a process with signal 0.
+    Signals,
+    /// Runs this file, which could not be searched.
+    Unknown(String),
+}
+
+impl Effect {
+    /// Returns what the script does, without a subject.
+    pub fn summary(&self) -> String {
+        match self {
+            Self::Moves(what) => format!("moves {what}"),
+            Self::OtherRoute(destination) => format!("changes routes, and names {destination}"),
+            Self::ControlsHaproxy => "starts or stops HAProxy".to_owned(),
+            Self::ControlsKeepalived => "starts or stops keepalived".to_owned(),
+            Self::Signals => "sends signal 0".to_owned(),
+            Self::Unknown(path) => format!("runs {path}"),
+        }
+    }
+
+    pub fn advice(&self) -> String {
+        const KEEP: &str = "vipctl follow can go on running that call, but neither retries it nor keeps two hosts from \
+                            making it";
+        match self {
+            Self::Moves(what) => format!("vipd does not move {what}, only the routes of its VIPs. {KEEP}"),
+            Self::OtherRoute(_) => format!(
+                "vipd changes only the routes of vip.addresses, and not this one. If it is the VIP, add it there. \
+                 Otherwise {KEEP}"
+            ),
+            Self::ControlsHaproxy => "take that out, and keep HAProxy running on every host: vipd does not hand the VIP \
+                                      to a member whose HAProxy is stopped, and a restart makes the owner give it up"
+                .to_owned(),
+            Self::ControlsKeepalived => {
+                "take that out: it has no effect on vipd. A check has to fail by its exit code".to_owned()
+            }
+            Self::Signals => "an unprivileged user may not signal the processes of others: use pgrep".to_owned(),
+            Self::Unknown(_) => "vipctl cannot read it as a script, so check what it moves: vipd moves the routes of \
+                                 its VIPs, and no Elastic IP, secondary private address or network interface"
+                .to_owned(),
+        }
+    }
+}
+
+/// A command, and the scripts that it runs.
+pub struct Scripts {
+    /// The origin of each text, and the text without its comment lines.
+    texts: Vec<(String, String)>,
+    /// The programs and scripts that could not be read.
+    pub unread: Vec<String>,
+}
+
+impl Scripts {
+    /// Reads the files that the command in `line` names, and the scripts that those name by their full path.
+    pub fn read(line: &Statement, words: &[String]) -> Self {
+        let command = line.words_from(1).join(" ");
+        let program = words.first().filter(|path| path.starts_with('/'));
+        let mut waiting: VecDeque<String> = program.cloned().into_iter().chain(paths_in(&command)).collect();
+        let mut scripts = Self { texts: vec![(line.at.to_string(), command)], unread: Vec::new() };
+        let mut opened = Vec::new();
+        while let Some(path) = waiting.pop_front() {
+            if opened.contains(&path) {
+                continue;
+            }
+            opened.push(path.clone());
+            match text_of(&path).filter(|_| opened.len() <= FILES_MAX) {
+                Some(text) => {
+                    waiting.extend(paths_in(&text).filter(|path| is_script(path)).take(FILES_MAX));
+                    scripts.texts.push((path, text));
+                }
+                None if is_script(&path) || (Some(&path) == program && !is_tool(&path)) => {
+                    scripts.unread.push(path)
+                }
+                None => {}
+            }
+        }
+        scripts
+    }
+
+    pub fn effects(&self, vips: &[IpAddr]) -> Vec<Effect> {
+        let text = self.texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n");
+        let letters = text.to_ascii_lowercase().replace(['-', '_'], "");
+        let calls = |names: &[&str]| names.iter().any(|name| letters.contains(name));
+        let moves = MOVES.iter().filter(|(names, _)| calls(names));
+        let mut effects: Vec<_> = moves.map(|(_, what)| Effect::Moves(what)).collect();
+        if calls(&["replaceroute", "createroute"]) {
+            effects.extend(other_destinations(&text, vips).map(Effect::OtherRoute));
+        }
+        effects.extend(controls(&text, "haproxy").then_some(Effect::ControlsHaproxy));
+        effects.extend(controls(&text, "keepalived").then_some(Effect::ControlsKeepalived));
+        effects.extend(
+            ["kill -0", "killall -0"].iter().any(|call| text.contains(call)).then_some(Effect::Signals),
+        );
+        effects
+    }
+
+    /// Returns each `rtb-` that has eight or more hexadecimal digits, with the origin of its text.
+    pub fn route_tables(&self) -> impl Iterator<Item = (String, &str)> {
+        self.texts.iter().flat_map(|(origin, text)| {
+            let ids = text.split("rtb-").skip(1).map(|rest| {
+                rest.chars().take_while(char::is_ascii_hexdigit).collect::<String>().to_ascii_lowercase()
+            });
+            ids.filter(|digits| digits.len() >= 8).map(|digits| (format!("rtb-{digits}"), origin.as_str()))
+        })
+    }
+}
+
+/// Returns the networks and prefix lists in the text, apart from the VIPs.
+fn other_destinations(text: &str, vips: &[IpAddr]) -> impl Iterator<Item = String> {
+    let is_other = |word: &&str| match word.split_once('/') {
+        Some((ip, prefix)) => prefix.parse::<u8>().is_ok() && ip.parse().is_ok_and(|ip| !vips.contains(&ip)),
+        None => word.strip_prefix("pl-").is_some_and(|id| id.len() >= 8),
+    };
+    // A shell's default value is written as ${NAME:-VALUE}.
+    let words = words_of(text, ".:/-").map(|word| word.rsplit(":-").next().unwrap_or(word));
+    words.filter(is_other).map(str::to_owned)
+}
+
+/// Tells whether a command in the text starts or stops the service.
+fn controls(text: &str, service: &str) -> bool {
+    let is_service = |word: &str| word.strip_suffix(".service").unwrap_or(word) == service;
+    let is_in_variable =
+        text.split('=').skip(1).any(|value| words_of(value, "._-/").next().is_some_and(is_service));
+    text.split(['\n', ';', '|', '&']).any(|command| {
+        let words: Vec<&str> =
+            words_of(command, "._-$/").filter_map(|path| path.rsplit('/').next()).collect();
+        let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
+        let has_variable = words.iter().any(|word| word.starts_with('$'));
+        let is_managed = has(&["systemctl", "service"]) || command.contains("/init.d/");
+        let names_it =
+            words.iter().any(|word| is_service(word)) || (is_in_variable && is_managed && has_variable);
+        let acts =
+            has(&["start", "stop", "restart", "kill", "killall", "pkill"]) || (is_managed && has_variable);
+        names_it && acts && !has(&["echo", "logger", "-0", "status", "is-active", "reload"])
+    })
+}
+
+/// Splits a text into words that consist of letters, digits and `signs`.
+fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = &'a str> {
+    text.split(move |c: char| !c.is_ascii_alphanumeric() && !signs.contains(c))
+        .filter(|word| !word.is_empty())
+}
+
+/// Returns the full paths in a text. A word that continues a variable or a URL is none.
+fn paths_in(text: &str) -> impl Iterator<Item = String> {
+    words_of(text, "/._-+@:$}").filter(|word| word.starts_with('/')).map(str::to_owned)
+}
+
+fn is_script(path: &str) -> bool {
+    SCRIPT_ENDINGS.iter().any(|ending| path.ends_with(ending))
+}
+
+/// Tells whether the program is a general tool, whose arguments say what it does.
+fn is_tool(path: &str) -> bool {
+    path.ends_with("/aws")
+        || ["/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/"].iter().any(|dir| path.starts_with(dir))
+}
+
+fn text_of(path: &str) -> Option<String> {
+    let found = std::fs::metadata(path).ok()?;
+    // Files in /proc claim to be empty, and reading some of them never ends.
+    if !found.is_file() || !(1..=SCRIPT_MAX_BYTES).contains(&found.len()) {
+        return None;
+    }
+    let text = String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned();
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    (!text.contains('\0')).then(|| lines.collect::<Vec<_>>().join("\n"))
+}

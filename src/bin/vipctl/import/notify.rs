@@ -1,0 +1,126 @@
+//! Explains how to keep each notify script with `vipctl follow`, and what it does that vipd does not.
+
+use super::account::Account;
+use super::blocks::Statement;
+use super::command;
+use super::effects::{Effect, Scripts};
+use super::groups::Context;
+
+const KEYWORDS: [&str; 4] = ["notify", "notify_master", "notify_backup", "notify_fault"];
+
+/// The route tables that a group's notify scripts name.
+#[derive(Default)]
+pub struct RouteTables {
+    pub ids: Vec<String>,
+    /// The script that named the last one.
+    pub origin: String,
+}
+
+/// Lists the group's notify scripts. `folder` is the place of its `notify.conf`.
+pub fn advise(context: &Context<'_>, folder: &str, account: &mut Account) -> RouteTables {
+    let mut tables = RouteTables::default();
+    let mut followed: Vec<&str> = Vec::new();
+    for block in context.blocks {
+        let mut in_block = Vec::new();
+        for line in block.all(&KEYWORDS) {
+            let keyword = line.keyword();
+            if in_block.contains(&keyword) {
+                account.leave_out(line, "keepalived ignores it: the block has such a script already");
+                continue;
+            }
+            in_block.push(keyword);
+            let words = command::split(line.word(1));
+            let scripts = Scripts::read(line, words.as_deref().unwrap_or_default());
+            let effects = scripts.effects(context.vips);
+            for (id, origin) in scripts.route_tables() {
+                if !tables.ids.contains(&id) {
+                    tables.ids.push(id);
+                    origin.clone_into(&mut tables.origin);
+                }
+            }
+            let why = match words {
+                Err(error) => format!("vipctl follow can run it, but not as it is written: {error}"),
+                Ok(words) if is_route_call(line, &words) && effects.is_empty() => {
+                    "vipd changes the routes of vip.addresses itself: aws.route_tables lists their tables"
+                        .to_owned()
+                }
+                Ok(_) if followed.contains(&keyword) => {
+                    format!("vipctl follow runs one {keyword} for the group: call both from one script")
+                }
+                Ok(words) => {
+                    followed.push(keyword);
+                    follow(context, block, line, &words, folder)
+                }
+            };
+            account.take(line, line.words.len());
+            account.remark(line, keyword, &why);
+            remark_on_user(line, account);
+            for effect in effects.into_iter().chain(scripts.unread.into_iter().map(Effect::Unknown)) {
+                account.remark(line, format!("{keyword} {}", effect.summary()), &effect.advice());
+            }
+        }
+    }
+    tables
+}
+
+/// Tells whether the command is one call of the AWS CLI that replaces a route.
+fn is_route_call(line: &Statement, words: &[String]) -> bool {
+    let is_cli = words.first().is_some_and(|program| program.rsplit('/').next() == Some("aws"));
+    let text = line.word(1);
+    is_cli
+        && words.iter().any(|word| word == "replace-route")
+        && !command::needs_shell(text)
+        && !text.contains(';')
+}
+
+/// Explains how to keep the notify script in `line` of `block`.
+fn follow(
+    context: &Context<'_>,
+    block: &Statement,
+    line: &Statement,
+    words: &[String],
+    folder: &str,
+) -> String {
+    let (text, name) = (line.word(1), block.word(1));
+    let variable = format!("VIPCTL_{}", line.keyword().to_ascii_uppercase());
+    let program = words.first().map_or("", String::as_str);
+    let obstacle = if command::needs_shell(text) {
+        Some("passes no command to a shell")
+    } else if program.contains('/') && !program.starts_with('/') {
+        Some("needs the program's full path")
+    } else if !command::is_printable(text) || !command::is_printable(name) {
+        Some("cannot be given these characters")
+    } else {
+        None
+    };
+    if let Some(obstacle) = obstacle {
+        return format!(
+            "vipctl follow {obstacle}: put the command into a script, and write its full path as {variable} into \
+             {folder}/notify.conf"
+        );
+    }
+    // keepalived searches PATH for a bare name, and vipctl follow does not.
+    let command = if program.starts_with('/') { text.to_owned() } else { format!("/usr/bin/env {text}") };
+    let mut settings = format!("{variable}={}", command::in_environment_file(&command));
+    if line.keyword() == "notify" {
+        // The script gets the name as an argument, and may compare it.
+        let kind = if block.keyword() == "vrrp_instance" { "INSTANCE" } else { "GROUP" };
+        settings.push_str(&format!(" and VIPCTL_NOTIFY_{kind}={}", command::in_environment_file(name)));
+    }
+    let user = line.words.get(2).map_or(context.script_user(), String::as_str);
+    let shell = if command::has_shell_characters(text) { ", and no shell reads the command" } else { "" };
+    format!(
+        "vipctl follow runs it: take out what changes the VIP's route, and write {settings} into {folder}/notify.conf. \
+         It runs as the unprivileged user vipnotify, no longer as {user}{shell}"
+    )
+}
+
+/// Lists the words behind the command. People often mean them as its arguments.
+fn remark_on_user(line: &Statement, account: &mut Account) {
+    let words = line.words_from(2);
+    if !words.is_empty() {
+        let why = "keepalived reads the words behind a command as its user and group. To run the script as that user, \
+                   add a drop-in to vipd-notify. To pass them as arguments, add them inside the quotes";
+        account.remark(line, words.join(" "), why);
+    }
+}

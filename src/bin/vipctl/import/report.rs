@@ -1,0 +1,159 @@
+//! What `vipctl import` prints: the files that it wrote, what it did not take over, and the checks to install.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::Serialize;
+
+use super::account::LeftOut;
+use super::checks::External;
+use super::groups::Group;
+use super::page::MARK;
+use crate::render::{Tone, clean, tone};
+
+#[derive(Serialize)]
+pub struct Report {
+    files: Vec<Written>,
+    left_out: Vec<Skipped>,
+    checks: Vec<Check>,
+}
+
+#[derive(Serialize)]
+struct Written {
+    path: String,
+    group: String,
+    /// The instance or sync group in keepalived's configuration.
+    from: String,
+    /// The lines with a missing value.
+    fill_in: Vec<usize>,
+}
+
+#[derive(Serialize)]
+struct Skipped {
+    file: String,
+    line: usize,
+    last_line: usize,
+    what: String,
+    why: String,
+}
+
+/// An external check that the user has to install.
+#[derive(Serialize)]
+struct Check {
+    name: String,
+    group: String,
+    path: String,
+    script: String,
+    unit: String,
+    /// Connects the unit to `vipd@GROUP`, if the host has several groups.
+    drop_in: Option<String>,
+}
+
+impl Report {
+    pub fn new(left_out: Vec<LeftOut>) -> Self {
+        let skipped = |LeftOut { at, last_line, what, why }| Skipped {
+            file: at.file.to_string(),
+            line: at.line,
+            last_line,
+            what,
+            why,
+        };
+        Self { files: Vec::new(), left_out: left_out.into_iter().map(skipped).collect(), checks: Vec::new() }
+    }
+
+    /// Adds a group whose `text` was written to `path`.
+    pub fn add(&mut self, group: &Group, path: &Path, text: &str) {
+        let marked = (1..).zip(text.lines()).skip(1).filter(|(_, line)| line.contains(MARK));
+        self.files.push(Written {
+            path: path.display().to_string(),
+            group: group.name.clone(),
+            from: group.was.clone(),
+            fill_in: marked.map(|(number, _)| number).collect(),
+        });
+        let drop_in = group.home.is_named.then(|| {
+            format!(
+                "[Unit]\nBefore=vipd@{0}.service\n[Service]\nEnvironment=VIPCTL_ENDPOINTS=unix:/run/vipd-{0}/admin.sock\n",
+                group.name
+            )
+        });
+        self.checks.extend(group.health.external.iter().map(|External { name, command, .. }| Check {
+            name: name.clone(),
+            group: group.name.clone(),
+            path: format!("/etc/vipd/checks/{name}"),
+            script: format!("#!/bin/sh\n{command}\n"),
+            unit: format!("vipd-check@{name}"),
+            drop_in: drop_in.clone(),
+        }));
+    }
+
+    pub fn in_words(&self) -> String {
+        let mut page = String::new();
+        for file in &self.files {
+            let lines = file.fill_in.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            let path = tone(Tone::Bold, &file.path);
+            page.push_str(&format!("{path}  from {}; fill in lines {lines}\n", clean(&file.from)));
+        }
+        if !self.left_out.is_empty() {
+            page.push_str("\nNot taken over:\n");
+        }
+        for (why, entries) in grouped(&self.left_out, |entry| &entry.why) {
+            page.push('\n');
+            for (what, entries) in grouped(entries, |entry| &entry.what) {
+                page.push_str(&format!(
+                    "  {}  {}\n",
+                    tone(Tone::Bold, what),
+                    tone(Tone::Dim, &places(&entries))
+                ));
+            }
+            page.push_str(&format!("    {}\n", clean(why)));
+        }
+        if !self.checks.is_empty() {
+            page.push_str("\nInstall these checks as root, on every host that runs HAProxy:\n");
+        }
+        for Check { path, script, unit, drop_in, .. } in &self.checks {
+            page.push('\n');
+            page.push_str(&install(path, "755", script));
+            if let Some(drop_in) = drop_in {
+                page.push_str(&install(
+                    &format!("/etc/systemd/system/{unit}.service.d/group.conf"),
+                    "644",
+                    drop_in,
+                ));
+            }
+            page.push_str(&format!("systemctl enable --now {unit}\n"));
+        }
+        page
+    }
+}
+
+/// Returns the command that creates a file. It is not indented, because its here-document would not end.
+fn install(path: &str, mode: &str, text: &str) -> String {
+    format!("install -D -m {mode} /dev/stdin {path} <<'EOF'\n{text}EOF\n")
+}
+
+/// Groups entries by a text, in the order in which each text first appears.
+fn grouped<'a>(
+    entries: impl IntoIterator<Item = &'a Skipped>,
+    key: fn(&Skipped) -> &String,
+) -> Vec<(&'a str, Vec<&'a Skipped>)> {
+    let mut groups: Vec<(&str, Vec<&Skipped>)> = Vec::new();
+    let mut positions = BTreeMap::new();
+    for entry in entries {
+        let position = *positions.entry(key(entry)).or_insert(groups.len());
+        match groups.get_mut(position) {
+            Some((_, group)) => group.push(entry),
+            None => groups.push((key(entry), vec![entry])),
+        }
+    }
+    groups
+}
+
+/// Lists places as in `keepalived.conf:12, 30-34`.
+fn places(entries: &[&Skipped]) -> String {
+    let mut previous = "";
+    let places = entries.iter().map(|Skipped { file, line, last_line, .. }| {
+        let lines = if last_line == line { line.to_string() } else { format!("{line}-{last_line}") };
+        if std::mem::replace(&mut previous, file) == file { lines } else { format!("{file}:{lines}") }
+    });
+    places.collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,167 @@
+//! Tracked scripts, processes and files. The scripts that vipctl prints for them are run.
+
+use super::*;
+
+/// Imports a block named `c` that one instance tracks. The block's first setting is in line 2.
+async fn tracked(block: &str, list: &str, settings: &str) -> Imported {
+    let instance = format!("vrrp_instance A {{\n{list} {{ c }}\nvirtual_ipaddress {{ 192.168.77.10 }}\n}}");
+    Imported::from(&format!("{block} c {{\n{settings}\n}}\n{instance}\n")).await
+}
+
+async fn script(command: &str, more: &str) -> Imported {
+    tracked("vrrp_script", "track_script", &format!("script \"{command}\"\n{more}")).await
+}
+
+/// Runs the script of the first external check, in the import's directory.
+async fn run(imported: &Imported) -> Output {
+    let path = put(&imported.dir, "check", imported.report["checks"][0]["script"].as_str().unwrap());
+    Command::new("/bin/sh").arg(path).current_dir(imported.dir.path()).output().await.unwrap()
+}
+
+#[derive(PartialEq, Debug)]
+enum Became {
+    Socket,
+    Http(String),
+    Tcp(String),
+    External,
+    Nothing,
+}
+
+#[tokio::test]
+async fn only_a_command_that_does_the_same_becomes_a_built_in_check() {
+    let http = || Became::Http("http://127.0.0.1/up".to_owned());
+    let tcp = || Became::Tcp("127.0.0.1:443".to_owned());
+    for (command, expected) in [
+        ("pidof haproxy", Became::Socket),
+        ("/usr/bin/killall -0 haproxy", Became::Socket),
+        ("/usr/bin/systemctl is-active --quiet haproxy", Became::Socket),
+        ("/usr/bin/curl -fsS -o /dev/null 'http://127.0.0.1/up'", http()),
+        ("curl --fail -m2 http://127.0.0.1/up >/dev/null 2>&1", http()),
+        ("nc -zw1 127.0.0.1 443", tcp()),
+        ("/bin/bash -c '</dev/tcp/127.0.0.1/443'", tcp()),
+        ("/etc/keepalived/check_haproxy.sh", Became::External),
+        ("/usr/bin/test ! -e /etc/haproxy/maintenance", Became::External),
+        ("pidof haproxy nginx", Became::External),
+        ("curl -s http://127.0.0.1/up", Became::External),
+        ("curl -sfL http://127.0.0.1/up", Became::External),
+        ("curl -skf https://127.0.0.1/haproxy-up", Became::External),
+        ("curl -sf -H 'Host: shop' http://127.0.0.1/up", Became::External),
+        ("curl -sf http://127.0.0.1/up | grep ready", Became::External),
+        ("wget -qO- http://127.0.0.1/up", Became::External),
+        ("/opt/curl -f http://127.0.0.1/up", Became::External),
+        ("nc -zu 127.0.0.1 443", Became::External),
+        ("curl -sf http://192.168.77.10/up", Became::Nothing),
+        ("/bin/check \u{1b}[2J", Became::Nothing),
+    ] {
+        let imported = script(command, "").await;
+        let health = imported.config().health;
+        let became = match (health.http, health.tcp.as_slice(), health.checks.len()) {
+            (Some(url), [], 0) => Became::Http(url),
+            (None, [address], 0) => Became::Tcp(address.clone()),
+            (None, [], 1) if imported.says(2, "no longer as root") => Became::External,
+            (None, [], 0) if imported.says(2, "haproxy_socket takes its place") => Became::Socket,
+            (None, [], 0) if imported.says(2, "import again") => Became::Nothing,
+            other => panic!("{command}: {other:?}: {}", imported.report),
+        };
+        assert_eq!(became, expected, "{command}");
+    }
+}
+
+#[tokio::test]
+async fn timings_follow_the_defaults_of_keepalived() {
+    let ms = Duration::from_millis;
+    for (option, settings, expected) in [
+        ("", "", (ms(1000), ms(1000), 1, 1)),
+        ("", "interval 2\nfall 3", (ms(2000), ms(2000), 3, 1)),
+        ("", "interval 0\ntimeout 0.25\nrise 500", (ms(1000), ms(250), 1, 100)),
+        ("-m 3", "interval 5", (ms(5000), ms(3000), 1, 1)),
+    ] {
+        let health = script(&format!("curl -f {option} http://localhost/"), settings).await.config().health;
+        assert_eq!((health.interval, health.timeout, health.fall, health.rise), expected, "{settings}");
+    }
+    // [health] accepts a minute at most.
+    let slow = script("curl -f http://localhost/", "interval 90").await.config().health;
+    assert_eq!((slow.http, slow.checks[0].interval, slow.checks[0].timeout), (None, ms(90_000), ms(90_000)));
+}
+
+#[tokio::test]
+async fn a_printed_script_passes_the_arguments_that_keepalived_passes() {
+    for (command, printed) in [
+        (r"printf [%s] 'a  b' it\'s $HOME `id` * a;b", "[a  b][it's][$HOME][`id`][*][a;b]"),
+        (r#"printf [%s] \"{x} '|' EOF"#, r#"["{x}][|][EOF]"#),
+        ("printf 'a b' | tr a c", "c b"),
+    ] {
+        assert_eq!(text(&run(&script(command, "").await).await.stdout), printed, "{command}");
+    }
+}
+
+#[tokio::test]
+async fn reverse_inverts_a_check() {
+    for (command, weight, passes) in [
+        ("/bin/true", "weight 0", true),
+        ("/bin/false", "weight -5", false),
+        ("/bin/true", "weight 0 reverse", false),
+        ("/bin/false", "weight 5 reverse", true),
+    ] {
+        assert_eq!(run(&script(command, weight).await).await.status.success(), passes, "{command} {weight}");
+    }
+}
+
+#[tokio::test]
+async fn a_tracked_file_fails_where_keepalived_gives_way() {
+    for (weight, content, passes) in [
+        ("weight 0", None, true),
+        ("weight 0", Some("0\n"), true),
+        ("weight 0", Some("1\n"), false),
+        ("weight 0 reverse", Some("1"), true),
+        ("", Some("1"), true),
+        ("", Some("-254"), false),
+        ("weight -254", Some("1"), false),
+    ] {
+        let imported = tracked("track_file", "track_file", &format!("file \"the switch\"\n{weight}")).await;
+        if let Some(content) = content {
+            put(&imported.dir, "the switch", content);
+        }
+        assert_eq!(run(&imported).await.status.success(), passes, "{weight} {content:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_tracked_process_is_counted() {
+    let seconds = format!("600.{}", std::process::id());
+    let _sleeping = Command::new("sleep").arg(&seconds).kill_on_drop(true).spawn().unwrap();
+    for (settings, passes) in [
+        ("process sleep".to_owned(), true),
+        ("process no-such-name".to_owned(), false),
+        ("process no-such-name\nquorum_max 0".to_owned(), true),
+        (format!("process sleep {seconds}"), true),
+        (format!("process sleep {seconds}\nquorum 2"), false),
+        (format!("process sleep {seconds}\nweight 0 reverse"), false),
+    ] {
+        let imported = tracked("vrrp_track_process", "track_process", &settings).await;
+        assert_eq!(run(&imported).await.status.success(), passes, "{settings}");
+    }
+    // The check's user may not signal the process.
+    let imported = script("killall -0 sleep", "").await;
+    assert_eq!(imported.report["checks"][0]["script"], "#!/bin/sh\nexec pgrep -x sleep\n");
+    let path = put(&imported.dir, "check.sh", "killall -0 haproxy || exit 1\n");
+    assert!(script(&path, "").await.says(2, "may not signal"));
+}
+
+#[tokio::test]
+async fn the_printed_commands_install_a_check_for_each_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let conf = "vrrp_script my.db {\nscript \"/bin/db '$1 `a`'\"\n}\n\
+                vrrp_instance A {\ntrack_script { my.db }\n}\nvrrp_instance B {\ntrack_script { my.db }\n}\n";
+    let root = dir.path().display().to_string();
+    let output = vipctl(&[], &["import", &put(&dir, "keepalived.conf", conf), "--dir", &root]).await;
+    let (_, commands) = text(&output.stdout).split_once("that runs HAProxy:\n").unwrap();
+    let commands = commands.replace(" /etc/", " etc/").replace("systemctl", "echo");
+    let pasted = Command::new("sh").args(["-ec", &commands]).current_dir(&root).output().await.unwrap();
+    assert_eq!(text(&pasted.stdout), "enable --now vipd-check@a_my_db\nenable --now vipd-check@b_my_db\n");
+    let read = |path: &str| std::fs::read_to_string(dir.path().join(path)).unwrap();
+    assert_eq!(read("etc/vipd/checks/b_my_db"), "#!/bin/sh\nexec /bin/db '$1 `a`'\n");
+    let drop_in = read("etc/systemd/system/vipd-check@b_my_db.service.d/group.conf");
+    assert!(drop_in.contains("VIPCTL_ENDPOINTS=unix:/run/vipd-b/admin.sock"), "{drop_in}");
+    assert_eq!(checked(&filled_in(&read("b/vipd.toml"))).unwrap().health.checks[0].name, "b_my_db");
+}

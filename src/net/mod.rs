@@ -17,6 +17,7 @@ mod error;
 mod loops;
 pub mod relay;
 mod request;
+mod sock_diag;
 mod watcher;
 
 #[cfg(any(test, fuzzing))]

@@ -1,0 +1,80 @@
+//! Asks the kernel for TCP sockets, by sock_diag(7). The request blocks.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use netlink_packet_sock_diag::SockDiagMessage;
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
+use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
+use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
+use rtnetlink::sys::{Socket, SocketAddr};
+
+/// The kernel puts as many sockets into a datagram as the reader has room for, up to this (`netlink_recvmsg`).
+const DATAGRAM: usize = 1 << 15;
+
+/// This thread has the real-time priority of the one that sends heartbeats. On a host with one core that one waits
+/// until this one yields.
+const TURN: Duration = Duration::from_millis(5);
+
+/// Sends one request and passes each socket of the answer on. ENOENT as the answer about one socket means that there is
+/// none.
+pub(super) fn ask(
+    id: SocketId,
+    flags: u16,
+    states: StateFlags,
+    mut each: impl FnMut(&InetResponse),
+) -> io::Result<()> {
+    let family = if id.source_address.is_ipv4() { AF_INET } else { AF_INET6 };
+    let request = InetRequest {
+        family,
+        protocol: IPPROTO_TCP,
+        extensions: ExtensionFlags::empty(),
+        states,
+        socket_id: id,
+    };
+    let mut header = NetlinkHeader::default();
+    header.flags = NLM_F_REQUEST | flags;
+    let mut message = NetlinkMessage::new(header, SockDiagMessage::InetRequest(request).into());
+    message.finalize();
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
+
+    let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    socket.bind_auto()?;
+    socket.send_to(&bytes, &SocketAddr::new(0, 0), 0)?;
+    let mut bytes = Vec::with_capacity(DATAGRAM);
+    let mut worked_since = Instant::now();
+    loop {
+        bytes.clear();
+        socket.recv(&mut bytes, 0)?;
+        let mut rest = bytes.as_slice();
+        while !rest.is_empty() {
+            let message = NetlinkMessage::<SockDiagMessage>::deserialize(rest).map_err(io::Error::other)?;
+            match message.payload {
+                NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => each(&found),
+                NetlinkPayload::Error(refusal) => {
+                    let errno = refusal.raw_code().saturating_neg();
+                    let none = flags == 0 && errno == 2;
+                    return if none || errno == 0 {
+                        Ok(())
+                    } else {
+                        Err(io::Error::from_raw_os_error(errno))
+                    };
+                }
+                NetlinkPayload::Done(_) => return Ok(()),
+                _ => {}
+            }
+            if flags == 0 {
+                return Ok(());
+            }
+            // Messages are aligned to 4 bytes.
+            let length = (message.header.length as usize).next_multiple_of(4).max(4);
+            rest = rest.get(length..).unwrap_or_default();
+        }
+        if worked_since.elapsed() > TURN {
+            std::thread::yield_now();
+            worked_since = Instant::now();
+        }
+    }
+}

@@ -18,6 +18,7 @@ mod loops;
 pub mod relay;
 mod request;
 mod sock_diag;
+pub mod survey;
 mod watcher;
 
 #[cfg(any(test, fuzzing))]

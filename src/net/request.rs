@@ -9,7 +9,9 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, CacheInfo};
+use rtnetlink::packet_route::address::{
+    AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope, CacheInfo,
+};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkExtentMask, LinkInfo};
 use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
@@ -104,6 +106,17 @@ pub(super) async fn list(
         }
     }
     Ok(found)
+}
+
+/// The addresses of global scope on the interface with this index.
+pub(super) async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAddr>, NetError> {
+    let answers = handle.address().get().set_link_index_filter(index).execute();
+    let all: Vec<_> = answers.try_collect().await.map_err(|e| Asked::List.failed(e))?;
+    Ok(all
+        .iter()
+        .filter(|message| message.header.scope == AddressScope::Universe)
+        .filter_map(local)
+        .collect())
 }
 
 /// The address itself. On a point-to-point link IFA_ADDRESS is the other end's address, and IFA_LOCAL is ours

@@ -1,7 +1,5 @@
-//! The listeners. Each port is bound before its function returns, and is served until the process ends.
-
-use std::io;
-use std::net::SocketAddr;
+//! The listeners. Each port is served until the process ends. It is bound before its function returns, except for a
+//! metrics port that is busy.
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -11,6 +9,7 @@ use tower::layer::util::{Identity, Stack};
 
 use super::admin;
 use super::admin_handler::AdminHandler;
+use super::bind::{self, BindError};
 use super::http::{self, Readiness, router};
 use crate::config::Config;
 use crate::conn::accept;
@@ -31,18 +30,12 @@ use crate::tls::Transport;
 /// Why a port or socket cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    #[error(
-        "cannot listen on {address} ({key}): {source}; is another process there, or is the address not this host's?"
-    )]
-    Tcp { key: &'static str, address: SocketAddr, source: io::Error },
+    #[error(transparent)]
+    Tcp(#[from] BindError),
     #[error(transparent)]
     Unix(#[from] SocketError),
     #[error("gRPC reflection: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
-}
-
-async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, ListenError> {
-    TcpListener::bind(address).await.map_err(|source| ListenError::Tcp { key, address, source })
 }
 
 type Layers = Stack<InflightLimitLayer, Stack<AuthorizeLayer, Stack<TruncateErrorsLayer, Identity>>>;
@@ -74,7 +67,7 @@ pub async fn peers(
     service: PeerServer<PeerService>,
     lifelines: Lifelines,
 ) -> Result<(), ListenError> {
-    let listener = bind("peer.listen", config.peer_listen).await?;
+    let listener = bind::required("peer.listen", config.peer_listen).await?;
     let limiter = ConnectionLimiter::new(limits::PEERS);
     let known = lifelines.clone();
     tokio::spawn(limits::track_member_addresses(limiter.clone(), move || known.addresses()));
@@ -132,7 +125,7 @@ pub async fn operators(
 ) -> Result<(), ListenError> {
     let routes = routes(handler).await?;
     if let Some(address) = config.admin_listen {
-        serve_operators(bind("admin.listen", address).await?, transport, routes.clone());
+        serve_operators(bind::required("admin.listen", address).await?, transport, routes.clone());
     }
     if let Some(path) = &config.admin_socket {
         let authenticator = SocketAuthenticator::new(config.admin_group.as_deref())?;
@@ -175,15 +168,32 @@ pub fn serve_operators_until(listener: TcpListener, transport: &Transport, route
     });
 }
 
-/// Serves the HTTP port, if one is configured.
+/// Serves the HTTP port, if one is configured. A member can fail over without it, so a busy port is bound later. The
+/// result says why the port is not served, for as long as that lasts.
 pub async fn monitors(
     config: &Config,
     metrics: Metrics,
     readiness: watch::Receiver<Readiness>,
-) -> Result<(), ListenError> {
-    let Some(address) = config.metrics_listen else { return Ok(()) };
-    let listener = bind("metrics.listen", address).await?;
+) -> Result<watch::Receiver<Option<String>>, ListenError> {
+    let key = "metrics.listen";
+    let (problem, problem_rx) = watch::channel(None);
+    let Some(address) = config.metrics_listen else { return Ok(problem_rx) };
     let routes = router(metrics, readiness);
-    tokio::spawn(http::serve(listener, routes));
-    Ok(())
+    match bind::now(key, address).await {
+        Ok(listener) => drop(tokio::spawn(http::serve(listener, routes))),
+        Err(error) if error.is_busy() => {
+            tracing::warn!("{error}; vipd runs without the metrics port, and keeps trying");
+            let report =
+                move |error: Option<BindError>| drop(problem.send_replace(error.map(|e| e.to_string())));
+            report(Some(error));
+            tokio::spawn(async move {
+                let listener = bind::eventually(key, address, |error| report(Some(error))).await;
+                report(None);
+                tracing::info!(%address, "the metrics port is served now");
+                http::serve(listener, routes).await;
+            });
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(problem_rx)
 }

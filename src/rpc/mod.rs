@@ -8,6 +8,7 @@
 
 pub mod admin;
 pub mod admin_handler;
+pub mod bind;
 pub mod config_drift;
 mod forwarded;
 pub mod http;

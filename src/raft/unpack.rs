@@ -36,7 +36,8 @@ const ANSWER: Shape = Shape(&[
     (1, Shape(&[(7, FLAT), (8, FLAT), (9, FLAT)])),
     (2, Shape(&[(1, FLAT)])),
     (4, Shape(&[(4, FLAT)])),
-    (20, FLAT),
+    (20, Shape(&[(3, FLAT)])),
+    (21, FLAT),
     (40, Shape(&[(1, FLAT), (4, FLAT)])),
 ]);
 const FLAT: Shape = Shape(&[]);

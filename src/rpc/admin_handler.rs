@@ -283,7 +283,11 @@ impl AdminHandler {
     async fn examine(&self) -> Result<proto::Findings, Failure> {
         let status = self.ask(Query::Status).await?;
         let examiner = self.examiner()?;
-        Ok(proto::Findings { member: status.seen_by.clone(), findings: examiner.examine(status).await })
+        Ok(proto::Findings {
+            member: status.seen_by.clone(),
+            findings: examiner.examine(status).await,
+            ..Default::default()
+        })
     }
 
     pub async fn iam_policies(&self) -> Result<proto::IamPolicies, Failure> {
@@ -493,6 +497,7 @@ impl AdminHandler {
                 Ok(status) => raft::Answer::Status(status),
                 Err(Failure(failure)) => raft::Answer::Failure(failure),
             },
+            raft::Verb::ServicePorts(_) => raft::Answer::ServicePorts(proto::ServicePorts::default()),
             raft::Verb::Examine(_) => match self.examine().await {
                 Ok(findings) => raft::Answer::Findings(findings),
                 Err(Failure(failure)) => raft::Answer::Failure(failure),

@@ -14,7 +14,7 @@ use crate::tls::Principal;
 fn method(verb: &Verb) -> Option<&'static str> {
     match verb {
         Verb::Status(_) => None,
-        Verb::Examine(_) => Some("/vipd.v1.Admin/Diagnose"),
+        Verb::Examine(_) | Verb::ServicePorts(_) => Some("/vipd.v1.Admin/Diagnose"),
         Verb::Transfer(_) => Some("/vipd.v1.Admin/TransferLeader"),
         Verb::Order(_) => Some("/vipd.v1.Admin/Order"),
         Verb::Members(_) => Some("/vipd.v1.Admin/ChangeMembers"),
@@ -48,7 +48,7 @@ pub(super) fn admit(forwarded: &Forwarded, refusals: &Refusals) -> Result<(), De
 
 fn changes(verb: &Verb) -> bool {
     match verb {
-        Verb::Status(_) | Verb::Examine(_) => false,
+        Verb::Status(_) | Verb::Examine(_) | Verb::ServicePorts(_) => false,
         Verb::Transfer(request) => !request.dry_run,
         Verb::Order(_) => true,
         Verb::Members(request) => request.change() != proto::members_request::Change::List,

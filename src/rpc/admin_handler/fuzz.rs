@@ -23,7 +23,7 @@ pub fn operator(data: &[u8]) {
 /// Converts a request as the handler does.
 pub fn verb(verb: &raft::Verb) {
     match verb {
-        raft::Verb::Status(_) | raft::Verb::Examine(_) => {}
+        raft::Verb::Status(_) | raft::Verb::Examine(_) | raft::Verb::ServicePorts(_) => {}
         raft::Verb::Transfer(request) => {
             drop(request.to.as_deref().map(member).transpose());
             let _ = (wait(request.wait_ms) <= LONGEST_WAIT, while_paused(request.force));

@@ -280,9 +280,16 @@ async fn run(
 
     let dial = Arc::new(GrpcDialer::new(transport.clone()));
     let starting = Starting::new(&config, store, dial, Arc::clone(&gate), events_tx.clone())?;
-    listen::peers(&config, &transport, starting.service(), starting.lifelines()).await?;
-    listen::operators(&config, &transport, handler.clone()).await?;
-    listen::monitors(&config, metrics.clone(), readiness_rx.clone()).await?;
+    let listening = async {
+        listen::peers(&config, &transport, starting.service(), starting.lifelines()).await?;
+        listen::operators(&config, &transport, handler.clone()).await?;
+        listen::monitors(&config, metrics.clone(), readiness_rx.clone()).await
+    };
+    let metrics_problem = tokio::select! {
+        listening = listening => listening?,
+        _ = terminate.recv() => return Ok(()),
+        _ = interrupt.recv() => return Ok(()),
+    };
 
     vipd::fault!(wait "start.listening");
     let (addresses, present) =
@@ -302,6 +309,7 @@ async fn run(
         events: events_tx.clone(),
         last_dry_runs: Mutex::default(),
         loop_rules: loops.rules(),
+        metrics_problem,
     });
     handler.set_examiner(Arc::clone(&doctor) as _);
 

@@ -6,7 +6,7 @@ use crate::proto;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
     Ok,
-    /// Something is wrong, but the next failover works.
+    /// Something is wrong or could not be verified, but the next failover is not known to fail.
     Warn,
     /// The next failover would fail, or at least one to this member.
     Fail,

@@ -32,6 +32,11 @@ impl Root {
         self.0.join(path).symlink_metadata().is_ok()
     }
 
+    /// Whether the file is known not to exist. A folder that vipd may not open hides that.
+    pub fn lacks(&self, path: &Path) -> bool {
+        matches!(self.0.join(path.strip_prefix("/").unwrap_or(path)).try_exists(), Ok(false))
+    }
+
     /// The names in a folder, sorted.
     pub fn names(&self, path: &str) -> Vec<String> {
         let Ok(entries) = std::fs::read_dir(self.0.join(path)) else { return vec![] };

@@ -4,6 +4,7 @@
 //!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root folder
 //!                          |                            --> ec2                     vpc::Ec2, with DryRuns
 //!                          |                            --> group                   the status of the whole group
+//!                          |                            --> service_ports           connections to the other members
 //!                          '--Forward--> every other member examines itself
 //! ```
 //!
@@ -17,11 +18,15 @@ pub mod ec2;
 pub mod finding;
 pub mod group;
 pub mod haproxy;
+pub mod health;
 pub mod host;
+pub mod own_ports;
+pub mod service_ports;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -30,11 +35,13 @@ use tokio::sync::{mpsc, watch};
 
 use self::finding::{Finding, Level};
 use self::host::Root;
+use self::service_ports::connect;
 use crate::clock;
 use crate::config::iam::{Policies, Whereabouts};
-use crate::config::{Config, HealthConfig, InForce, SourceDestCheck};
+use crate::config::{Config, InForce, SourceDestCheck};
 use crate::decide::Event;
 use crate::model::{EniId, Health, RouteKey, RouteTableId, Time, Vip};
+use crate::net::survey::{self, Network};
 use crate::proto;
 use crate::rpc::admin_handler::Examiner;
 use crate::rpc::status;
@@ -73,6 +80,8 @@ pub struct Doctor {
     pub last_dry_runs: Mutex<Option<Time>>,
     /// The kernel's rules against packets that circle, by VIP and interface.
     pub loop_rules: watch::Receiver<Vec<(Vip, String)>>,
+    /// Why vipd does not listen on its metrics port.
+    pub metrics_problem: watch::Receiver<Option<String>>,
 }
 
 /// This member's place in the cloud.
@@ -248,12 +257,19 @@ impl Doctor {
         let name = config.member.as_str();
         let mut me = status.members.iter().find(|m| m.name == name).cloned().unwrap_or_default();
         let rules = self.loop_rules.borrow().clone();
-        let of_host = of_the_host(self.root.clone(), Arc::clone(&config), me.witness, rules);
+        let witness = me.witness;
+        let of_host = async {
+            let network = network(&config).await;
+            let mut all = of_the_host(self.root.clone(), network, Arc::clone(&config), witness, rules).await;
+            all.extend(self.metrics_problem.borrow().clone().map(own_ports::metrics));
+            all
+        };
         let of_disk = disk::judge(&me);
         if me.witness {
             return of_host.await.into_iter().chain(of_disk).collect();
         }
-        let mut of_service = health(&config, &me);
+        let checks_fail = self.health.borrow().is_unhealthy();
+        let mut of_service = vec![health::judge(&config.health, &me, checks_fail)];
         of_service.extend(of_disk);
         of_service.extend(address(&status, &me));
         // Each of the two may take long, and the member that asks waits for a limited time.
@@ -313,10 +329,19 @@ impl Doctor {
     }
 }
 
-/// The findings from the host's files. There may be thousands of processes and sockets, so they are not read on the
-/// thread that sends heartbeats.
+/// This host's network, without vipd's own sockets.
+async fn network(config: &Config) -> io::Result<Network> {
+    let own = own_ports::addresses(config);
+    let mut network = survey::network().await?;
+    network.listeners.retain(|listener| !own.contains(&listener.address));
+    Ok(network)
+}
+
+/// The findings from the host's files. There may be thousands of processes, so they are not read on the thread that
+/// sends heartbeats.
 async fn of_the_host(
     root: Root,
+    network: io::Result<Network>,
     config: Arc<Config>,
     witness: bool,
     rules: Vec<(Vip, String)>,
@@ -324,8 +349,9 @@ async fn of_the_host(
     let read = move || {
         let mut all = certificate::tls(&root, &config, clock::wall());
         all.extend([host::scheduling(&root), host::locked_memory(&root)]);
+        all.push(own_ports::ephemeral(&root, &own_ports::addresses(&config)));
         if !witness {
-            all.extend(host_of_an_owner(&root, &config, &rules));
+            all.extend(host_of_an_owner(&root, &network, &config, &rules));
         }
         all
     };
@@ -334,13 +360,18 @@ async fn of_the_host(
 }
 
 /// Checks what a member that may own needs of its host.
-fn host_of_an_owner(root: &Root, config: &Config, rules: &[(Vip, String)]) -> Vec<Finding> {
-    let own: Vec<_> = [Some(config.peer_listen), config.admin_listen, config.metrics_listen]
-        .into_iter()
-        .flatten()
-        .collect();
+fn host_of_an_owner(
+    root: &Root,
+    network: &io::Result<Network>,
+    config: &Config,
+    rules: &[(Vip, String)],
+) -> Vec<Finding> {
     let mut all = vec![host::interface(root, &config.vip.interface)];
-    all.extend(haproxy::bind(root, &config.vip.addresses, &own));
+    match network {
+        Ok(network) => all.extend(haproxy::bind(root, network, &config.vip.addresses)),
+        Err(error) => all.push(haproxy::unlisted(error)),
+    }
+    all.extend(health::missing_socket(root, &config.health));
     all.extend(host::rp_filter(root, &config.vip.addresses));
     let families: BTreeSet<_> = config.vip.addresses.iter().map(|vip| host::family(*vip)).collect();
     for family in families {
@@ -364,50 +395,6 @@ fn right(table: &RouteTableId, result: &Result<(), CloudError>) -> Option<proto:
         age_ms: 0,
         error: denied.unwrap_or_default(),
     })
-}
-
-fn health(config: &Config, me: &proto::Member) -> Vec<Finding> {
-    let check = "haproxy";
-    if config.health.haproxy_socket.is_none() && config.health.http.is_none() {
-        return vec![Finding::new(
-            Level::Warn,
-            check,
-            "HAProxy is not checked",
-            "an owner whose HAProxy is dead keeps the VIP",
-            "set health.haproxy_socket, health.http or both",
-        )];
-    }
-    vec![match me.health.as_str() {
-        "healthy" => Finding::ok(check, format!("healthy, asked by {}", asked_by(&config.health))),
-        "unhealthy" if !status::is_of_haproxy(&me.health_reason) => Finding::new(
-            Level::Fail,
-            "address",
-            me.health_reason.clone(),
-            "this host cannot carry the VIP",
-            "remove the named cause",
-        ),
-        "unhealthy" => Finding::new(
-            Level::Fail,
-            check,
-            format!("unhealthy: {}", me.health_reason),
-            "it would not serve the VIP",
-            "systemctl status haproxy; haproxy -c -f /etc/haproxy/haproxy.cfg",
-        ),
-        _ => Finding::new(
-            Level::Warn,
-            check,
-            format!("not known: {}", me.health_reason),
-            "such an owner keeps the VIP, and such a member is the second choice for it",
-            "see that health.haproxy_socket and health.http are right, and that vipd may open the socket",
-        ),
-    }]
-}
-
-/// The socket and the URL by which HAProxy is checked.
-fn asked_by(health: &HealthConfig) -> String {
-    let socket = health.haproxy_socket.as_ref().map(|path| format!("its runtime socket {}", path.display()));
-    let http = health.http.as_ref().map(|url| format!("GET {url}"));
-    socket.into_iter().chain(http).collect::<Vec<_>>().join(" and ")
 }
 
 fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
@@ -468,7 +455,44 @@ impl Examiner for Doctor {
         })
     }
 
-    fn examine_group(&self, status: &proto::Status, answered: &BTreeSet<String>) -> Vec<proto::Finding> {
-        group::judge(status, answered).into_iter().map(|finding| finding.of("")).collect()
+    fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts> {
+        Box::pin(async move {
+            let (root, config) = (self.root.clone(), self.config());
+            // The member's own findings name the error.
+            let network = network(&config).await.unwrap_or_default();
+            let list = move || service_ports::list(&root, &network, &config.vip.addresses);
+            tokio::task::spawn_blocking(list).await.unwrap_or_default()
+        })
+    }
+
+    fn connect(
+        &self,
+        status: &proto::Status,
+        other: &proto::Member,
+        listed: &proto::ServicePorts,
+    ) -> BoxFuture<'_, Vec<proto::ConnectAttempt>> {
+        let targets = connect::targets(status, &self.config().vip.addresses, other, listed);
+        Box::pin(connect::attempts(other.name.clone(), targets))
+    }
+
+    fn diagnose(
+        &self,
+        status: &proto::Status,
+        examined: BTreeMap<String, proto::Findings>,
+    ) -> proto::Diagnosis {
+        let of_group = group::judge(status, &examined.keys().cloned().collect());
+        let mut findings: Vec<_> = of_group.into_iter().map(|finding| finding.of("")).collect();
+        for (name, own) in &examined {
+            findings.extend(own.findings.iter().cloned());
+            let Some(member) = status.members.iter().find(|m| m.name == *name) else { continue };
+            let of_ports = service_ports::judge(member, status.owner.as_deref(), &examined);
+            findings.extend(of_ports.into_iter().map(|finding| finding.of(name)));
+        }
+        proto::Diagnosis { cluster: status.cluster.clone(), findings }
+    }
+
+    fn local_warning(&self) -> Option<String> {
+        let problem = self.metrics_problem.borrow().clone()?;
+        Some(format!("{} serves no metrics: {problem}", self.config().member))
     }
 }

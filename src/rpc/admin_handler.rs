@@ -1,10 +1,10 @@
 //! Answers operators' requests. The driver of this member or of the leader carries them out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
@@ -103,6 +103,9 @@ const ASK_LEADER: Duration = Duration::from_millis(1000);
 /// How long a member may take to examine itself: three rounds of calls to EC2 of a second each, and its files.
 const EXAMINATION: Duration = Duration::from_millis(3500);
 
+/// How long a member may take to list its service ports. The rest of [`EXAMINATION`] is for connecting to them.
+const SERVICE_PORTS_TIMEOUT: Duration = Duration::from_millis(1500);
+
 /// How long a request waits for a switchover, unless it says otherwise.
 const USUAL_WAIT: Duration = Duration::from_secs(10);
 /// The longest wait that a request may ask for. vipctl accepts no longer one either.
@@ -154,9 +157,26 @@ pub trait Examiner: Send + Sync + 'static {
     /// Examines a member that belongs to no group, and says what it waits for.
     fn examine_alone(&self) -> BoxFuture<'_, proto::Diagnosis>;
 
-    /// Finds what would make the next failover fail, from the status of the whole group. `answered` names the members
-    /// that have examined themselves.
-    fn examine_group(&self, status: &proto::Status, answered: &BTreeSet<String>) -> Vec<proto::Finding>;
+    /// Lists the ports on which this member would answer clients.
+    fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts>;
+
+    /// Connects to the ports that `other` has listed. `status` is this member's own view.
+    fn connect(
+        &self,
+        status: &proto::Status,
+        other: &proto::Member,
+        listed: &proto::ServicePorts,
+    ) -> BoxFuture<'_, Vec<proto::ConnectAttempt>>;
+
+    /// Concludes from the status of the whole group and from the members' examinations, which are keyed by name.
+    fn diagnose(
+        &self,
+        status: &proto::Status,
+        examined: BTreeMap<String, proto::Findings>,
+    ) -> proto::Diagnosis;
+
+    /// A warning for `status` that only this member knows of.
+    fn local_warning(&self) -> Option<String>;
 }
 
 /// `next` is the command as it should be typed.
@@ -270,24 +290,40 @@ impl AdminHandler {
                 }
             }
         });
-        let (mine, others) = tokio::join!(self.examine(), futures_util::future::join_all(others));
+        let (mine, others) = tokio::join!(self.examine(), join_all(others));
         let status = self.status(false).await?;
         let all = others.into_iter().flatten().chain([mine?]);
-        let all: BTreeMap<_, _> = all.map(|answer| (answer.member, answer.findings)).collect();
-        let answered = all.keys().cloned().collect();
-        let group = self.examiner()?.examine_group(&status, &answered);
-        let findings = group.into_iter().chain(all.into_values().flatten()).collect();
-        Ok(proto::Diagnosis { cluster: status.cluster, findings })
+        let examined = all.map(|answer| (answer.member.clone(), answer)).collect();
+        Ok(self.examiner()?.diagnose(&status, examined))
     }
 
     async fn examine(&self) -> Result<proto::Findings, Failure> {
         let status = self.ask(Query::Status).await?;
         let examiner = self.examiner()?;
+        let others = status.members.iter().filter(|m| m.name != status.seen_by && !m.witness);
+        let attempts = join_all(others.map(|other| self.connect_to(other, &status)));
+        let (findings, service_ports, attempts) =
+            tokio::join!(examiner.examine(status.clone()), examiner.service_ports(), attempts);
         Ok(proto::Findings {
             member: status.seen_by.clone(),
-            findings: examiner.examine(status).await,
-            ..Default::default()
+            findings,
+            service_ports: Some(service_ports),
+            attempts: attempts.into_iter().flatten().flatten().collect(),
         })
+    }
+
+    /// Asks another member for its service ports, and connects to them. `None` if it does not list them.
+    async fn connect_to(
+        &self,
+        other: &proto::Member,
+        status: &proto::Status,
+    ) -> Option<Vec<proto::ConnectAttempt>> {
+        let group = self.group.borrow().clone()?;
+        let name = other.name.parse().ok()?;
+        let verb = raft::Verb::ServicePorts(proto::ServicePortsRequest {});
+        let answer = group.ask(&name, verb, &self.who, SERVICE_PORTS_TIMEOUT).await;
+        let Ok(raft::Answer::ServicePorts(listed)) = answer else { return None };
+        Some(self.examiner().ok()?.connect(status, other, &listed).await)
     }
 
     pub async fn iam_policies(&self) -> Result<proto::IamPolicies, Failure> {
@@ -329,6 +365,17 @@ impl AdminHandler {
 
     /// The leader's view of the group. If the leader does not answer, this member's own view.
     pub async fn status(&self, local: bool) -> Result<proto::Status, Failure> {
+        let mut status = self.view(local).await?;
+        let warning = self.examiner.get().and_then(|examiner| examiner.local_warning());
+        if let Some(warning) = warning
+            && !status.warnings.contains(&warning)
+        {
+            status.warnings.push(warning);
+        }
+        Ok(status)
+    }
+
+    async fn view(&self, local: bool) -> Result<proto::Status, Failure> {
         if !local {
             let verb = raft::Verb::Status(proto::StatusRequest { local: true });
             if let Ok(raft::Answer::Status(status)) = self.forward(verb, ASK_LEADER).await {
@@ -497,9 +544,12 @@ impl AdminHandler {
                 Ok(status) => raft::Answer::Status(status),
                 Err(Failure(failure)) => raft::Answer::Failure(failure),
             },
-            raft::Verb::ServicePorts(_) => raft::Answer::ServicePorts(proto::ServicePorts::default()),
             raft::Verb::Examine(_) => match self.examine().await {
                 Ok(findings) => raft::Answer::Findings(findings),
+                Err(Failure(failure)) => raft::Answer::Failure(failure),
+            },
+            raft::Verb::ServicePorts(_) => match self.examiner() {
+                Ok(examiner) => raft::Answer::ServicePorts(examiner.service_ports().await),
                 Err(Failure(failure)) => raft::Answer::Failure(failure),
             },
             raft::Verb::Transfer(request) => match self.transfer_here(&request).await {

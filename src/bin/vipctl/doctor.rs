@@ -14,10 +14,10 @@ use crate::render::{self, Column, Tone, tone};
 /// Find everything that would make the next failover fail
 ///
 /// Each member examines itself: its EC2 permissions (by DryRun), the source/dest check, the route tables, the VIP's
-/// address, the clock, sysctls, HAProxy's bind lines, network agents, and its scheduling priority. The group as a whole
-/// is checked too.
+/// address, the clock, sysctls, HAProxy's bind lines, network agents, and its scheduling priority. Each member also
+/// connects to the others' service ports, which shows a host firewall. The group as a whole is checked too.
 ///
-/// Each finding has a level. ok: all is well. warn: something is wrong, but the next failover works. fail: the next
+/// Each finding has a level. ok: all is well. warn: something is wrong or could not be verified. fail: the next
 /// failover would fail, at least one to that member. The exit code is 1 if there is a fail.
 ///
 /// Only a few DryRuns are made, because failovers need EC2's budget: four tables per member, every 15 seconds, and

@@ -4,7 +4,6 @@ use crate::config::Config;
 use crate::doctor::certificate::{list, tls, validity};
 use crate::doctor::ec2::{Seen, judge, may_fix, permissions};
 use crate::doctor::finding::{Finding, Level};
-use crate::doctor::health;
 use crate::doctor::host::Root;
 use crate::model::route::UnmanagedRoute;
 use crate::model::{RouteKey, RouteTableId, WallMs};
@@ -53,22 +52,6 @@ fn seen(tables: Vec<TableFacts>) -> Seen {
         clock_ahead: Some(0),
         time_service: Some("chrony"),
     }
-}
-
-#[test]
-fn a_host_whose_kernel_refuses_the_vip_does_not_blame_haproxy() {
-    let config = config("route_tables = [\"rtb-0a\"]\n[health]\nhttp = \"http://127.0.0.1:8404/\"");
-    let check_of = |reason: &str| {
-        let me = proto::Member {
-            health: "unhealthy".into(),
-            health_reason: reason.into(),
-            ..proto::Member::default()
-        };
-        let [found] = &health(&config, &me)[..] else { panic!("one finding") };
-        found.check
-    };
-    assert_eq!(check_of("http check http://127.0.0.1:8404/: status 503"), "haproxy");
-    assert_eq!(check_of("IPv6 is switched off on lo"), "address");
 }
 
 fn two() -> Vec<TableFacts> {

@@ -7,53 +7,57 @@ use std::time::Duration;
 
 use crate::doctor::finding::{Finding, Level};
 use crate::doctor::host::Root;
-use crate::doctor::{self, agents, haproxy, host};
+use crate::doctor::{self, agents, haproxy, host, own_ports};
 use crate::model::Vip;
+use crate::net::survey::{Listener, Network};
 
-struct Host(tempfile::TempDir);
+/// A host's files, and its network.
+pub(super) struct Host(tempfile::TempDir, pub Network);
 
 impl Host {
-    fn new() -> Self {
-        Self(tempfile::tempdir().expect("a folder"))
+    pub fn new() -> Self {
+        let network = Network { outside: vec!["ens5".to_owned()], ..Network::default() };
+        Self(tempfile::tempdir().expect("a folder"), network)
     }
 
-    fn with(self, path: &str, text: &str) -> Self {
+    pub fn with(self, path: &str, text: &str) -> Self {
         let path = self.0.path().join(path);
         std::fs::create_dir_all(path.parent().expect("a parent")).expect("folders");
         std::fs::write(path, text).expect("a file");
         self
     }
 
-    fn root(&self) -> Root {
+    /// Adds listening sockets: `ADDRESS`, `ADDRESS v6only` or `ADDRESS INTERFACE`.
+    fn listening(mut self, sockets: &[&str]) -> Self {
+        for socket in sockets {
+            let (address, option) = socket.split_once(' ').unwrap_or((socket, ""));
+            let (v6only, address) = (option == "v6only", address.parse().expect("an address"));
+            let interface = (!v6only && !option.is_empty()).then(|| option.to_owned());
+            self.1.listeners.push(Listener { address, v6only, interface });
+        }
+        self
+    }
+
+    pub fn root(&self) -> Root {
         Root::new(self.0.path())
     }
 }
 
-fn vip() -> Vip {
+pub(super) fn vip() -> Vip {
     "192.168.77.10/32".parse().expect("a VIP")
 }
 
-fn bind(host: &Host) -> Finding {
-    haproxy::bind(&host.root(), &[vip()], &["10.0.1.10:7400".parse().expect("an address")]).remove(0)
+pub(super) fn bind(host: &Host) -> Finding {
+    haproxy::bind(&host.root(), &host.1, &[vip()]).remove(0)
 }
 
-const TCP: &str =
-    "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n";
-
-/// A listening socket as `/proc/net/tcp` shows it on this machine.
-fn listens(on: &str) -> String {
-    let socket: std::net::SocketAddrV4 = on.parse().expect("an address");
-    let ip = u32::from_ne_bytes(socket.ip().octets());
-    format!(
-        "   0: {ip:08X}:{:04X} 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1\n",
-        socket.port()
-    )
+fn bind_v6(host: &Host) -> Finding {
+    haproxy::bind(&host.root(), &host.1, &["fd00:77::10/128".parse().expect("a VIP")]).remove(0)
 }
 
 /// A host with this configuration of HAProxy, and with these listening sockets.
-fn haproxy(cfg: &str, listening: &[&str]) -> Host {
-    let lines: String = listening.iter().map(|on| listens(on)).collect();
-    Host::new().with("etc/haproxy/haproxy.cfg", cfg).with("proc/net/tcp", &format!("{TCP}{lines}"))
+pub(super) fn haproxy(cfg: &str, listening: &[&str]) -> Host {
+    Host::new().with("etc/haproxy/haproxy.cfg", cfg).listening(listening)
 }
 
 #[test]
@@ -71,20 +75,13 @@ fn fault_84_haproxy_that_cannot_bind_the_vip_is_told_both_ways() {
     assert_eq!(bind(&haproxy(&transparent, &["192.168.77.10:443"])).level, Level::Ok);
     let wildcard = cfg.replace("192.168.77.10:443", ":::80,*:443");
     assert_eq!(bind(&haproxy(&wildcard, &["0.0.0.0:80", "0.0.0.0:443"])).level, Level::Ok);
-    let v6 = haproxy::bind(
-        &haproxy("bind *:443\n", &["0.0.0.0:443"]).root(),
-        &["fd00:77::10/128".parse().expect("a VIP")],
-        &[],
-    );
-    assert_eq!(v6[0].level, Level::Fail, "the star is IPv4's wildcard only: {v6:?}");
+    let v6 = bind_v6(&haproxy("bind *:443\n", &["0.0.0.0:443"]));
+    assert_eq!(v6.level, Level::Fail, "the star is IPv4's wildcard only: {v6:?}");
 }
 
 #[test]
 fn fault_84_without_its_configuration_the_sockets_tell() {
-    let of = |sockets: &[&str]| {
-        let lines: String = sockets.iter().map(|s| listens(s)).collect();
-        bind(&Host::new().with("proc/net/tcp", &format!("{TCP}{lines}")))
-    };
+    let of = |sockets: &[&str]| bind(&Host::new().listening(sockets));
     let none = of(&["127.0.0.1:8404", "10.0.1.10:7400", "0.0.0.0:22"]);
     assert_eq!(none.level, Level::Fail, "{none:?}");
     assert!(none.why.contains("ip_nonlocal_bind") && none.why.contains("transparent"), "{none:?}");
@@ -100,23 +97,14 @@ fn fault_84_without_its_configuration_the_sockets_tell() {
 
 #[test]
 fn fault_84_an_ipv6_wildcard_that_says_v6only_serves_no_ipv4_vip() {
-    let of = |cfg: &str, listening: &[&str]| {
-        // HAProxy's own line creates [::]:80.
-        let six =
-            "   0: 00000000000000000000000000000000:0050 00000000000000000000000000000000:0000 0A 0 0 0 0\n";
-        haproxy(cfg, listening).with("proc/net/tcp6", &(TCP.to_owned() + six))
-    };
+    let of = |cfg: &str, listening: &[&str]| haproxy(cfg, listening).listening(&["[::]:80 v6only"]);
     let alone = bind(&of("frontend x\n  bind :::80 v6only\n", &["0.0.0.0:22"]));
     assert_eq!(alone.level, Level::Fail, "{alone:?}");
     assert!(alone.finding.contains("haproxy.cfg:2 binds :::80 v6only"), "{alone:?}");
     assert!(alone.mend.contains("bind *:PORT"), "{alone:?}");
-    let v6 = haproxy::bind(
-        &of("bind :::80 v6only\n", &[]).root(),
-        &["fd00:77::10/128".parse().expect("a VIP")],
-        &[],
-    );
-    assert_eq!(v6[0].level, Level::Ok, "{v6:?}");
-    assert_eq!(bind(&of("bind :::80\n", &[])).level, Level::Ok);
+    let v6 = bind_v6(&of("bind :::80 v6only\n", &[]));
+    assert_eq!(v6.level, Level::Ok, "{v6:?}");
+    assert_eq!(bind(&haproxy("bind :::80\n", &["[::]:80"])).level, Level::Ok);
     for both in ["bind :::80 v6only\nbind *:80\n", "bind :::80,*:80 v6only\n"] {
         assert_eq!(bind(&of(both, &["0.0.0.0:80"])).level, Level::Ok, "{both}");
     }
@@ -175,8 +163,6 @@ fn fault_84_a_line_that_no_socket_answers_for_is_named() {
     // Other HAProxys connect to a line below `peers`, not clients.
     let peers = format!("{stats}*:80\npeers p\n  bind 10.0.2.10:10000\n");
     assert_eq!(bind(&haproxy(&peers, &["0.0.0.0:8404", "0.0.0.0:80"])).level, Level::Ok);
-    let unread = bind(&Host::new().with("etc/haproxy/haproxy.cfg", "bind *:80\n"));
-    assert!(unread.level == Level::Warn && unread.finding.ends_with(": not checked"), "{unread:?}");
 }
 
 /// With two VIPs, each may have its own line.
@@ -184,7 +170,7 @@ fn fault_84_a_line_that_no_socket_answers_for_is_named() {
 fn a_line_for_another_vip_says_nothing_about_this_one() {
     let cfg = "frontend s\n  bind 192.168.77.10:80 transparent\n  bind 192.168.77.11:443 transparent\n";
     let host = haproxy(cfg, &["192.168.77.10:80", "192.168.77.11:443"]);
-    let found = haproxy::bind(&host.root(), &[vip(), "192.168.77.11/32".parse().unwrap()], &[]);
+    let found = haproxy::bind(&host.root(), &host.1, &[vip(), "192.168.77.11/32".parse().unwrap()]);
     assert!(found.iter().all(|f| f.level == Level::Ok) && found.len() == 2, "{found:?}");
 }
 
@@ -222,7 +208,7 @@ fn without_its_process_the_configuration_is_that_of_the_unit() {
         .with("srv/ha.cfg", "bind 127.0.0.1:2\n")
         .with("etc/haproxy/conf.d/a.cfg", "bind *:443\n")
         .with("etc/default/haproxy", "# CONFIG=/nowhere\nCONFIG=\"/srv/ha.cfg\"\n")
-        .with("proc/net/tcp", &format!("{TCP}{}", listens("0.0.0.0:443")));
+        .listening(&["0.0.0.0:443"]);
     let found = bind(&host);
     assert_eq!(
         (found.level, found.finding.contains("/etc/haproxy/conf.d/a.cfg:1")),
@@ -373,7 +359,13 @@ fn what_it_runs_with_is_shown() {
 #[test]
 fn what_cannot_be_read_is_not_said_to_be_well() {
     let root = Host::new().root();
-    let found = [host::interface(&root, "lo"), host::scheduling(&root), host::locked_memory(&root)];
+    let found = [
+        host::interface(&root, "lo"),
+        host::scheduling(&root),
+        host::locked_memory(&root),
+        haproxy::unlisted(&std::io::ErrorKind::NotFound.into()),
+        own_ports::ephemeral(&root, &[]),
+    ];
     for found in found.into_iter().chain(host::rp_filter(&root, &[vip()])) {
         assert_eq!((found.level, found.finding.ends_with(": not checked")), (Level::Warn, true), "{found:?}");
         assert!(!found.why.is_empty() && !found.mend.is_empty(), "{found:?}");
@@ -405,8 +397,8 @@ fn the_time_service_is_seen_by_its_control_group() {
 #[tokio::test]
 async fn a_file_that_is_long_in_reading_keeps_the_thread_of_heartbeats_free() {
     let config = Arc::new(super::ec2::config("route_tables = [\"rtb-0a\"]"));
-    let host = Host::new().with("proc/net/tcp6", TCP);
-    let pipe = host.0.path().join("proc/net/tcp");
+    let host = Host::new().with("etc/haproxy/other", "").listening(&["0.0.0.0:443"]);
+    let pipe = host.0.path().join("etc/haproxy/haproxy.cfg");
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0)
         .expect("a pipe");
     let written = Arc::new(AtomicBool::new(false));
@@ -415,16 +407,16 @@ async fn a_file_that_is_long_in_reading_keeps_the_thread_of_heartbeats_free() {
         std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(500));
             written.store(true, Ordering::SeqCst);
-            std::fs::write(pipe, format!("{TCP}{}", listens("0.0.0.0:443"))).expect("it is read");
+            std::fs::write(pipe, "bind *:443\n").expect("it is read");
         })
     };
-    let found = tokio::spawn(doctor::of_the_host(host.root(), config, false, vec![]));
+    let found = tokio::spawn(doctor::of_the_host(host.root(), Ok(host.1.clone()), config, false, vec![]));
     // When this task runs again, the other one has had its turn.
     tokio::task::yield_now().await;
     assert!(!written.load(Ordering::SeqCst), "nothing else ran until the file was read");
     let found = found.await.expect("findings");
     assert!(
-        found.iter().any(|f| f.finding.contains("192.168.77.10/32 would be answered on port 443")),
+        found.iter().any(|f| f.finding.contains("listens for 192.168.77.10/32 on port 443")),
         "{found:?}"
     );
     writes.join().expect("it was written");

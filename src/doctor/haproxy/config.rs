@@ -1,0 +1,226 @@
+//! Reads the `bind` lines for clients from HAProxy's configuration.
+//!
+//! This is no full parser. It resolves no names and evaluates no conditions, because the kernel's sockets show what
+//! HAProxy has made of them.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
+
+use super::launch::{self, Launch, Variables};
+use crate::doctor::host::Root;
+
+/// What may stand before the `@` of a TCP address (HAProxy's manual, "Address formats").
+const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mptcp", "mptcp4", "mptcp6"];
+
+/// The longest word after its variables are replaced. Each `setenv` can multiply the length of a value.
+const EXPANDED_MAX_BYTES: usize = 4096;
+
+/// A TCP address in a `bind` line.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Bind {
+    /// `FILE:LINE`
+    pub place: String,
+    pub address: String,
+    /// `None` for a name, or for a variable whose value is not known.
+    pub ip: Option<IpAddr>,
+    /// `None` for a variable whose value is not known.
+    pub ports: Option<RangeInclusive<u16>>,
+    pub transparent: bool,
+    /// A `.if` decides whether HAProxy uses the line.
+    pub is_conditional: bool,
+}
+
+impl Bind {
+    pub fn has_port(&self, port: u16) -> bool {
+        self.ports.as_ref().is_some_and(|ports| ports.contains(&port))
+    }
+}
+
+/// The TCP addresses of all frontends that are not disabled.
+pub(super) fn binds(root: &Root) -> Vec<Bind> {
+    let Launch { files, variables } = launch::find(root);
+    let mut parser = Parser { variables, ..Parser::default() };
+    for file in files {
+        for (number, line) in (1..).zip(root.read(&file).unwrap_or_default().lines()) {
+            let words = words(line);
+            let words: Vec<&str> = words.iter().map(String::as_str).collect();
+            parser.line(&words, || format!("{}:{number}", Root::shown(&file)));
+        }
+    }
+    parser.end_section();
+    parser.finished
+}
+
+#[derive(Default)]
+struct Parser {
+    variables: Variables,
+    /// How many `.if` blocks enclose the line.
+    depth: usize,
+    section: Section,
+    /// The state of the current section. `disabled` may follow the `bind` lines.
+    state: State,
+    /// The `bind` lines of the current section.
+    pending: Vec<Bind>,
+    /// The state of the latest `defaults` section, and of each one by name.
+    latest_defaults: State,
+    named_defaults: BTreeMap<String, State>,
+    finished: Vec<Bind>,
+}
+
+#[derive(Default)]
+enum Section {
+    #[default]
+    Frontend,
+    Defaults(String),
+    Other,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum State {
+    #[default]
+    Enabled,
+    Disabled,
+    /// `enabled` or `disabled` stands in a `.if` block.
+    Conditional,
+}
+
+impl Parser {
+    fn line(&mut self, words: &[&str], place: impl Fn() -> String) {
+        match words {
+            [".if", ..] => self.depth += 1,
+            [".endif", ..] => self.depth = self.depth.saturating_sub(1),
+            ["frontend" | "listen", rest @ ..] => {
+                self.end_section();
+                self.begin(Section::Frontend, self.inherited(rest).unwrap_or(self.latest_defaults));
+            }
+            ["defaults", rest @ ..] => {
+                self.end_section();
+                let name = rest.first().copied().unwrap_or_default().to_owned();
+                self.begin(Section::Defaults(name), self.inherited(rest).unwrap_or_default());
+            }
+            // A backend can be disabled too. The `bind` lines of the other two are not for clients.
+            ["backend" | "peers" | "log-forward", ..] => {
+                self.end_section();
+                self.begin(Section::Other, State::Enabled);
+            }
+            ["enabled" | "disabled"] if self.depth > 0 => self.state = State::Conditional,
+            ["enabled"] => self.state = State::Enabled,
+            ["disabled"] => self.state = State::Disabled,
+            ["presetenv", name, _] if self.variables.contains_key(*name) => {}
+            ["setenv" | "presetenv", name, value] => {
+                // The value of a variable that a condition sets is not known, so the variable stands for itself.
+                let value =
+                    if self.depth > 0 { format!("${{{name}}}") } else { expand(value, &self.variables) };
+                self.variables.insert((*name).to_owned(), value);
+            }
+            // A socket in another network namespace never sees this host's VIP.
+            ["bind", addresses, options @ ..] if !options.contains(&"namespace") => {
+                for address in expand(addresses, &self.variables).split(',') {
+                    let Some((ip, ports)) = tcp_address(address) else { continue };
+                    self.pending.push(Bind {
+                        place: place(),
+                        address: address.to_owned(),
+                        ip,
+                        ports,
+                        transparent: options.contains(&"transparent"),
+                        is_conditional: self.depth > 0,
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The state of the `defaults` section that a section's first line names after `from`.
+    fn inherited(&self, arguments: &[&str]) -> Option<State> {
+        let [.., "from", name] = arguments else { return None };
+        self.named_defaults.get(*name).copied()
+    }
+
+    fn begin(&mut self, section: Section, state: State) {
+        (self.section, self.state) = (section, state);
+    }
+
+    fn end_section(&mut self) {
+        let pending = std::mem::take(&mut self.pending);
+        match &self.section {
+            Section::Frontend if self.state != State::Disabled => {
+                for mut bind in pending {
+                    bind.is_conditional |= self.state == State::Conditional;
+                    self.finished.push(bind);
+                }
+            }
+            Section::Defaults(name) => {
+                self.latest_defaults = self.state;
+                self.named_defaults.insert(name.clone(), self.state);
+            }
+            Section::Frontend | Section::Other => {}
+        }
+    }
+}
+
+/// Splits a line into words, without quotes and without the comment (HAProxy's manual, "Quoting and escaping").
+fn words(line: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
+    let mut chars = line.chars();
+    while let Some(c) = chars.next() {
+        match (c, quote) {
+            ('#', None) => break,
+            (' ' | '\t', None) => words.extend(word.take()),
+            ('"' | '\'', None) => {
+                quote = Some(c);
+                word.get_or_insert_default();
+            }
+            (_, Some(open)) if c == open => quote = None,
+            ('\\', None | Some('"')) => word.get_or_insert_default().extend(chars.next()),
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
+/// Replaces `$NAME`, `${NAME}` and `${NAME-default}`. A variable whose value is not known stays as it is written.
+fn expand(text: &str, variables: &Variables) -> String {
+    let mut parts = text.split('$');
+    let mut expanded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (reference, rest) =
+            part.strip_prefix('{').and_then(|braced| braced.split_once('}')).unwrap_or_else(|| {
+                part.split_at(
+                    part.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(part.len()),
+                )
+            });
+        let (name, default) =
+            reference.split_once('-').map_or((reference, None), |(name, or)| (name, Some(or)));
+        match variables.get(name.trim_end_matches("[*]")).map(String::as_str).or(default) {
+            Some(value) if expanded.len() + value.len() <= EXPANDED_MAX_BYTES => {
+                expanded.extend([value, rest])
+            }
+            Some(_) | None => expanded.extend(["$", part]),
+        }
+    }
+    expanded
+}
+
+/// The IP address and the ports, as far as they are known. `None` for a Unix socket, an inherited one, or QUIC.
+fn tcp_address(address: &str) -> Option<(Option<IpAddr>, Option<RangeInclusive<u16>>)> {
+    let (prefix, plain) = address.split_once('@').unwrap_or(("", address));
+    if plain.starts_with('/') || !TCP_PREFIXES.contains(&prefix.trim_start_matches("stream+")) {
+        return None;
+    }
+    let Some((host, ports)) = plain.rsplit_once(':') else {
+        return plain.contains('$').then_some((None, None));
+    };
+    let ip = match host.trim_start_matches('[').trim_end_matches(']') {
+        "" | "*" if prefix.ends_with('6') => Some(Ipv6Addr::UNSPECIFIED.into()),
+        "" | "*" => Some(Ipv4Addr::UNSPECIFIED.into()),
+        "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+        host => host.parse().ok().map(|ip: IpAddr| ip.to_canonical()),
+    };
+    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
+    Some((ip, first.parse().ok().zip(last.parse().ok()).map(|(first, last)| first..=last)))
+}

@@ -1,0 +1,102 @@
+//! Finds out how HAProxy was started: with which configuration files, and with which environment.
+
+use std::collections::BTreeMap;
+
+use crate::doctor::host::Root;
+
+/// How many processes are searched for HAProxy.
+const PROCESSES_MAX: usize = 10_000;
+
+/// How many files of its configuration are read.
+const FILES_MAX: usize = 64;
+
+/// The folders in which systemd looks for units.
+const UNITS: [&str; 4] =
+    ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
+
+pub(super) type Variables = BTreeMap<String, String>;
+
+pub(super) struct Launch {
+    /// In the order in which HAProxy reads them, without the leading slash.
+    pub files: Vec<String>,
+    pub variables: Variables,
+}
+
+/// The launch of the running HAProxy. vipd's unit hides other users' processes; then haproxy.service says it.
+pub(super) fn find(root: &Root) -> Launch {
+    let Launch { mut files, variables } = of_process(root).unwrap_or_else(|| of_unit(root));
+    if files.is_empty() {
+        files.push("etc/haproxy/haproxy.cfg".to_owned());
+    }
+    // HAProxy reads the .cfg files of a folder (management guide, "-f").
+    let in_folder = |file: String| {
+        let names = root.names(&file).into_iter().filter(|name| name.ends_with(".cfg"));
+        let inside: Vec<_> = names.map(|name| format!("{file}/{name}")).collect();
+        if inside.is_empty() { vec![file] } else { inside }
+    };
+    Launch { files: files.into_iter().flat_map(in_folder).take(FILES_MAX).collect(), variables }
+}
+
+/// The launch of the newest HAProxy in this network namespace. Older ones only finish their connections.
+fn of_process(root: &Root) -> Option<Launch> {
+    let own = root.link("proc/self/ns/net");
+    let processes = root.names("proc").into_iter().filter(|name| name.bytes().all(|b| b.is_ascii_digit()));
+    let haproxys = processes.take(PROCESSES_MAX).filter_map(|pid| {
+        let line = root.read(&format!("proc/{pid}/cmdline"))?;
+        let program = line.split('\0').next()?.rsplit('/').next()?;
+        let is_ours = program == "haproxy" && root.link(&format!("proc/{pid}/ns/net")) == own;
+        is_ours.then(|| (files(line.split('\0')), pid))
+    });
+    let (files, pid) =
+        haproxys.filter(|(files, _)| !files.is_empty()).max_by_key(|(_, pid)| start_time(root, pid))?;
+    let environment = root.read(&format!("proc/{pid}/environ")).unwrap_or_default();
+    let variables = environment.split('\0').filter_map(|entry| entry.split_once('='));
+    Some(Launch {
+        files,
+        variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+    })
+}
+
+/// Field 22 of proc_pid_stat(5). Field 3 is the first after the name.
+fn start_time(root: &Root, pid: &str) -> Option<u64> {
+    let stat = root.read(&format!("proc/{pid}/stat"))?;
+    stat.rsplit(')').next()?.split_whitespace().nth(22 - 3)?.parse().ok()
+}
+
+/// The launch that haproxy.service, its drop-ins and its environment files describe.
+fn of_unit(root: &Root) -> Launch {
+    let unit = UNITS.iter().map(|dir| format!("{dir}/haproxy.service")).find(|file| root.exists(file));
+    let unit = unit.unwrap_or_else(|| "etc/systemd/system/haproxy.service".to_owned());
+    // A backslash continues a line.
+    let unit = root.with_drop_ins(&unit, &UNITS).replace("\\\n", " ");
+    let mut variables = BTreeMap::new();
+    let mut set = |text: &str| {
+        if let Some((name, value)) = text.split_once('=') {
+            variables.insert(name.trim().to_owned(), value.trim().trim_matches(['"', '\'']).to_owned());
+        }
+    };
+    let values = |key: &'static str| unit.lines().filter_map(move |line| line.trim().strip_prefix(key));
+    for line in values("Environment=") {
+        // `"A=b c" "D=e"`, or `A=b D=e`.
+        let quoted = line.contains('"');
+        line.split(|c: char| if quoted { c == '"' } else { c.is_whitespace() }).for_each(&mut set);
+    }
+    let named = values("EnvironmentFile=").map(|file| file.trim_start_matches('-').trim_start_matches('/'));
+    for file in ["etc/default/haproxy", "etc/sysconfig/haproxy"].into_iter().chain(named) {
+        let text = root.read(file).unwrap_or_default();
+        text.lines().filter(|line| !line.trim_start().starts_with('#')).for_each(&mut set);
+    }
+    let command = values("ExecStart=").next_back();
+    let value = |word: &str| match word.strip_prefix('$') {
+        Some(name) => variables.get(name.trim_matches(['{', '}'])).cloned().unwrap_or_default(),
+        None => word.to_owned(),
+    };
+    let command = command.unwrap_or_default().split_whitespace().map(value).collect::<Vec<_>>().join(" ");
+    Launch { files: files(command.split_whitespace()), variables }
+}
+
+/// The files that a command line passes with `-f`.
+fn files<'a>(words: impl Iterator<Item = &'a str> + Clone) -> Vec<String> {
+    let after = words.clone().zip(words.skip(1)).filter(|(flag, _)| *flag == "-f");
+    after.map(|(_, file)| file.trim_start_matches('/').to_owned()).collect()
+}

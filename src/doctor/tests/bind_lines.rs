@@ -1,0 +1,103 @@
+//! Ordinary forms of HAProxy's `bind` lines, each with the sockets that HAProxy makes of it.
+
+use super::host::{Host, bind, haproxy, vip};
+use crate::doctor::finding::Level;
+use crate::doctor::service_ports;
+
+/// A host that serves port 80, and has `more` in its configuration.
+fn serving(more: &str, sockets: &[&str]) -> Host {
+    haproxy(&format!("frontend web\n  bind *:80\n{more}\n"), &[&["0.0.0.0:80"], sockets].concat())
+}
+
+#[test]
+fn lines_that_harm_no_client_are_ok() {
+    let cases: &[(&str, &[&str])] = &[
+        ("listen stats\n bind localhost:9000", &["127.0.0.1:9000"]),
+        ("listen stats\n bind localhost:9000", &["[::1]:9000"]),
+        ("listen stats\n bind ip6-localhost:9000", &["[::1]:9000"]),
+        ("frontend old\n disabled\n bind 192.168.77.10:81", &[]),
+        ("frontend old\n bind 192.168.77.10:81\n disabled # since May", &[]),
+        ("defaults\n disabled\nfrontend old\n bind *:81", &[]),
+        ("defaults off\n disabled\ndefaults on\nfrontend old from off\n bind *:81", &[]),
+        ("defaults off\n disabled\ndefaults child from off\nfrontend old\n bind *:81", &[]),
+        (".if defined(TLS)\n bind *:443\n.else\n bind *:81\n.endif", &["0.0.0.0:81"]),
+        ("frontend old\n bind *:81\n.if !defined(OLD)\n disabled\n.endif", &[]),
+        (" bind /run/a:1,unix@/run/b:2,abns@c:3,fd@4,quic4@:443,dgram+ipv4@:53", &[]),
+        (" bind ipv4@:81,tcp4@*:82,stream+ipv4@0.0.0.0:83", &["0.0.0.0:81", "0.0.0.0:82", "0.0.0.0:83"]),
+        (" bind :81-82", &["0.0.0.0:81", "0.0.0.0:82"]),
+        (" bind [::]:81 v4v6", &["[::]:81"]),
+        (" bind '*:81' name \"a # b\"#comment\n# bind *:82", &["0.0.0.0:81"]),
+        (" bind 192.168.77.10:81 name \"#1\" transparent", &["192.168.77.10:81"]),
+        (" bind vip.example.com:81 transparent", &["192.168.77.10:81"]),
+        (" bind \"*:${PORT-81}\"", &["0.0.0.0:81"]),
+        ("global\n setenv PORT 81\n presetenv PORT 82\nlisten l\n bind \"*:$PORT\"", &["0.0.0.0:81"]),
+        (" bind *:81 interface ens5", &["0.0.0.0:81 ens5"]),
+        (" bind *:81 namespace blue", &[]),
+    ];
+    for (more, sockets) in cases {
+        let found = bind(&serving(more, sockets));
+        assert_eq!(found.level, Level::Ok, "{more}: {found:?}");
+    }
+}
+
+#[test]
+fn lines_that_leave_clients_unanswered_are_named() {
+    let the_vip = "which is the VIP, net.ipv4.ip_nonlocal_bind is 0";
+    let cases: &[(&str, &[&str], Level, &str)] = &[
+        (" bind \"${UNKNOWN}:81\"", &["192.168.77.10:81"], Level::Fail, the_vip),
+        (" bind vip.example.com:81", &["192.168.77.10:81"], Level::Fail, the_vip),
+        (".if 1\n bind 192.168.77.10:81\n.endif", &["192.168.77.10:81"], Level::Fail, "has no transparent"),
+        (" bind 192.168.77.10:81 # transparent", &[], Level::Fail, "has no transparent"),
+        (" bind *:81 interface lo", &["0.0.0.0:81 lo"], Level::Warn, "on interface lo"),
+        (" bind :::81", &["[::]:81 v6only"], Level::Warn, ":::81 v6only"),
+        (" bind \"$LISTEN\"", &[], Level::Warn, "not checked"),
+        (" bind *:81\nbackend b\n disabled", &[], Level::Warn, "nobody listens there"),
+        ("defaults\n disabled\nlisten l\n enabled\n bind *:81", &[], Level::Warn, "nobody listens there"),
+        ("defaults\n disabled\ndefaults\nlisten l\n bind *:81", &[], Level::Warn, "nobody listens there"),
+    ];
+    for (more, sockets, level, words) in cases {
+        let found = bind(&serving(more, sockets));
+        assert!(found.level == *level && found.finding.contains(words), "{more}: {found:?}");
+    }
+    for (cfg, sockets) in
+        [("bind *:80 interface lo", &["0.0.0.0:80 lo"][..]), ("listen l\n disabled\n bind *:80", &[])]
+    {
+        assert_eq!(bind(&haproxy(cfg, sockets)).level, Level::Fail, "{cfg}");
+    }
+}
+
+#[test]
+fn a_socket_on_one_of_two_outside_interfaces_is_a_warning() {
+    let mut host = haproxy("bind *:80 interface ens5\n", &["0.0.0.0:80 ens5"]);
+    host.1.outside.push("ens6".to_owned());
+    let found = bind(&host);
+    assert!(found.level == Level::Warn && found.why.contains("ens6"), "{found:?}");
+}
+
+#[test]
+fn variables_come_from_the_unit_or_from_the_newest_process() {
+    let host =
+        haproxy("bind \"${ADDRESS}:80\"\n", &[]).with("etc/default/haproxy", "ADDRESS=192.168.77.10\n");
+    assert!(bind(&host).finding.contains("binds 192.168.77.10:80, net.ipv4.ip_nonlocal_bind is 0"));
+    let process = |host: Host, pid: u32, start: u32| {
+        host.with(&format!("proc/{pid}/cmdline"), "haproxy\0-f\0/etc/haproxy/haproxy.cfg\0")
+            .with(&format!("proc/{pid}/environ"), &format!("ADDRESS=10.0.0.{pid}\0"))
+            .with(&format!("proc/{pid}/stat"), &format!("{pid} (haproxy) S {}{start} 0", "0 ".repeat(18)))
+    };
+    let found = bind(&process(process(process(host, 1, 50), 2, 70), 3, 60));
+    assert!(found.finding.contains("binds 10.0.0.2:80"), "{found:?}");
+}
+
+#[test]
+fn the_list_for_other_members_has_only_ports_that_serve_the_vip() {
+    let more = " bind 192.168.77.10:81-82 transparent\n bind 10.0.1.10:83\n bind localhost:84";
+    let mut host = serving(
+        more,
+        &["192.168.77.10:81", "192.168.77.10:82", "10.0.1.10:83", "127.0.0.1:84", "0.0.0.0:9100"],
+    );
+    host.1.addresses = vec![vip().ip(), "10.0.1.10".parse().unwrap()];
+    let listed = service_ports::list(&host.root(), &host.1, &[vip()]);
+    let ports: Vec<_> = listed.ports.iter().map(|port| (port.first, port.last, port.vip_only)).collect();
+    assert_eq!(ports, [(80, 80, false), (81, 82, true)]);
+    assert_eq!(listed.addresses, ["10.0.1.10"]);
+}

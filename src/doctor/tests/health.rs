@@ -1,0 +1,56 @@
+//! What doctor says about the health checks.
+
+use super::host::Host;
+use crate::config::HealthConfig;
+use crate::doctor::finding::Level;
+use crate::doctor::health::{judge, missing_socket};
+use crate::proto;
+
+fn config(health: &str) -> HealthConfig {
+    super::ec2::config(&format!("route_tables = [\"rtb-0a\"]\n[health]\n{health}")).health
+}
+
+fn member(health: &str) -> proto::Member {
+    proto::Member {
+        health: health.to_owned(),
+        health_reason: "the reason".to_owned(),
+        ..proto::Member::default()
+    }
+}
+
+const SOCKET: &str = "haproxy_socket = \"/run/haproxy/admin.sock\"\n";
+const TCP: &str = "tcp = [\"127.0.0.1:80\"]\n";
+
+#[test]
+fn every_kind_of_check_counts() {
+    for (health, words) in
+        [(SOCKET, "admin.sock"), (TCP, "127.0.0.1:80"), ("[health.checks.sql]", "check sql")]
+    {
+        let found = judge(&config(health), &member("healthy"), false);
+        assert!(found.level == Level::Ok && found.finding.contains(words), "{found:?}");
+    }
+    assert_eq!(judge(&config(""), &member("healthy"), false).level, Level::Warn);
+}
+
+#[test]
+fn a_live_process_alone_is_not_ok() {
+    let config = config(&format!("{SOCKET}haproxy_serving = false"));
+    assert_eq!(judge(&config, &member("healthy"), false).level, Level::Warn);
+}
+
+#[test]
+fn a_failed_check_is_told_apart_from_a_refused_address() {
+    let found = |checks_fail| judge(&config("[health.checks.sql]"), &member("unhealthy"), checks_fail);
+    assert_eq!((found(true).check, found(false).check), ("haproxy", "address"));
+    assert!(found(true).mend.contains("vipd-check@sql"));
+}
+
+#[test]
+fn a_missing_socket_fails_unless_another_check_remains() {
+    let level =
+        |host: &Host, health: &str| missing_socket(&host.root(), &config(health)).map(|found| found.level);
+    let host = Host::new();
+    assert_eq!(level(&host, SOCKET), Some(Level::Fail));
+    assert_eq!(level(&host, &format!("{SOCKET}{TCP}")), Some(Level::Warn));
+    assert_eq!(level(&host.with("run/haproxy/admin.sock", ""), SOCKET), None);
+}

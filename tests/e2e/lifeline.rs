@@ -40,6 +40,12 @@ impl Lab {
 #[test]
 fn a_killed_owner_is_noticed_by_the_end_of_its_lifelines() {
     let (lab, first) = patient("fin");
+    // A loaded machine can delay the first candidate until the second one campaigns too. They then split the vote and wait
+    // for an election timeout, as if there were no lifeline. So only one follower may campaign.
+    assert_eq!(lab.vipctl_json(&first, &["drain", others(&first)[1]]).0, 0);
+    for member in others(&first) {
+        lab.says(member, "the drain is applied", |s| s.member(others(&first)[1]).drained);
+    }
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
     let second = lab.taken_over_from(&first);
     let moved = lab.says(&second, "the move", |s| s.last_move.is_some()).last_move.unwrap();

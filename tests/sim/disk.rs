@@ -196,6 +196,11 @@ impl Disk {
         self.lock().saved.holds(index, term)
     }
 
+    /// The term of the saved vote.
+    pub fn saved_term(&self) -> u64 {
+        self.lock().saved.vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
     /// How many saves took longer than any does in fair weather.
     pub fn slow_saves(&self) -> u64 {
         self.lock().slow_saves

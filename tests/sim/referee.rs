@@ -416,8 +416,8 @@ impl Referee {
                 // What the leader counts on. An answer that waited for the disk binds no longer.
                 let until = left + life.host.truly(Duration::from_millis(answer.granted_ms));
                 if let Some(id) = accepted(asked, answer) {
-                    let disk = life.disk.clone();
-                    book.see(&Seen::Appended { me, index: id.index, term: id.term, disk: &disk });
+                    let (disk, to_term) = (life.disk.clone(), asked.vote.map_or(0, |vote| vote.term));
+                    book.see(&Seen::Appended { me, index: id.index, term: id.term, to_term, disk: &disk });
                 }
                 if let (Some(vote), 1..) = (asked.vote, answer.granted_ms) {
                     let leader = Incarnation(vote.voted_for);

@@ -1,4 +1,7 @@
 //! Whoever acknowledges an append has all that it acknowledges on its disk, saved.
+//!
+//! One sync may cover the append of a leader and that of its successor, which replaces the entry. The first
+//! acknowledgement is then the same as one that the network has delayed, and Raft tolerates that.
 
 use std::time::Duration;
 
@@ -11,8 +14,9 @@ impl Invariant for AcknowledgedSaved {
     const PROPERTY: &'static str = "what is acknowledged is saved";
 
     fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
-        let Seen::Appended { me, index, term, disk } = seen else { return None };
-        let lacks = !disk.has_saved(*index, *term);
+        let Seen::Appended { me, index, term, to_term, disk } = seen else { return None };
+        let lacks =
+            !disk.has_saved(*index, *term) && (disk.holds(*index, *term) || disk.saved_term() <= *to_term);
         lacks.then(|| format!("{me} acknowledges entry {index} of term {term}, which is not saved"))
     }
 }

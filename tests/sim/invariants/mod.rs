@@ -104,6 +104,8 @@ pub enum Seen<'a> {
         me: Incarnation,
         index: u64,
         term: u64,
+        /// The term of the leader that gets the acknowledgement.
+        to_term: u64,
         disk: &'a Disk,
     },
     Transfers {

@@ -182,6 +182,7 @@ async fn hole_2_a_restarted_member_lends_no_vote_for_a_lease_and_its_margin() {
         from_leader: Some(RaftVote { term: 1, voted_for: 99, committed: true }),
         to: m.me.0,
         last_log_id: None,
+        target_sync_ms: 0,
     };
     let refused = m.client.transfer(transfer).await.expect_err("a transfer");
     assert!(refused.message().contains("quarantine"), "{refused}");
@@ -255,6 +256,7 @@ async fn hole_9_nobody_speaks_in_anothers_name() {
         from_leader: leads,
         to: m.me.0,
         last_log_id: Some(LogId { term: 1, index: 1 }),
+        target_sync_ms: 0,
     };
     let refusals = [
         m.client.vote(m.vote(other.clone())).await.err(),
@@ -332,6 +334,7 @@ async fn hole_9_a_removed_member_lends_no_vote_and_takes_no_transfer() {
         from_leader: Some(RaftVote { term: 4, voted_for: 99, committed: true }),
         to: m.me.0,
         last_log_id: Some(LogId { term: 4, index: 1 }),
+        target_sync_ms: 0,
     };
     refusals.push(m.client.transfer(transfer).await.expect_err("a transfer"));
     for refused in refusals {

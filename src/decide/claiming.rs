@@ -6,12 +6,13 @@ use std::time::Duration;
 use super::candidates::TargetFilter;
 use super::capability::Doubts;
 use super::cause::Cause;
+use super::elections::transfer_delay;
 use super::owning::{Marks, Owning};
 use super::plan::Budget;
 use super::proposal::Proposal;
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Stage};
 use crate::ledger::{Claim, Command, Handover};
-use crate::model::{Name, Time};
+use crate::model::{DiskProblem, Name, Time};
 use crate::mutant::{self, Mutant};
 
 /// How long the leader of a group that has restarted waits for a report of the owner. The members report to each other
@@ -77,6 +78,7 @@ impl Engine {
         if !claiming.claim.is_due(now.time)
             || self.may_learn_of_owner(now, &claiming)
             || self.expects_owners_answer(now.time, &claiming)
+            || self.expects_slow_target(now.time, &claiming)
         {
             return Stage::Claiming(claiming);
         }
@@ -195,6 +197,19 @@ impl Engine {
         let is_silent = self.raft.incarnation_of(owner).is_some_and(|id| !self.has_answered(id));
         let may_answer = self.is_reachable(owner) && now.since(claiming.since) < self.settings.election_max;
         is_silent && may_answer && self.served_last(owner)
+    }
+
+    /// Whether the only member that could serve may still acknowledge our first append. It has missed an earlier transfer,
+    /// so it is no target before that, and its slow disk delays the acknowledgement.
+    fn expects_slow_target(&self, now: Time, claiming: &Claiming) -> bool {
+        let is_late = |(name, peer): (&Name, &Peer)| {
+            let Some(DiskProblem::Slow(sync)) = peer.disk else { return false };
+            let is_able = self.healthy_peers().any(|healthy| healthy == name);
+            is_able && !self.acknowledges(name) && now.since(claiming.since) < transfer_delay(sync)
+        };
+        self.ineligible().is_some()
+            && self.peers.iter().any(is_late)
+            && self.best(&TargetFilter::Fit).is_none()
     }
 
     /// The previous owner, if it still serves clients, and neither this member nor another fit one would. It may be cut

@@ -5,7 +5,8 @@
 //!
 //! openraft starts its election timeout before it saves a vote. If the save takes longer than the timeout, two
 //! candidates that have split the vote both start again the moment that their saves end, and split it again. A random
-//! pause after the save separates them.
+//! pause after the save separates them. The pause also allows for the voter's syncs, because a candidate that starts
+//! again gives up the votes that are still being saved.
 
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ pub struct Elections {
     /// The newest term in which this member has voted.
     term: Term,
     votes: u32,
-    pause_ends: Time,
+    pause_ends: Option<Time>,
     /// When the target of the newest transfer has had time to ask for votes.
     transfer_ends: Time,
 }
@@ -45,7 +46,7 @@ impl Elections {
     /// The first pause is shorter than any election timeout, so it delays no election on a fast disk.
     pub fn new(election_min: Duration) -> Self {
         let range = Backoff { first: election_min / 2, longest: LONGEST_PAUSE };
-        Self { range, term: Term(0), votes: 0, pause_ends: Time::default(), transfer_ends: Time::default() }
+        Self { range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
     }
 
     /// This member has saved a vote, for itself or for another. `random` picks the pause from a range that doubles with
@@ -57,7 +58,7 @@ impl Elections {
         self.term = term;
         self.votes = self.votes.saturating_add(1);
         let share = u32::try_from(random % 1_000).unwrap_or_default();
-        self.pause_ends = now + self.range.after(self.votes) * share / 1_000;
+        self.pause_ends = Some(now + self.range.after(self.votes) * share / 1_000);
     }
 
     /// The leader transfers its leadership to another member, whose syncs take `sync`.
@@ -67,18 +68,22 @@ impl Elections {
 
     /// This member leads, or has heard a leader.
     pub fn on_leader_known(&mut self) {
-        (self.votes, self.pause_ends) = (0, Time::default());
+        (self.votes, self.pause_ends) = (0, None);
     }
 
-    /// Whether this member may start another election at `now`.
-    pub fn may_start(&self, now: Time) -> bool {
-        now >= self.transfer_ends && (now >= self.pause_ends || mutant::on(Mutant::ElectionPause))
+    /// Whether this member may ask a voter, whose syncs take `sync`, for another election. The voter may have to finish an
+    /// earlier sync before that of its vote.
+    pub fn may_ask(&self, now: Time, sync: Duration) -> bool {
+        let has_paused = self.pause_ends.is_none_or(|end| now >= end + sync.min(LONGEST_PAUSE) * 2);
+        now >= self.transfer_ends && (has_paused || mutant::on(Mutant::ElectionPause))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const FAST: Duration = Duration::ZERO;
 
     #[test]
     fn a_voter_waits_for_the_slow_target_of_a_transfer() {
@@ -87,8 +92,19 @@ mod tests {
         elections.on_transfer(now, Duration::from_millis(500));
         // The old leader's last append may come after its transfer.
         elections.on_leader_known();
-        assert!(!elections.may_start(now + Duration::from_millis(2_499)));
-        assert!(elections.may_start(now + Duration::from_millis(2_500)));
+        assert!(!elections.may_ask(now + Duration::from_millis(2_499), FAST));
+        assert!(elections.may_ask(now + Duration::from_millis(2_500), FAST));
+    }
+
+    #[test]
+    fn a_candidate_lets_a_slow_voter_save_its_vote() {
+        let (now, sync) = (Time::from_millis(10_000), Duration::from_millis(600));
+        let mut elections = Elections::new(Duration::from_millis(100));
+        assert!(elections.may_ask(now, sync), "the first election does not wait");
+        elections.on_vote_saved(Term(2), now, 0);
+        assert!(elections.may_ask(now, FAST));
+        assert!(!elections.may_ask(now + Duration::from_millis(1_199), sync));
+        assert!(elections.may_ask(now + Duration::from_millis(1_200), sync));
     }
 
     #[test]
@@ -99,12 +115,12 @@ mod tests {
             // A candidate asks each voter, and the term counts once.
             elections.on_vote_saved(term, now, half);
             elections.on_vote_saved(term, now, half);
-            assert!(!elections.may_start(now + Duration::from_millis(pause_ms - 1)));
-            assert!(elections.may_start(now + Duration::from_millis(pause_ms)));
+            assert!(!elections.may_ask(now + Duration::from_millis(pause_ms - 1), FAST));
+            assert!(elections.may_ask(now + Duration::from_millis(pause_ms), FAST));
         }
         elections.on_leader_known();
-        assert!(elections.may_start(now));
+        assert!(elections.may_ask(now, FAST));
         elections.on_vote_saved(Term(8), now, half);
-        assert!(elections.may_start(now + Duration::from_millis(25)));
+        assert!(elections.may_ask(now + Duration::from_millis(25), FAST));
     }
 }

@@ -491,6 +491,7 @@ impl Wire for TransferLeaderRequest<TypeConfig> {
             envelope: None,
             from_leader: Some(self.from_leader().to_proto()?),
             to: *self.to_node_id(),
+            target_sync_ms: 0,
             last_log_id: self.last_log_id().map(Wire::to_proto).transpose()?,
         })
     }

@@ -57,8 +57,8 @@ impl Contacts {
         self.asked_in.fetch_max(term.0, Ordering::Relaxed) < term.0
     }
 
-    pub(super) fn may_start_election(&self) -> bool {
-        self.elections().may_start(clock::now())
+    pub(super) fn may_ask_for_election(&self, voters_sync: Duration) -> bool {
+        self.elections().may_ask(clock::now(), voters_sync)
     }
 
     pub(super) fn fall_silent(&self, term: Term, until: Time) {

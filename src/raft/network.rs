@@ -178,7 +178,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
         // Every election after a timeout begins with a pre-vote, so this is where it can be held back.
-        if !self.shared.contacts.may_start_election() {
+        if !self.shared.contacts.may_ask_for_election(self.shared.reports.sync_time(&self.node.name)) {
             return Err(unreachable("this member waits for another candidate"));
         }
         let request = self.to_vote_request(&rpc, true)?;
@@ -220,6 +220,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         let mut request = rpc.to_proto().map_err(unreachable)?;
         request.envelope = self.envelope();
+        let target = self.shared.node(Incarnation(*rpc.to_node_id()));
+        let sync = target.map(|node| self.shared.reports.sync_time(&node.name)).unwrap_or_default();
+        request.target_sync_ms = u32::try_from(sync.as_millis()).unwrap_or(u32::MAX);
         fault!(wait "peer.transfer.send", error(e) => return Err(unreachable(e)));
         let response = self.call(option.hard_ttl(), |mut c| async move { c.transfer(request).await }).await?;
         match TransferAnswer::from_proto(response).map_err(unreachable)? {

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
@@ -199,11 +200,12 @@ impl PeerService {
     }
 
     /// Allows for a slow disk on the target of a transfer: the target keeps trying, and the other voters wait for it.
-    fn expect_takeover(&self, request: &TransferLeaderRequest<TypeConfig>) {
+    fn expect_takeover(&self, request: &TransferLeaderRequest<TypeConfig>, stated_sync: Duration) {
         let target = Incarnation(*request.to_node_id());
         if target != self.0.me {
-            let sync = self.0.node(target).map(|node| self.0.reports.sync_time(&node.name));
-            self.0.contacts.note_transfer(sync.unwrap_or_default());
+            // A leader of 0.2 states nothing.
+            let reported = self.0.node(target).map(|node| self.0.reports.sync_time(&node.name));
+            self.0.contacts.note_transfer(stated_sync.max(reported.unwrap_or_default()));
         } else if self.0.contacts.note_asked_to_lead(Term(request.from_leader().leader_id.term)) {
             runtime::spawn(takeover::retry_until_synced(Arc::clone(&self.0), request.clone()));
         }
@@ -271,7 +273,7 @@ impl Peer for PeerService {
         let accepted =
             matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_));
         if accepted {
-            let until = came + std::time::Duration::from_millis(self.0.lease_ms);
+            let until = came + Duration::from_millis(self.0.lease_ms);
             if !self.0.promise().acknowledge(term, until) {
                 return Err(Status::unavailable(format!("no longer bound to the leader of term {term}")));
             }
@@ -344,10 +346,11 @@ impl Peer for PeerService {
         if self.0.removed_at().is_some() {
             return Err(Status::failed_precondition("the group has removed this member: no transfer"));
         }
+        let targets_sync = Duration::from_millis(request.target_sync_ms.into());
         let rpc = TransferLeaderRequest::from_proto(request).map_err(garbled)?;
         fault!(wait "serve.transfer", error(e) => return Err(internal(e)));
         self.0.promise().release(Term(rpc.from_leader().leader_id.term));
-        self.expect_takeover(&rpc);
+        self.expect_takeover(&rpc, targets_sync);
         let answer = raft.handle_transfer_leader(rpc).await.map_err(internal)?;
         Ok(Response::new(TransferAnswer::from(answer).to_proto().map_err(internal)?))
     }

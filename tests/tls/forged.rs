@@ -247,7 +247,8 @@ impl Scene {
                 client.snapshot(request).await.map(drop)
             }
             "Transfer" => {
-                let request = TransferRequest { envelope, from_leader: vote, to, last_log_id: at };
+                let request =
+                    TransferRequest { envelope, from_leader: vote, to, last_log_id: at, target_sync_ms: 0 };
                 client.transfer(request).await.map(drop)
             }
             "Report" => {

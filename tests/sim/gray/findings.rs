@@ -150,6 +150,23 @@ fn a_target_with_a_slow_disk_is_elected() {
 }
 
 #[test]
+fn a_voter_that_is_cut_off_from_a_slow_target_waits_for_it() {
+    let troubles = [Gray::Disk(1, DiskTrouble::Slow(ms(870))), Gray::Cut(2, 1)];
+    let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| c.setup.witnesses = 1);
+    assert_served(&plan, "save on a slow disk");
+}
+
+#[test]
+fn five_slow_disks_elect_a_leader() {
+    let slow = [0, 1, 2, 3, 4].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(680))));
+    let plan = with(gray_plan(&slow, LastFault::Power), |c| {
+        c.setup.founders = 5;
+        c.gray.iter_mut().for_each(|scenario| scenario.served_within = ELECTED_WITHIN);
+    });
+    assert_served(&plan, "save on a slow disk");
+}
+
+#[test]
 fn a_target_with_a_newly_slow_disk_is_elected() {
     assert_served(&slow_target(ms(3_000)), "save on a slow disk");
 }

@@ -106,6 +106,7 @@ impl Member {
                 eni: None,
                 has_addresses: false,
                 serves_some: false,
+                proxies_down: None,
                 refused: Default::default(),
                 reached: None,
                 cut_off: None,

@@ -305,9 +305,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Update::Interface(is_there) => self.interface(is_there),
             Update::Config(newer) => self.configured(newer),
             Update::Relay(view) => Event::Relay(view),
-            Update::Health(health) => {
-                self.log_health(&health);
-                Event::Health(health)
+            Update::Health(checkup) => {
+                self.log_health(&checkup.health);
+                self.log_proxies(&checkup);
+                Event::Health(checkup)
             }
             Update::Stop => self.stop(),
             Update::Heard(heard) => {

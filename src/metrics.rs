@@ -42,6 +42,8 @@ pub struct Metrics {
     pub lease_lowest: Gauge,
     haproxy_healthy: IntGaugeVec,
     haproxy_known: IntGaugeVec,
+    pub haproxy_busy: IntGauge,
+    pub proxies_down: IntGauge,
     may_own: IntGaugeVec,
     pub is_witness: IntGauge,
     pub paused: IntGauge,
@@ -122,6 +124,14 @@ impl Metrics {
                 "vipd_haproxy_known",
                 "0 where it is not known whether HAProxy is healthy: no check has an answer",
                 &[],
+            )?,
+            haproxy_busy: gauge(
+                "vipd_haproxy_busy",
+                "1 while a limit of HAProxy, such as maxconn, keeps new clients waiting",
+            )?,
+            proxies_down: gauge(
+                "vipd_haproxy_proxies_down",
+                "Frontends that accept no connection, and backends without a server",
             )?,
             may_own: gauges(
                 "vipd_may_own",

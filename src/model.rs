@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+mod checkup;
 pub mod disk;
 mod member;
 pub mod route;
 
+pub use checkup::{Checkup, ProxiesDown, SERVER_SPREAD};
 pub use disk::{Disk, DiskProblem};
 pub use member::{Member, USUAL_PRIORITY};
 

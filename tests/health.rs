@@ -12,8 +12,10 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use vipd::config::{Config, HealthConfig, InForce};
-use vipd::health::{follow, spawn};
-use vipd::model::Health;
+use vipd::model::{Checkup, Health};
+
+#[path = "health/busy.rs"]
+mod busy;
 
 const BOUND: Duration = Duration::from_secs(10);
 /// So long that within the bound no second probe comes by itself.
@@ -23,6 +25,31 @@ const NEVER: Duration = Duration::from_secs(600);
 static LOAD: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 type Shown = watch::Receiver<Health>;
+
+fn spawn(config: &HealthConfig) -> Shown {
+    verdicts(vipd::health::spawn(config))
+}
+
+fn follow(config: watch::Receiver<InForce>) -> Shown {
+    verdicts(vipd::health::follow(config))
+}
+
+/// Passes on the verdicts alone. The checks end with the last receiver, as they do without this.
+fn verdicts(mut checkups: watch::Receiver<Checkup>) -> Shown {
+    let (tx, rx) = watch::channel(checkups.borrow_and_update().health.clone());
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                () = tx.closed() => return,
+                Ok(()) = checkups.changed() => {
+                    let health = checkups.borrow_and_update().health.clone();
+                    tx.send_if_modified(|shown| std::mem::replace(shown, health.clone()) != health);
+                }
+            }
+        }
+    });
+    rx
+}
 
 /// An HAProxy with its runtime socket and one HTTP frontend, in a directory of its own.
 struct Haproxy {

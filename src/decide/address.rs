@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Effect, Engine, Notice, Now, Stage};
-use crate::model::{Epoch, Health, Observed, OnQuorumLoss, Time, Vip};
+use crate::model::{Epoch, Health, Observed, OnQuorumLoss, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 
 /// How long an attempt may stay unanswered before the next one. netlink answers within microseconds, and its adapter
@@ -62,6 +62,8 @@ pub(super) struct Addresses {
     blocked: Option<String>,
     /// Another member owns the VIP, so this one gives up its address.
     departure: Option<Departure>,
+    /// The term in which this process began. An earlier process may have claimed the VIP in any term up to it.
+    first_term: Option<Term>,
 }
 
 /// An attempt to change an address.
@@ -126,6 +128,10 @@ impl Addresses {
 
     pub(super) fn is_empty(&self) -> bool {
         self.present.is_empty()
+    }
+
+    pub(super) fn on_term(&mut self, term: Term) {
+        self.first_term = self.first_term.or((term > Term(0)).then_some(term));
     }
 
     /// Notes why the kernel would refuse the IPv6 VIPs; `None` if it would accept them.
@@ -230,10 +236,16 @@ impl Engine {
         self.addresses.blocked.clone().or_else(refused)
     }
 
-    /// Whether this member is unhealthy only because the kernel refuses some of the VIPs. It would serve the others.
+    /// Why this member serves less than it should, even if its checks pass.
+    fn shortfall(&self) -> Option<String> {
+        self.address_problem().or_else(|| self.proxy_problem())
+    }
+
+    /// Whether this member is unhealthy only because the kernel refuses some of the VIPs, or because some of HAProxy's
+    /// proxies are down. It would serve the other clients.
     pub fn serves_some(&self) -> bool {
-        self.address_problem().is_some()
-            && !self.health.is_unhealthy()
+        self.shortfall().is_some()
+            && !self.health().is_unhealthy()
             && !self.settings.vips.iter().all(|vip| self.is_refused(vip))
             && !mutant::on(Mutant::AllOrNothing)
     }
@@ -255,11 +267,11 @@ impl Engine {
         self.settings.vips.iter().all(|vip| refused.contains(vip) || self.addresses.present.contains(vip))
     }
 
-    /// How well this member would serve clients: HAProxy's health, unless the kernel refuses an address.
+    /// How well this member would serve clients: the checks' verdict, unless it has a shortfall.
     pub fn fitness(&self) -> Health {
-        match self.address_problem() {
-            Some(why) if !self.health.is_unhealthy() => Health::Unhealthy(why),
-            Some(_) | None => self.health.clone(),
+        match self.shortfall() {
+            Some(why) if !self.health().is_unhealthy() => Health::Unhealthy(why),
+            Some(_) | None => self.health().clone(),
         }
     }
 
@@ -448,9 +460,8 @@ impl Engine {
         self.addresses.departure.take_if(|departure| departure.epoch != epoch);
         let since = self.addresses.departure.as_ref().map_or(now, |departure| departure.since);
         let known = self.addresses.departure.as_ref().and_then(|departure| departure.unrouted);
-        // If the ledger is in sync, every route that the owner manages leads to it. Otherwise this member's own read decides.
         let leads_here =
-            if !owns && !self.ledger.is_out_of_sync() { Some(false) } else { self.leads_here(since) };
+            if !owns && self.owner_has_every_route() { Some(false) } else { self.leads_here(since) };
         // The new owner reports within a moment that every route has moved. If it does not, this member reads the routes
         // itself, and does so again after a read that is older than the one before.
         let was_free = known.is_some() && leads_here == Some(true) && !mutant::on(Mutant::ReadAfterOutdated);
@@ -463,6 +474,13 @@ impl Engine {
             None => known,
         };
         self.addresses.departure = Some(Departure { epoch, since, unrouted });
+    }
+
+    /// Whether the ledger proves that every route leads to the owner. After a restart the stored ledger may end before
+    /// this member's own last claim, so a claim that is older than this process's first term proves nothing.
+    fn owner_has_every_route(&self) -> bool {
+        let terms = self.ledger.claim.as_ref().zip(self.addresses.first_term);
+        terms.is_some_and(|(claim, first)| claim.term >= first) && !self.ledger.is_out_of_sync()
     }
 
     /// When this member, which does not own the VIP, learned that no route leads here any more.

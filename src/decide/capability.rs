@@ -18,7 +18,7 @@ pub(super) enum Service {
     AllVips,
     /// The checks have no verdict. HAProxy probably runs.
     Unknown,
-    /// HAProxy works, but the kernel refuses some of the VIPs.
+    /// HAProxy works, but the kernel refuses some of the VIPs, or more proxies are down than on another member.
     SomeVips,
     /// HAProxy has probably never started.
     Absent,

@@ -10,8 +10,8 @@ use crate::decide::relay::{RelayPlan, RelayReport, RelayView};
 use crate::ledger::{Command, Kind, Ledger, Phases};
 use crate::model::route::{CloudError, ObservedRoutes, Outcome, Swap};
 use crate::model::{
-    Disk, DiskProblem, EniId, Epoch, Health, Incarnation, Member, Name, OnQuorumLoss, RouteKey, RouteTableId,
-    Term, Time, Vip, WallMs,
+    Checkup, Disk, DiskProblem, EniId, Epoch, Health, Incarnation, Member, Name, OnQuorumLoss, RouteKey,
+    RouteTableId, Term, Time, Vip, WallMs,
 };
 
 /// Settings from the configuration file and the host. Only those in [`Tunable`] change while vipd runs.
@@ -155,8 +155,10 @@ pub struct Peer {
     pub eni: Option<EniId>,
     /// Whether every VIP that its kernel does not refuse is on its interface.
     pub has_addresses: bool,
-    /// Whether it is unhealthy only because its kernel refuses some of the VIPs. It would serve the others.
+    /// Whether it is unhealthy only for some of the VIPs or proxies. It would serve the other clients.
     pub serves_some: bool,
+    /// How many of its frontends and backends are down; `None` if it does not read them.
+    pub proxies_down: Option<u32>,
     /// The VIPs that its kernel refuses, if it serves others.
     pub refused: BTreeSet<Vip>,
     /// When EC2 last answered it, on this member's clock.
@@ -205,7 +207,7 @@ pub enum Event {
     },
     /// The proposal failed, as far as is known. The entry may still appear in the log.
     ProposalFailed(Command),
-    Health(Health),
+    Health(Checkup),
     /// The newest measurement of this member's disk.
     Disk(Disk),
     /// The VIPs that are on the interface.

@@ -4,7 +4,8 @@
 //! 2. Routes have led to nobody who serves for some seconds, whatever the cause (`turns.rs`).
 //! 3. The member with the highest priority is back (`failback.rs`).
 //!
-//! A pause suspends all three, except that the second one still finishes a move that is half done.
+//! A pause suspends all three, except that the second one still finishes a move that is half done. They also wait while
+//! the owner's failing check may be about to fail on the other members too (`shared_failure.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,6 +38,9 @@ pub(super) struct Departure {
 impl Engine {
     /// The handover that this owner begins now, if any.
     pub(super) fn departure(&self, now: Time, owning: &mut Owning) -> Option<Departure> {
+        if self.may_share_failure(now) && self.ineligible().is_none() {
+            return None;
+        }
         let better = self.for_better_member(now, owning);
         better.or_else(|| self.next_turn(now, owning)).or_else(|| {
             let (to, reason) = self.fails_back(now, owning)?;
@@ -98,7 +102,9 @@ impl Engine {
     /// The reason that the ledger keeps when this member leaves because it does not answer clients itself.
     pub(super) fn why_not_serving(&self) -> String {
         let me = &self.settings.me;
-        match (self.ineligible(), &self.health, self.address_problem()) {
+        let address_problem = self.address_problem();
+        let health = if address_problem.is_some() { self.health() } else { &self.fitness() };
+        match (self.ineligible(), health, address_problem) {
             (Some(why), _, _) => Cause::Ineligible.words(me, &why),
             (None, Health::Unhealthy(why), _) => Cause::Health.words(me, why),
             (None, _, Some(why)) => Cause::Ineligible.words(me, &why),

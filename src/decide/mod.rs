@@ -42,6 +42,7 @@ mod reach;
 mod relay;
 mod routes;
 mod service;
+mod shared_failure;
 mod silence;
 mod stranded;
 #[cfg(test)]
@@ -70,7 +71,7 @@ pub use promise::{AppendVerdict, GIVE_UP, Promise};
 pub use relay::{HOLDS_RESETS_BEFORE, RelayPlan, RelayReport, RelayView, Remaining};
 
 use crate::ledger::Ledger;
-use crate::model::{Disk, Epoch, Health, Incarnation, Name, Term, Time, Vip};
+use crate::model::{Checkup, Disk, Epoch, Health, Incarnation, Name, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 use address::Addresses;
 use claiming::Claiming;
@@ -85,6 +86,7 @@ use presence::PastLeaders;
 use reach::Reach;
 use relay::Relay;
 use routes::Routes;
+use shared_failure::Differences;
 use silence::Silence;
 
 /// Makes the decisions of one member.
@@ -97,7 +99,8 @@ pub struct Engine {
     past_leaders: PastLeaders,
     ledger: Arc<Ledger>,
     applied: u64,
-    health: Health,
+    checkup: Checkup,
+    differences: Differences,
     disk: Disk,
     /// Why EC2 would not deliver the VIP's packets to this member's network interface.
     eni_problem: Option<String>,
@@ -154,7 +157,8 @@ impl Engine {
             past_leaders: PastLeaders::default(),
             ledger: Arc::default(),
             applied: 0,
-            health: Health::NotChecked,
+            checkup: Checkup::default(),
+            differences: Differences::default(),
             disk: Disk::default(),
             eni_problem: None,
             without_interface: None,
@@ -182,6 +186,7 @@ impl Engine {
         let mut out = Vec::new();
         self.now = now.time;
         self.dispatch(now, event, &mut out);
+        self.compare_checkups(now.time);
         self.follow_orders(now, &mut out);
         match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Idle => self.stage = Stage::Idle,
@@ -253,7 +258,7 @@ impl Engine {
                 (self.ledger, self.applied) = (ledger, index);
             }
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
-            Event::Health(health) => self.health = health,
+            Event::Health(checkup) => self.checkup = checkup,
             Event::Disk(disk) => self.disk = disk,
             Event::Addresses(present) => self.on_addresses(now, present, out),
             Event::AddressTried { vip, error } => self.on_address_tried(now, vip, error),
@@ -284,6 +289,7 @@ impl Engine {
             self.transfers.forget_removed(&self.raft);
             self.past_owners.forget_removed(&self.raft);
         }
+        self.addresses.on_term(self.raft.term);
         self.past_leaders.on_raft_changed(&before, &self.raft, now.time, &self.settings);
         if let Some(leader) = self.raft.leader {
             self.transfers.on_answer_of(leader);
@@ -384,7 +390,11 @@ impl Engine {
     }
 
     pub fn health(&self) -> &Health {
-        &self.health
+        &self.checkup.health
+    }
+
+    pub fn checkup(&self) -> &Checkup {
+        &self.checkup
     }
 
     pub fn disk(&self) -> &Disk {

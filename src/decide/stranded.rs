@@ -118,7 +118,7 @@ impl Engine {
 
     /// Looks at the address itself, and not at the reasons for which it may be missing.
     fn own_service(&self, vip: &Vip) -> Service {
-        match self.health {
+        match self.health() {
             _ if !self.addresses.present().contains(vip) || self.ineligible_apart_from_drain().is_some() => {
                 Service::Nothing
             }

@@ -20,6 +20,7 @@ mod relay;
 mod repairing;
 mod service;
 mod settling;
+mod shared_failure;
 mod silence;
 mod standing;
 mod swapping;

@@ -40,7 +40,7 @@ use crate::clock;
 use crate::config::iam::{Policies, Whereabouts};
 use crate::config::{Config, InForce, SourceDestCheck};
 use crate::decide::Event;
-use crate::model::{EniId, Health, RouteKey, RouteTableId, Time, Vip};
+use crate::model::{Checkup, EniId, RouteKey, RouteTableId, Time, Vip};
 use crate::net::survey::{self, Network};
 use crate::proto;
 use crate::rpc::admin_handler::Examiner;
@@ -68,7 +68,7 @@ pub struct Doctor {
     pub in_force: watch::Receiver<InForce>,
     /// Set once IMDS has said where this member runs.
     pub place: OnceLock<Place>,
-    pub health: watch::Receiver<Health>,
+    pub health: watch::Receiver<Checkup>,
     /// Says what this member waits for while it belongs to no group.
     pub waits: watch::Receiver<String>,
     pub root: Root,
@@ -268,7 +268,7 @@ impl Doctor {
         if me.witness {
             return of_host.await.into_iter().chain(of_disk).collect();
         }
-        let checks_fail = self.health.borrow().is_unhealthy();
+        let checks_fail = self.health.borrow().health.is_unhealthy();
         let mut of_service = vec![health::judge(&config.health, &me, checks_fail)];
         of_service.extend(of_disk);
         of_service.extend(address(&status, &me));
@@ -312,7 +312,7 @@ impl Doctor {
         let config = self.config();
         let (health, health_reason) = {
             let health = self.health.borrow();
-            let (word, reason) = status::health(&health);
+            let (word, reason) = status::health(&health.health);
             (word.to_owned(), reason.to_owned())
         };
         let name = config.member.to_string();

@@ -7,7 +7,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::config::InForce;
 use crate::decide::{Event, RelayView};
-use crate::model::{Health, Vip};
+use crate::model::{Checkup, Vip};
 use crate::raft::store::Applied;
 use crate::raft::{Group, Heard};
 use crate::rpc::admin_handler::Query;
@@ -16,7 +16,7 @@ use crate::rpc::admin_handler::Query;
 pub struct Inputs {
     pub events: mpsc::Receiver<Event>,
     pub queries: mpsc::Receiver<Query>,
-    pub health: watch::Receiver<Health>,
+    pub health: watch::Receiver<Checkup>,
     pub present: watch::Receiver<BTreeSet<Vip>>,
     /// Whether `vip.interface` exists.
     pub interface: watch::Receiver<bool>,
@@ -35,7 +35,7 @@ pub(super) enum Update {
     Interface(bool),
     Config(InForce),
     Relay(RelayView),
-    Health(Health),
+    Health(Checkup),
     Stop,
     Heard(Heard),
 }

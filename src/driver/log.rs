@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Driver;
 use crate::decide::{Notice, Waits, cause};
 use crate::ledger::{Kind, Phases};
-use crate::model::{EniId, Health, Name, Observed};
+use crate::model::{Checkup, EniId, Health, Name, Observed};
 use crate::net::Interface;
 use crate::proto;
 use crate::vpc::Cloud;
@@ -74,6 +74,24 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(%why, "whether HAProxy is healthy is not known");
             }
             Health::NotChecked => {}
+        }
+    }
+
+    /// Logs when HAProxy becomes busy, and when the number of proxies that are down changes.
+    pub(super) fn log_proxies(&self, newer: &Checkup) {
+        let before = self.engine.checkup();
+        match (&before.busy, &newer.busy) {
+            (None, Some(why)) => tracing::warn!(%why, "HAProxy is busy, and new clients wait"),
+            (Some(_), None) => tracing::info!("HAProxy is no longer busy"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        let count = before.proxies_down.as_ref().map_or(0, |down| down.count);
+        match newer.proxies_down.as_ref().filter(|down| down.count != count) {
+            Some(down) if down.count > 0 => {
+                tracing::warn!(why = %down.why, "HAProxy cannot serve every client")
+            }
+            Some(_) => tracing::info!("every frontend and backend of HAProxy is up"),
+            None => {}
         }
     }
 

@@ -33,6 +33,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         m.lifelines.set(i64::try_from(self.adapters.group.lifelines()).unwrap_or(i64::MAX));
         m.has_leader.set(i64::from(has_leader));
         m.serving(!d.health().is_unhealthy(), !d.health().is_unknown(), d.ineligible().is_none());
+        m.haproxy_busy.set(i64::from(d.checkup().busy.is_some()));
+        m.proxies_down.set(d.checkup().proxies_down.as_ref().map_or(0, |down| down.count.into()));
         m.is_witness.set(i64::from(self.adapters.config.config.is_witness()));
         m.paused.set(i64::from(d.ledger().paused.is_some()));
         m.config_refused.set(i64::from(self.adapters.config.refused.is_some()));

@@ -33,6 +33,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 eni: member.eni.parse().ok(),
                 has_addresses: member.vip_local || member.has_other_vips,
                 serves_some: member.serves_some_vips,
+                proxies_down: member.proxies_down,
                 refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),
                 reached: member.cloud_seen_ms.map(|ms| at.before(Duration::from_millis(ms))),
                 cut_off: Some(member.cloud_error.clone()).filter(|why| !why.is_empty()),

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONNECTION, HOST, HeaderValue, USER_AGENT};
@@ -98,10 +98,10 @@ pub(super) struct HttpCheck {
     held_at: Option<Instant>,
 }
 
-/// An open connection on which no request is sent.
+/// An open connection. It gets a request only while new connections get no answer.
 enum Held {
-    /// The server keeps it open after an answer. It would end if `_sender` were dropped.
-    Kept { task: JoinHandle<()>, body: Option<Incoming>, _sender: SendRequest<Empty<Bytes>> },
+    /// The server keeps it open after an answer.
+    Kept { task: JoinHandle<()>, body: Option<Incoming>, sender: SendRequest<Empty<Bytes>> },
     /// The server closes a connection after each answer, so no request is sent on this one.
     Bare(TcpStream),
 }
@@ -147,42 +147,50 @@ impl HttpCheck {
     }
 
     /// Sends one GET. The timeout covers everything from the first packet to the head of the answer. 200 to 399 passes,
-    /// as in HAProxy's own `option httpchk`.
+    /// as in HAProxy's own `option httpchk`. If the answer is late, the held connection shows whether the server is only
+    /// full.
     pub(super) async fn probe(&mut self) -> Probe {
         let target = match &self.target {
             Ok(target) => target,
             Err(error) => return Probe::Mute(self.says(&error.to_string())),
         };
-        match tokio::time::timeout(self.timeout, self.look(target)).await {
+        let mut is_held_served = false;
+        let looked = {
+            let look = tokio::time::timeout(self.timeout, look(target, self.counts_each));
+            let ask_held = async {
+                sleep(self.timeout / 2).await;
+                // A request that is given up ends its connection, so the connection is put back only with its answer.
+                if let Some(held) = self.held.take_if(|held| matches!(held, Held::Kept { .. })) {
+                    self.held = held.ask(target).await;
+                    is_held_served = self.held.is_some();
+                }
+                pending().await
+            };
+            tokio::select! {
+                looked = look => looked,
+                never = ask_held => never,
+            }
+        };
+        match looked {
             Ok(Ok(answer)) if is_good(answer.response.status()) => {
                 self.hold(answer).await;
                 Probe::Passed
             }
             Ok(Ok(answer)) => {
-                Probe::Failed(self.says(&format!("answers {}", answer.response.status().as_u16())))
+                Probe::Rejected(self.says(&format!("answers {}", answer.response.status().as_u16())))
             }
             Ok(Err(error)) if error.is_refused() && !self.counts_each => {
                 Probe::Refused(self.says(&error.to_string()))
             }
             Ok(Err(error)) => Probe::Failed(self.says(&error.to_string())),
+            Err(_elapsed) if is_held_served => Probe::Busy(
+                "it answers on open connections and not on new ones, as when it has reached maxconn"
+                    .to_owned(),
+            ),
             Err(_elapsed) => {
-                Probe::Failed(self.says(&format!("no answer within {} ms", self.timeout.as_millis())))
+                Probe::TimedOut(self.says(&format!("no answer within {} ms", self.timeout.as_millis())))
             }
         }
-    }
-
-    /// Tries again at once if nobody listens, or if the connection ended without an answer. A reload may leave such a
-    /// moment, and a dying process accepts connections until its socket is closed.
-    async fn look(&self, target: &Target) -> Result<Answer, GetError> {
-        let mut answer = get(target).await;
-        for pause in AGAIN_AFTER {
-            if self.counts_each || !answer.as_ref().is_err_and(GetError::may_be_gone) {
-                break;
-            }
-            sleep(pause).await;
-            answer = get(target).await;
-        }
-        answer
     }
 
     /// Holds the answer's connection open, or a new one, unless one is held already.
@@ -202,7 +210,7 @@ impl HttpCheck {
             let connect = TcpStream::connect((target.host.as_str(), target.port));
             tokio::time::timeout(HOLD_WITHIN, connect).await.ok().and_then(Result::ok).map(Held::Bare)
         } else {
-            Some(Held::Kept { task, body: Some(response.into_body()), _sender: sender })
+            Some(Held::Kept { task, body: Some(response.into_body()), sender })
         };
     }
 
@@ -212,6 +220,17 @@ impl HttpCheck {
 }
 
 impl Held {
+    /// Sends a GET, and returns the connection if the answer is good.
+    async fn ask(self, target: &Target) -> Option<Self> {
+        let Held::Kept { task, body, mut sender } = self else { return None };
+        if let Some(body) = body {
+            Limited::new(body, MAX_BODY).collect().await.ok()?;
+        }
+        sender.ready().await.ok()?;
+        let response = sender.send_request(request(target).ok()?).await.ok()?;
+        is_good(response.status()).then(|| Held::Kept { task, body: Some(response.into_body()), sender })
+    }
+
     /// Returns true when the server has closed the connection. Returns false if its body is too long for it to be held.
     /// Cancel-safe.
     async fn closed(&mut self) -> bool {
@@ -256,6 +275,27 @@ fn is_good(status: StatusCode) -> bool {
     (200..400).contains(&status.as_u16())
 }
 
+/// Tries again at once if nobody listens, or if the connection ended without an answer. A reload may leave such a
+/// moment, and a dying process accepts connections until its socket is closed.
+async fn look(target: &Target, counts_each: bool) -> Result<Answer, GetError> {
+    let mut answer = get(target).await;
+    for pause in AGAIN_AFTER {
+        if counts_each || !answer.as_ref().is_err_and(GetError::may_be_gone) {
+            break;
+        }
+        sleep(pause).await;
+        answer = get(target).await;
+    }
+    answer
+}
+
+fn request(target: &Target) -> hyper::http::Result<Request<Empty<Bytes>>> {
+    Request::get(target.path.clone())
+        .header(HOST, target.authority.clone())
+        .header(USER_AGENT, concat!("vipd/", env!("CARGO_PKG_VERSION")))
+        .body(Empty::new())
+}
+
 /// Sends a GET and reads the head of the answer.
 async fn get(target: &Target) -> Result<Answer, GetError> {
     let stream = TcpStream::connect((target.host.as_str(), target.port)).await.map_err(GetError::Connect)?;
@@ -264,11 +304,7 @@ async fn get(target: &Target) -> Result<Answer, GetError> {
         .handshake(TokioIo::new(stream))
         .await
         .map_err(GetError::Exchange)?;
-    let request = Request::get(target.path.clone())
-        .header(HOST, target.authority.clone())
-        .header(USER_AGENT, concat!("vipd/", env!("CARGO_PKG_VERSION")))
-        .body(Empty::<Bytes>::new())
-        .map_err(GetError::Request)?;
+    let request = request(target).map_err(GetError::Request)?;
     // Its result is not needed: if the connection breaks, the request fails. It ends with `sender` at the latest.
     let task = tokio::spawn(async move { drop(connection.await) });
     let response = sender.send_request(request).await.map_err(GetError::Exchange)?;

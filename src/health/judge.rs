@@ -12,8 +12,14 @@ const NOT_YET: &str = "not checked yet";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Probe {
     Passed,
-    /// A wrong answer, or none in time. `fall` of them in a row are needed for a verdict.
+    /// A broken answer, or none. `fall` failures in a row are needed for a verdict.
     Failed(String),
+    /// A failure: nobody has answered a new client in time. HAProxy is frozen, or busy.
+    TimedOut(String),
+    /// A failure: the check has run, and says no. The cause may be one that all members share.
+    Rejected(String),
+    /// A load has kept the answer away, and HAProxy is known to work. It counts as passed.
+    Busy(String),
     /// Nobody listens, and a second attempt right afterwards found nobody either. If the process was seen alive before,
     /// it has died. If it never was, it has not started, or the path is wrong.
     Absent(String),
@@ -76,8 +82,8 @@ impl Judge {
     pub(super) fn note(&mut self, probe: Probe) {
         self.mute = None;
         match probe {
-            Probe::Passed => self.passed(),
-            Probe::Failed(why) => self.failed(why),
+            Probe::Passed | Probe::Busy(_) => self.passed(),
+            Probe::Failed(why) | Probe::TimedOut(why) | Probe::Rejected(why) => self.failed(why),
             Probe::Absent(why) | Probe::Refused(why) if self.seen_alive => {
                 self.down(why);
                 self.is_dead = true;

@@ -5,42 +5,49 @@
 //! frozen, and another program serves the page. If nobody listens on the socket any more, that always counts.
 //!
 //! ```text
-//!   RuntimeSocket --Probe--> Judge --Health--+
-//!                                            +--combine--> watch<Health> --> driver
-//!   HttpCheck ------Probe--> Judge --Health--+
+//!   RuntimeSocket --Probe--> Judge --Verdict--+
+//!   HttpCheck ------Probe--> Judge --Verdict--+--> Board --> watch<Checkup> --> driver
+//!   proxies::read -------------------Reading--+
 //! ```
 //!
 //! A check makes one probe, once, with a deadline. Its judge counts the results and gives the verdict, without a clock
-//! or IO. Each check runs by itself, so one that hangs does not delay the other. [`external`] adds the checks
-//! that run outside vipd.
+//! or IO. Each check runs by itself, so one that hangs does not delay the other. A probe that times out while HAProxy is
+//! busy counts as passed, because the clients would fill the next HAProxy too. [`external`] adds the checks that run
+//! outside vipd.
 
+mod board;
 pub mod external;
 mod http;
 mod judge;
+mod proxies;
 mod socket;
 mod tcp;
 
 #[cfg(any(test, fuzzing))]
 pub use socket::fuzz;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use self::board::{Board, Entry};
 use self::http::HttpCheck;
 pub use self::http::{Target, UrlError};
-use self::judge::{Judge, Probe, Verdict, combine};
+use self::judge::{Judge, Probe, Verdict};
+use self::proxies::Load;
 use self::socket::RuntimeSocket;
 use self::tcp::TcpCheck;
 use crate::config::{HealthConfig, InForce};
-use crate::model::Health;
+use crate::model::Checkup;
 
 /// Starts the checks that `config` names, inside a tokio runtime. They end when the last receiver is dropped. Without
-/// any check the result stays [`Health::NotChecked`]. Otherwise it is [`Health::Unknown`] until the first verdict. A
+/// any check the result stays `NotChecked`. Otherwise it is `Unknown` until the first verdict. A
 /// reason names the check that it comes from.
-pub fn spawn(config: &HealthConfig) -> watch::Receiver<Health> {
+pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let mut checks = Vec::new();
     if let Some(path) = &config.haproxy_socket {
         checks.push(Check::Socket(RuntimeSocket::new(path.clone(), config.timeout)));
@@ -51,7 +58,7 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Health> {
     for address in &config.tcp {
         checks.push(Check::Tcp(TcpCheck::new(address, config.timeout, config.is_fall_given)));
     }
-    let (tx, rx) = watch::channel(Health::NotChecked);
+    let (tx, rx) = watch::channel(Checkup::default());
     let tx = Arc::new(tx);
     if checks.is_empty() {
         // The sender is kept as long as somebody reads. A receiver would report its end as a change.
@@ -60,23 +67,29 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Health> {
     }
     let judge = Judge::new(config.rise, config.fall);
     let unjudged = |_| Verdict { health: judge.verdict(), is_weak: false };
-    let board = Board::new(tx, checks.iter().map(unjudged).collect());
+    let board = Board::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
+    let reading_due = Arc::new(Notify::new());
+    if let Some(path) = &config.haproxy_socket {
+        board.run_while_read(read_proxies(path.clone(), board.clone(), Arc::clone(&reading_due)));
+    }
     for (place, check) in checks.into_iter().enumerate() {
-        let (board, judge) = (board.clone(), judge.clone());
-        let (interval, timeout) = (config.interval, config.timeout);
-        tokio::spawn(async move {
-            tokio::select! {
-                () = board.unread() => {}
-                () = run(check, judge, &board, place, interval, timeout) => {}
-            }
-        });
+        let runner = Runner {
+            check,
+            judge: judge.clone(),
+            interval: config.interval,
+            timeout: config.timeout,
+            board: board.clone(),
+            place,
+            reading_due: Arc::clone(&reading_due),
+        };
+        board.run_while_read(runner.run());
     }
     rx
 }
 
 /// Like [`spawn`], but follows the newest configuration. New checks take over with their first verdict, after 5 s at
 /// most. Until then the old verdict stays, so that a reload by itself moves nothing.
-pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Health> {
+pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> {
     let mut wanted = config.borrow_and_update().config.health.clone();
     let mut verdicts = spawn(&wanted);
     let (tx, rx) = watch::channel(verdicts.borrow_and_update().clone());
@@ -93,7 +106,7 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Health> {
                     if newer != wanted {
                         wanted = newer;
                         verdicts = spawn(&wanted);
-                        let judged = verdicts.wait_for(|health| !health.is_unknown());
+                        let judged = verdicts.wait_for(|checkup| !checkup.health.is_unknown());
                         let _ = tokio::time::timeout(FIRST_VERDICT, judged).await;
                         verdicts.mark_changed();
                     }
@@ -119,6 +132,16 @@ const STIR_GAP: Duration = Duration::from_millis(20);
 /// How long HAProxy may be too busy to answer on its runtime socket while it answers clients. If one of its threads hangs
 /// for some seconds, its own watchdog ends it.
 const BUSY_MAX: Duration = Duration::from_secs(5);
+
+/// How often HAProxy's frontends and backends are read, and the shortest pause between two readings.
+const READING_INTERVAL: Duration = Duration::from_secs(1);
+const READING_GAP: Duration = Duration::from_millis(100);
+
+/// The time for another member's verdict to arrive, on a loaded host too.
+const REPORT_DELAY: Duration = Duration::from_millis(500);
+
+/// The longest wait for the other members' verdicts. Clients get no answer meanwhile if the failure is not shared.
+const LONGEST_SPREAD: Duration = Duration::from_secs(5);
 
 enum Check {
     Socket(RuntimeSocket),
@@ -151,78 +174,87 @@ impl Check {
     }
 }
 
-async fn run(
-    mut check: Check,
-    mut judge: Judge,
-    board: &Board,
-    place: usize,
+/// Runs one check for ever.
+struct Runner {
+    check: Check,
+    judge: Judge,
     interval: Duration,
     timeout: Duration,
-) {
-    let mut gap_until = Instant::now();
-    let mut failing_since = None;
-    loop {
-        let started = Instant::now();
-        fault!(wait "health.probe");
-        judge.note(check.probe().await);
-        failing_since = judge.verdict().is_unhealthy().then(|| failing_since.unwrap_or(started));
-        let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
-        board.show(place, check.verdict(&judge, failing));
-        // While failures are being counted, the next probe starts one timeout after the last. So the verdict is known
-        // within interval + timeout x fall (FAULTS 80).
-        let pause = if judge.is_falling() { interval.min(timeout) } else { interval };
-        tokio::select! {
-            () = sleep_until(started + pause) => {}
-            () = check.stirred() => {
-                sleep_until(gap_until).await;
-                gap_until = Instant::now() + STIR_GAP;
+    board: Board,
+    /// The check's place on the board.
+    place: usize,
+    reading_due: Arc<Notify>,
+}
+
+impl Runner {
+    async fn run(mut self) {
+        let mut gap_until = Instant::now();
+        let mut failing_since = None;
+        let mut spread = Duration::ZERO;
+        loop {
+            let started = Instant::now();
+            fault!(wait "health.probe");
+            let probe = self.probe().await;
+            let busy = if let Probe::Busy(why) = &probe { Some(why.clone()) } else { None };
+            spread = self.spread_after(&probe).unwrap_or(spread);
+            self.judge.note(probe);
+            failing_since = self.judge.verdict().is_unhealthy().then(|| failing_since.unwrap_or(started));
+            let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
+            self.board
+                .show(self.place, Entry { verdict: self.check.verdict(&self.judge, failing), spread, busy });
+            // While failures are being counted, the next probe starts one timeout after the last. So the verdict is known
+            // within interval + timeout x fall (FAULTS 80).
+            let pause = if self.judge.is_falling() { self.interval.min(self.timeout) } else { self.interval };
+            tokio::select! {
+                () = sleep_until(started + pause) => {}
+                () = self.check.stirred() => {
+                    sleep_until(gap_until).await;
+                    gap_until = Instant::now() + STIR_GAP;
+                }
             }
         }
     }
-}
 
-/// How often the log names a check that has no useful result while the other one passes.
-const DOUBT_EVERY: Duration = Duration::from_secs(600);
-
-/// Collects the verdicts of the checks, and publishes what they say together.
-#[derive(Clone)]
-struct Board {
-    tx: Arc<watch::Sender<Health>>,
-    shown: Arc<Mutex<Shown>>,
-}
-
-struct Shown {
-    verdicts: Vec<Verdict>,
-    doubted: Option<Instant>,
-}
-
-impl Board {
-    fn new(tx: Arc<watch::Sender<Health>>, verdicts: Vec<Verdict>) -> Self {
-        tx.send_replace(combine(&verdicts));
-        Self { tx, shown: Arc::new(Mutex::new(Shown { verdicts, doubted: None })) }
+    /// One probe. HAProxy's load is read while the answer is late, so that the reading does not delay the verdict.
+    async fn probe(&mut self) -> Probe {
+        let mut probing = pin!(self.check.probe());
+        let probe = tokio::select! {
+            probe = &mut probing => probe,
+            () = sleep(self.timeout / 2) => {
+                self.reading_due.notify_one();
+                probing.await
+            }
+        };
+        if matches!(probe, Probe::Rejected(_)) && !self.judge.verdict().is_unhealthy() {
+            // The reading shows whether a backend has just lost its servers.
+            self.reading_due.notify_one();
+        }
+        match (probe, self.board.load()) {
+            (Probe::TimedOut(_) | Probe::Busy(_), Some(Load::Full(why) | Load::Throttled(why))) => {
+                Probe::Busy(why)
+            }
+            (probe, _) => probe,
+        }
     }
 
-    fn show(&self, place: usize, verdict: Verdict) {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = shown.verdicts.get_mut(place) {
-            *own = verdict;
+    /// How much later the other members may get the same result. `None` if the probe has passed.
+    fn spread_after(&self, probe: &Probe) -> Option<Duration> {
+        match probe {
+            Probe::Passed | Probe::Busy(_) => None,
+            Probe::Rejected(_) => Some((self.interval + REPORT_DELAY).min(LONGEST_SPREAD)),
+            _ => Some(Duration::ZERO),
         }
-        let health = combine(&shown.verdicts);
-        let doubt = shown.verdicts.iter().find_map(Verdict::doubt).filter(|_| health == Health::Healthy);
-        if let Some(why) = doubt
-            && shown.doubted.is_none_or(|at| at.elapsed() >= DOUBT_EVERY)
-        {
-            tracing::warn!("{why}; HAProxy counts as healthy by the other check alone");
-            shown.doubted = Some(Instant::now());
-        }
-        self.tx.send_if_modified(|told| {
-            let changed = *told != health;
-            *told = health;
-            changed
-        });
     }
+}
 
-    async fn unread(&self) {
-        self.tx.closed().await;
+async fn read_proxies(path: PathBuf, board: Board, is_due: Arc<Notify>) {
+    loop {
+        let started = Instant::now();
+        board.show_reading(proxies::read(&path).await);
+        sleep(READING_GAP).await;
+        tokio::select! {
+            () = sleep_until(started + READING_INTERVAL) => {}
+            () = is_due.notified() => {}
+        }
     }
 }

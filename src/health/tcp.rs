@@ -34,7 +34,7 @@ impl TcpCheck {
             }
             Ok(Err(error)) => Probe::Failed(reason(format!("connecting failed: {error}"))),
             Err(_elapsed) => {
-                Probe::Failed(reason(format!("no connection within {} ms", self.timeout.as_millis())))
+                Probe::TimedOut(reason(format!("no connection within {} ms", self.timeout.as_millis())))
             }
         }
     }

@@ -106,7 +106,8 @@ impl Reports {
         let mine = fitting(mine);
         let mut old = self.mine.lock().unwrap_or_else(PoisonError::into_inner);
         let urgent = (&old.health, &old.not_eligible, old.vip_local, old.quarantined, &old.cloud_error)
-            != (&mine.health, &mine.not_eligible, mine.vip_local, mine.quarantined, &mine.cloud_error);
+            != (&mine.health, &mine.not_eligible, mine.vip_local, mine.quarantined, &mine.cloud_error)
+            || old.proxies_down != mine.proxies_down;
         *old = mine;
         if urgent {
             self.changed.notify_one();

@@ -122,6 +122,7 @@ impl View<'_> {
         let fitness = d.fitness();
         let (word, reason) = health(&fitness);
         let raft = d.raft();
+        let down = d.checkup().proxies_down.as_ref();
         proto::Member {
             name: name.to_string(),
             zone: self.local_host.zone.clone(),
@@ -171,6 +172,10 @@ impl View<'_> {
             resets_connections: None,
             unfit: None,
             haproxy_absent: matches!(fitness, Health::Absent(_)),
+            haproxy_busy: d.checkup().busy.clone().unwrap_or_default(),
+            proxies_down: down.map(|down| down.count),
+            proxies_down_reason: down.map(|down| down.why.clone()).unwrap_or_default(),
+            all_proxies_down: down.is_some_and(|down| down.is_total),
             healthy_peers: d.healthy_peers().map(ToString::to_string).collect(),
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),

@@ -12,7 +12,7 @@ use vipd::decide::{Engine, Event, Gate, Now, RelayPlan, RelayView};
 use vipd::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
 use vipd::metrics::Metrics;
 use vipd::model::route::Stamp;
-use vipd::model::{EniId, Health, Observed, Vip};
+use vipd::model::{Checkup, EniId, Health, Observed, Vip};
 use vipd::raft::Starting;
 use vipd::raft::direct::Port;
 use vipd::raft::store::DurableState as _;
@@ -104,7 +104,7 @@ pub struct Living {
     pub host: Host,
     pub handler: AdminHandler,
     metrics: Metrics,
-    health: watch::Sender<Health>,
+    health: watch::Sender<Checkup>,
     stop: watch::Sender<bool>,
 }
 
@@ -187,7 +187,7 @@ impl Seat {
         let config = Arc::new(config(around, listed, self.index, self.profile));
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let (group_tx, group_rx) = watch::channel(None);
-        let (health_tx, health) = watch::channel(self.health.clone());
+        let (health_tx, health) = watch::channel(self.health.clone().into());
         let (stop_tx, stop) = watch::channel(false);
         let (index, life) = (self.index, self.lives);
         let (exits, host_of_disk) = (around.exits.clone(), host.clone());
@@ -280,7 +280,7 @@ impl Seat {
 
     pub fn set_health(&mut self, health: Health) {
         if let Some(living) = &self.living {
-            living.health.send_replace(health.clone());
+            living.health.send_replace(health.clone().into());
         }
         self.health = health;
     }
@@ -302,7 +302,7 @@ struct Daemon {
     metrics: Metrics,
     group: watch::Sender<Option<vipd::raft::Group>>,
     queries: mpsc::Receiver<vipd::rpc::admin_handler::Query>,
-    health: watch::Receiver<Health>,
+    health: watch::Receiver<Checkup>,
     stop: watch::Receiver<bool>,
     interface: SimInterface,
     disk: Disk,

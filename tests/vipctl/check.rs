@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use vipd::config::{Config, InForce};
 use vipd::health::external::protocol::{Connection, Hello, Outcome, Request};
 use vipd::health::external::serve;
-use vipd::model::Health;
+use vipd::model::{Checkup, Health};
 
 const BOUND: Duration = Duration::from_secs(30);
 
@@ -32,8 +32,8 @@ struct Member {
     dir: tempfile::TempDir,
     config: watch::Sender<InForce>,
     /// The result of vipd's own checks.
-    own: watch::Sender<Health>,
-    health: watch::Receiver<Health>,
+    own: watch::Sender<Checkup>,
+    health: watch::Receiver<Checkup>,
 }
 
 fn in_force(dir: &tempfile::TempDir, checks: &str) -> InForce {
@@ -52,7 +52,7 @@ impl Member {
         let dir = tempfile::tempdir().unwrap();
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
         let config = watch::Sender::new(in_force(&dir, checks));
-        let own = watch::Sender::new(Health::NotChecked);
+        let own = watch::Sender::new(Checkup::default());
         let health = serve(config.subscribe(), own.subscribe()).unwrap();
         Self { dir, config, own, health }
     }
@@ -88,7 +88,9 @@ impl Member {
     }
 
     async fn becomes(&mut self, is: impl Fn(&Health) -> bool) -> Health {
-        let seen = timeout(BOUND, self.health.wait_for(is)).await.map(|seen| seen.unwrap().clone());
+        let seen = timeout(BOUND, self.health.wait_for(|checkup| is(&checkup.health)))
+            .await
+            .map(|seen| seen.unwrap().health.clone());
         seen.unwrap_or_else(|_| panic!("the health is still {:?}", *self.health.borrow()))
     }
 
@@ -190,13 +192,13 @@ async fn a_restart_of_the_checker_is_no_failure() {
     let mut second = member.connect().await;
     requested(&mut second).await;
     report(&mut second, Outcome::Passed).await;
-    assert!(!member.health.has_changed().unwrap(), "{:?}", *member.health.borrow());
+    assert!(!member.health.has_changed().unwrap(), "{:?}", member.health.borrow().health);
 }
 
 #[tokio::test]
 async fn a_checker_that_never_starts_is_a_failure() {
     let mut member = Member::start("a = { interval_ms = 600000, fall = 100 }");
-    member.own.send_replace(Health::Healthy);
+    member.own.send_replace(Health::Healthy.into());
     assert!(member.becomes(|_| true).await.is_unknown());
     member.fails_with("no checker reports; start it with systemctl enable --now vipd-check@a").await;
 }
@@ -214,7 +216,7 @@ async fn a_checker_that_dies_is_a_failure() {
 async fn a_checker_that_crashes_in_every_run_is_a_failure() {
     let member = Member::start(QUICK);
     let crash_loop = async {
-        while !member.health.borrow().is_unhealthy() {
+        while !member.health.borrow().health.is_unhealthy() {
             requested(&mut member.connect().await).await;
             sleep(Duration::from_millis(100)).await;
         }
@@ -246,16 +248,16 @@ async fn rise_and_fall_count_results_and_a_reload_keeps_the_verdict() {
         [(false, down), (true, down), (true, up), (false, up), (false, up), (false, down)]
     {
         report(&mut checker, if passes { Outcome::Passed } else { failed() }).await;
-        assert_eq!(*member.health.borrow_and_update(), *expected);
+        assert_eq!(member.health.borrow_and_update().health, *expected);
     }
     member.reload("a = { interval_ms = 10, timeout_ms = 21000, fall = 50, rise = 3 }");
     assert_eq!(report(&mut checker, failed()).await, 21000);
     for _ in 0..2 {
         report(&mut checker, Outcome::Passed).await;
     }
-    assert!(!member.health.has_changed().unwrap(), "{:?}", *member.health.borrow());
+    assert!(!member.health.has_changed().unwrap(), "{:?}", member.health.borrow().health);
     report(&mut checker, Outcome::Passed).await;
-    assert_eq!(*member.health.borrow(), Health::Healthy);
+    assert_eq!(member.health.borrow().health, Health::Healthy);
 }
 
 #[tokio::test]
@@ -264,7 +266,7 @@ async fn a_passing_command_does_not_outweigh_haproxy() {
     let _checker = member.checker("true");
     member.healthy().await;
     for own in [Health::Absent("no socket".to_owned()), Health::Unhealthy("frozen".to_owned())] {
-        member.own.send_replace(own.clone());
+        member.own.send_replace(own.clone().into());
         member.becomes(|health| *health == own).await;
     }
 }
@@ -332,5 +334,5 @@ async fn idle_and_garbled_connections_do_not_disturb_a_checker() {
     }
     assert!(is_closed(&mut idle[0]).await);
     report(&mut checker, Outcome::Passed).await;
-    assert_eq!(*member.health.borrow(), Health::Healthy);
+    assert_eq!(member.health.borrow().health, Health::Healthy);
 }

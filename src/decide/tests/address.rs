@@ -736,3 +736,16 @@ fn a_former_owner_keeps_its_address_until_reads_must_show_its_own_swaps() {
     w.run(secs(3));
     assert!(w.present.is_empty());
 }
+
+#[test]
+fn a_stored_ledger_from_before_the_last_term_frees_no_address() {
+    let mut w = World::restarted(|_| {});
+    w.routes_lead_to("eni-a");
+    // This member claimed the VIP in term 2, and its stored ledger ends before that.
+    w.follow(2, None);
+    w.addresses(&[vip()]);
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.run(secs(30));
+    assert!(w.present.contains(&vip()));
+}

@@ -13,7 +13,7 @@ fn ill(peer: &mut Peer) {
 }
 
 fn in_doubt() -> Event {
-    Event::Health(Health::Unknown("no socket".into()))
+    Event::Health(Health::Unknown("no socket".into()).into())
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn a_leader_of_unknown_health_stands_back_for_a_known_healthy_member_only() {
     w.lead(1);
     assert_eq!((w.claims(), w.transfers()), (0, vec![C]));
 
-    let dead = Event::Health(Health::Unhealthy("down".into()));
+    let dead = Event::Health(Health::Unhealthy("down".into()).into());
     for (health, yields_to) in [(in_doubt(), vec![]), (dead, vec![B])] {
         let mut w = World::new();
         w.event(health);

@@ -94,7 +94,7 @@ fn one_that_lags_behind_asks_too_and_not_at_the_same_time() {
 #[test]
 fn one_of_doubtful_health_comes_after_a_healthy_one() {
     let mut w = follower(|_| {});
-    w.event(Event::Health(Health::Unknown("no answer".into())));
+    w.event(Event::Health(Health::Unknown("no answer".into()).into()));
     assert_eq!(asks(&mut w), Some(8));
 }
 

@@ -240,7 +240,7 @@ impl Chaos {
 
     fn health(&mut self) {
         let health = self.some_health();
-        self.w.event(Event::Health(health));
+        self.w.event(Event::Health(health.into()));
     }
 
     fn peer(&mut self) {
@@ -255,6 +255,7 @@ impl Chaos {
             eni: None,
             has_addresses: false,
             serves_some: false,
+            proxies_down: None,
             refused: Default::default(),
             reached: dice.one_in(16).then_some(self.w.now),
             cut_off: dice.one_in(8).then(|| "no way".to_owned()),

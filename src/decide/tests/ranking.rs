@@ -60,7 +60,7 @@ fn disk(state: State) -> Disk {
 
 fn owner(state: State) -> World {
     let mut w = World::steady_with(|s| s.vips.push(v6())).without_others();
-    w.event(Event::Health(health(state)));
+    w.event(Event::Health(health(state).into()));
     w.event(Event::Disk(disk(state)));
     w.event(Event::AddressesBlocked((state == OneVip).then(|| "IPv6 is off".into())));
     if state == OneTable {

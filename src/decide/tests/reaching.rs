@@ -404,7 +404,7 @@ fn fault_28_whoever_lost_it_within_min_hold_waits_however_it_went_round() {
     assert_eq!(w.transfers(), [C], "b lost it a second ago");
     w.follow(3, Some(C));
     w.claimed_by("c", 3, &[]);
-    w.event(Event::Health(Health::Healthy));
+    w.event(Event::Health(Health::Healthy.into()));
     w.run(secs(1));
     w.lead(4);
     w.acknowledge();
@@ -486,7 +486,7 @@ fn fault_28_five_minutes_of_flapping_move_the_vip_once_a_min_hold_at_most() {
     let (end, mut since, mut moves) = (w.now + secs(300), w.now, 0);
     for n in 0.. {
         let health = if n % 2 == 0 { Health::Unhealthy("down".into()) } else { Health::Healthy };
-        w.event(Event::Health(health));
+        w.event(Event::Health(health.into()));
         w.forget();
         w.run(secs(1));
         if let Some(at) = w.told(|e| matches!(e, Effect::Transfer(_))).first() {
@@ -494,7 +494,7 @@ fn fault_28_five_minutes_of_flapping_move_the_vip_once_a_min_hold_at_most() {
             assert!(held >= w.settings.min_hold, "move {moves}: {held:?}");
             moves += 1;
             // A sick one it would not choose.
-            w.event(Event::Health(Health::Healthy));
+            w.event(Event::Health(Health::Healthy.into()));
             w.there_and_back("b");
             since = w.now;
         }

@@ -195,7 +195,7 @@ fn a_former_owner_keeps_its_connections_while_haproxy_stalls_briefly() {
         w.unhealthy();
         w.run(ms(1_400));
         assert_eq!(w.engine.relay_report(w.now).map(|report| report.open), Some(5));
-        w.event(Event::Health(Health::Healthy));
+        w.event(Event::Health(Health::Healthy.into()));
         w.run(ms(100));
     }
     assert_eq!(w.present.len(), 1);

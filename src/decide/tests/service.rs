@@ -37,13 +37,13 @@ fn a_member_is_in_service_once_it_votes_has_caught_up_and_can_serve() {
     w.lacks_while(
         |w| drop(w.unhealthy()),
         "unhealthy: down",
-        |w| drop(w.event(Event::Health(Health::Healthy))),
+        |w| drop(w.event(Event::Health(Health::Healthy.into()))),
     );
     let unknown = Health::Unknown("no check yet".into());
     w.lacks_while(
-        |w| drop(w.event(Event::Health(unknown))),
+        |w| drop(w.event(Event::Health(unknown.into()))),
         "not known: no check yet",
-        |w| drop(w.event(Event::Health(Health::NotChecked))),
+        |w| drop(w.event(Event::Health(Health::NotChecked.into()))),
     );
     w.lacks_while(
         |w| drop(w.event(Event::InterfaceGone(Some("lo is gone".into())))),

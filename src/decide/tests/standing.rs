@@ -120,7 +120,7 @@ fn an_unhealthy_leader_stands_back_for_a_healthy_member_and_claims_where_there_i
 fn health_that_is_not_known_is_no_ground_for_anything() {
     for health in [Health::Unknown("no socket".into()), Health::NotChecked, Health::Healthy] {
         let mut w = World::steady();
-        w.event(Event::Health(health));
+        w.event(Event::Health(health.into()));
         w.run(secs(20));
         assert!(w.open() && w.transfers().is_empty(), "fault 81");
     }
@@ -434,6 +434,27 @@ fn a_leader_that_does_not_claim_asks_nobody_twice_that_ignores_it() {
     }
     assert_eq!(w.transfers(), [B], "this member owns");
     assert!(w.open());
+}
+
+#[test]
+fn a_leader_that_must_not_own_waits_for_a_slow_target_that_has_missed_a_transfer() {
+    let mut w = World::with(|_| {});
+    w.claimed_by("c", 1, &[]);
+    w.follow(1, Some(C));
+    w.event(Event::Ineligible(Some("its interface checks sources".into())));
+    w.peer("b", |p| p.disk = Some(crate::model::DiskProblem::Slow(ms(500))));
+    w.peer("c", |p| p.health = Health::Unhealthy("no answer".into()));
+    w.hands.acknowledge = false;
+    w.lead(2);
+    assert_eq!(w.transfers(), [B]);
+    w.follow(3, Some(C));
+    w.lead(4);
+    for _ in 0..60 {
+        w.acknowledge_by(C);
+        w.run(ms(10));
+    }
+    w.acknowledge_by(B);
+    assert_eq!(w.transfers(), [B, B]);
 }
 
 #[test]

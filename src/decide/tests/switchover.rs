@@ -318,7 +318,7 @@ fn after_the_trigger_there_is_no_permit_in_that_term_whatever_comes() {
         let again = claim(&w);
         w.apply(w.view.term, &again);
         w.moved(true);
-        w.event(Event::Health(Health::Healthy));
+        w.event(Event::Health(Health::Healthy.into()));
         w.event(Event::ProposalFailed(again));
         w.event(Event::Ineligible(None));
         w.raft(|_| {});
@@ -332,7 +332,7 @@ fn after_the_trigger_there_is_no_permit_in_that_term_whatever_comes() {
     }
     let took = |e: &Effect| matches!(e, Effect::Swap(..) | Effect::AddAddress(..));
     assert!(w.told(took).is_empty() && w.claims() == 0);
-    w.event(Event::Health(Health::Healthy));
+    w.event(Event::Health(Health::Healthy.into()));
     w.lead(3);
     w.run(ms(100));
     assert!(w.open(), "the next term is another matter");

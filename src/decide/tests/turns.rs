@@ -182,7 +182,7 @@ fn an_owner_whose_haproxy_never_started_leaves_for_a_member_that_has_one() {
         for other in ["b", "c"] {
             w.peer(other, |p| p.health = theirs.clone());
         }
-        w.event(Event::Health(ours.clone()));
+        w.event(Event::Health(ours.clone().into()));
         w.run(ms(4_900));
         assert!(w.transfers().is_empty(), "HAProxy may start a moment after vipd");
         w.run(ms(200));

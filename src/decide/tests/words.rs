@@ -74,6 +74,7 @@ pub fn healthy() -> Peer {
         eni: None,
         has_addresses: false,
         serves_some: false,
+        proxies_down: None,
         refused: Default::default(),
         reached: None,
         cut_off: None,

@@ -395,7 +395,7 @@ impl World {
     }
 
     pub fn unhealthy(&mut self) -> Vec<Effect> {
-        self.event(Event::Health(Health::Unhealthy("down".into())))
+        self.event(Event::Health(Health::Unhealthy("down".into()).into()))
     }
 
     /// Time passes in silence.

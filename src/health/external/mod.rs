@@ -21,7 +21,7 @@ use self::listener::Checker;
 use self::monitor::{MonitorHandle, Verdicts};
 use crate::config::{ExternalCheck, InForce, MAX_CHECKS};
 use crate::conn::socket::{SocketError, listen_for_everybody};
-use crate::model::Health;
+use crate::model::{Checkup, Health};
 
 /// Serves the checkers, and returns the member's health: `own`, the result of vipd's own checks, together with the
 /// verdicts of the external ones. Follows the newest configuration, until the last receiver is dropped.
@@ -30,15 +30,15 @@ use crate::model::Health;
 /// The checkers' socket cannot be created.
 pub fn serve(
     mut config: watch::Receiver<InForce>,
-    mut own: watch::Receiver<Health>,
-) -> Result<watch::Receiver<Health>, SocketError> {
+    mut own: watch::Receiver<Checkup>,
+) -> Result<watch::Receiver<Checkup>, SocketError> {
     let Some(path) = config.borrow().config.check_socket() else { return Ok(own) };
     let (admitted, mut checkers) = mpsc::channel(MAX_CHECKS);
     let listener = tokio::spawn(listener::run(listen_for_everybody(&path)?, config.clone(), admitted));
     let (verdicts_tx, mut verdicts) = watch::channel(Verdicts::new());
     let mut monitors = Monitors { handles: BTreeMap::new(), verdicts: verdicts_tx };
     monitors.configure(&config.borrow_and_update().config.health.checks);
-    let (tx, rx) = watch::channel(worst(&own.borrow_and_update(), &verdicts.borrow_and_update()));
+    let (tx, rx) = watch::channel(together(&own.borrow_and_update(), &verdicts.borrow_and_update()));
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -50,11 +50,15 @@ pub fn serve(
                 Ok(()) = config.changed() => monitors.configure(&config.borrow_and_update().config.health.checks),
                 Some(checker) = checkers.recv() => monitors.attach(checker),
             }
-            let health = worst(&own.borrow_and_update(), &verdicts.borrow_and_update());
+            let health = together(&own.borrow_and_update(), &verdicts.borrow_and_update());
             tx.send_if_modified(|shown| std::mem::replace(shown, health.clone()) != health);
         }
     });
     Ok(rx)
+}
+
+fn together(own: &Checkup, external: &Verdicts) -> Checkup {
+    Checkup { health: worst(&own.health, external), ..own.clone() }
 }
 
 /// The member is unhealthy if any check says so, and healthy only if every external check has passed.

@@ -16,6 +16,7 @@ pub fn haproxy(data: &[u8]) {
         }
         known = heard;
     }
+    drop(crate::health::proxies::parse(&String::from_utf8_lossy(data)));
     if let Ok(url) = std::str::from_utf8(data) {
         drop(url.parse::<Target>());
     }

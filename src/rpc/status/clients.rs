@@ -71,6 +71,8 @@ pub(super) enum Verdict<'a> {
     Served,
     NoTarget,
     Unhealthy(&'a proto::Member),
+    /// HAProxy runs, but has no open frontend or no server.
+    ProxiesDown(&'a proto::Member),
     NoAddress(&'a proto::Member),
     /// The member's HAProxy may serve without its vipd.
     Silent(&'a proto::Member),
@@ -84,7 +86,7 @@ pub(super) enum Verdict<'a> {
 impl Verdict<'_> {
     /// Whether the clients are known to get no answer.
     pub fn is_failure(self) -> bool {
-        matches!(self, Self::NoTarget | Self::Unhealthy(_) | Self::NoAddress(_))
+        matches!(self, Self::NoTarget | Self::Unhealthy(_) | Self::ProxiesDown(_) | Self::NoAddress(_))
     }
 }
 
@@ -107,6 +109,8 @@ pub(super) fn judge<'a>(vip: &str, target: Target<'a>) -> Verdict<'a> {
     let serves_this_vip = member.serves_some_vips && !is_refused;
     if member.health == "unhealthy" && !serves_this_vip {
         Verdict::Unhealthy(member)
+    } else if member.all_proxies_down {
+        Verdict::ProxiesDown(member)
     } else if !(member.vip_local || member.has_other_vips) {
         Verdict::NoAddress(member)
     } else if !member.not_eligible.is_empty() {

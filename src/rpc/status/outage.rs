@@ -98,6 +98,9 @@ impl View<'_> {
             Verdict::Unhealthy(m) => {
                 format!("{}, which is unhealthy ({})", m.name, truncate(&m.health_reason))
             }
+            Verdict::ProxiesDown(m) => {
+                format!("{}, where HAProxy cannot serve ({})", m.name, truncate(&m.proxies_down_reason))
+            }
             Verdict::NoAddress(m) => format!("{}, which lacks the address{}", m.name, self.how_to_add(vip)),
             Verdict::Silent(m) => {
                 format!("{}, which does not report, although its HAProxy may still serve", m.name)

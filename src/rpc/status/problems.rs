@@ -57,6 +57,7 @@ impl View<'_> {
         }
         let (owners, others): (Vec<_>, Vec<_>) = members.iter().partition(|m| Some(m.name.as_str()) == owner);
         problems.extend(owners.into_iter().chain(others).filter_map(|m| self.trouble(m)));
+        problems.extend(members.iter().filter_map(limited_haproxy));
         problems.extend(members.iter().filter_map(|m| self.sick_disk(m)));
         for (route, times) in self.engine.contended() {
             problems.push(format!(
@@ -285,4 +286,23 @@ pub(super) fn expiry(m: &proto::Member) -> Option<String> {
     let from = m.certificate_from.as_deref().and_then(at).unwrap_or(WallMs(0));
     let (lifetime, now) = (Lifetime { from, until }, clock::wall());
     lifetime.warning(now).map(|_| lifetime.renewal(&m.name, now))
+}
+
+/// What keeps clients from an HAProxy that counts as healthy.
+fn limited_haproxy(m: &proto::Member) -> Option<String> {
+    if !m.reachable || m.health != HEALTHY {
+        None
+    } else if m.all_proxies_down {
+        let why = truncate(&m.proxies_down_reason);
+        Some(format!("HAProxy on {} runs, but cannot serve: {why}; its log says more", m.name))
+    } else if !m.haproxy_busy.is_empty() {
+        Some(format!(
+            "HAProxy on {} is busy, so new clients wait: {}; a move of the VIP would not help, so raise the limit in \
+             haproxy.cfg",
+            m.name,
+            truncate(&m.haproxy_busy)
+        ))
+    } else {
+        None
+    }
 }

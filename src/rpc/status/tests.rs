@@ -141,6 +141,7 @@ impl Scene {
             eni: None,
             has_addresses: false,
             serves_some: false,
+            proxies_down: None,
             refused: Default::default(),
             reached: None,
             cut_off: None,

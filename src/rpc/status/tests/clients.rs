@@ -82,7 +82,7 @@ fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
     scene.renew_lease();
     assert_eq!(scene.first_line("served"), "");
     scene.change_ledger(|ledger| ledger.paused = Some(WallMs(1)));
-    scene.step(Event::Health(Health::Unhealthy("http check: refused".into())));
+    scene.step(Event::Health(Health::Unhealthy("http check: refused".into()).into()));
     assert_eq!(
         scene.first_line("not-served"),
         "nobody serves the VIP: 192.168.77.10/32 in rtb-0a leads to az-a, which is unhealthy (http check: refused); \
@@ -94,9 +94,9 @@ fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
         scene.say(name, proto::Member { health: "unhealthy".into(), ..standby(name) });
     }
     assert!(scene.first_line("not-served").ends_with("systemctl status haproxy on az-a"));
-    scene.step(Event::Health(Health::Unknown("runtime socket: full".into())));
+    scene.step(Event::Health(Health::Unknown("runtime socket: full".into()).into()));
     assert!(!scene.first_line("unknown").contains("nobody serves"));
-    scene.step(Event::Health(Health::Absent("runtime socket: refused".into())));
+    scene.step(Event::Health(Health::Absent("runtime socket: refused".into()).into()));
     assert!(scene.first_line("unknown").contains("az-a, where HAProxy may not be running"));
 }
 

@@ -1,0 +1,58 @@
+//! A failure that all members share moves nothing.
+//!
+//! A backend without servers, or a check that answers "no", often has a cause outside the host. The members notice such a
+//! cause at different times, and notice its end at different times. So the local member counts as worse than another one
+//! only after the difference has lasted longer than that spread.
+
+use super::capability::Service;
+use super::{Engine, Peer};
+use crate::model::{SERVER_SPREAD, Time};
+
+/// Since when the local member has differed from the others.
+#[derive(Debug, Default)]
+pub(super) struct Differences {
+    /// A check has failed since this time, and the flag, which says whether another member passes, has not changed.
+    failing: Option<(Time, bool)>,
+    /// Another member has had fewer proxies down since this time.
+    more_proxies_down: Option<Time>,
+}
+
+impl Engine {
+    pub(super) fn compare_checkups(&mut self, now: Time) {
+        let may_be_shared = self.checkup.health.is_unhealthy() && !self.checkup.spread.is_zero();
+        self.differences.failing = may_be_shared.then(|| {
+            let another_passes =
+                self.rivals().any(|peer| self.peer_capability(peer).service < Service::Absent);
+            let unchanged = self.differences.failing.filter(|(_, passed)| *passed == another_passes);
+            unchanged.unwrap_or((now, another_passes))
+        });
+        let since = self.differences.more_proxies_down.unwrap_or(now);
+        self.differences.more_proxies_down = self.has_more_proxies_down().then_some(since);
+    }
+
+    /// Whether the owner's failing check is too new to tell if the other members share it.
+    pub(super) fn may_share_failure(&self, now: Time) -> bool {
+        self.differences.failing.is_some_and(|(since, _)| now.since(since) < self.checkup.spread)
+    }
+
+    /// The proxies that are down here, if another member has had fewer of them down for long enough.
+    pub(super) fn proxy_problem(&self) -> Option<String> {
+        let since = self.differences.more_proxies_down?;
+        let down = self.checkup.proxies_down.as_ref()?;
+        (self.now.since(since) >= SERVER_SPREAD).then(|| down.why.clone())
+    }
+
+    /// A member that does not report its proxies may have the same ones down, so it does not count.
+    fn has_more_proxies_down(&self) -> bool {
+        let ours = self.checkup.proxies_down.as_ref().map_or(0, |down| down.count);
+        let has_fewer = |peer: &Peer| peer.proxies_down.is_some_and(|theirs| theirs < ours);
+        ours > 0 && self.rivals().any(|peer| has_fewer(peer) && !peer.health.is_unhealthy())
+    }
+
+    /// The other members that report and may own the VIP.
+    fn rivals(&self) -> impl Iterator<Item = &Peer> {
+        let may_own = |name| !self.ledger.drained.contains(name) && !self.is_witness(name);
+        let rivals = self.peers.iter().filter(move |(name, _)| may_own(*name)).map(|(_, peer)| peer);
+        rivals.filter(|peer| peer.reachable && peer.ineligible.is_none())
+    }
+}

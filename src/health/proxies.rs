@@ -1,0 +1,270 @@
+//! Reads from HAProxy's runtime socket whether it is busy, and which frontends and backends are down.
+//!
+//! Each reading has a connection of its own, so that a long answer never delays the check that notices HAProxy's death.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+use crate::model::ProxiesDown;
+
+/// Both commands need only the level `user`. The filter leaves out the servers (management guide, section 9.3).
+const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
+
+/// The longest answer: more than ten thousand proxies.
+const MAX_ANSWER: u64 = 4 << 20;
+
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A limit counts as reached from this share on, because a reading may fall between one client's end and the next one's
+/// start.
+const REACHED_PERCENT: u64 = 95;
+
+/// How many proxies a reason names, and how many characters of each name.
+const NAMED_MAX: usize = 3;
+const NAME_MAX: usize = 48;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Reading {
+    pub load: Option<Load>,
+    pub down: ProxiesDown,
+}
+
+/// Why HAProxy makes clients wait. The text names the setting.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Load {
+    /// HAProxy or a frontend has reached its `maxconn`.
+    Full(String),
+    /// A rate limit or a backend's queue delays clients. Some set-ups do that all day.
+    Throttled(String),
+}
+
+/// `None` if no working HAProxy answers in time. The check of the socket reports that.
+pub(super) async fn read(path: &Path) -> Option<Reading> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(path).await.ok()?;
+        stream.write_all(COMMANDS).await.ok()?;
+        let mut answer = Vec::new();
+        stream.take(MAX_ANSWER).read_to_end(&mut answer).await.ok()?;
+        Some(answer)
+    };
+    let answer = tokio::time::timeout(READ_TIMEOUT, exchange).await.ok()??;
+    parse(&String::from_utf8_lossy(&answer))
+}
+
+/// An empty line ends each of the two answers. Without it the answer is incomplete, and would hide proxies.
+pub(super) fn parse(answer: &str) -> Option<Reading> {
+    let (info, rest) = answer.split_once("\n\n")?;
+    let (table, _) = rest.split_once("\n\n")?;
+    let info = Info(info);
+    if info.number("Stopping") == 1 {
+        return None;
+    }
+    let mut lines = table.lines();
+    let columns = Columns::of(lines.next()?.strip_prefix("# ")?)?;
+    let proxies: Vec<Proxy<'_>> = lines.filter_map(|line| columns.proxy(line)).collect();
+    Some(Reading { load: load(&info, &proxies), down: down(&proxies) })
+}
+
+fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
+    let global = |used, limit, setting| {
+        let usage = Usage { used: info.number(used), limit: info.number(limit) };
+        usage.reached().map(|limit| format!("it has reached its global {setting} of {limit}"))
+    };
+    let frontend = |usage: fn(&Proxy<'_>) -> Usage, setting| {
+        let mut frontends = proxies.iter().filter(|proxy| proxy.is_frontend);
+        let (proxy, limit) = frontends.find_map(|proxy| Some((proxy, usage(proxy).reached()?)))?;
+        Some(format!("frontend {} has reached its {setting} of {limit}", proxy.shown_name()))
+    };
+    let queue = || {
+        let backend = proxies.iter().find(|proxy| proxy.queued > 0)?;
+        Some(format!("the servers of backend {} have reached their maxconn", backend.shown_name()))
+    };
+    let full = global("CurrConns", "Maxconn", "maxconn")
+        .or_else(|| global("CurrSslConns", "MaxSslConns", "maxsslconn"))
+        .or_else(|| frontend(|proxy| proxy.sessions, "maxconn"));
+    let throttled = || {
+        global("ConnRate", "ConnRateLimit", "maxconnrate")
+            .or_else(|| global("SessRate", "SessRateLimit", "maxsessrate"))
+            .or_else(|| global("SslRate", "SslRateLimit", "maxsslrate"))
+            .or_else(|| frontend(|proxy| proxy.rate, "rate-limit"))
+            .or_else(queue)
+    };
+    full.map(Load::Full).or_else(|| throttled().map(Load::Throttled))
+}
+
+fn down(proxies: &[Proxy<'_>]) -> ProxiesDown {
+    let down: Vec<&Proxy<'_>> = proxies.iter().filter(|proxy| proxy.is_down()).collect();
+    let no_frontend = down.iter().any(|proxy| proxy.is_frontend)
+        && !proxies.iter().any(|proxy| proxy.is_frontend && !proxy.is_down());
+    let no_server = down.iter().any(|proxy| !proxy.is_frontend)
+        && !proxies.iter().any(|proxy| proxy.has_servers_up && !proxy.is_down());
+    let is_total = no_frontend || no_server;
+    let mut named: Vec<String> = down.iter().take(NAMED_MAX).map(|proxy| proxy.why_down()).collect();
+    if down.len() > NAMED_MAX {
+        named.push(format!("and {} more are down", down.len() - NAMED_MAX));
+    }
+    ProxiesDown { count: u32::try_from(down.len()).unwrap_or(u32::MAX), is_total, why: named.join(", ") }
+}
+
+/// The answer to `show info`.
+struct Info<'a>(&'a str);
+
+impl Info<'_> {
+    /// 0 if this version of HAProxy has no such line.
+    fn number(&self, name: &str) -> u64 {
+        let value = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        value.and_then(|value| value.parse().ok()).unwrap_or_default()
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Usage {
+    used: u64,
+    /// 0 if there is no limit.
+    limit: u64,
+}
+
+impl Usage {
+    /// The limit, if it is reached.
+    fn reached(self) -> Option<u64> {
+        let is_reached = self.used.saturating_mul(100) >= self.limit.saturating_mul(REACHED_PERCENT);
+        (self.limit > 0 && is_reached).then_some(self.limit)
+    }
+}
+
+/// A frontend or a backend. A `listen` section is one of each.
+struct Proxy<'a> {
+    name: &'a str,
+    is_frontend: bool,
+    status: &'a str,
+    sessions: Usage,
+    rate: Usage,
+    queued: u64,
+    has_servers_up: bool,
+}
+
+impl Proxy<'_> {
+    /// A backend that is configured without servers, such as that of a statistics page, is `UP`.
+    fn is_down(&self) -> bool {
+        matches!(self.status, "DOWN" | "STOP" | "PAUSED")
+    }
+
+    fn why_down(&self) -> String {
+        let name = self.shown_name();
+        if self.is_frontend {
+            format!("frontend {name} is disabled")
+        } else {
+            format!("backend {name} has no server")
+        }
+    }
+
+    fn shown_name(&self) -> String {
+        self.name.chars().filter(char::is_ascii_graphic).take(NAME_MAX).collect()
+    }
+}
+
+/// The places of the needed columns in the answer to `show stat`. None of them follows a column that may hold a comma.
+struct Columns([usize; 10]);
+
+impl Columns {
+    const NAMES: [&'static str; 10] =
+        ["pxname", "svname", "status", "scur", "slim", "rate", "rate_lim", "qcur", "act", "bck"];
+
+    fn of(header: &str) -> Option<Self> {
+        let mut places = [0; 10];
+        for (place, name) in places.iter_mut().zip(Self::NAMES) {
+            *place = header.split(',').position(|column| column == name)?;
+        }
+        Some(Self(places))
+    }
+
+    fn proxy<'a>(&self, line: &'a str) -> Option<Proxy<'a>> {
+        let cells: Vec<&str> = line.split(',').take(self.0.iter().max()? + 1).collect();
+        let [name, kind, status, numbers @ ..] =
+            self.0.map(|place| cells.get(place).copied().unwrap_or_default());
+        let [sessions, sessions_limit, rate, rate_limit, queued, active, backups] =
+            numbers.map(|cell| cell.parse::<u64>().unwrap_or_default());
+        matches!(kind, "FRONTEND" | "BACKEND").then_some(Proxy {
+            name,
+            is_frontend: kind == "FRONTEND",
+            status,
+            sessions: Usage { used: sessions, limit: sessions_limit },
+            rate: Usage { used: rate, limit: rate_limit },
+            queued,
+            has_servers_up: active > 0 || backups > 0,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(info: &str, rows: &[&str]) -> Reading {
+        let header = Columns::NAMES.join(",");
+        parse(&format!("Name: HAProxy\n{info}\n\n# {header},\n{}\n\n", rows.join("\n"))).unwrap()
+    }
+
+    #[test]
+    fn a_reached_limit_is_named() {
+        let open = "web,FRONTEND,OPEN,3,100,0,0,,,";
+        let full = |why: &str| Some(Load::Full(why.to_owned()));
+        let throttled = |why: &str| Some(Load::Throttled(why.to_owned()));
+        for (info, row, load) in [
+            ("Maxconn: 100\nCurrConns: 94", open, None),
+            ("Maxconn: 100\nCurrConns: 95", open, full("it has reached its global maxconn of 100")),
+            (
+                "Maxconn: 100",
+                "web,FRONTEND,OPEN,5,5,0,0,,,",
+                full("frontend web has reached its maxconn of 5"),
+            ),
+            ("ConnRate: 9\nConnRateLimit: 9", open, throttled("it has reached its global maxconnrate of 9")),
+            (
+                "Pid: 1",
+                "web,FRONTEND,OPEN,1,5,9,9,,,",
+                throttled("frontend web has reached its rate-limit of 9"),
+            ),
+            (
+                "Pid: 1",
+                "app,BACKEND,UP,9,1,0,,2,1,0",
+                throttled("the servers of backend app have reached their maxconn"),
+            ),
+            // A backend's `slim` is its `fullconn`, which limits nothing.
+            ("Pid: 1", "app,BACKEND,UP,9,1,0,,0,1,0", None),
+        ] {
+            assert_eq!(reading(info, &[row]).load, load, "{info}, {row}");
+        }
+    }
+
+    #[test]
+    fn proxies_that_are_down_are_counted() {
+        let (open, paused) = ("web,FRONTEND,OPEN,0,9,0,0,,,", "api,FRONTEND,PAUSED,0,9,0,0,,,");
+        let (up, empty) = ("app,BACKEND,UP,0,1,0,,0,0,1", "db,BACKEND,DOWN,0,1,0,,0,0,0");
+        let statistics = "stats,BACKEND,UP,0,1,0,,0,0,0";
+        for (rows, count, is_total, why) in [
+            (&[open, statistics][..], 0, false, ""),
+            (&[open, paused, up], 1, false, "frontend api is disabled"),
+            (&[paused, up], 1, true, "frontend api is disabled"),
+            (&[open, up, empty], 1, false, "backend db has no server"),
+            (&[open, statistics, empty], 1, true, "backend db has no server"),
+        ] {
+            assert_eq!(
+                reading("Pid: 1", rows).down,
+                ProxiesDown { count, is_total, why: why.into() },
+                "{rows:?}"
+            );
+        }
+        assert!(reading("Pid: 1", &[empty; 500]).down.why.ends_with("and 497 more are down"));
+    }
+
+    #[test]
+    fn a_cut_answer_or_that_of_a_stopping_process_is_no_reading() {
+        let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", Columns::NAMES.join(","));
+        assert!(parse(&answer).is_some());
+        assert!((0..answer.len()).all(|cut| parse(&answer[..cut]).is_none()));
+        assert_eq!(parse(&answer.replace("Stopping: 0", "Stopping: 1")), None);
+    }
+}

@@ -1,0 +1,38 @@
+//! All that the health checks have found.
+
+use std::time::Duration;
+
+use super::Health;
+
+/// How far apart the members may notice that a server is down, or up again. HAProxy checks a server every two seconds by
+/// default, and vipd reads the result once a second.
+pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
+
+/// The verdict of the health checks, and what else is known about HAProxy.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Checkup {
+    pub health: Health,
+    /// How much later the other members may find the same failure, if its cause is shared. Zero for a dead or frozen
+    /// HAProxy, which is a problem of one host.
+    pub spread: Duration,
+    /// The limit that keeps new clients waiting. A busy HAProxy is healthy: another one would get the same clients.
+    pub busy: Option<String>,
+    /// `None` if HAProxy's frontends and backends were not read.
+    pub proxies_down: Option<ProxiesDown>,
+}
+
+/// The frontends that accept no connection, and the backends that have no server left.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ProxiesDown {
+    pub count: u32,
+    /// Whether every frontend is down, or every backend that has servers.
+    pub is_total: bool,
+    /// Names the first of them. Empty if there is none.
+    pub why: String,
+}
+
+impl From<Health> for Checkup {
+    fn from(health: Health) -> Self {
+        Self { health, ..Self::default() }
+    }
+}

@@ -1,0 +1,81 @@
+//! A full HAProxy is healthy, and a frozen one is not, even if it was full.
+
+#![allow(clippy::unwrap_used, reason = "tests")]
+
+use std::net::TcpStream;
+
+use super::*;
+
+const MAXCONN: usize = 8;
+
+/// Several times the 2 x 500 ms in which timeouts would make the verdict.
+const RUSH: Duration = Duration::from_secs(3);
+
+async fn checkup(checkups: &mut watch::Receiver<Checkup>, is: impl Fn(&Checkup) -> bool) -> Checkup {
+    let seen = timeout(BOUND, checkups.wait_for(is)).await.map(|seen| seen.unwrap().clone());
+    assert!(seen.is_ok(), "{:?}", *checkups.borrow());
+    seen.unwrap()
+}
+
+/// Twice as many clients as the frontend accepts. Each has begun a request, and HAProxy waits for the rest.
+fn rush(haproxy: &Haproxy) -> Vec<TcpStream> {
+    let connect = |_| {
+        let mut client = TcpStream::connect(("127.0.0.1", haproxy.port)).unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
+        client
+    };
+    (0..2 * MAXCONN).map(connect).collect()
+}
+
+fn small_haproxy() -> Haproxy {
+    Haproxy::start_with(&[], &format!("  maxconn {MAXCONN}\n  backlog 1000\n  timeout client 60s\n"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_haproxy_stays_healthy_until_it_freezes() {
+    for has_socket in [true, false] {
+        let haproxy = small_haproxy();
+        let socket = haproxy.socket();
+        let mut checkups =
+            vipd::health::spawn(&config(has_socket.then_some(&*socket), Some(haproxy.url("/healthz"))));
+        checkup(&mut checkups, |c| c.health == Health::Healthy).await;
+        // A socket that passes says nothing about the first HTTP probe, which opens the connection that is held.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+
+        let _clients = rush(&haproxy);
+        let busy = checkup(&mut checkups, |c| c.busy.is_some()).await.busy.unwrap();
+        let named = if has_socket { "frontend f has reached its maxconn of 8" } else { "maxconn" };
+        let is_unhealthy = timeout(RUSH, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_ok();
+        assert!(!is_unhealthy && busy.contains("maxconn"), "{busy}: {:?}", *checkups.borrow());
+        assert!(
+            checkups.borrow().busy.as_ref().is_some_and(|why| why.contains(named)),
+            "{:?}",
+            *checkups.borrow()
+        );
+
+        haproxy.signal(Signal::STOP);
+        let frozen = checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
+        assert_eq!(frozen.spread, Duration::ZERO, "no other member shares this failure");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_haproxy_that_is_full_before_the_first_probe_is_healthy() {
+    let haproxy = small_haproxy();
+    let clients = rush(&haproxy);
+    let mut checkups = vipd::health::spawn(&config(Some(&haproxy.socket()), Some(haproxy.url("/healthz"))));
+    checkup(&mut checkups, |c| c.health == Health::Healthy && c.busy.is_some()).await;
+    assert!(timeout(RUSH, checkups.wait_for(|c| c.health != Health::Healthy)).await.is_err());
+    drop(clients);
+    checkup(&mut checkups, |c| c.health == Health::Healthy && c.busy.is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bad_status_may_be_shared_and_a_death_is_not() {
+    let mut haproxy = Haproxy::start(&[]);
+    let mut checkups = vipd::health::spawn(&config(Some(&haproxy.socket()), Some(haproxy.url("/other"))));
+    let rejected = checkup(&mut checkups, |c| c.health.is_unhealthy()).await;
+    assert_eq!(rejected.spread, Duration::from_millis(600));
+    haproxy.kill();
+    checkup(&mut checkups, |c| c.health.is_unhealthy() && c.spread.is_zero()).await;
+}

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::booted::Booted;
 use crate::package::configured;
-use crate::tools::{BOUND, holds, text, until};
+use crate::tools::{BOUND, holds, read, text, until};
 
 const UNIT: &str = "vipd-check@host-1.service";
 
@@ -21,9 +21,11 @@ vipctl status >/dev/null 2>&1
 [ ! -e /tmp/maintenance ] || fail "in maintenance as $(id -un)"
 "#;
 
-fn health_becomes(booted: &Booted, health: &str, words: &str) {
+/// `directory` is the member's, in /run.
+fn health_becomes(booted: &Booted, directory: &str, health: &str, words: &str) {
+    let endpoint = format!("--endpoint=unix:/run/{directory}/admin.sock");
     until(&format!("the member is {health}"), BOUND + BOUND, || {
-        let output = booted.run(&["vipctl", "-o", "json", "status"]);
+        let output = booted.run(&["vipctl", &endpoint, "-o", "json", "status"]);
         let status: Value = serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stderr))?;
         let member = &status["members"][0];
         let is_so = member["health"] == health && member["health_reason"].to_string().contains(words);
@@ -44,17 +46,37 @@ fn a_check_sees_the_host_and_has_no_privilege() {
     booted.ok(&["systemd-analyze", "verify", "--man=no", UNIT]);
     booted.ok(&["systemctl", "enable", "--now", UNIT]);
     booted.ok(&["systemctl", "start", "vipd.service"]);
-    health_becomes(&booted, "healthy", "");
+    health_becomes(&booted, "vipd", "healthy", "");
     booted.ok(&["touch", "/tmp/maintenance"]);
-    health_becomes(&booted, "unhealthy", "in maintenance as vipd-check");
+    health_becomes(&booted, "vipd", "unhealthy", "in maintenance as vipd-check");
 
     // The same checker finds vipd again, although systemd has replaced the socket's directory.
     booted.ok(&["rm", "/tmp/maintenance"]);
     booted.ok(&["systemctl", "restart", "vipd.service"]);
-    health_becomes(&booted, "healthy", "");
+    health_becomes(&booted, "vipd", "healthy", "");
     assert_eq!(booted.show(UNIT, "NRestarts"), "0");
 
     booted.ok(&["dpkg", "--remove", "vipd"]);
     assert_eq!(booted.show(UNIT, "ActiveState"), "inactive");
     booted.ok(&["test", "!", "-L", &format!("/etc/systemd/system/multi-user.target.wants/{UNIT}")]);
+}
+
+#[test]
+fn the_documented_drop_ins_give_root_and_another_group() {
+    let booted = configured("[health.checks.blue-app]\ntimeout_ms = 10000\n");
+    // The group's unit chooses the data directory and the socket.
+    let move_file = "mkdir blue; grep -v -e ^data_dir -e ^admin vipd.toml >blue/vipd.toml";
+    booted.ok(&["sh", "-ec", &format!("cd /etc/vipd; {move_file}")]);
+    booted.put("/etc/vipd/checks/blue-app", b"#!/bin/sh\npkill -0 -x vipd\n");
+    booted.ok(&["chmod", "755", "/etc/vipd/checks/blue-app"]);
+    let lines = [
+        "User=root",
+        "CapabilityBoundingSet=~",
+        "Environment=VIPCTL_ENDPOINTS=unix:/run/vipd-blue/admin.sock",
+    ];
+    assert!(lines.iter().all(|line| read("docs/LINUX.md").contains(&format!("`{line}`"))));
+    let drop_in = format!("[Service]\n{}\n", lines.join("\n"));
+    booted.put("/etc/systemd/system/vipd-check@blue-app.service.d/test.conf", drop_in.as_bytes());
+    booted.ok(&["systemctl", "start", "vipd-check@blue-app", "vipd@blue"]);
+    health_becomes(&booted, "vipd-blue", "healthy", "");
 }

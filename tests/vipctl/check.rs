@@ -272,6 +272,38 @@ async fn a_passing_command_does_not_outweigh_haproxy() {
 }
 
 #[tokio::test]
+async fn a_timeout_is_no_failure_while_haproxy_is_busy() {
+    let member = Member::start(QUICK);
+    let mut checker = member.connect().await;
+    requested(&mut checker).await;
+    let timed_out = || Outcome::TimedOut { reason: "killed".to_owned() };
+    for (is_busy, outcome, is_healthy) in [
+        (true, Outcome::Passed, true),
+        (true, timed_out(), true),
+        (true, Outcome::Failed { reason: "no".to_owned() }, false),
+        (true, timed_out(), false),
+        (false, Outcome::Passed, true),
+        (false, timed_out(), false),
+    ] {
+        member.own.send_modify(|own| own.busy = is_busy.then(|| "maxconn".to_owned()));
+        let case = format!("{outcome:?}, busy: {is_busy}");
+        report(&mut checker, outcome).await;
+        assert_eq!(member.health.borrow().health == Health::Healthy, is_healthy, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_failed_command_may_be_shared_but_a_missing_checker_is_not() {
+    let mut member = Member::start(QUICK);
+    let checker = member.checker("false");
+    member.fails_with("exit status: 1").await;
+    assert!(member.health.borrow().spread > Duration::ZERO);
+    drop(checker);
+    member.fails_with("no checker reports").await;
+    assert_eq!(member.health.borrow().spread, Duration::ZERO);
+}
+
+#[tokio::test]
 async fn only_root_and_the_checks_user_may_report() {
     assert!(rustix::process::geteuid().is_root(), "this test changes users: run it as root");
     let of = |user: &str| format!("a = {{ timeout_ms = 20000, rise = 1, user = \"{user}\" }}");

@@ -36,7 +36,7 @@ pub fn serve(
     let (admitted, mut checkers) = mpsc::channel(MAX_CHECKS);
     let listener = tokio::spawn(listener::run(listen_for_everybody(&path)?, config.clone(), admitted));
     let (verdicts_tx, mut verdicts) = watch::channel(Verdicts::new());
-    let mut monitors = Monitors { handles: BTreeMap::new(), verdicts: verdicts_tx };
+    let mut monitors = Monitors { handles: BTreeMap::new(), verdicts: verdicts_tx, own: own.clone() };
     monitors.configure(&config.borrow_and_update().config.health.checks);
     let (tx, rx) = watch::channel(together(&own.borrow_and_update(), &verdicts.borrow_and_update()));
     tokio::spawn(async move {
@@ -58,12 +58,15 @@ pub fn serve(
 }
 
 fn together(own: &Checkup, external: &Verdicts) -> Checkup {
-    Checkup { health: worst(&own.health, external), ..own.clone() }
+    // One failure that is certainly this host's own is enough to leave at once.
+    let failing = std::iter::once(own).chain(external.values()).filter(|check| check.health.is_unhealthy());
+    let spread = failing.map(|check| check.spread).min().unwrap_or_default();
+    Checkup { health: worst(&own.health, external), spread, ..own.clone() }
 }
 
 /// The member is unhealthy if any check says so, and healthy only if every external check has passed.
 fn worst(own: &Health, external: &Verdicts) -> Health {
-    let all = || std::iter::once(own).chain(external.values());
+    let all = || std::iter::once(own).chain(external.values().map(|check| &check.health));
     let failures: Vec<&str> = all()
         .filter_map(|health| if let Health::Unhealthy(why) = health { Some(&**why) } else { None })
         .collect();
@@ -81,6 +84,7 @@ fn worst(own: &Health, external: &Verdicts) -> Health {
 struct Monitors {
     handles: BTreeMap<String, MonitorHandle>,
     verdicts: watch::Sender<Verdicts>,
+    own: watch::Receiver<Checkup>,
 }
 
 impl Monitors {
@@ -91,7 +95,9 @@ impl Monitors {
             self.handles
                 .entry(check.name.clone())
                 .and_modify(|monitor| monitor.configure(check))
-                .or_insert_with(|| MonitorHandle::spawn(check.clone(), self.verdicts.clone()));
+                .or_insert_with(|| {
+                    MonitorHandle::spawn(check.clone(), self.verdicts.clone(), self.own.clone())
+                });
         }
     }
 

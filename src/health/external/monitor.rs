@@ -13,7 +13,8 @@ use super::listener::Checker;
 use super::protocol::{Outcome, Refusal, Request, printable};
 use crate::config::ExternalCheck;
 use crate::health::judge::{Judge, Probe};
-use crate::model::Health;
+use crate::health::{LONGEST_SPREAD, REPORT_DELAY};
+use crate::model::{Checkup, Health};
 
 /// How long a check may be without a checker before it fails. A restart of the checker or of vipd takes less.
 const CHECKER_GRACE: Duration = Duration::from_secs(5);
@@ -25,7 +26,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const ARRIVALS_MAX: usize = 4;
 
 /// The verdict of each check, by its name.
-pub(super) type Verdicts = BTreeMap<String, Health>;
+pub(super) type Verdicts = BTreeMap<String, Checkup>;
 
 /// A running monitor. Dropping the handle stops the monitor and disconnects its checker.
 pub(super) struct MonitorHandle {
@@ -36,13 +37,24 @@ pub(super) struct MonitorHandle {
 
 impl MonitorHandle {
     /// Adds the check to `verdicts`, as unknown until its first result.
-    pub(super) fn spawn(check: ExternalCheck, verdicts: watch::Sender<Verdicts>) -> Self {
+    pub(super) fn spawn(
+        check: ExternalCheck,
+        verdicts: watch::Sender<Verdicts>,
+        own: watch::Receiver<Checkup>,
+    ) -> Self {
         let unknown = Health::Unknown(reason(&check, "no result yet"));
-        verdicts.send_modify(|all| drop(all.insert(check.name.clone(), unknown)));
+        verdicts.send_modify(|all| drop(all.insert(check.name.clone(), unknown.into())));
         let (check_tx, check_rx) = watch::channel(check.clone());
         let (arrivals, arrivals_rx) = mpsc::channel(ARRIVALS_MAX);
-        let monitor =
-            Monitor { check, verdicts, judge: None, session: None, missing_since: Some(Instant::now()) };
+        let monitor = Monitor {
+            check,
+            verdicts,
+            own,
+            judge: None,
+            spread: Duration::ZERO,
+            session: None,
+            missing_since: Some(Instant::now()),
+        };
         Self { check: check_tx, arrivals, task: tokio::spawn(monitor.run(check_rx, arrivals_rx)) }
     }
 
@@ -64,8 +76,12 @@ impl Drop for MonitorHandle {
 struct Monitor {
     check: ExternalCheck,
     verdicts: watch::Sender<Verdicts>,
+    /// The result of vipd's own checks, which says whether HAProxy is busy.
+    own: watch::Receiver<Checkup>,
     /// `None` until the first result.
     judge: Option<Judge>,
+    /// The [`Checkup::spread`] of the newest failure.
+    spread: Duration,
     session: Option<Session>,
     /// When the last checker that reported went away. Only an outcome resets this, not a new connection, so a checker
     /// that crashes in every run counts as missing. `None` once the check has failed for it.
@@ -109,11 +125,13 @@ impl Monitor {
         match self.session.take() {
             Some(Session { checker, deadline: None, .. }) => self.start_run(checker).await,
             Some(Session { checker, deadline: Some(_), .. }) => {
+                self.spread = Duration::ZERO;
                 self.note(self.failure(&format!("its checker ({}) sent no result in time", checker.process)));
                 self.disconnect();
             }
             None => {
                 self.missing_since = None;
+                self.spread = Duration::ZERO;
                 let name = &self.check.name;
                 self.decide(&self.failure(&format!(
                     "no checker reports; start it with systemctl enable --now vipd-check@{name}, or see journalctl -u \
@@ -126,16 +144,23 @@ impl Monitor {
     fn on_received(&mut self, received: io::Result<Outcome>) {
         let was_running = self.session.as_mut().and_then(|session| session.deadline.take()).is_some();
         match received {
-            Ok(outcome) if was_running => {
-                self.missing_since = None;
-                self.note(match outcome {
-                    Outcome::Passed => Probe::Passed,
-                    Outcome::Failed { reason } | Outcome::TimedOut { reason } => {
-                        self.failure(&printable(&reason))
-                    }
-                });
-            }
+            Ok(outcome) if was_running => self.on_outcome(outcome),
             Ok(_) | Err(_) => self.disconnect(),
+        }
+    }
+
+    fn on_outcome(&mut self, outcome: Outcome) {
+        self.missing_since = None;
+        let is_busy = self.own.borrow().busy.is_some();
+        match outcome {
+            Outcome::Passed => self.note(Probe::Passed),
+            // The command may be waiting in the queue of a full HAProxy, so the run proves nothing.
+            Outcome::TimedOut { .. } if is_busy => {}
+            Outcome::Failed { reason } | Outcome::TimedOut { reason } => {
+                // vipd cannot know what the command looks at, so the cause may be one that all members share.
+                self.spread = (self.check.interval + REPORT_DELAY).min(LONGEST_SPREAD);
+                self.note(self.failure(&printable(&reason)));
+            }
         }
     }
 
@@ -208,7 +233,8 @@ impl Monitor {
     }
 
     fn publish(&self) {
-        let Some(verdict) = self.judge.as_ref().map(Judge::verdict) else { return };
+        let Some(judge) = &self.judge else { return };
+        let verdict = Checkup { spread: self.spread, ..judge.verdict().into() };
         self.verdicts.send_if_modified(|all| {
             all.get_mut(&self.check.name)
                 .is_some_and(|shown| std::mem::replace(shown, verdict.clone()) != verdict)

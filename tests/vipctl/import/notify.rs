@@ -13,6 +13,7 @@ const ROUTE: &str = "aws ec2 replace-route --route-table-id rtb-0a1b2c3d --desti
 async fn what_a_script_does_besides_moving_the_route_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let inner = put(&dir, "inner.py", "ec2.associate_address(AllocationId=allocation)\n");
+    let settings = put(&dir, "settings", "CIDR=10.9.0.0/16\n");
     for (script, finding) in [
         (format!("{ROUTE} 192.168.77.10/32"), None),
         ("# aws ec2 associate-address\necho start haproxy; systemctl reload haproxy".to_owned(), None),
@@ -23,6 +24,8 @@ async fn what_a_script_does_besides_moving_the_route_is_named() {
         ("aws ec2 attach-network-interface".to_owned(), Some("does not move a network interface")),
         (format!("CIDR=${{1:-0.0.0.0/0}}\n{ROUTE} $CIDR"), Some("names 0.0.0.0/0")),
         ("[ $3 = MASTER ] && systemctl start haproxy.service".to_owned(), Some("starts or stops HAProxy")),
+        (format!("source {settings}\n{ROUTE} $CIDR"), Some("names 10.9.0.0/16")),
+        ("${DIR}/move.sh".to_owned(), Some("runs ${DIR}/move.sh: vipctl cannot read it")),
         ("UNIT=haproxy\nservice $UNIT stop".to_owned(), Some("starts or stops HAProxy")),
         ("/etc/init.d/haproxy $1".to_owned(), Some("starts or stops HAProxy")),
         (". /nowhere/more.sh".to_owned(), Some("runs /nowhere/more.sh: vipctl cannot read it")),

@@ -32,8 +32,8 @@ const INTERVAL_MS: u64 = 1000;
 /// keepalived's trackers of processes and files cannot time out, so their checks get ample time on a busy host.
 const TRACKER: Timings = Timings { interval_ms: INTERVAL_MS, timeout_ms: 5000, fall: 1, rise: 1 };
 
-const SOCKET: &str = "health.haproxy_socket takes its place, with vipd's timings. It also notices frontends that cannot \
-                      serve, unless you set health.haproxy_serving = false";
+const SOCKET: &str = "health.haproxy_socket takes its place, with vipd's timings. It also notices frontends that \
+                      cannot serve, unless you set health.haproxy_serving = false";
 const UNPRINTABLE: &str = "it has characters that vipctl cannot print: remove them, and import again";
 
 /// The `[health]` of a group, apart from HAProxy's socket.

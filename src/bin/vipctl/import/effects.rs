@@ -50,6 +50,8 @@ impl Effect {
     }
 
     pub fn advice(&self) -> String {
+        const KEEP_RUNNING: &str = "take that out, and keep HAProxy running on every host: vipd does not hand the VIP \
+                                    to a member whose HAProxy is stopped, and a restart makes the owner give it up";
         const KEEP: &str = "vipctl follow can go on running that call, but neither retries it nor keeps two hosts from \
                             making it";
         match self {
@@ -58,16 +60,18 @@ impl Effect {
                 "vipd changes only the routes of vip.addresses, and not this one. If it is the VIP, add it there. \
                  Otherwise {KEEP}"
             ),
-            Self::ControlsHaproxy => "take that out, and keep HAProxy running on every host: vipd does not hand the VIP \
-                                      to a member whose HAProxy is stopped, and a restart makes the owner give it up"
-                .to_owned(),
+            Self::ControlsHaproxy => KEEP_RUNNING.to_owned(),
             Self::ControlsKeepalived => {
                 "take that out: it has no effect on vipd. A check has to fail by its exit code".to_owned()
             }
-            Self::Signals => "an unprivileged user may not signal the processes of others: use pgrep".to_owned(),
-            Self::Unknown(_) => "vipctl cannot read it as a script, so check what it moves: vipd moves the routes of \
+            Self::Signals => {
+                "an unprivileged user may not signal the processes of others: use pgrep".to_owned()
+            }
+            Self::Unknown(_) => {
+                "vipctl cannot read it as a script, so check what it moves: vipd moves the routes of \
                                  its VIPs, and no Elastic IP, secondary private address or network interface"
-                .to_owned(),
+                    .to_owned()
+            }
         }
     }
 }
@@ -81,11 +85,12 @@ pub struct Scripts {
 }
 
 impl Scripts {
-    /// Reads the files that the command in `line` names, and the scripts that those name by their full path.
+    /// Reads the files that the command in `line` names, and the scripts that those run or source.
     pub fn read(line: &Statement, words: &[String]) -> Self {
         let command = line.words_from(1).join(" ");
         let program = words.first().filter(|path| path.starts_with('/'));
-        let mut waiting: VecDeque<String> = program.cloned().into_iter().chain(paths_in(&command)).collect();
+        let mut waiting: VecDeque<String> =
+            program.cloned().into_iter().chain(files_in(&command, true)).collect();
         let mut scripts = Self { texts: vec![(line.at.to_string(), command)], unread: Vec::new() };
         let mut opened = Vec::new();
         while let Some(path) = waiting.pop_front() {
@@ -95,7 +100,9 @@ impl Scripts {
             opened.push(path.clone());
             match text_of(&path).filter(|_| opened.len() <= FILES_MAX) {
                 Some(text) => {
-                    waiting.extend(paths_in(&text).filter(|path| is_script(path)).take(FILES_MAX));
+                    let files = text.lines().flat_map(|line| files_in(line, is_source(line)));
+                    // A script may mention its own name, as in a usage message.
+                    waiting.extend(files.filter(|file| !path.ends_with(file)).take(FILES_MAX));
                     scripts.texts.push((path, text));
                 }
                 None if is_script(&path) || (Some(&path) == program && !is_tool(&path)) => {
@@ -171,9 +178,14 @@ fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = &'a 
         .filter(|word| !word.is_empty())
 }
 
-/// Returns the full paths in a text. A word that continues a variable or a URL is none.
-fn paths_in(text: &str) -> impl Iterator<Item = String> {
-    words_of(text, "/._-+@:$}").filter(|word| word.starts_with('/')).map(str::to_owned)
+/// Returns the names of scripts in a text, and with `has_any_file` every full path.
+fn files_in(text: &str, has_any_file: bool) -> impl Iterator<Item = String> {
+    let is_file = move |word: &&str| is_script(word) || (has_any_file && word.starts_with('/'));
+    words_of(text, "/._-+@:${}").filter(is_file).map(str::to_owned)
+}
+
+fn is_source(line: &str) -> bool {
+    matches!(line.split_whitespace().next(), Some("source" | "."))
 }
 
 fn is_script(path: &str) -> bool {
@@ -187,7 +199,8 @@ fn is_tool(path: &str) -> bool {
 }
 
 fn text_of(path: &str) -> Option<String> {
-    let found = std::fs::metadata(path).ok()?;
+    // keepalived's working directory is not ours.
+    let found = std::fs::metadata(path).ok().filter(|_| path.starts_with('/'))?;
     // Files in /proc claim to be empty, and reading some of them never ends.
     if !found.is_file() || !(1..=SCRIPT_MAX_BYTES).contains(&found.len()) {
         return None;

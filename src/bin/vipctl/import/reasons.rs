@@ -30,8 +30,7 @@ const ELECTED: &str = "the members elect the owner; priority says who is preferr
 const UNKNOWN: &str = "vipctl does not know this keyword";
 pub const OVERRIDDEN: &str = "a later line of the same block overrides it";
 pub const SURPLUS: &str = "keepalived expects no further words on this line, and vipctl ignores them";
-pub const NO_EFFECT: &str =
-    "it has no effect: it is empty, or defines a parameter that no imported line uses";
+pub const NO_EFFECT: &str = "it has no effect: it is empty, or defines a parameter that is not used";
 
 /// Returns the reason for a keyword that was not taken over. `parent` is the keyword of the block around it.
 pub fn of(parent: Option<&str>, keyword: &str) -> &'static str {

@@ -71,10 +71,9 @@ impl Report {
             fill_in: marked.map(|(number, _)| number).collect(),
         });
         let drop_in = group.home.is_named.then(|| {
-            format!(
-                "[Unit]\nBefore=vipd@{0}.service\n[Service]\nEnvironment=VIPCTL_ENDPOINTS=unix:/run/vipd-{0}/admin.sock\n",
-                group.name
-            )
+            let name = &group.name;
+            let endpoint = format!("VIPCTL_ENDPOINTS=unix:/run/vipd-{name}/admin.sock");
+            format!("[Unit]\nBefore=vipd@{name}.service\n[Service]\nEnvironment={endpoint}\n")
         });
         self.checks.extend(group.health.external.iter().map(|External { name, command, .. }| Check {
             name: name.clone(),

@@ -562,6 +562,10 @@ impl Referee {
         // What came a moment ago came too late for the removal.
         let reads = book.reads.get(&seat).into_iter().flatten();
         let read = reads.rev().find(|(at, _)| *at + A_MOMENT < now && !has_moved);
+        // The same holds for the owner before the newest one, unless this member has read the routes again since.
+        let before = applied.ledger.moves.iter().rev().nth(1);
+        let had_moved = !owns && before.is_some_and(|moved| moved.in_sync && moved.to.as_str() != name);
+        let read = read.filter(|(at, _)| !had_moved || *at >= book.owned_since);
         let here = Observed::Active(Some(eni(seat).parse().expect("an ENI's id")));
         let leads_here = |(route, seen): (&RouteKey, &Observed)| {
             (route.vip == vip && *seen == here).then(|| route.table.clone())

@@ -7,6 +7,7 @@ pub mod clock;
 pub mod config;
 pub mod conn;
 pub mod decide;
+pub mod dns;
 #[cfg(feature = "aws")]
 pub mod doctor;
 pub mod driver;

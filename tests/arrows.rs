@@ -15,15 +15,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("fault", &["clock", "runtime"]),
     ("log_limit", &["clock", "model"]),
     ("max_age", &[]),
+    ("dns", &[]),
     ("ledger", &["model", "mutant"]),
     ("decide", &["model", "ledger", "mutant"]),
     ("config", &["model"]),
     ("metrics", &[]),
     ("service", &[]),
     ("net", &["model", "decide"]),
-    ("vpc", &["model", "decide", "config", "clock", "mutant", "tls"]),
+    ("vpc", &["model", "decide", "config", "clock", "dns", "mutant", "tls"]),
     ("health", &["model", "config", "conn", "log_limit"]),
-    ("tls", &["model", "config", "clock"]),
+    ("tls", &["model", "config", "clock", "dns"]),
     (
         "raft",
         &[
@@ -40,7 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("relay", &["model", "clock", "decide", "mutant", "net", "proto", "raft", "runtime"]),
+    ("relay", &["model", "clock", "decide", "dns", "mutant", "net", "proto", "raft", "runtime"]),
     ("conn", &["model", "max_age", "log_limit", "proto", "raft", "tls"]),
     (
         "rpc",
@@ -48,6 +49,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "model",
             "conn",
             "decide",
+            "dns",
             "ledger",
             "config",
             "clock",
@@ -64,7 +66,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "driver",
         &[
-            "model", "decide", "ledger", "config", "clock", "metrics", "mutant", "net", "raft", "rpc",
+            "model", "decide", "dns", "ledger", "config", "clock", "metrics", "mutant", "net", "raft", "rpc",
             "runtime", "service", "tls", "vpc",
         ],
     ),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::dns;
 use crate::model::Name;
 use crate::net::relay::Peer;
 use crate::runtime;
@@ -62,8 +63,8 @@ pub(super) async fn lookup(host: &str) -> Vec<SocketAddr> {
     if let Ok(address) = host.parse() {
         return vec![address];
     }
-    let found = runtime::timeout(RESOLVES_WITHIN, tokio::net::lookup_host(host)).await;
-    found.ok().and_then(Result::ok).map(Iterator::collect).unwrap_or_default()
+    let found = runtime::timeout(RESOLVES_WITHIN, dns::lookup_with_port(host)).await;
+    found.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 #[cfg(test)]

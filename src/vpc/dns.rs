@@ -3,14 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError};
-use tokio::net::lookup_host;
-use tokio::time::timeout;
 
-/// How long [`Resolver::refresh`] waits for one name. The next refresh tries again.
-const LONGEST: Duration = Duration::from_secs(5);
+use crate::dns::{self, Unresolved};
 
 /// Looks a name up once and remembers the answer. [`refresh`](Resolver::refresh) replaces it by a newer one.
 #[derive(Clone, Debug, Default)]
@@ -23,24 +19,14 @@ impl Resolver {
     pub async fn refresh(&self) {
         let names: Vec<String> = self.lock().keys().cloned().collect();
         for name in names {
-            if let Ok(Err(error)) = timeout(LONGEST, self.look_up(&name)).await {
-                tracing::debug!(%name, %error, "DNS does not answer: the last addresses stay in use");
-            }
+            // `dns` logs and reports a failure.
+            let _ = self.look_up(&name).await;
         }
     }
 
-    /// Looks a new name up in a task of its own. An attempt that is dropped meanwhile does not stop it, so the next one
-    /// finds the answer, however slow DNS is.
-    async fn look_up_to_the_end(&self, name: &str) -> std::io::Result<Vec<IpAddr>> {
-        let (resolver, name) = (self.clone(), name.to_owned());
-        tokio::spawn(async move { resolver.look_up(&name).await }).await?
-    }
-
-    async fn look_up(&self, name: &str) -> std::io::Result<Vec<IpAddr>> {
-        let found: Vec<IpAddr> = lookup_host((name, 0)).await?.map(|address| address.ip()).collect();
-        if !found.is_empty() {
-            self.lock().insert(name.to_owned(), found.clone());
-        }
+    async fn look_up(&self, name: &str) -> Result<Vec<IpAddr>, Unresolved> {
+        let found = dns::lookup(name).await?;
+        self.lock().insert(name.to_owned(), found.clone());
         Ok(found)
     }
 
@@ -59,7 +45,7 @@ impl ResolveDns for Resolver {
         DnsFuture::new(async move {
             match known {
                 Some(known) => Ok(known),
-                None => self.look_up_to_the_end(name).await.map_err(ResolveDnsError::new),
+                None => self.look_up(name).await.map_err(ResolveDnsError::new),
             }
         })
     }
@@ -67,7 +53,7 @@ impl ResolveDns for Resolver {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
+    use std::time::Duration;
 
     use super::*;
 
@@ -86,19 +72,6 @@ mod tests {
             Some(vec![address]),
             "a failed refresh keeps it"
         );
-    }
-
-    #[tokio::test]
-    async fn a_first_answer_counts_although_the_attempt_that_asked_is_over() {
-        let resolver = Resolver::default();
-        assert!(resolver.resolve_dns("localhost").now_or_never().is_none(), "given up at once");
-        for _ in 0..500 {
-            if resolver.lock().contains_key("localhost") {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("the answer was lost");
     }
 
     #[tokio::test]
@@ -123,7 +96,11 @@ mod tests {
             .region(aws_sdk_ec2::config::Region::new("eu-west-1"))
             .credentials_provider(aws_sdk_ec2::config::Credentials::new("id", "secret", None, None, "test"))
             .endpoint_url(format!("http://ec2.invalid:{port}"))
-            .http_client(crate::vpc::pool::Pool::new(resolver, crate::tls::public_client(), LONGEST))
+            .http_client(crate::vpc::pool::Pool::new(
+                resolver,
+                crate::tls::public_client(),
+                Duration::from_secs(5),
+            ))
             .build();
         let call = aws_sdk_ec2::Client::from_conf(config).describe_route_tables().send();
         tokio::select! {

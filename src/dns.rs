@@ -1,0 +1,255 @@
+//! Looks up the names of members, of AWS's endpoints and of the proxy, and knows which of them do not resolve.
+//!
+//! The system's resolver blocks, for many seconds if no DNS server answers. So each name has at most one lookup in
+//! progress, in a thread of its own, and keeps its last addresses until a lookup brings new ones. There is one table for
+//! the whole process, as there is one resolver.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+/// How long a caller waits for a lookup if there is an earlier result. A VPC's resolver answers within a few
+/// milliseconds, and a connection between members may take 500 ms in all.
+const FRESH_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A lookup that has taken this long counts as failed until it ends.
+const LOOKUP_OVERDUE: Duration = Duration::from_secs(1);
+
+/// The pause after a failed lookup. Raft dials a silent member twenty times a second.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// How long a failure is reported. A name that is still in use is looked up again within this time.
+const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(60);
+
+/// The names come from the configuration, the membership and the environment, so there are few.
+static NAMES: Mutex<BTreeMap<String, Entry>> = Mutex::new(BTreeMap::new());
+
+/// A name that does not resolve.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the name {name} does not resolve in DNS ({cause})")]
+pub struct Unresolved {
+    pub name: String,
+    pub cause: String,
+    /// Whether the addresses of an earlier lookup are still in use.
+    pub has_addresses: bool,
+}
+
+impl Unresolved {
+    fn new(name: &str, cause: &str) -> Self {
+        Self { name: name.to_owned(), cause: cause.to_owned(), has_addresses: false }
+    }
+}
+
+/// The addresses of `host`, a name or an IP address. If its lookup fails, they are those of the last one that did not.
+pub async fn lookup(host: &str) -> Result<Vec<IpAddr>, Unresolved> {
+    match host.parse() {
+        Ok(address) => Ok(vec![address]),
+        Err(_) => lookup_by(host, ask_system).await,
+    }
+}
+
+/// As [`lookup`], for `host:port`.
+pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, Unresolved> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
+    }
+    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = parts.ok_or_else(|| Unresolved::new(address, "it has no port"))?;
+    Ok(lookup(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+}
+
+/// The names whose last lookup failed recently, whether or not they still have addresses.
+pub fn failures() -> Vec<Unresolved> {
+    let mut names = names();
+    let failure = |(name, entry): (&String, &mut Entry)| {
+        entry.fail_if_overdue(name);
+        let is_recent = entry.ended.is_some_and(|at| at.elapsed() < FAILURE_REPORTED_FOR);
+        entry.failure.clone().filter(|_| is_recent || entry.pending.is_some())
+    };
+    names.iter_mut().filter_map(failure).collect()
+}
+
+fn names() -> MutexGuard<'static, BTreeMap<String, Entry>> {
+    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn with_entry<T>(name: &str, change: impl FnOnce(&mut Entry) -> T) -> T {
+    change(names().entry(name.to_owned()).or_default())
+}
+
+fn ask_system(name: &str) -> io::Result<Vec<IpAddr>> {
+    Ok((name, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
+}
+
+async fn lookup_by(
+    name: &str,
+    ask: impl FnOnce(&str) -> io::Result<Vec<IpAddr>> + Send + 'static,
+) -> Result<Vec<IpAddr>, Unresolved> {
+    let (pending, earlier) = with_entry(name, |entry| {
+        entry.start(name, ask);
+        entry.fail_if_overdue(name);
+        (entry.pending.clone(), entry.result())
+    });
+    if let Some(Pending { started, mut end }) = pending {
+        if earlier.is_some() {
+            let left = FRESH_ANSWER_TIMEOUT.saturating_sub(started.elapsed());
+            let _ = tokio::time::timeout(left, end.changed()).await;
+        } else {
+            let _ = end.changed().await;
+        }
+    }
+    let aborted = || Unresolved::new(name, "the lookup was aborted");
+    with_entry(name, |entry| entry.result()).unwrap_or_else(|| Err(aborted()))
+}
+
+#[derive(Default)]
+struct Entry {
+    /// From the last lookup that found any.
+    addresses: Vec<IpAddr>,
+    failure: Option<Unresolved>,
+    /// When the last lookup ended.
+    ended: Option<Instant>,
+    pending: Option<Pending>,
+}
+
+#[derive(Clone)]
+struct Pending {
+    started: Instant,
+    /// Closes when the lookup has ended.
+    end: watch::Receiver<()>,
+}
+
+impl Entry {
+    /// `None` until the first lookup has ended or is overdue.
+    fn result(&self) -> Option<Result<Vec<IpAddr>, Unresolved>> {
+        if self.addresses.is_empty() {
+            self.failure.clone().map(Err)
+        } else {
+            Some(Ok(self.addresses.clone()))
+        }
+    }
+
+    /// Starts a lookup, unless one is in progress or has just failed.
+    fn start(&mut self, name: &str, ask: impl FnOnce(&str) -> io::Result<Vec<IpAddr>> + Send + 'static) {
+        let has_just_failed =
+            self.failure.is_some() && self.ended.is_some_and(|at| at.elapsed() < RETRY_PAUSE);
+        if self.pending.is_some() || has_just_failed {
+            return;
+        }
+        let ((running, end), asked) = (watch::channel(()), name.to_owned());
+        let thread = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
+            let answer = ask(&asked);
+            with_entry(&asked, |entry| entry.finish(&asked, answer));
+            drop(running);
+        });
+        match thread {
+            Ok(_) => self.pending = Some(Pending { started: Instant::now(), end }),
+            Err(error) => self.finish(name, Err(error)),
+        }
+    }
+
+    fn finish(&mut self, name: &str, answer: io::Result<Vec<IpAddr>>) {
+        (self.pending, self.ended) = (None, Some(Instant::now()));
+        match answer {
+            Ok(addresses) if addresses.is_empty() => self.fail(name, "it has no address"),
+            Ok(addresses) => {
+                self.addresses = addresses;
+                if self.failure.take().is_some() {
+                    tracing::info!("the name {name} resolves again");
+                }
+            }
+            Err(error) => {
+                let cause = error.to_string();
+                self.fail(name, cause.trim_start_matches("failed to lookup address information: "));
+            }
+        }
+    }
+
+    fn fail_if_overdue(&mut self, name: &str) {
+        let is_overdue =
+            self.pending.as_ref().is_some_and(|lookup| lookup.started.elapsed() >= LOOKUP_OVERDUE);
+        if is_overdue && self.failure.is_none() {
+            self.fail(name, "no DNS server has answered in time");
+        }
+    }
+
+    /// Logs only the first failure of a series.
+    fn fail(&mut self, name: &str, cause: &str) {
+        let failure =
+            Unresolved { has_addresses: !self.addresses.is_empty(), ..Unresolved::new(name, cause) };
+        if self.failure.is_none() {
+            let effect = if self.addresses.is_empty() {
+                "vipd cannot connect to it"
+            } else {
+                "vipd keeps using its last addresses"
+            };
+            tracing::warn!("{failure}: {effect}; check with getent hosts {name}");
+        }
+        self.failure = Some(failure);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    type Answer = io::Result<Vec<IpAddr>>;
+
+    fn address(last: u8) -> Vec<IpAddr> {
+        vec![IpAddr::from([192, 0, 2, last])]
+    }
+
+    fn unknown(_: &str) -> Answer {
+        Err(io::Error::other("Name or service not known"))
+    }
+
+    fn failure_of(name: &str) -> Option<String> {
+        failures().iter().find(|failure| failure.name == name).map(ToString::to_string)
+    }
+
+    async fn until(holds: impl AsyncFn() -> bool) {
+        let wait = async {
+            while !holds().await {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the condition comes true");
+    }
+
+    #[tokio::test]
+    async fn a_failing_name_is_reported_and_keeps_its_addresses_until_it_has_new_ones() {
+        let name = "moves.test";
+        assert_eq!(lookup_by(name, |_| Ok(address(1))).await, Ok(address(1)));
+        assert_eq!(lookup_by(name, unknown).await, Ok(address(1)));
+        let expected = "the name moves.test does not resolve in DNS (Name or service not known)";
+        until(async || failure_of(name).as_deref() == Some(expected)).await;
+        until(async || lookup_by(name, |_| Ok(address(2))).await == Ok(address(2))).await;
+        assert_eq!(failure_of(name), None);
+    }
+
+    #[tokio::test]
+    async fn a_name_that_never_resolved_is_an_error() {
+        assert_eq!(lookup_by("typo.test", unknown).await.unwrap_err().name, "typo.test");
+    }
+
+    #[tokio::test]
+    async fn a_silent_server_gets_one_lookup_whose_late_answer_counts() {
+        let name = "silent.test";
+        let (answer, answered) = mpsc::channel();
+        assert_eq!(lookup_by(name, move |_| answered.recv().unwrap()).now_or_never(), None);
+        until(async || failure_of(name).is_some()).await;
+        let second = lookup_by(name, |_| Ok(address(9))).await;
+        assert_eq!(second.unwrap_err().cause, "no DNS server has answered in time");
+        answer.send(Ok(address(1))).unwrap();
+        until(async || failure_of(name).is_none()).await;
+        assert_eq!(lookup_by(name, unknown).await, Ok(address(1)));
+    }
+}

@@ -23,6 +23,7 @@ use super::material::{Files, Material};
 use super::verify::{Clients, ExpectedPeer, Server, provider};
 use super::wire::Wire;
 use crate::clock;
+use crate::dns;
 use crate::model::{Name, WallMs};
 
 /// How much later each further address of a name is tried. A member in another zone answers within a few milliseconds,
@@ -200,7 +201,7 @@ fn server(material: &Material, port: Port) -> Result<Arc<ServerConfig>, rustls::
 }
 
 async fn tcp(address: &str) -> Result<TcpStream, ConnectError> {
-    let addresses = tokio::net::lookup_host(address).await.map_err(ConnectError::Tcp)?;
+    let addresses = dns::lookup_with_port(address).await?.into_iter();
     let stream = first_to_connect(addresses.take(ADDRESSES_MAX)).await.map_err(ConnectError::Tcp)?;
     // Votes are small messages, which Nagle's algorithm would delay.
     stream.set_nodelay(true).map_err(ConnectError::Tcp)?;

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use rustls::{AlertDescription, CertificateError};
 
+use super::chain::Flaw;
 use super::identity::IdentityError;
 use super::pem::PemError;
+use crate::dns::Unresolved;
 
 /// Why the TLS files are refused. None of them is used then.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +28,14 @@ pub enum LoadError {
     Ca { path: PathBuf },
     #[error("tls.key: {}: no key that TLS 1.3 can sign with", .path.display())]
     KeyKind { path: PathBuf },
+    #[error("tls.cert: {} cannot be used: {flaw}", .path.display())]
+    Flawed { path: PathBuf, flaw: Flaw },
+    #[error("tls.cert: {} was not issued by the CA in {}: {flaw}", .path.display(), .ca.display())]
+    Unchained { path: PathBuf, ca: PathBuf, flaw: Flaw },
+    #[error("tls.cert: {} contains the certificate of the CA \"{subject}\", which expired at {at}", .path.display())]
+    ExpiredCa { path: PathBuf, subject: String, at: String },
+    #[error("tls.ca: {} has a certificate that cannot be read: {source}", .path.display())]
+    Root { path: PathBuf, source: rustls::Error },
     #[error("tls.key: {} is not the key of the certificate in {}", .key.display(), .cert.display())]
     Mismatch { key: PathBuf, cert: PathBuf },
     #[error("tls.cert: {}: {source}", .path.display())]
@@ -74,8 +84,14 @@ impl LoadError {
                 "put the key and the certificate there that were issued together: vipctl certs issue makes both"
             }
             LoadError::Nobody { .. } | LoadError::Other { .. } => {
-                "issue the certificate for this member: vipctl certs issue member NAME"
+                "issue the certificate for this member: vipctl certs issue member NAME; another CA has to put exactly one \
+                 URI into the subject alternative names, spiffe://CLUSTER/member/NAME"
             }
+            LoadError::Flawed { flaw, .. } | LoadError::Unchained { flaw, .. } => flaw.next(),
+            LoadError::ExpiredCa { .. } => {
+                "replace that certificate by the CA's current one, or remove it from the file"
+            }
+            LoadError::Root { .. } => "copy the CA's certificate again",
             LoadError::Expired { .. } => "issue a new one: vipctl certs issue member NAME",
             LoadError::NotOfTheCa { .. } => {
                 "put the certificate of the CA that issued it into tls.ca; vipctl certs show names each one's issuer"
@@ -104,6 +120,8 @@ pub(super) fn span(d: Duration) -> String {
 /// Why there is no connection to a member.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
+    #[error(transparent)]
+    Dns(#[from] Unresolved),
     #[error("{0}")]
     Tcp(#[source] io::Error),
     #[error("{}", in_words(.0))]

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls::{CertRevocationListError, RootCertStore};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
+use super::chain::{Flaw, flaw, own_key_flaw};
 use super::error::{LoadError, Refusal, refusal};
 use super::identity::{Identity, IdentityError};
 use super::pem::{self, PemError, Wanted};
@@ -63,21 +64,22 @@ impl Material {
     /// Reads the files. A certificate that is not valid yet is accepted, because a clock may be behind. An expired one
     /// is refused.
     pub fn read(files: &Files, now: WallMs) -> Result<Self, LoadError> {
-        let roots = read_roots(&files.ca)?;
-        let chain = certificates("tls.cert", &files.cert)?;
-        let key = read_key(&files.key)?;
+        let cas = certificates("tls.ca", &files.ca)?;
+        let roots = trust(&cas).map_err(|source| LoadError::Root { path: files.ca.clone(), source })?;
+        let mut chain = certificates("tls.cert", &files.cert)?;
+        let key = signing_key(files, &chain)?;
+        put_own_first(&mut chain, &key);
         let nobody = |source| LoadError::Nobody { path: files.cert.clone(), source };
         let leaf = chain.first().ok_or_else(|| nobody(IdentityError::Garbled))?;
         // `openssl req -x509` makes such a certificate, which signs itself. TLS never accepts a CA's certificate from a
         // peer.
-        if X509Certificate::from_der(leaf).is_ok_and(|(_, certificate)| certificate.is_ca()) {
+        if is_ca(leaf) {
             return Err(LoadError::Ca { path: files.cert.clone() });
         }
         let identity = Identity::of_certificate(leaf).map_err(nobody)?;
         let (from, until) = validity(&chain).map_err(nobody)?;
         if now >= until {
-            let ago = Duration::from_millis(now.0 - until.0);
-            return Err(LoadError::Expired { path: files.cert.clone(), at: until.rfc3339(), ago });
+            return Err(expired(&files.cert, &chain, until, now));
         }
         let key = CertifiedKey::new(chain, key);
         match key.keys_match() {
@@ -91,7 +93,9 @@ impl Material {
         let lists = read_crls(files.crl.as_deref())?;
         let next_list = lists.iter().filter_map(|list| next_list(list)).min();
         let issued = Issued::new(roots, lists).map_err(|source| unfit_list(files.crl.as_deref(), source))?;
-        issued.check(identity.role, &key.cert, at).map_err(|error| unfit(files, &error))?;
+        issued
+            .check(identity.role, &key.cert, at)
+            .map_err(|error| unfit(files, &error, flaw(identity.role, &key.cert, &cas)))?;
         Ok(Self { identity, from, until, next_list, issued, key: Arc::new(key) })
     }
 }
@@ -120,10 +124,10 @@ fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'st
     objects(key, path, Wanted::Certificate)
 }
 
-fn read_roots(path: &Path) -> Result<RootCertStore, LoadError> {
+fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, rustls::Error> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("tls.ca", path)? {
-        roots.add(certificate)?;
+    for certificate in cas {
+        roots.add(certificate.clone())?;
     }
     Ok(roots)
 }
@@ -135,9 +139,16 @@ fn read_crls(path: Option<&Path>) -> Result<Vec<CertificateRevocationListDer<'st
 }
 
 /// Why no member would accept this certificate.
-fn unfit(files: &Files, error: &rustls::Error) -> LoadError {
+fn unfit(files: &Files, error: &rustls::Error, flaw: Option<Flaw>) -> LoadError {
     use rustls::CertificateError::{BadSignature, UnknownIssuer};
     let path = files.cert.clone();
+    match flaw {
+        Some(flaw @ Flaw::NoIssuer { .. }) => {
+            return LoadError::Unchained { path, ca: files.ca.clone(), flaw };
+        }
+        Some(flaw) => return LoadError::Flawed { path, flaw },
+        None => {}
+    }
     let why = match refusal(error) {
         Some(Refusal::Mine(why)) => why,
         Some(Refusal::Theirs(why)) => why.to_owned(),
@@ -166,14 +177,14 @@ fn unfit_list(path: Option<&Path>, source: rustls::Error) -> LoadError {
 }
 
 /// The mode is read from the open file, because another file may be at the path a moment later.
-fn read_key(path: &Path) -> Result<Arc<dyn rustls::sign::SigningKey>, LoadError> {
+fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     let file = open("tls.key", path)?;
     let meta = file.metadata();
     let meta =
         meta.map_err(|source| LoadError::Unreadable { key: "tls.key", path: path.to_owned(), source })?;
     let bytes = read("tls.key", path, file)?;
     let unread = |source| LoadError::Pem { key: "tls.key", path: path.to_owned(), source };
-    let keys: Result<Vec<PrivateKeyDer<'_>>, PemError> = pem::read(&bytes, Wanted::Key);
+    let keys: Result<Vec<PrivateKeyDer<'static>>, PemError> = pem::read(&bytes, Wanted::Key);
     let has_key = !matches!(keys, Err(PemError::Absent { .. }));
     if !has_key && pem::certificates(&bytes).is_ok() {
         return Err(LoadError::Swapped { path: path.to_owned() });
@@ -182,9 +193,40 @@ fn read_key(path: &Path) -> Result<Arc<dyn rustls::sign::SigningKey>, LoadError>
     if let Some(who) = key_exposure(mode).filter(|_| has_key) {
         return Err(LoadError::Exposed { path: path.to_owned(), mode, who });
     }
-    let mut keys = keys.map_err(unread)?;
-    let der = keys.swap_remove(0);
-    provider().key_provider.load_private_key(der).map_err(|_| LoadError::KeyKind { path: path.to_owned() })
+    Ok(keys.map_err(unread)?.swap_remove(0))
+}
+
+/// Reads the key. If it is of a kind that ring cannot sign with, its certificate tells which kind that is.
+fn signing_key(files: &Files, chain: &[CertificateDer<'_>]) -> Result<Arc<dyn SigningKey>, LoadError> {
+    provider().key_provider.load_private_key(read_key(&files.key)?).map_err(|_| match own_key_flaw(chain) {
+        Some(flaw) => LoadError::Flawed { path: files.cert.clone(), flaw },
+        None => LoadError::KeyKind { path: files.key.clone() },
+    })
+}
+
+/// TLS wants this end's own certificate first, and the others in any order. Many CAs deliver the root first.
+fn put_own_first(chain: &mut [CertificateDer<'static>], key: &Arc<dyn SigningKey>) {
+    let has_key = |der: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match().is_ok()
+    };
+    if let Some(own) = chain.iter().position(has_key).or_else(|| chain.iter().position(|der| !is_ca(der))) {
+        chain.swap(0, own);
+    }
+}
+
+fn is_ca(der: &CertificateDer<'_>) -> bool {
+    X509Certificate::from_der(der).is_ok_and(|(_, certificate)| certificate.is_ca())
+}
+
+/// Names the certificate of the chain that expired at `until`. A new certificate for the member does not help if it is
+/// a CA's.
+fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs) -> LoadError {
+    let (path, at) = (path.to_owned(), until.rfc3339());
+    let mut parsed = chain.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
+    match parsed.find(|certificate| wall(certificate.validity().not_after.timestamp()) == until) {
+        Some(ca) if ca.is_ca() => LoadError::ExpiredCa { path, subject: ca.subject().to_string(), at },
+        _ => LoadError::Expired { path, at, ago: Duration::from_millis(now.0 - until.0) },
+    }
 }
 
 fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityError> {

@@ -10,6 +10,7 @@
 //!
 //! `conn/roles.rs` decides what a principal may do. `public.rs` is the exception to all this: it is for EC2.
 
+mod chain;
 mod credentials;
 mod error;
 mod expiry;
@@ -22,6 +23,7 @@ mod shown;
 mod verify;
 mod wire;
 
+pub use chain::Flaw;
 pub use credentials::{Credentials, Transport};
 pub use error::{ConnectError, LoadError, Refusal, refusal};
 pub use expiry::{Lifetime, Told, Worry, worries};
@@ -30,6 +32,8 @@ pub use material::{Files, Material};
 pub use pem::{Block, PemError, certificates, private_key};
 #[cfg(feature = "aws")]
 pub use public::{PublicClient, public_client};
-pub use shown::{Described, Revoked, ShowError, describe, next_update, revoked};
+pub use shown::{
+    Described, DescribedList, Revoked, ShowError, describe, describe_lists, next_update, revoked,
+};
 pub use verify::ExpectedPeer;
 pub use wire::Wire;

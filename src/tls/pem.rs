@@ -6,10 +6,16 @@
 
 use std::borrow::Cow;
 
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+
+use crate::model::truncate;
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
+
+/// The object identifier with which a PKCS #7 bundle begins, in DER (RFC 2315, section 14).
+const SIGNED_DATA: [u8; 11] = [6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2];
 
 /// One block: `-----BEGIN LABEL-----` to `-----END LABEL-----`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,8 +30,26 @@ pub struct Block {
 /// Why a file cannot be read as PEM.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PemError {
-    #[error("has no {wanted} in PEM")]
-    Absent { wanted: &'static str },
+    /// `found` is the label of the file's first block.
+    #[error("has no {wanted} in PEM{}", .found.as_ref().map(|label| format!(", but a block {label}")).unwrap_or_default())]
+    Absent { wanted: &'static str, found: Option<String> },
+    #[error(
+        "is in base64 without the lines -----BEGIN and -----END: base64 -d FILE decodes it, to PEM or to DER"
+    )]
+    Base64,
+    #[error(
+        "is a Java keystore, not PEM: keytool -importkeystore -deststoretype pkcs12 and openssl pkcs12 convert it"
+    )]
+    Keystore,
+    #[error(
+        "is a PKCS #7 bundle (.p7b): openssl pkcs7 -inform {form} -in FILE -print_certs -out FILE.pem converts it"
+    )]
+    Pkcs7 { form: &'static str },
+    #[error(
+        "has in line {line} an ENCRYPTED PRIVATE KEY, and vipd cannot ask for its passphrase: openssl pkey -in FILE -out \
+         FILE.key removes the passphrase"
+    )]
+    Encrypted { line: usize },
     #[error("is in DER, not in PEM: openssl {command} -inform der -in FILE -out FILE.pem converts it")]
     Der { command: &'static str },
     #[error("is a PKCS #12 file, not PEM: openssl pkcs12 -in FILE -nodes -out FILE.pem converts it")]
@@ -76,7 +100,6 @@ impl Wanted {
             (Wanted::Certificate, "PKCS7" | "CMS") => {
                 Some("openssl pkcs7 -in FILE -print_certs -out FILE.pem")
             }
-            (Wanted::Key, "ENCRYPTED PRIVATE KEY") => Some("openssl pkey -in FILE -out FILE.key"),
             (Wanted::Key, "OPENSSH PRIVATE KEY" | "DSA PRIVATE KEY") => {
                 Some("vipctl certs issue makes a key that TLS can use; nothing")
             }
@@ -117,21 +140,30 @@ pub fn private_key(bytes: &[u8]) -> Result<Block, PemError> {
 }
 
 fn wanted_blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
-    // DER begins with a SEQUENCE whose length takes two or more bytes (X.690, section 8.1.3). PKCS #12 continues with
-    // the version 3 (RFC 7292, section 4).
-    if let [0x30, 0x81..=0x84, rest @ ..] = bytes {
-        let is_pkcs12 = rest.get(..6).is_some_and(|head| head.windows(3).any(|w| w == [2, 1, 3]));
-        return Err(if is_pkcs12 { PemError::Pkcs12 } else { wanted.der() });
+    if let Some(error) = binary_format(bytes, wanted) {
+        return Err(error);
     }
+    let text = decode(bytes);
+    let all = blocks(&text)?;
+    if all.is_empty() && is_bare_base64(&text) {
+        return Err(PemError::Base64);
+    }
+    let first_label = all.first().map(|block| truncate(&block.label));
     let mut found = Vec::new();
-    for mut block in blocks(&decode(bytes))? {
+    for mut block in all {
         if let Some(command) = wanted.converted_by(&block.label) {
             return Err(PemError::Kind { line: block.line, label: block.label, command });
         }
-        if wanted == Wanted::Key && block.text.contains("Proc-Type: 4,ENCRYPTED") {
-            let (label, command) =
-                ("ENCRYPTED PRIVATE KEY".to_owned(), "openssl pkey -in FILE -out FILE.key");
-            return Err(PemError::Kind { line: block.line, label, command });
+        let is_encrypted =
+            block.label == "ENCRYPTED PRIVATE KEY" || block.text.contains("Proc-Type: 4,ENCRYPTED");
+        if wanted == Wanted::Key && is_encrypted {
+            return Err(PemError::Encrypted { line: block.line });
+        }
+        // Microsoft's CA labels a bundle as a CERTIFICATE.
+        if wanted == Wanted::Certificate
+            && CertificateDer::from_pem_slice(block.text.as_bytes()).is_ok_and(|der| is_pkcs7(&der))
+        {
+            return Err(PemError::Pkcs7 { form: "pem" });
         }
         if block.label == "X509 CERTIFICATE" {
             block.text = block.text.replace(" X509 CERTIFICATE-", " CERTIFICATE-");
@@ -140,7 +172,38 @@ fn wanted_blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
             found.push(block);
         }
     }
-    if found.is_empty() { Err(PemError::Absent { wanted: wanted.name() }) } else { Ok(found) }
+    if found.is_empty() {
+        Err(PemError::Absent { wanted: wanted.name(), found: first_label })
+    } else {
+        Ok(found)
+    }
+}
+
+/// Names the binary formats in which CAs deliver certificates and keys.
+fn binary_format(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
+    // DER begins with a SEQUENCE (X.690, section 8.1.3). Only a key is short enough for a length of one byte, and it
+    // continues with its version. PKCS #12 continues with the version 3 (RFC 7292, section 4).
+    match bytes {
+        [0xfe, 0xed, 0xfe, 0xed, ..] => Some(PemError::Keystore),
+        _ if is_pkcs7(bytes) => Some(PemError::Pkcs7 { form: "der" }),
+        [0x30, 0x80..=0x84, rest @ ..] => {
+            let is_pkcs12 = rest.get(..6).is_some_and(|head| head.windows(3).any(|w| w == [2, 1, 3]));
+            Some(if is_pkcs12 { PemError::Pkcs12 } else { wanted.der() })
+        }
+        [0x30, _, 2, 1, ..] => Some(wanted.der()),
+        _ => None,
+    }
+}
+
+fn is_pkcs7(der: &[u8]) -> bool {
+    // The tag and the length of the SEQUENCE take two to six bytes.
+    der.starts_with(&[0x30])
+        && (2..=6).any(|at| der.get(at..).is_some_and(|rest| rest.starts_with(&SIGNED_DATA)))
+}
+
+/// Whether the text is PEM that was encoded once more, as in a Kubernetes secret, or DER in base64.
+fn is_bare_base64(text: &str) -> bool {
+    ["LS0tLS1CRUdJTi", "MII", "MIG", "MHc"].iter().any(|start| text.trim_start().starts_with(start))
 }
 
 /// The text of a file in UTF-8, or in UTF-16 with a byte order mark, as Windows also saves it. The two characters `\n`,

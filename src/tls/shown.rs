@@ -59,6 +59,32 @@ fn of_one(der: &[u8]) -> Result<Described, ShowError> {
     })
 }
 
+/// A revocation list for people to read.
+#[derive(Clone, Debug)]
+pub struct DescribedList {
+    pub issuer: String,
+    /// The serial numbers of the revoked certificates.
+    pub serials: Vec<String>,
+    pub from: WallMs,
+    /// When it should be replaced. `None` if it does not say.
+    pub until: Option<WallMs>,
+}
+
+/// Describes each revocation list of a PEM file, at least one.
+pub fn describe_lists(pem: &[u8]) -> Result<Vec<DescribedList>, ShowError> {
+    let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
+    let describe = |der: &CertificateRevocationListDer<'_>| {
+        let (_, list) = CertificateRevocationList::from_der(der).map_err(|_| ShowError::Garbled)?;
+        Ok(DescribedList {
+            issuer: list.issuer().to_string(),
+            serials: list.iter_revoked_certificates().map(|one| one.raw_serial_as_string()).collect(),
+            from: wall(list.last_update().timestamp()),
+            until: next_list(der),
+        })
+    };
+    lists.iter().map(describe).collect()
+}
+
 /// A revoked certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Revoked {

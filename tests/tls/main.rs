@@ -4,6 +4,7 @@ mod age;
 #[path = "../common/anybody.rs"]
 mod anybody;
 mod bounds;
+mod chains;
 mod doctor;
 mod forged;
 mod handshake;

@@ -27,6 +27,7 @@ use super::errors::{Attempt, Effect, Failure};
 use super::http::{IDLE_MAX, Network};
 use super::imds::Cidr;
 use super::offload::Offload;
+use super::own_vpc::{ForeignTables, OwnVpc};
 use super::proxy::{Proxy, Reached};
 use super::tables::{PAGE_SIZES, Tables, literal, of_vpc};
 use super::{
@@ -117,6 +118,11 @@ pub struct Ec2 {
     tables: Mutex<Arc<Tables>>,
     /// The VPC of the managed tables, once one has been read.
     vpc: OnceLock<String>,
+    own_vpc: OwnVpc,
+    /// `aws.eni`
+    eni: Option<EniId>,
+    /// False if the caller has supplied what IMDS would tell.
+    may_ask_imds: bool,
     region: Option<String>,
     endpoint: String,
     network: Network,
@@ -158,7 +164,7 @@ impl Ec2 {
         let http = network.ec2_client();
         let for_tables = for_tables.into_builder().http_client(http.clone()).build();
         let ec2 = Self::new(network, &for_tables, config, cluster, member, vips);
-        Ok(Ec2 { own: client(&own, config, http), ..ec2 })
+        Ok(Ec2 { own: client(&own, config, http), may_ask_imds: true, ..ec2 })
     }
 
     /// Uses the region and credentials of `sdk`, and its HTTP client if it has one. Its timeouts and retries are
@@ -192,6 +198,9 @@ impl Ec2 {
             vips: vips.to_vec(),
             tables: Mutex::new(Arc::new(Tables::of(config))),
             vpc: OnceLock::new(),
+            own_vpc: OwnVpc::default(),
+            eni: config.eni.clone(),
+            may_ask_imds: false,
             endpoint: config.endpoint_url.clone().unwrap_or_else(|| format!("the EC2 endpoint of {named}")),
             region,
             network,
@@ -262,7 +271,7 @@ impl Ec2 {
         self.clock.signature_behind()
     }
 
-    /// Reads what the doctor needs to know about the route tables. It also finds tagged tables of other VPCs.
+    /// Reads what the doctor needs to know about the route tables.
     pub async fn survey(&self, stamp: Stamp) -> Result<Vec<TableFacts>, CloudError> {
         let chosen = self.tables_now();
         let found = self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
@@ -275,6 +284,11 @@ impl Ec2 {
         Ok(all)
     }
 
+    /// The tagged tables of other VPCs, as the last [`survey`](Self::survey) or read has found them.
+    pub fn foreign_tables(&self) -> ForeignTables {
+        self.own_vpc.foreign()
+    }
+
     /// The VIPs' routes in those tables of the VPC that vipd does not manage.
     pub async fn unmanaged_routes(&self, stamp: Stamp) -> Result<Vec<UnmanagedRoute>, CloudError> {
         let chosen = self.tables_now();
@@ -282,13 +296,13 @@ impl Ec2 {
             self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
         }
         // Without a managed table there is no VPC to look in.
-        let Some(vpc) = self.vpc.get() else { return Ok(Vec::new()) };
+        let Some(vpc) = self.own_vpc.get().or(self.vpc.get()) else { return Ok(Vec::new()) };
         let found = self.in_time(self.read(&chosen, of_vpc(vpc), stamp)).await?;
         let unmanaged = found.iter().filter(|table| !chosen.has(table));
         Ok(unmanaged.flat_map(|table| routes::unmanaged(table, &self.vips)).collect())
     }
 
-    /// Reads the interface `eni`. `NotFound` if it does not exist in this region and account.
+    /// Reads this member's interface `eni`. `NotFound` if it does not exist in this region and account.
     pub async fn eni_facts(&self, eni: &EniId, stamp: Stamp) -> Result<EniFacts, CloudError> {
         fault!(wait "vpc.eni");
         let call = self.call("DescribeNetworkInterfaces", stamp);
@@ -307,6 +321,7 @@ impl Ec2 {
             let message = format!("no sourceDestCheck for {eni}");
             return Err(CloudError::Garbled { action: call.action, message });
         };
+        self.own_vpc.set(found.vpc_id().unwrap_or_default());
         Ok(EniFacts {
             source_dest_check,
             zone: found.availability_zone().unwrap_or_default().to_owned(),
@@ -407,11 +422,25 @@ impl Ec2 {
     async fn read_by_id_and_tag(&self, tables: &Tables, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
         let reads = tables.filters().into_iter().map(|filter| self.read(tables, filter, stamp));
         let found: Vec<RouteTable> = try_join_all(reads).await?.into_iter().flatten().collect();
+        let found = self.own_vpc.select(found, &tables.listed, Box::pin(self.ask_own_vpc(stamp))).await;
         tables.note_found(&found);
         if let Some(vpc) = found.iter().find_map(RouteTable::vpc_id) {
             self.vpc.get_or_init(|| vpc.to_owned());
         }
         Ok(found)
+    }
+
+    /// Asks EC2 for the VPC of `aws.eni`, and else IMDS. The role need not allow the call to EC2.
+    async fn ask_own_vpc(&self, stamp: Stamp) -> Option<String> {
+        if let Some(eni) = &self.eni
+            && let Ok(facts) = self.eni_facts(eni, stamp).await
+        {
+            return Some(facts.vpc);
+        }
+        if !self.may_ask_imds {
+            return None;
+        }
+        tokio::time::timeout(self.timeout, imds::vpc(None)).await.ok()?.ok()
     }
 
     /// Reads all pages of one filter. If a page is too long or too slow, it starts again with smaller pages.

@@ -131,12 +131,8 @@ const CIDRS: Question = Question {
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     let client = client(endpoint, ENI)?;
     // First ask what only IMDS knows. If it does not answer, the error names the key that is missing.
-    let mac = ask(&client, "/latest/meta-data/mac".to_owned(), ENI).await?;
-    if !is_mac(&mac) {
-        let message = "its MAC address is none".to_owned();
-        return Err(ImdsError::Read { what: ENI.what, key: ENI.key, message });
-    }
-    let of_mac = |leaf: &str| format!("/latest/meta-data/network/interfaces/macs/{mac}/{leaf}");
+    let interface = interface_path(&client).await?;
+    let of_mac = |leaf: &str| format!("{interface}/{leaf}");
     let eni = ask(&client, of_mac("interface-id"), ENI).await?;
     let eni = eni.parse().map_err(|source| ImdsError::Eni { what: ENI.what, key: ENI.key, source })?;
     let region = ask(&client, "/latest/meta-data/placement/region".to_owned(), REGION).await?;
@@ -152,6 +148,22 @@ pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
         source,
     })?;
     Ok(Identity { region, zone, eni, vpc_cidrs })
+}
+
+/// Reads the id of the instance's VPC.
+pub async fn vpc(endpoint: Option<&str>) -> Result<String, ImdsError> {
+    let client = client(endpoint, ENI)?;
+    ask(&client, format!("{}/vpc-id", interface_path(&client).await?), ENI).await
+}
+
+/// Where IMDS describes the instance's primary network interface.
+async fn interface_path(client: &Client) -> Result<String, ImdsError> {
+    let mac = ask(client, "/latest/meta-data/mac".to_owned(), ENI).await?;
+    if !is_mac(&mac) {
+        let message = "its MAC address is none".to_owned();
+        return Err(ImdsError::Read { what: ENI.what, key: ENI.key, message });
+    }
+    Ok(format!("/latest/meta-data/network/interfaces/macs/{mac}"))
 }
 
 /// Whether the text looks like `0e:11:22:33:44:55`. It becomes part of a path, and the SDK panics if that is not a URI.

@@ -42,6 +42,8 @@ mod offload;
 #[cfg(feature = "aws")]
 pub mod own_interface;
 #[cfg(feature = "aws")]
+pub mod own_vpc;
+#[cfg(feature = "aws")]
 pub mod pool;
 #[cfg(feature = "aws")]
 pub mod proxy;

@@ -10,6 +10,7 @@ mod fence;
 mod instance;
 mod listed_and_tagged;
 mod mutated;
+mod other_vpc;
 #[path = "../common/random.rs"]
 mod random;
 mod reads;

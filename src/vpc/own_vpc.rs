@@ -1,0 +1,94 @@
+//! Keeps the tagged tables of other VPCs out of the managed ones.
+//!
+//! A tag finds tables in the whole region, such as those of a staging VPC that was made from the same template. A route
+//! can only lead to an interface of its own VPC. A table that is listed by its id stays managed wherever it is, so that
+//! the mistake is reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use aws_sdk_ec2::types::RouteTable;
+
+use crate::clock;
+use crate::model::{RouteTableId, Time};
+
+/// The pause after neither EC2 nor IMDS has named the VPC. Each attempt delays a read of the routes.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// The VPC of each tagged table that is left alone.
+pub type ForeignTables = BTreeMap<RouteTableId, String>;
+
+/// The VPC of this member's network interface.
+#[derive(Default)]
+pub(super) struct OwnVpc {
+    id: OnceLock<String>,
+    /// When it was last asked for. Locked during the request, so that reads in parallel wait for the answer.
+    asked: tokio::sync::Mutex<Option<Time>>,
+    foreign: Mutex<ForeignTables>,
+}
+
+impl OwnVpc {
+    pub(super) fn get(&self) -> Option<&String> {
+        self.id.get()
+    }
+
+    pub(super) fn set(&self, id: &str) {
+        if !id.is_empty() {
+            self.id.get_or_init(|| id.to_owned());
+        }
+    }
+
+    /// The tables that the last read by tag has left out.
+    pub(super) fn foreign(&self) -> ForeignTables {
+        self.foreign.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Removes the tables of other VPCs from `found`, except the `listed` ones. `ask` names this member's VPC, and runs
+    /// only if the tables are in several. While the VPC is unknown, all tables stay: EC2 refuses a wrong swap, but
+    /// nothing makes up for a missing one.
+    pub(super) async fn select(
+        &self,
+        found: Vec<RouteTable>,
+        listed: &[RouteTableId],
+        ask: impl Future<Output = Option<String>>,
+    ) -> Vec<RouteTable> {
+        let only_tagged = |table: &RouteTable| {
+            table.route_table_id()?.parse::<RouteTableId>().ok().filter(|id| !listed.contains(id))
+        };
+        let vpcs = found.iter().filter_map(RouteTable::vpc_id).collect::<BTreeSet<_>>().len();
+        if vpcs > 1 && found.iter().any(|table| only_tagged(table).is_some()) {
+            self.learn(ask).await;
+        }
+        let Some(own) = self.get() else { return found };
+        let (mut managed, mut foreign) = (Vec::new(), ForeignTables::new());
+        for table in found {
+            match (only_tagged(&table), table.vpc_id()) {
+                (Some(id), Some(vpc)) if vpc != own => drop(foreign.insert(id, vpc.to_owned())),
+                _ => managed.push(table),
+            }
+        }
+        let mut known = self.foreign.lock().unwrap_or_else(PoisonError::into_inner);
+        for (table, vpc) in foreign.iter().filter(|(table, _)| !known.contains_key(table)) {
+            tracing::warn!(%table, %vpc, own_vpc = %own, "a route table of another VPC has the tag: vipd leaves it alone");
+        }
+        *known = foreign;
+        managed
+    }
+
+    async fn learn(&self, ask: impl Future<Output = Option<String>>) {
+        let mut asked = self.asked.lock().await;
+        if self.get().is_some() || asked.is_some_and(|at| clock::now().since(at) < RETRY_PAUSE) {
+            return;
+        }
+        let answer = ask.await;
+        *asked = Some(clock::now());
+        match answer {
+            Some(id) => self.set(&id),
+            None => tracing::warn!(
+                "the route tables are in several VPCs, and this member's VPC is unknown: vipd manages all of them; allow \
+                 ec2:DescribeNetworkInterfaces, or remove the tag from the other VPC's tables"
+            ),
+        }
+    }
+}

@@ -12,6 +12,7 @@ use crate::proto;
 use crate::rpc::status::unmanaged;
 use crate::vpc::CloudError;
 use crate::vpc::ec2::{EniFacts, InstanceEni, TableFacts};
+use crate::vpc::own_vpc::ForeignTables;
 use crate::vpc::proxy::Reached;
 
 const TABLES: &str = "route-tables";
@@ -29,6 +30,8 @@ pub struct Seen {
     pub members: Vec<String>,
     /// The VIPs' routes in other tables of the VPC.
     pub unmanaged: Result<Vec<UnmanagedRoute>, CloudError>,
+    /// The tagged tables of other VPCs.
+    pub foreign: ForeignTables,
     /// `None` if there is no ENI.
     pub interface: Option<Result<EniFacts, CloudError>>,
     /// The interface by which this host answers its clients, where EC2 knows it.
@@ -54,6 +57,7 @@ pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
         Ok(tables) => {
             all.extend(are_there(config, seen, tables));
             all.extend(of_one_vpc(seen, tables));
+            all.extend(seen.foreign.iter().map(foreign));
             all.extend(vip_outside(config, tables));
             all.extend(too_many(config, tables));
             all.extend(advertised(config, seen, tables));
@@ -204,6 +208,16 @@ fn of_one_vpc(seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
         all.push(Finding::ok(check, format!("tables and interface are of {vpc}")));
     }
     all
+}
+
+fn foreign((table, vpc): (&RouteTableId, &String)) -> Finding {
+    Finding::new(
+        Level::Warn,
+        "vpc",
+        format!("{table} has the tag, but belongs to another VPC, {vpc}: vipd leaves it alone"),
+        "a policy that goes by the tag lets this group's role change the routes of that VPC",
+        "give the tables of each VPC their own tag value, and set aws.route_table_tag to it",
+    )
 }
 
 /// By which way EC2 and STS are asked.

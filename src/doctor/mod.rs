@@ -163,6 +163,7 @@ impl Doctor {
             tables,
             members: members.iter().map(|m| m.eni.clone()).collect(),
             unmanaged,
+            foreign: place.cloud.foreign_tables(),
             interface,
             answers_by,
             reached: place.cloud.reached(),

@@ -44,6 +44,7 @@ fn seen(tables: Vec<TableFacts>) -> Seen {
         region: Some("eu-west-1".into()),
         eni: Some("eni-0a".parse().expect("an ENI")),
         tables: Ok(tables),
+        foreign: Default::default(),
         members: vec!["eni-0a".into(), "eni-0b".into()],
         unmanaged: Ok(vec![]),
         interface: Some(Ok(facts)),
@@ -359,6 +360,17 @@ fn an_interface_that_is_attached_to_nothing_is_named() {
     let found = judge(&config(TWO), &Seen { interface: Some(Ok(facts)), ..seen(vec![]) });
     assert!(
         found.iter().any(|f| f.level == Level::Fail && f.finding.contains("attached to no instance")),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn a_tagged_table_of_another_vpc_is_a_warning() {
+    let foreign = [("rtb-0s".parse().expect("an id"), "vpc-0stage".to_owned())].into();
+    let found = judge(&config(TWO), &Seen { foreign, ..seen(two()) });
+    assert_eq!(one(&found).level, Level::Warn);
+    assert!(
+        one(&found).finding.contains("rtb-0s has the tag, but belongs to another VPC, vpc-0stage"),
         "{found:?}"
     );
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Config;
+use super::{Config, region_of_zone};
 
 /// EC2's burst of mutating calls, per account, region and action (EC2 API throttling page).
 const EC2_BURST: usize = 50;
@@ -19,6 +19,14 @@ impl Config {
         }
         if self.tls.insecure {
             all.push("tls.insecure: whoever reaches the peer port can vote, and nothing is encrypted; set tls.ca, tls.cert and tls.key".to_owned());
+        }
+        // Without aws.endpoint_url this is refused. A private endpoint may name its regions as it likes.
+        if let Some(zone) = &self.aws.region
+            && let Some(region) = region_of_zone(zone)
+        {
+            all.push(format!(
+                "aws.region = \"{zone}\" looks like an availability zone, and EC2 refuses calls that are signed for one; write region = \"{region}\""
+            ));
         }
         if self.aws.route_tables.len() * self.vip.addresses.len() > EC2_BURST {
             all.push(format!(

@@ -60,7 +60,8 @@ fn a_zone_is_no_region() {
     }
     // An endpoint of one's own may call it as it likes.
     let own = "region = \"dc-1a\"\nendpoint_url = \"http://10.0.0.2:5000\"";
-    assert!(parse(least_with("[aws]", &format!("[aws]\n{own}"))).is_ok());
+    let warnings = parse(least_with("[aws]", &format!("[aws]\n{own}"))).unwrap().warnings();
+    assert!(warnings.iter().any(|w| w.contains("looks like an availability zone")), "{warnings:?}");
 }
 
 /// A claim is one log entry.

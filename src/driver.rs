@@ -36,6 +36,7 @@ use crate::decide::{
     ANSWERS_FOR, Answer, Change, Effect, Engine, Event, Gate, Now, Peer, Permit, Refusal, RelayPlan, Request,
     RequestId, Requested, RequestedBy, Settings, TransferMode, Tunable, WhilePaused,
 };
+use crate::dns;
 use crate::metrics::Metrics;
 use crate::model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRoute};
 use crate::model::{Incarnation, Member, Name, Vip};
@@ -340,6 +341,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             leader_heard: self.adapters.group.heard(),
             quarantined: self.adapters.group.in_quarantine(),
             not_taken_in: self.adapters.group.refused(),
+            strays: self.adapters.group.strays(),
+            unresolved: dns::failures(),
             now: clock::now(),
             certificate: self.adapters.credentials.as_ref().map(|c| c.lifetime()),
             unmanaged: &self.adapters.unmanaged,

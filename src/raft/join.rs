@@ -100,6 +100,7 @@ pub(super) async fn admit(
     match there {
         Ok((id, member)) if id == newcomer && member == name => {}
         Ok((id, member)) if old.contains(&id) && member == name => {
+            shared.clones.note_namesake(&name, from, clock::now());
             return Err(JoinError::AnotherLives(name, node.peer.clone()));
         }
         Ok(_) | Err(_) => return Err(not_there(name, node.peer.clone(), from)),

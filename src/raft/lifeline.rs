@@ -342,6 +342,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
                 continue;
             }
             changed = changes.changed() => if changed.is_err() { return } else { continue },
+            () = shared.clones.changed.notified() => continue,
             () = runtime::sleep(due.unwrap_or_default().since(clock::now())), if due.is_some() => {}
         }
         let Some(followed) = followed else { continue };
@@ -411,7 +412,8 @@ impl Shared {
         let leader = metrics.current_leader.filter(|l| *l != self.me.0 && metrics.vote.committed)?;
         let (_, node) = metrics.membership_config.nodes().find(|(id, _)| **id == leader)?;
         let term = Term(metrics.vote.leader_id.term);
-        if self.promise().knows_end_of(term) {
+        // A clone's lifeline would hide from the leader that the original's has ended.
+        if self.promise().knows_end_of(term) || self.clones.is_clone() {
             return None;
         }
         Some(Followed { term, leader: Incarnation(leader), node: node.clone() })

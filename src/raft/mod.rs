@@ -15,6 +15,7 @@
 
 mod beat;
 mod change;
+mod clones;
 pub mod codec;
 mod contacts;
 mod deadline;
@@ -48,6 +49,7 @@ use openraft::storage::RaftLogStorage;
 use openraft::{ServerState, SnapshotPolicy, StepDownPolicy};
 use tokio::sync::{Notify, mpsc, watch};
 
+pub use clones::Stray;
 pub use forwarded::{Forwarded, Unanswered, Who};
 pub use lifeline::{End, Held, Lifelines};
 pub use relayed::RelayHandler;
@@ -56,6 +58,7 @@ pub(crate) use reports::REPORT_MAX_BYTES;
 pub use reports::{Heard, Reports, SILENT_AFTER};
 pub use serve::PeerService;
 
+use self::clones::Clones;
 use self::contacts::Contacts;
 use self::form::Found;
 use self::lifeline::Registry;
@@ -132,6 +135,7 @@ pub struct Shared {
     /// Wakes [`Group::watch`] if the view has changed although openraft's state has not.
     review: Notify,
     copies: reverted::Copies,
+    clones: Clones,
     changing: tokio::sync::Mutex<()>,
     forward_handler: OnceLock<ForwardHandler>,
     relay_handler: OnceLock<RelayHandler>,
@@ -265,6 +269,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             applied: applied.clone(),
             review: Notify::new(),
             copies: reverted::Copies::default(),
+            clones: Clones::new(clock::now()),
             changing: tokio::sync::Mutex::default(),
             forward_handler: OnceLock::new(),
             relay_handler: OnceLock::new(),
@@ -498,7 +503,15 @@ impl Group {
 
     /// Why the group has not taken this member in yet; empty if it has.
     pub fn refused(&self) -> String {
+        if self.shared.clones.is_clone() {
+            return self.shared.clone_reason();
+        }
         self.shared.waits.borrow().clone()
+    }
+
+    /// The hosts that speak in a member's name from another address.
+    pub fn strays(&self) -> Vec<Stray> {
+        self.shared.clones.strays(clock::now())
     }
 
     /// Raft's state now.

@@ -72,6 +72,9 @@ impl Network {
         if self.shared.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
+        if self.shared.clones.is_clone() {
+            return Err(unreachable("this host is a clone of a member"));
+        }
         let promise = self.shared.promise();
         let now = clock::now();
         if !rpc.leadership_transfer && !promise.may_ask(now) {

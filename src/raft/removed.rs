@@ -152,11 +152,12 @@ impl Shared {
         self.review.notify_one();
     }
 
-    /// Switches elections on or off. They are off in quarantine (FENCING.md, hole 2), after a removal, and
-    /// while the data directory is an older copy.
+    /// Switches elections on or off. They are off in quarantine (FENCING.md, hole 2), after a removal,
+    /// while the data directory is an older copy, and on a clone.
     pub(super) fn update_elections(&self) {
         let quarantine_ended = !self.quarantine.is_on() || mutant::on(Mutant::QuarantineCampaign);
-        let may = quarantine_ended && self.removed_at().is_none() && !self.is_reverted();
+        let may =
+            quarantine_ended && self.removed_at().is_none() && !self.is_reverted() && !self.clones.is_clone();
         if let Some(raft) = self.raft.get() {
             raft.runtime_config().elect(may);
         }

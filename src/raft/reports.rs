@@ -49,9 +49,14 @@ pub(super) struct TooLong {
 }
 
 fn check(report: &proto::Member) -> Result<(), TooLong> {
-    let lists =
-        [&report.configured_vips, &report.configured_tables, &report.restart_for, &report.healthy_peers];
-    let parts = report.rights.len() + lists.map(Vec::len).iter().sum::<usize>();
+    let lists = [
+        &report.configured_vips,
+        &report.configured_tables,
+        &report.restart_for,
+        &report.healthy_peers,
+        &report.unresolved,
+    ];
+    let parts = report.rights.len() + report.clones.len() + lists.map(Vec::len).iter().sum::<usize>();
     let bytes = report.encoded_len();
     if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }
 }
@@ -82,7 +87,8 @@ fn fitting(mut mine: proto::Member) -> proto::Member {
         *text = truncate(text);
     }
     while check(&mine).is_err()
-        && (mine.rights.pop().is_some()
+        && (mine.unresolved.pop().is_some()
+            || mine.rights.pop().is_some()
             || mine.restart_for.pop().is_some()
             || mine.configured_tables.pop().is_some()
             || mine.configured_vips.pop().is_some())
@@ -136,7 +142,11 @@ impl Reports {
 
     pub(super) fn exchange(&self, theirs: proto::Member) -> Result<proto::Member, TooLong> {
         self.keep(theirs, None)?;
-        Ok(self.mine.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Ok(self.mine())
+    }
+
+    pub(super) fn mine(&self) -> proto::Member {
+        self.mine.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Keeps a member's report. The caller has checked who sent it. `took` is the round trip, if this member asked.
@@ -217,11 +227,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
         fault!(wait "report.send");
         let others = shared.others();
         shared.reports.keep_only(&others);
+        shared.clones.keep_only(&others);
         let membership = shared.included_at();
         let calls = others.into_iter().map(|(id, node)| {
             let shared = Arc::clone(&shared);
             async move {
-                let mut member = shared.reports.mine.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let mut member = shared.reports.mine();
                 if shared.is_reverted() {
                     OLDER_COPY.clone_into(&mut member.not_eligible);
                 }
@@ -229,6 +240,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                     envelope: Some(shared.envelope(id)),
                     member: Some(member),
                     membership,
+                    process: shared.clones.own_process(),
+                    is_clone: shared.clones.is_clone(),
                 };
                 let asked = clock::now();
                 let answer = shared
@@ -237,12 +250,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
                     .await;
                 if let Ok(answer) = &answer {
                     shared.compare_saved(answer.known);
+                    if let Some(ago) = answer.other_answered_ms {
+                        shared.on_other_answered(Duration::from_millis(ago), asked);
+                    }
                 }
                 match answer {
                     Ok(proto::ReportResponse { removed_at: Some(at), .. }) => shared.on_told_removed(at),
-                    Ok(proto::ReportResponse { member: Some(theirs), membership, members, .. })
-                        if theirs.name == node.name =>
-                    {
+                    Ok(proto::ReportResponse {
+                        member: Some(theirs), membership, members, process, ..
+                    }) if theirs.name == node.name => {
+                        shared.clones.note_answer(id, process, asked);
                         shared.keep_roster(id, membership, &members);
                         if let Err(error) = shared.reports.keep(theirs, Some(clock::now().since(asked))) {
                             shared.refusals.log(&node.name, format_args!("its report is refused: {error}"));

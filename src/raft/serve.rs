@@ -1,7 +1,7 @@
 //! The peer port, which answers the other members. Sender and receiver of a message are checked before Raft sees it
 //! (FENCING.md, hole 9). A member in quarantine votes for nobody (hole 2).
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,6 +51,11 @@ fn open<T>(request: Request<T>) -> Result<(Principal, T), Status> {
     let principal = request.extensions().get::<Principal>().cloned();
     let principal = principal.ok_or_else(|| Status::unauthenticated("the sender is not known"))?;
     Ok((principal, request.into_inner()))
+}
+
+/// The address from which a request comes.
+fn source<T>(request: &Request<T>) -> Option<IpAddr> {
+    request.extensions().get::<SocketAddr>().map(|address| address.ip().to_canonical())
 }
 
 impl Shared {
@@ -127,6 +132,7 @@ impl Shared {
     ) -> Result<&Raft, Status> {
         let from = self.is_meant(envelope)?;
         self.is_sender(principal, from)?;
+        self.on_called();
         if let Some(envelope) = envelope {
             self.hear_saved(from, envelope.saved);
             self.compare_saved(envelope.known);
@@ -244,7 +250,7 @@ impl Peer for PeerService {
     }
 
     async fn join(&self, request: Request<proto::JoinRequest>) -> Answer<proto::JoinResponse> {
-        let from = request.extensions().get::<SocketAddr>().map(SocketAddr::ip);
+        let from = source(&request);
         let (principal, request) = open(request)?;
         self.0.is_named(&principal, &request.member)?;
         fault!(wait "serve.join", error(e) => return Err(internal(e)));
@@ -356,9 +362,10 @@ impl Peer for PeerService {
     }
 
     async fn report(&self, request: Request<proto::ReportRequest>) -> Answer<proto::ReportResponse> {
+        let source = source(&request);
         let (principal, request) = open(request)?;
         let from = self.0.is_meant(request.envelope.as_ref())?;
-        let member = request.member.ok_or_else(|| garbled("no report in it"))?;
+        let member = request.member.clone().ok_or_else(|| garbled("no report in it"))?;
         self.0.is_named(&principal, &member.name)?;
         // A removed member may no longer be in any file or membership. It learns of its removal, and nothing else.
         if let Some(at) = self.0.removal_of(from, request.membership) {
@@ -366,18 +373,29 @@ impl Peer for PeerService {
             return Ok(Response::new(told));
         }
         self.admit(&principal, request.envelope.as_ref())?;
-        if self.0.nodes().get(&from).is_none_or(|node| node.name != member.name) {
+        let Some(node) = self.0.node(from).filter(|node| node.name == member.name) else {
             return Err(refused(format!("{from} is not {} in this group", member.name)));
-        }
+        };
         fault!(wait "serve.report", error(e) => return Err(internal(e)));
-        let mine = self.0.reports.exchange(member).map_err(|error| {
-            self.0.refusals.log(&principal, format_args!("refused: {error}"));
-            Status::invalid_argument(error.to_string())
-        })?;
+        let (clones, now) = (&self.0.clones, clock::now());
+        let mine = if clones.accepts((from, &node), &request, source, now) {
+            self.0.reports.exchange(member).map_err(|error| {
+                self.0.refusals.log(&principal, format_args!("refused: {error}"));
+                Status::invalid_argument(error.to_string())
+            })?
+        } else {
+            self.0.reports.mine()
+        };
         let (membership, members) = self.0.roster();
-        let known = self.0.saved_count(from);
-        let answer =
-            proto::ReportResponse { member: Some(mine), membership, members, known, ..Default::default() };
+        let answer = proto::ReportResponse {
+            member: Some(mine),
+            removed_at: None,
+            membership,
+            members,
+            known: self.0.saved_count(from),
+            process: clones.own_process(),
+            other_answered_ms: clones.other_answered(from, request.process, now).map(super::ms),
+        };
         Ok(Response::new(answer))
     }
 

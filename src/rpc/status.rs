@@ -1,6 +1,7 @@
 //! The state of the group as operators see it.
 
 pub mod clients;
+mod hosts;
 mod outage;
 mod problems;
 pub mod relay;
@@ -16,13 +17,14 @@ use self::problems::{expiry, held, lingers, names_a_command, of_its_file};
 use crate::clock;
 use crate::config::Config;
 use crate::decide::{Engine, Permission, Role, Waits};
+use crate::dns::Unresolved;
 use crate::ledger::{Move, Phases};
 use crate::model::route::UnmanagedRoute;
 use crate::model::{
     Disk, EniId, Health, Incarnation, Member, Name, Observed, RouteKey, RouteTableId, Time, WallMs, cut,
 };
 use crate::proto;
-use crate::raft::{Heard, SILENT_AFTER};
+use crate::raft::{Heard, SILENT_AFTER, Stray};
 use crate::tls::Lifetime;
 
 pub mod unmanaged;
@@ -49,6 +51,10 @@ pub struct View<'a> {
     pub quarantined: bool,
     /// Why the group has not taken this member in; empty where it has.
     pub not_taken_in: String,
+    /// The hosts that speak in a member's name from another address.
+    pub strays: Vec<Stray>,
+    /// The names that do not resolve on this host.
+    pub unresolved: Vec<Unresolved>,
     pub now: Time,
     /// The lifetime of this member's certificate. `None` without TLS.
     pub certificate: Option<Lifetime>,
@@ -181,6 +187,8 @@ impl View<'_> {
             disk_pending_ms: Some(millis(d.disk().pending)),
             disk_free_bytes: d.disk().free_bytes,
             leads_without_quorum: self.leads_without_quorum(),
+            clones: self.own_clone_reports(),
+            unresolved: self.unresolved.iter().map(ToString::to_string).collect(),
         }
     }
 
@@ -215,6 +223,7 @@ impl View<'_> {
         }
         problems.extend(self.standing(&members));
         problems.extend(self.problems(&members, &vips));
+        problems.extend(self.clones(&members));
         let quorum = self.has_quorum();
         let claim = d.ledger().claim.as_ref();
         let moving = d.is_handing_over()
@@ -249,6 +258,7 @@ impl View<'_> {
         }
         let mut warnings: Vec<_> = d.size_warning().map(str::to_owned).into_iter().collect();
         warnings.extend(members.iter().filter_map(lingers));
+        warnings.extend(members.iter().flat_map(|m| self.unresolved_names(m)));
         warnings.extend(relay::lost_connections(&members, d.ledger().owner().map(Name::as_str)));
         proto::Status {
             cluster: self.config.cluster.to_string(),

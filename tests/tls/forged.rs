@@ -129,6 +129,7 @@ async fn fault_65_a_forged_sender_is_refused() {
         envelope: scene.envelope(from),
         member: Some(vipd::proto::Member { name: name.into(), ..Default::default() }),
         membership,
+        ..Default::default()
     };
     // One more membership, so that whoever knows the first and is in neither was removed.
     let (first, second) = (LogId { term: 1, index: 0 }, LogId { term: 1, index: 1 });
@@ -253,7 +254,7 @@ impl Scene {
             }
             "Report" => {
                 let member = Some(vipd::proto::Member { name: name.into(), ..Default::default() });
-                client.report(ReportRequest { envelope, member, membership: 0 }).await.map(drop)
+                client.report(ReportRequest { envelope, member, ..Default::default() }).await.map(drop)
             }
             "Forward" => {
                 let verb = Some(Verb::Order(OrderRequest { order: 1, ..OrderRequest::default() }));

@@ -100,6 +100,11 @@ impl View<'_> {
         if !m.reachable && self.is_outside() {
             return None;
         }
+        if !m.reachable
+            && let Some(problem) = self.wrong_address(m)
+        {
+            return Some(problem);
+        }
         if !m.reachable && self.reports(&m.name) {
             if !m.not_eligible.is_empty() {
                 return Some(may_not_own());
@@ -229,6 +234,7 @@ pub(super) fn names_a_command(problem: &str) -> bool {
         "journalctl ",
         "iostat ",
         "df ",
+        "getent ",
     ]
     .iter()
     .any(|tool| problem.contains(tool))

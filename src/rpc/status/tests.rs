@@ -39,7 +39,7 @@ insecure = true
 /// Whether another member accepts the report.
 fn is_taken(report: &proto::Member) -> bool {
     let (envelope, member) = (Some(proto::Envelope::default()), Some(report.clone()));
-    let message = proto::ReportRequest { envelope, member, membership: 0 }.encode_to_vec();
+    let message = proto::ReportRequest { envelope, member, ..Default::default() }.encode_to_vec();
     matches!(peer(&[&[13], &message[..]].concat()), Some(Said::Report(_)))
 }
 
@@ -168,6 +168,8 @@ impl Scene {
             leader_heard: None,
             quarantined: false,
             not_taken_in: String::new(),
+            strays: Vec::new(),
+            unresolved: Vec::new(),
             now: self.now,
             certificate: None,
             unmanaged: &self.unmanaged,
@@ -440,4 +442,28 @@ fn a_certificate_is_a_problem_by_the_share_of_its_lifetime_that_is_left() {
     );
     assert!(said(None, 29 * 24 * HOUR).is_some(), "a member of an earlier version");
     assert_eq!(said(None, 31 * 24 * HOUR), None);
+}
+
+#[test]
+fn a_name_that_does_not_resolve_is_given_as_the_cause() {
+    let mut scene = Scene::new();
+    scene.config.members[1].peer = "az-b.example:7400".to_owned();
+    scene.found();
+    let of_c = "the name proxy.example does not resolve".to_owned();
+    scene.say("az-c", proto::Member { unresolved: vec![of_c], ..Default::default() });
+    let unresolved =
+        vec![Unresolved { name: "az-b.example".into(), cause: "unknown".into(), has_addresses: false }];
+    let proto::Status { problems, warnings, .. } = View { unresolved, ..scene.view() }.status();
+    let cause = "az-a cannot connect to az-b: the name az-b.example does not resolve";
+    assert!(problems.iter().any(|p| p.starts_with(cause)), "{problems:?}");
+    assert!(warnings.iter().any(|w| w.starts_with("on az-c, the name proxy.example")), "{warnings:?}");
+}
+
+#[test]
+fn a_member_at_another_address_is_not_called_a_clone() {
+    let scene = Scene::new();
+    let strays = vec![Stray { member: "az-b".into(), source: "10.0.4.10".parse().ok(), is_clone: false }];
+    let problems = View { strays, ..scene.view() }.status().problems.join("\n");
+    assert!(problems.contains("vipctl member replace az-b --peer 10.0.4.10:1"), "{problems}");
+    assert!(!problems.contains("clone"), "{problems}");
 }

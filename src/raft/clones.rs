@@ -1,0 +1,216 @@
+//! A second host that runs as a member: started from an image or a disk snapshot, with the member's name, key and data
+//! directory.
+//!
+//! The member is the process that answers at the address in the membership. Nobody calls a clone, but the clone calls
+//! the others, so only its requests need to be judged.
+//!
+//! ```text
+//!   az-b  --report-----------------> az-a's address    process 17 answers
+//!   clone --report of process 42---> az-b              is not kept: it comes from an unknown IP address
+//!         <--"another process answered at your address 300 ms ago"
+//!   clone has run for longer than that, so there are two. It stops campaigning, and says so in its reports.
+//! ```
+//!
+//! Only the clone draws that conclusion. To the others, a late message of a process that has exited would look the
+//! same. A process stops being a clone when the group calls it, as after `vipctl member replace`.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::types::Node;
+use super::{SILENT_AFTER, Shared};
+use crate::model::{Incarnation, Time};
+use crate::proto;
+
+/// How long a stray host is named after its last request. That covers the pause of a clone that starts over with an
+/// empty directory (`reverted.rs`), and asks to join 3 s later.
+const STRAY_NAMED_FOR: Duration = Duration::from_secs(6);
+
+/// A host that speaks in a member's name, and is not at that member's address. Its reports are ignored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Stray {
+    pub member: String,
+    /// The source address of its requests.
+    pub source: Option<IpAddr>,
+    /// Whether another host is known to run as that member too. Otherwise the member may have moved.
+    pub is_clone: bool,
+}
+
+/// What this process knows about clones of the others, and whether it is one itself.
+pub(super) struct Clones {
+    /// When this process began, in nanoseconds since the host booted. It also serves as the id of the process.
+    began: Time,
+    is_clone: AtomicBool,
+    /// Wakes the task that holds the lifeline when `is_clone` has changed.
+    pub(super) changed: Notify,
+    hosts: Mutex<Hosts>,
+}
+
+#[derive(Default)]
+struct Hosts {
+    residents: BTreeMap<Incarnation, Resident>,
+    /// By the member's name, each with the time of its last request.
+    strays: BTreeMap<String, (Time, Stray)>,
+}
+
+/// The process that answered last at a member's address.
+#[derive(Clone, Copy)]
+struct Resident {
+    process: u64,
+    /// When the request that it answered was sent.
+    asked: Time,
+    /// The source address of its host's reports. Behind NAT, or with several addresses, it is not the one that is dialled.
+    source: Option<IpAddr>,
+}
+
+impl Clones {
+    pub(super) fn new(began: Time) -> Self {
+        Self { began, is_clone: AtomicBool::new(false), changed: Notify::new(), hosts: Mutex::default() }
+    }
+
+    fn hosts(&self) -> MutexGuard<'_, Hosts> {
+        self.hosts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn own_process(&self) -> u64 {
+        self.began.as_nanos()
+    }
+
+    pub(super) fn is_clone(&self) -> bool {
+        self.is_clone.load(Ordering::Relaxed)
+    }
+
+    /// Notes that `process` has answered a request that was sent to the address of `member` at the time `asked`.
+    pub(super) fn note_answer(&self, member: Incarnation, process: u64, asked: Time) {
+        let mut hosts = self.hosts();
+        let source = hosts.residents.get(&member).and_then(|resident| resident.source);
+        hosts.residents.insert(member, Resident { process, asked, source });
+    }
+
+    /// How long ago a process other than `process` was asked at the address of `member`, and answered.
+    pub(super) fn other_answered(&self, member: Incarnation, process: u64, now: Time) -> Option<Duration> {
+        let resident = *self.hosts().residents.get(&member)?;
+        (resident.process != process).then(|| now.since(resident.asked))
+    }
+
+    /// Whether a report comes from the member's own host. If it does not, its sender is noted as a stray.
+    pub(super) fn accepts(
+        &self,
+        (id, node): (Incarnation, &Node),
+        request: &proto::ReportRequest,
+        source: Option<IpAddr>,
+        now: Time,
+    ) -> bool {
+        let mut hosts = self.hosts();
+        let is_own = match hosts.residents.get_mut(&id) {
+            _ if request.is_clone => false,
+            Some(resident) if resident.process == request.process => {
+                resident.source = source;
+                true
+            }
+            resident => is_successor(resident.copied(), node, request, source, now),
+        };
+        if !is_own {
+            hosts.note(Stray { member: node.name.clone(), source, is_clone: request.is_clone }, now);
+        }
+        is_own
+    }
+
+    /// Notes a host with another data directory that asks to join in the name of a running member.
+    pub(super) fn note_namesake(&self, member: &str, source: Option<IpAddr>, now: Time) {
+        self.hosts().note(Stray { member: member.to_owned(), source, is_clone: true }, now);
+    }
+
+    pub(super) fn strays(&self, now: Time) -> Vec<Stray> {
+        let hosts = self.hosts();
+        let recent = hosts.strays.values().filter(|(at, _)| now.since(*at) < STRAY_NAMED_FOR);
+        recent.map(|(_, stray)| stray.clone()).collect()
+    }
+
+    /// Forgets the members that have left the group.
+    pub(super) fn keep_only(&self, members: &[(Incarnation, Node)]) {
+        self.hosts().residents.retain(|known, _| members.iter().any(|(id, _)| id == known));
+    }
+
+    /// Whether a process that was asked `ago` before the time `sent`, or later, ran beside this one. A predecessor on
+    /// this host had exited before this process began. The factor allows for the other member's clock.
+    fn ran_beside(&self, ago: Duration, sent: Time) -> bool {
+        ago < sent.since(self.began) / 2
+    }
+}
+
+/// Whether a process that has not answered at the member's address yet is taken for the member: it runs on the member's
+/// host, or its file says that the member has moved and the old address is silent.
+fn is_successor(
+    resident: Option<Resident>,
+    node: &Node,
+    request: &proto::ReportRequest,
+    source: Option<IpAddr>,
+    now: Time,
+) -> bool {
+    let Some(source) = source else { return true };
+    let dialled = node.peer.parse::<SocketAddr>().ok().map(|address| address.ip().to_canonical());
+    let known = [dialled, resident.and_then(|resident| resident.source)];
+    if known.contains(&Some(source)) || known == [None, None] {
+        return true;
+    }
+    let has_moved = request.member.as_ref().is_some_and(|own| !own.peer.eq_ignore_ascii_case(&node.peer));
+    has_moved && resident.is_none_or(|resident| now.since(resident.asked) >= SILENT_AFTER)
+}
+
+impl Hosts {
+    fn note(&mut self, stray: Stray, now: Time) {
+        self.strays.retain(|_, (at, _)| now.since(*at) < STRAY_NAMED_FOR);
+        let is_named = self.strays.get(&stray.member).is_some_and(|(_, known)| known.is_clone);
+        if is_named && !stray.is_clone {
+            return;
+        }
+        if stray.is_clone && !is_named {
+            tracing::warn!(
+                member = %stray.member,
+                source = stray.source.map(tracing::field::display),
+                "a second host runs in this member's name, probably a clone: the group ignores it; stop vipd on that host"
+            );
+        }
+        self.strays.insert(stray.member.clone(), (now, stray));
+    }
+}
+
+impl Shared {
+    /// Another member has replied to a report of the time `sent`: another process answered at this member's address.
+    pub(super) fn on_other_answered(&self, ago: Duration, sent: Time) {
+        if self.clones.ran_beside(ago, sent) && !self.clones.is_clone.swap(true, Ordering::Relaxed) {
+            tracing::error!("{}", self.clone_reason());
+            self.clones.changed.notify_one();
+            self.update_elections();
+        }
+    }
+
+    /// The group has called this process, so it is the one at the member's address.
+    pub(super) fn on_called(&self) {
+        if self.clones.is_clone.swap(false, Ordering::Relaxed) {
+            tracing::warn!("the group now reaches this host as {}: it takes part again", self.name);
+            self.clones.changed.notify_one();
+            self.update_elections();
+        }
+    }
+
+    /// Why a clone is not a member, for its log and its `status`.
+    pub(super) fn clone_reason(&self) -> String {
+        let address = self.node(self.me).map(|node| node.peer).unwrap_or_default();
+        format!(
+            "this host is a clone of {0}: another host with the same name and data directory has answered at {address}. \
+             Stop vipd here (systemctl disable --now vipd), or, if that host is gone for good, run vipctl member replace \
+             {0} --peer HOST:PORT on another member",
+            self.name
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

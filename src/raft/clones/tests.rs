@@ -1,0 +1,90 @@
+use super::*;
+
+const MEMBER: Incarnation = Incarnation(1);
+const PEER: &str = "10.0.1.10:7400";
+const HOME: &str = "10.0.1.10";
+const ELSEWHERE: &str = "10.0.4.10";
+
+/// Another member's view of az-a, whose process 17 has just answered at `peer`.
+struct Observer {
+    clones: Clones,
+    node: Node,
+    now: Time,
+}
+
+impl Observer {
+    fn of(peer: &str) -> Self {
+        let node = Node { name: "az-a".into(), peer: peer.into(), ..Node::default() };
+        let observer = Self { clones: Clones::new(Time::default()), node, now: Time::from_millis(60_000) };
+        observer.clones.note_answer(MEMBER, 17, observer.now);
+        observer
+    }
+
+    fn report(&self, process: u64) -> proto::ReportRequest {
+        let member = proto::Member { peer: self.node.peer.clone(), ..Default::default() };
+        proto::ReportRequest { member: Some(member), process, ..Default::default() }
+    }
+
+    fn accepts(&self, request: &proto::ReportRequest, source: &str) -> bool {
+        self.clones.accepts((MEMBER, &self.node), request, source.parse().ok(), self.now)
+    }
+
+    fn names_a_clone(&self) -> bool {
+        self.clones.strays(self.now).iter().any(|stray| stray.is_clone)
+    }
+}
+
+#[test]
+fn reports_from_another_host_are_ignored_even_after_the_member_died() {
+    for peer in [PEER, "az-a.example:7400"] {
+        let mut observer = Observer::of(peer);
+        assert!(observer.accepts(&observer.report(17), HOME));
+        assert!(!observer.accepts(&observer.report(42), ELSEWHERE));
+        observer.now = observer.now + Duration::from_secs(3600);
+        assert!(!observer.accepts(&observer.report(42), ELSEWHERE));
+        assert!(!observer.names_a_clone(), "the member may have moved");
+    }
+}
+
+#[test]
+fn a_clone_behind_the_same_address_is_ignored_and_named_until_it_stops() {
+    let mut observer = Observer::of(PEER);
+    assert!(!observer.accepts(&proto::ReportRequest { is_clone: true, ..observer.report(42) }, HOME));
+    assert!(observer.accepts(&observer.report(17), HOME));
+    assert!(observer.names_a_clone());
+    observer.now = observer.now + STRAY_NAMED_FOR;
+    assert!(!observer.names_a_clone());
+}
+
+#[test]
+fn a_restarted_member_is_accepted_at_once_from_any_of_its_addresses() {
+    let observer = Observer::of(PEER);
+    assert!(observer.accepts(&observer.report(17), "10.0.1.77"));
+    assert!(observer.accepts(&observer.report(18), "10.0.1.77"));
+    assert!(observer.accepts(&observer.report(19), HOME));
+    assert_eq!(observer.clones.strays(observer.now), []);
+}
+
+#[test]
+fn a_moved_member_is_accepted_once_its_old_address_is_silent() {
+    let mut observer = Observer::of(PEER);
+    let member = proto::Member { peer: format!("{ELSEWHERE}:7400"), ..Default::default() };
+    let moved = proto::ReportRequest { member: Some(member), ..observer.report(18) };
+    assert!(!observer.accepts(&moved, ELSEWHERE));
+    observer.now = observer.now + SILENT_AFTER;
+    assert!(observer.accepts(&moved, ELSEWHERE));
+    assert!(!observer.names_a_clone());
+}
+
+#[test]
+fn a_predecessor_does_not_make_a_process_a_clone() {
+    let observer = Observer::of(PEER);
+    let restarted = Clones::new(observer.now + Duration::from_millis(1));
+    for seconds in [1, 10, 100_000] {
+        let sent = observer.now + Duration::from_secs(seconds);
+        let ago = observer.clones.other_answered(MEMBER, restarted.own_process(), sent).unwrap();
+        assert!(!restarted.ran_beside(ago, sent), "after {seconds} s");
+    }
+    assert!(restarted.ran_beside(Duration::from_millis(900), observer.now + Duration::from_secs(2)));
+    assert_eq!(observer.clones.other_answered(MEMBER, 17, observer.now), None);
+}

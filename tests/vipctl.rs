@@ -28,8 +28,12 @@ mod import;
 mod in_service;
 #[path = "vipctl/members.rs"]
 mod members;
+#[path = "vipctl/mistakes.rs"]
+mod mistakes;
 #[path = "vipctl/orders.rs"]
 mod orders;
+#[path = "vipctl/pipes.rs"]
+mod pipes;
 #[path = "vipctl/terminal.rs"]
 mod terminal;
 #[path = "common/verbs.rs"]

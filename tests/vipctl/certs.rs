@@ -169,7 +169,7 @@ async fn what_is_taken_back_stands_in_one_list_that_vipd_takes() {
         assert_eq!(code(output.status), exit, "{word}");
         assert!(json(&output)["error"]["cause"].as_str().unwrap().contains(word), "{word}");
     };
-    refused(&["revoke", &file("ca.pem")], 2, "was issued by").await;
+    refused(&["revoke", &file("ca.pem")], 2, "is a CA's certificate").await;
     refused(&["revoke", &file("none.pem")], 2, "none.pem").await;
     // What the list has may not be lost by a list that cannot be read.
     std::fs::write(dir.join("crl.pem"), "x").unwrap();

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, timeout_at};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response};
+use vipd::dns::{self, Unresolved};
 use vipd::proto::admin_client::AdminClient;
 use vipd::proto::{
     DiagnoseRequest, Diagnosis, History, HistoryRequest, IamPolicies, IamPoliciesRequest, Members,
@@ -42,6 +43,12 @@ struct Target {
     endpoint: Endpoint,
     /// With TLS: this end's credentials, and `host:port`.
     secure: Option<(Arc<Credentials>, String)>,
+}
+
+impl Target {
+    fn dns_failure(&self) -> Option<Unresolved> {
+        dns::failures().into_iter().find(|failure| self.endpoint.uri().host() == Some(&failure.name))
+    }
 }
 
 /// A member that has answered.
@@ -119,7 +126,10 @@ impl Client {
                 Ok(Ok(session)) if is_wanted(&session) => return Ok(session),
                 Ok(Ok(session)) => second_choice = second_choice.or(Some(session)),
                 Ok(Err(cause)) => tried.push(format!("{name}: {cause}")),
-                Err(_) => tried.push(format!("{name}: no answer within {} ms", share.as_millis())),
+                Err(_) => tried.push(match target.dns_failure() {
+                    Some(failure) => format!("{name}: {failure}"),
+                    None => format!("{name}: no answer within {} ms", share.as_millis()),
+                }),
             }
         }
         let cause = format!("no endpoint reached ({})", tried.join("; "));
@@ -128,7 +138,9 @@ impl Client {
 
     fn next_step(&self) -> &'static str {
         let all = |scheme| self.targets.iter().all(|target| target.name.starts_with(scheme));
-        if all("unix:") {
+        if self.targets.iter().all(|target| target.dns_failure().is_some()) {
+            "check the name and this host's DNS with getent hosts NAME, or give the member's IP address"
+        } else if all("unix:") {
             "on a member's host see systemctl status vipd, and run as a user who may open the \
              socket; elsewhere name a member: --endpoint https://HOST:7401"
         } else if all("https:") {
@@ -317,6 +329,12 @@ fn target(name: &str, global: &Global, shared: &mut Option<Arc<Credentials>>) ->
         let next = "write http://HOST:PORT, https://HOST:PORT or unix:PATH";
         Error::new(Kind::Usage, format!("endpoint {name}: {why}"), next)
     };
+    let mut later_words = name.split(|c: char| c.is_whitespace() || c == ';').skip(1);
+    if later_words.any(|word| ["http://", "https://", "unix:"].iter().any(|scheme| word.starts_with(scheme)))
+    {
+        let next = "separate the endpoints by commas, or repeat --endpoint";
+        return Err(Error::new(Kind::Usage, format!("endpoint {name}: several URLs are given as one"), next));
+    }
     let encrypted = name.strip_prefix("https://");
     if encrypted.is_none() && !name.starts_with("http://") && !name.starts_with("unix:") {
         return Err(wrong("not a URL"));
@@ -339,7 +357,13 @@ fn target(name: &str, global: &Global, shared: &mut Option<Arc<Credentials>>) ->
 
 async fn channel(target: &Target) -> Result<Channel, String> {
     let connected = match &target.secure {
-        None => target.endpoint.connect().await,
+        None if target.name.starts_with("unix:") => target.endpoint.connect().await,
+        None => {
+            // tonic's own lookup would not say which name fails, nor that it is DNS that hangs.
+            let host = target.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
+            dns::lookup(host).await.map_err(|failure| failure.to_string())?;
+            target.endpoint.connect().await
+        }
         Some((credentials, address)) => {
             let (credentials, address) = (Arc::clone(credentials), address.clone());
             let connect = tower::service_fn(move |_| {

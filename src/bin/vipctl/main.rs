@@ -24,12 +24,14 @@ mod member;
 mod new_file;
 mod order;
 mod pause;
+mod reader;
 mod render;
 mod resume;
 mod routes;
 mod status;
 mod transfer_leader;
 mod undrain;
+mod usage;
 mod watch;
 
 use std::path::PathBuf;
@@ -142,7 +144,7 @@ enum Verb {
 fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(wrong) => return wrong_usage(&wrong),
+        Err(wrong) => return wrong_usage(&usage::as_in_help(wrong)),
     };
     let output = cli.global.output;
     // There is one connection at a time, so a second thread would have nothing to do.
@@ -183,7 +185,7 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
         Verb::InService(arguments) => in_service::run(&client()?, output, &arguments).await,
         Verb::Member(arguments) => member::run(&client()?, output, arguments).await,
         Verb::Check(arguments) => check::run(&cli.global, arguments).await,
-        Verb::Follow(arguments) => follow::run(&client()?, output, arguments).await,
+        Verb::Follow(arguments) => reader::while_read(follow::run(&client()?, output, arguments)).await,
         Verb::Import(arguments) => import::run(&arguments, output),
         Verb::Completion(arguments) => completion::run(&arguments),
         Verb::Manual(arguments) => manual::run(&arguments),

@@ -12,6 +12,7 @@ use serde::Serialize;
 use vipd::proto::Move;
 
 use crate::error::{Error, Kind};
+use crate::reader;
 
 /// The meaning of a colour.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -192,12 +193,15 @@ pub fn print(text: &str) -> Result<(), Error> {
     print_bytes(paint(text, AutoStream::choice(&out)).as_bytes())
 }
 
-/// Prints to standard output as it is. If the reader has gone (`| head`), the program ends with success.
+/// Prints to standard output as it is. A reader that has gone (`| head`) is not an error.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+            reader::note_gone();
+            Ok(())
+        }
         Err(error) => {
             let cause = format!("cannot write to standard output: {error}");
             Err(Error::new(Kind::Failed, cause, "make room for it, or send it elsewhere"))

@@ -24,6 +24,9 @@ pub struct Arguments {
     /// The new owner of the VIP
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
+    /// A name without --to, as drain takes it. It is parsed only to say what is missing
+    #[arg(value_name = "NAME", hide = true)]
+    bare_name: Option<String>,
     /// How long the route may take to move: 500ms, 10s, 2m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
     wait: Duration,
@@ -36,6 +39,10 @@ pub struct Arguments {
 }
 
 pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+    if let Some(name) = &arguments.bare_name {
+        let cause = format!("unexpected argument '{name}': the new owner is named by --to");
+        return Err(Error::new(Kind::Usage, cause, format!("vipctl transfer-leader --to {name}")));
+    }
     let mut session = client.connect(client.deadline()).await?;
     let request = TransferLeaderRequest {
         to: arguments.to,

@@ -9,6 +9,7 @@ use vipd::proto::Status;
 use crate::Output;
 use crate::client::Client;
 use crate::error::{Error, Kind};
+use crate::reader;
 use crate::render::{self, Tone, clean, dash, tone};
 use crate::status::{self, View};
 
@@ -24,8 +25,12 @@ enum Screen {
     JsonLines,
 }
 
-/// Shows the status until ^C, which counts as success. A lost endpoint is shown and tried again.
+/// Shows the status until ^C, or until nobody reads it. Both count as success. A lost endpoint is shown and tried again.
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+    reader::while_read(watch(client, output)).await
+}
+
+async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let screen = match output {
         Output::Json => Screen::JsonLines,
         Output::Table if render::on_a_terminal() => Screen::Terminal,
@@ -287,6 +292,8 @@ mod tests {
             disk_pending_ms: Some(tick),
             disk_free_bytes: Some(tick),
             leads_without_quorum: false,
+            unresolved: Vec::new(),
+            clones: Vec::new(),
         }
     }
 

@@ -61,8 +61,13 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         };
         let pem = std::fs::read(file).map_err(|e| unfit(format!("it cannot be read: {e}")))?;
         let described = describe(&pem).map_err(|e| unfit(e.to_string()))?;
-        let leaf = described.first().ok_or_else(|| unfit("it is empty".to_owned()))?;
-        if leaf.is_ca || leaf.issuer != ca.subject {
+        let Some(leaf) = described.iter().find(|certificate| !certificate.is_ca) else {
+            let cause =
+                format!("{} is a CA's certificate, which a revocation list cannot revoke", file.display());
+            let next = "make a new CA (vipctl certs init), issue new certificates, and remove the old CA from every tls.ca";
+            return Err(Error::new(Kind::Usage, cause, next));
+        };
+        if leaf.issuer != ca.subject {
             return Err(unfit(format!("it was issued by {}, not by the CA {}", leaf.issuer, ca.subject)));
         }
         named.push(leaf.uris.first().cloned().unwrap_or_else(|| leaf.subject.clone()));

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use vipd::tls::{Described, Identity, Lifetime, describe};
+use vipd::tls::{Described, DescribedList, Identity, Lifetime, describe, describe_lists};
 
 use super::files::days_left;
 use crate::Output;
@@ -19,7 +19,7 @@ Examples:
   vipctl certs show /etc/vipd/*.pem
   vipctl certs show -o json /etc/vipd/az-a.pem | jq -e '.[0].days > 7'")]
 pub struct Arguments {
-    /// PEM files. Each may contain several certificates
+    /// PEM files. Each may contain several certificates, or revocation lists
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 }
@@ -43,12 +43,29 @@ struct Shown {
     is_due: bool,
 }
 
+#[derive(Serialize)]
+struct ShownList {
+    file: PathBuf,
+    issuer: String,
+    /// The serial numbers of the revoked certificates.
+    revoked: Vec<String>,
+    not_before: String,
+    /// When the list should be replaced, if it says so.
+    expires: Option<String>,
+    days: Option<i64>,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Item {
+    Certificate(Shown),
+    List(ShownList),
+}
+
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let mut all = Vec::new();
     for file in &arguments.files {
-        for described in read(file)? {
-            all.push(shown_of(file, described));
-        }
+        all.extend(read(file)?);
     }
     match output {
         Output::Json => render::print(&render::json(&all)?)?,
@@ -57,11 +74,26 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn read(file: &Path) -> Result<Vec<Described>, Error> {
+fn read(file: &Path) -> Result<Vec<Item>, Error> {
     let next = "name a file with certificates in PEM";
     let bytes = std::fs::read(file)
         .map_err(|error| Error::new(Kind::Usage, format!("cannot read {}: {error}", file.display()), next))?;
-    describe(&bytes).map_err(|error| Error::new(Kind::Failed, format!("{} {error}", file.display()), next))
+    match (describe(&bytes), describe_lists(&bytes)) {
+        (Ok(all), _) => Ok(all.into_iter().map(|one| Item::Certificate(shown_of(file, one))).collect()),
+        (Err(_), Ok(lists)) => Ok(lists.into_iter().map(|list| Item::List(shown_list(file, list))).collect()),
+        (Err(error), Err(_)) => Err(Error::new(Kind::Failed, format!("{} {error}", file.display()), next)),
+    }
+}
+
+fn shown_list(file: &Path, list: DescribedList) -> ShownList {
+    ShownList {
+        file: file.to_owned(),
+        issuer: list.issuer,
+        revoked: list.serials,
+        not_before: list.from.rfc3339(),
+        expires: list.until.map(|until| until.rfc3339()),
+        days: list.until.map(days_left),
+    }
 }
 
 fn shown_of(file: &Path, described: Described) -> Shown {
@@ -91,7 +123,7 @@ fn shown_of(file: &Path, described: Described) -> Shown {
     }
 }
 
-fn table(all: &[Shown]) -> String {
+fn table(all: &[Item]) -> String {
     let columns = [
         Column::left("FILE"),
         Column::left("WHO"),
@@ -99,24 +131,40 @@ fn table(all: &[Shown]) -> String {
         Column::left("EXPIRES"),
         Column::right("DAYS"),
     ];
-    let rows = all.iter().map(|c| {
-        let who = match &c.identity {
-            Some(identity) => clean(identity),
-            None if c.ca => format!("the CA of {}", dash(c.cluster.as_deref().unwrap_or_default())),
-            None => tone(Tone::Bad, "nobody of a cluster"),
-        };
-        let left = match c.days {
-            d if d < 0 => Tone::Bad,
-            _ if c.is_due => Tone::Warn,
-            _ => Tone::Good,
-        };
-        vec![
-            clean(&c.file.display().to_string()),
-            who,
-            clean(&c.issuer),
-            clean(&c.expires),
-            tone(left, &c.days.to_string()),
-        ]
+    let rows = all.iter().map(|item| match item {
+        Item::Certificate(certificate) => certificate_row(certificate),
+        Item::List(list) => list_row(list),
     });
     render::table(&columns, rows)
+}
+
+fn list_row(list: &ShownList) -> Vec<String> {
+    let left = |days: i64| tone(if days < 0 { Tone::Warn } else { Tone::Good }, &days.to_string());
+    vec![
+        clean(&list.file.display().to_string()),
+        format!("revocation list, {} revoked", list.revoked.len()),
+        clean(&list.issuer),
+        dash(list.expires.as_deref().unwrap_or_default()),
+        list.days.map_or_else(|| dash(""), left),
+    ]
+}
+
+fn certificate_row(c: &Shown) -> Vec<String> {
+    let who = match &c.identity {
+        Some(identity) => clean(identity),
+        None if c.ca => format!("the CA of {}", dash(c.cluster.as_deref().unwrap_or_default())),
+        None => tone(Tone::Bad, "nobody of a cluster"),
+    };
+    let left = match c.days {
+        d if d < 0 => Tone::Bad,
+        _ if c.is_due => Tone::Warn,
+        _ => Tone::Good,
+    };
+    vec![
+        clean(&c.file.display().to_string()),
+        who,
+        clean(&c.issuer),
+        clean(&c.expires),
+        tone(left, &c.days.to_string()),
+    ]
 }

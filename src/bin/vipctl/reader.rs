@@ -1,0 +1,46 @@
+//! Notices that nobody reads standard output any more, as after `| head -1`.
+//!
+//! A command that ends by itself runs to its end and keeps its exit code, because a script may rely on both. A command
+//! that prints until ^C ends with its reader.
+
+use std::future::pending;
+use std::os::fd::AsFd as _;
+use std::process::ExitCode;
+
+use rustix::fs::FileType;
+use tokio::io::Interest;
+use tokio::net::unix::pipe::Sender;
+use tokio::sync::Notify;
+
+use crate::error::Error;
+
+static WRITE_FAILED: Notify = Notify::const_new();
+
+/// Notes that a write has found the reader gone.
+pub fn note_gone() {
+    WRITE_FAILED.notify_one();
+}
+
+/// Runs `command` until it ends, or until the reader has gone, which counts as success.
+pub async fn while_read(command: impl Future<Output = Result<ExitCode, Error>>) -> Result<ExitCode, Error> {
+    tokio::select! {
+        ended = command => ended,
+        () = WRITE_FAILED.notified() => Ok(ExitCode::SUCCESS),
+        () = pipe_closed() => Ok(ExitCode::SUCCESS),
+    }
+}
+
+/// The kernel reports an error on a pipe as soon as its last reader has closed it (poll(2)). The next write may be days
+/// away.
+async fn pipe_closed() {
+    let out = std::io::stdout();
+    let is_pipe = rustix::fs::fstat(&out).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_fifo());
+    // The checked constructor would make the pipe non-blocking, also for the writes to standard output.
+    if is_pipe
+        && let Ok(pipe) = out.as_fd().try_clone_to_owned().and_then(Sender::from_owned_fd_unchecked)
+        && pipe.ready(Interest::ERROR).await.is_ok()
+    {
+        return;
+    }
+    pending().await
+}

@@ -1,0 +1,51 @@
+//! Common slips get a message with their true cause.
+
+use std::process::Output;
+
+use crate::{code, command, json, text, vipctl};
+
+#[track_caller]
+fn assert_usage_error(output: &Output, words: &str) {
+    assert!(text(&output.stderr).contains(words), "no {words:?} in {output:?}");
+    assert_eq!(code(output.status), 2);
+}
+
+#[tokio::test]
+async fn transfer_leader_with_a_bare_name_points_to_the_option() {
+    let output = vipctl(&["unix:/nonexistent"], &["transfer-leader", "az-b"]).await;
+    assert_usage_error(&output, "next: vipctl transfer-leader --to az-b");
+}
+
+#[tokio::test]
+async fn usage_does_not_demand_options_from_the_environment() {
+    for (arguments, usage) in [
+        (&["drain"][..], "Usage: vipctl drain [OPTIONS] <NAME>"),
+        (&["member", "remove"], "Usage: vipctl member remove [OPTIONS] <NAME>"),
+    ] {
+        let variables = [("VIPCTL_ENDPOINTS", "unix:/nonexistent"), ("VIPCTL_CA", "ca.pem")];
+        assert_usage_error(&command(&[], arguments).envs(variables).output().await.unwrap(), usage);
+    }
+}
+
+#[tokio::test]
+async fn endpoints_without_a_comma_between_them_are_refused() {
+    for endpoints in ["unix:/x unix:/y", "http://127.0.0.1:1;http://127.0.0.1:2"] {
+        assert_usage_error(&vipctl(&[endpoints], &["status"]).await, "separate the endpoints by commas");
+    }
+}
+
+#[tokio::test]
+async fn a_revocation_list_is_shown_and_cannot_revoke_its_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let certs = async |arguments: &[&str]| {
+        command(&[], &["certs"]).args(arguments).current_dir(dir.path()).output().await.unwrap()
+    };
+    for step in [&["init", "--cluster", "edge"][..], &["issue", "member", "az-a"], &["revoke", "az-a.pem"]] {
+        assert_eq!(code(certs(step).await.status), 0, "{step:?}");
+    }
+    assert_usage_error(&certs(&["revoke", "ca.pem"]).await, "ca.pem is a CA's certificate");
+
+    let shown = json(&certs(&["show", "az-a.pem", "crl.pem", "-o", "json"]).await);
+    assert_eq!(shown[1]["revoked"], serde_json::json!([shown[0]["serial"]]), "{shown}");
+    assert!(text(&certs(&["show", "crl.pem"]).await.stdout).contains("revocation list, 1 revoked"));
+}

@@ -37,8 +37,19 @@ pub struct Stray {
     pub member: String,
     /// The source address of its requests.
     pub source: Option<IpAddr>,
-    /// Whether another host is known to run as that member too. Otherwise the member may have moved.
-    pub is_clone: bool,
+    pub kind: StrayKind,
+}
+
+/// What is known about a [`Stray`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StrayKind {
+    /// It has the member's data directory. It may be the member itself, at a new address.
+    Unconfirmed,
+    /// It has the member's data directory, and has run beside the member.
+    Clone,
+    /// It has a data directory of its own, and asks to join while the member runs. It may be an early replacement, or a
+    /// clone that has started over.
+    Namesake,
 }
 
 /// What this process knows about clones of the others, and whether it is one itself.
@@ -116,14 +127,15 @@ impl Clones {
             resident => is_successor(resident.copied(), node, request, source, now),
         };
         if !is_own {
-            hosts.note(Stray { member: node.name.clone(), source, is_clone: request.is_clone }, now);
+            let kind = if request.is_clone { StrayKind::Clone } else { StrayKind::Unconfirmed };
+            hosts.note(Stray { member: node.name.clone(), source, kind }, now);
         }
         is_own
     }
 
     /// Notes a host with another data directory that asks to join in the name of a running member.
     pub(super) fn note_namesake(&self, member: &str, source: Option<IpAddr>, now: Time) {
-        self.hosts().note(Stray { member: member.to_owned(), source, is_clone: true }, now);
+        self.hosts().note(Stray { member: member.to_owned(), source, kind: StrayKind::Namesake }, now);
     }
 
     pub(super) fn strays(&self, now: Time) -> Vec<Stray> {
@@ -166,16 +178,19 @@ fn is_successor(
 impl Hosts {
     fn note(&mut self, stray: Stray, now: Time) {
         self.strays.retain(|_, (at, _)| now.since(*at) < STRAY_NAMED_FOR);
-        let is_named = self.strays.get(&stray.member).is_some_and(|(_, known)| known.is_clone);
-        if is_named && !stray.is_clone {
-            return;
-        }
-        if stray.is_clone && !is_named {
-            tracing::warn!(
-                member = %stray.member,
-                source = stray.source.map(tracing::field::display),
-                "a second host runs in this member's name, probably a clone: the group ignores it; stop vipd on that host"
-            );
+        let known = self.strays.get(&stray.member).map(|(_, known)| known.kind);
+        let (member, source) = (&stray.member, stray.source.map(tracing::field::display));
+        match stray.kind {
+            kind if known == Some(kind) => {}
+            StrayKind::Unconfirmed if known.is_some() => return,
+            StrayKind::Namesake if known == Some(StrayKind::Clone) => return,
+            StrayKind::Unconfirmed => {}
+            StrayKind::Clone => {
+                tracing::warn!(%member, source, "a second host runs as a clone of a member: stop vipd on that host");
+            }
+            StrayKind::Namesake => {
+                tracing::warn!(%member, source, "a second host asks to join in the name of a running member: refused");
+            }
         }
         self.strays.insert(stray.member.clone(), (now, stray));
     }

@@ -49,7 +49,7 @@ use openraft::storage::RaftLogStorage;
 use openraft::{ServerState, SnapshotPolicy, StepDownPolicy};
 use tokio::sync::{Notify, mpsc, watch};
 
-pub use clones::Stray;
+pub use clones::{Stray, StrayKind};
 pub use forwarded::{Forwarded, Unanswered, Who};
 pub use lifeline::{End, Held, Lifelines};
 pub use relayed::RelayHandler;

@@ -56,7 +56,7 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
         &report.healthy_peers,
         &report.unresolved,
     ];
-    let parts = report.rights.len() + report.clones.len() + lists.map(Vec::len).iter().sum::<usize>();
+    let parts = report.rights.len() + report.second_hosts.len() + lists.map(Vec::len).iter().sum::<usize>();
     let bytes = report.encoded_len();
     if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }
 }

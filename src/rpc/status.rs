@@ -187,7 +187,7 @@ impl View<'_> {
             disk_pending_ms: Some(millis(d.disk().pending)),
             disk_free_bytes: d.disk().free_bytes,
             leads_without_quorum: self.leads_without_quorum(),
-            clones: self.own_clone_reports(),
+            second_hosts: self.second_hosts(),
             unresolved: self.unresolved.iter().map(ToString::to_string).collect(),
         }
     }
@@ -250,6 +250,7 @@ impl View<'_> {
         let waiting = d.waits(self.now).map(waiting);
         problems.extend(waiting.iter().map(|w| held(w, &self.config.member)));
         problems.extend(members.iter().flat_map(of_its_file));
+        problems.extend(self.namesakes(&members));
         problems.extend(members.iter().filter_map(|m| self.too_far(m)));
         // These do not make the group degraded: nothing fails before a certificate has expired.
         problems.extend(members.iter().filter_map(expiry));

@@ -53,7 +53,7 @@ fn names_the_clone(status: &Status, member: &str) -> bool {
 
 #[test]
 fn clones_are_named_and_do_not_stand_in_for_a_dead_original() {
-    let lab = lab_with_a_spare_host("clone");
+    let lab = lab_with_a_spare_host("twins");
     let owner = settle(&lab);
     let start_clone_of = |original: &str| {
         take_image(&lab, original);
@@ -94,13 +94,17 @@ fn a_clone_from_an_older_image_is_named_until_it_stops() {
         let log = lab.vipd_log(CLONE);
         holds(log.contains("two members cannot have the same name"), || log.clone())
     });
-    lab.says(&owner, "the clone is named", |s| names_the_clone(s, original));
+    let named = format!("a second host at {CLONE_IP} asks to join as {original}");
+    lab.says(&owner, "the clone is named", |s| s.problems.iter().any(|p| p.starts_with(&named)));
 
     lab.ok(&["stop", CLONE, "--only", "vipd"]);
     until("the group is steady again, with the original", 2 * BOUND, || {
         let status = lab.status(&owner)?;
-        holds(status.state == "steady" && status.member(original).incarnation == before, || {
-            format!("{status:?}")
-        })
+        holds(
+            status.state == "steady"
+                && status.problems.is_empty()
+                && status.member(original).incarnation == before,
+            || format!("{status:?}"),
+        )
     });
 }

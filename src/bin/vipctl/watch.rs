@@ -293,7 +293,7 @@ mod tests {
             disk_free_bytes: Some(tick),
             leads_without_quorum: false,
             unresolved: Vec::new(),
-            clones: Vec::new(),
+            second_hosts: Vec::new(),
         }
     }
 

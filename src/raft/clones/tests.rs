@@ -30,7 +30,7 @@ impl Observer {
     }
 
     fn names_a_clone(&self) -> bool {
-        self.clones.strays(self.now).iter().any(|stray| stray.is_clone)
+        self.clones.strays(self.now).iter().any(|stray| stray.kind == StrayKind::Clone)
     }
 }
 

@@ -7,35 +7,60 @@ use super::View;
 use super::problems::open_port;
 use crate::model::truncate;
 use crate::proto;
-use crate::raft::Stray;
+use crate::raft::{Stray, StrayKind};
 
 /// How many unresolved names of one member are shown. A group has few members, and AWS adds three names.
 const UNRESOLVED_MAX: usize = 8;
 
 impl View<'_> {
-    /// The clones that call this member, for its report.
-    pub(super) fn own_clone_reports(&self) -> Vec<proto::SecondHost> {
+    /// The second hosts that call this member, for its report.
+    pub(super) fn second_hosts(&self) -> Vec<proto::SecondHost> {
         let report = |stray: &Stray| proto::SecondHost {
             member: stray.member.clone(),
             source: stray.source.map(|ip| ip.to_string()).unwrap_or_default(),
+            is_clone: stray.kind == StrayKind::Clone,
         };
-        self.strays.iter().filter(|stray| stray.is_clone).map(report).collect()
+        self.strays.iter().filter(|stray| stray.kind != StrayKind::Unconfirmed).map(report).collect()
     }
 
-    /// One problem for each member in whose name a second host runs. A clone does not call its original, so the reports
-    /// of all members count.
+    /// One problem for each member that has a clone.
     pub(super) fn clones(&self, members: &[proto::Member]) -> Vec<String> {
-        let reported = || members.iter().filter(|m| self.reports(&m.name)).flat_map(|m| &m.clones);
-        let problem = |member: &proto::Member| {
-            let clone = reported().find(|clone| clone.member == member.name)?;
-            let source = clone.source.parse::<IpAddr>().map(|ip| format!(" at {ip}")).unwrap_or_default();
+        let problem = |m: &proto::Member| {
+            let clone = self.second_hosts_of(m, members).find(|host| host.is_clone)?;
             Some(format!(
-                "a second host{source} runs as {0}, probably a clone from an image or a snapshot: the group ignores it, \
-                 and knows {0} at {1}; run systemctl disable --now vipd on the second host",
-                member.name, member.peer
+                "{0} runs as {1}, a clone from an image or a snapshot: the group ignores it, and knows {1} at {2}; run \
+                 systemctl disable --now vipd on the second host",
+                in_words(clone),
+                m.name,
+                m.peer
             ))
         };
         members.iter().filter_map(problem).collect()
+    }
+
+    /// One line for each member in whose name another host asks to join. That host has no vote, so it does no harm.
+    pub(super) fn namesakes(&self, members: &[proto::Member]) -> Vec<String> {
+        let problem = |m: &proto::Member| {
+            let namesake = self.second_hosts_of(m, members).find(|host| !host.is_clone)?;
+            Some(format!(
+                "{0} asks to join as {1}, which is running at {2}: the group refuses it. Stop vipd on the second host, \
+                 or, if it is to replace {1}, stop the old one and run vipctl member replace {1} --peer HOST:PORT",
+                in_words(namesake),
+                m.name,
+                m.peer
+            ))
+        };
+        members.iter().filter_map(problem).collect()
+    }
+
+    /// A second host does not call its original, so the reports of all members count.
+    fn second_hosts_of<'m>(
+        &self,
+        original: &proto::Member,
+        members: &'m [proto::Member],
+    ) -> impl Iterator<Item = &'m proto::SecondHost> {
+        let current = members.iter().filter(|m| self.reports(&m.name));
+        current.flat_map(|m| &m.second_hosts).filter(|host| host.member == original.name)
     }
 
     /// Says that the address of an unreachable member is the cause, if it is.
@@ -55,7 +80,10 @@ impl View<'_> {
                 )
             });
         }
-        let stray = self.strays.iter().find(|stray| stray.member == m.name && !stray.is_clone)?;
+        let stray = self
+            .strays
+            .iter()
+            .find(|stray| stray.member == m.name && stray.kind == StrayKind::Unconfirmed)?;
         let source = stray.source.filter(|_| !self.reports(&m.name))?;
         Some(format!(
             "{0} does not answer at {1}, and reports in its name come from {source}. If {0} has moved there: vipctl member \
@@ -75,5 +103,12 @@ impl View<'_> {
         };
         let current = m.unresolved.iter().filter(|_| self.reports(&m.name));
         current.take(UNRESOLVED_MAX).map(warning).collect()
+    }
+}
+
+fn in_words(host: &proto::SecondHost) -> String {
+    match host.source.parse::<IpAddr>() {
+        Ok(source) => format!("a second host at {source}"),
+        Err(_) => "a second host".to_owned(),
     }
 }

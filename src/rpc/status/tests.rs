@@ -462,7 +462,11 @@ fn a_name_that_does_not_resolve_is_given_as_the_cause() {
 #[test]
 fn a_member_at_another_address_is_not_called_a_clone() {
     let scene = Scene::new();
-    let strays = vec![Stray { member: "az-b".into(), source: "10.0.4.10".parse().ok(), is_clone: false }];
+    let strays = vec![Stray {
+        member: "az-b".into(),
+        source: "10.0.4.10".parse().ok(),
+        kind: crate::raft::StrayKind::Unconfirmed,
+    }];
     let problems = View { strays, ..scene.view() }.status().problems.join("\n");
     assert!(problems.contains("vipctl member replace az-b --peer 10.0.4.10:1"), "{problems}");
     assert!(!problems.contains("clone"), "{problems}");

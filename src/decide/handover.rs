@@ -10,8 +10,8 @@ use super::elections::transfer_delay;
 use super::leaving::Departure;
 use super::owning::Owning;
 use super::{
-    Answer, Effect, Engine, Notice, Now, PROPOSAL_WAIT, RaftView, Refusal, Request, RequestId, RequestedBy,
-    Stage, WhilePaused,
+    Answer, Effect, Engine, Notice, Now, RaftView, Refusal, Request, RequestId, RequestedBy, Stage,
+    WhilePaused,
 };
 use crate::ledger::{Command, Kind};
 use crate::model::{DiskProblem, Epoch, Incarnation, Name, Term, Time, WallMs};
@@ -235,7 +235,7 @@ impl Engine {
         };
         let known = self.ledger.handover.as_ref().is_some_and(|x| h.is_record(x.term, &x.to, x.at));
         if !known {
-            return if now.time.since(recorded) >= PROPOSAL_WAIT {
+            return if now.time.since(recorded) >= self.commit_wait() {
                 self.call_off(now, *h, "no quorum committed the handover", out)
             } else {
                 Stage::HandingOver(h)

@@ -145,9 +145,6 @@ enum Stage {
     },
 }
 
-/// How long a proposal may take before it is repeated.
-const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
-
 impl Engine {
     pub fn new(settings: Settings, now: Now) -> Self {
         Self {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
 use super::unconfirmed::{Progress, Unconfirmed};
-use super::{Effect, Engine, Notice, Now, PROPOSAL_WAIT, Stage};
+use super::{Effect, Engine, Notice, Now, Stage};
 use crate::ledger::{Claim, Command, Kind, Phases, REQUEST_IDS_KEPT};
 use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, Verb, create_command};
 use crate::model::{EniId, Epoch, Name, Observed, RouteKey, Term, Time, WallMs};
@@ -236,8 +236,8 @@ impl Owning {
     }
 
     /// Drops an intent that neither failed nor was applied. The next read proposes it again.
-    pub(super) fn drop_lost_intent(&mut self, now: Now) {
-        self.proposed.take_if(|_| now.time.since(self.proposed_at) >= PROPOSAL_WAIT);
+    pub(super) fn drop_lost_intent(&mut self, now: Now, commit_wait: Duration) {
+        self.proposed.take_if(|_| now.time.since(self.proposed_at) >= commit_wait);
     }
 
     /// Whether the pause before the next write of `route` ends soon, within `margin`.

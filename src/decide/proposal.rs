@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use super::{Effect, PROPOSAL_WAIT};
+use super::{Effect, Engine};
 use crate::ledger::Command;
-use crate::model::Time;
+use crate::model::{DiskProblem, Time};
+
+/// How long a proposal may take before it is repeated.
+const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
 
 /// How long to wait after the first refusal. A new leader's log accepts nothing until its first append is acknowledged,
 /// which takes a round trip.
@@ -48,5 +51,18 @@ impl Proposal {
             self.not_before = now + self.pause;
             self.pause = (self.pause * 2).min(LONGEST_PAUSE);
         }
+    }
+}
+
+impl Engine {
+    /// How long an entry may take to be committed before its purpose is given up. On a slow disk it waits for the syncs of
+    /// earlier entries too, and each attempt that is given up too early would delay the next one.
+    pub(super) fn commit_wait(&self) -> Duration {
+        let disks = self.peers.values().filter(|peer| peer.reachable).map(|peer| peer.disk);
+        let syncs = disks.chain([self.disk.problem()]).filter_map(|disk| match disk? {
+            DiskProblem::Slow(sync) => Some(sync),
+            DiskProblem::Full(_) | DiskProblem::Stalled(_) => None,
+        });
+        PROPOSAL_WAIT + syncs.max().unwrap_or_default().min(PROPOSAL_WAIT) * 3
     }
 }

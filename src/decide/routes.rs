@@ -261,8 +261,9 @@ impl Engine {
     }
 
     pub(super) fn schedule_read(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let commit_wait = self.commit_wait();
         if let Stage::Owning(o) = &mut self.stage {
-            o.drop_lost_intent(now);
+            o.drop_lost_intent(now, commit_wait);
         }
         // The adapter ends every read by its deadline, with an error if necessary. If its answer is lost, the next read
         // does not wait for it.

@@ -476,3 +476,14 @@ fn a_member_that_has_just_started_is_expected_as_a_target() {
     w.peer("c", |peer| peer.quarantined = true);
     assert!(w.engine.expects_candidate());
 }
+
+#[test]
+fn a_handover_waits_for_its_entry_on_slow_disks() {
+    let mut w = World::steady();
+    w.peer("b", |p| p.disk = Some(crate::model::DiskProblem::Slow(ms(550))));
+    w.hands.apply = false;
+    w.ask(1, Some("b"), TransferMode::Do);
+    w.run(ms(1_700));
+    w.apply_all();
+    assert_eq!(w.transfers(), [B]);
+}

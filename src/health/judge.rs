@@ -162,7 +162,8 @@ impl Judge {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Verdict {
     pub health: Health,
-    /// Whether "unhealthy" only means that a side channel did not answer. Then another check that passes counts more.
+    /// Whether the verdict proves little: a side channel has not answered, or only the kernel has. A weak failure does not
+    /// count against a check that passes and is not weak.
     pub is_weak: bool,
 }
 
@@ -182,9 +183,10 @@ pub(super) fn combine(verdicts: &[Verdict]) -> Health {
     let mut sick = Vec::new();
     let mut unknown = Vec::new();
     let healthy = verdicts.iter().any(|verdict| verdict.health == Health::Healthy);
+    let is_proven = verdicts.iter().any(|verdict| verdict.health == Health::Healthy && !verdict.is_weak);
     for verdict in verdicts {
         match &verdict.health {
-            Health::Unhealthy(why) if verdict.is_weak && healthy => unknown.push(why.as_str()),
+            Health::Unhealthy(why) if verdict.is_weak && is_proven => unknown.push(why.as_str()),
             Health::Unhealthy(why) => sick.push(why.as_str()),
             Health::Unknown(why) | Health::Absent(why) => unknown.push(why.as_str()),
             Health::Healthy | Health::NotChecked => {}

@@ -169,8 +169,14 @@ impl Check {
 
     /// `failing` is the time since the check's verdict is unhealthy.
     fn verdict(&self, judge: &Judge, failing: Duration) -> Verdict {
-        let is_weak = matches!(self, Check::Socket(_)) && !judge.is_dead() && failing < BUSY_MAX;
-        Verdict { health: judge.verdict(), is_weak }
+        let health = judge.verdict();
+        let is_weak = match self {
+            Check::Socket(_) => !judge.is_dead() && failing < BUSY_MAX,
+            Check::Http(_) => false,
+            // The kernel accepts connections for a frozen process too.
+            Check::Tcp(_) => !health.is_unhealthy(),
+        };
+        Verdict { health, is_weak }
     }
 }
 

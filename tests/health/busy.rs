@@ -79,3 +79,15 @@ async fn a_bad_status_may_be_shared_and_a_death_is_not() {
     haproxy.kill();
     checkup(&mut checkups, |c| c.health.is_unhealthy() && c.spread.is_zero()).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_open_port_does_not_hide_a_frozen_haproxy() {
+    let haproxy = Haproxy::start(&[]);
+    let tcp = vec![format!("127.0.0.1:{}", haproxy.port)];
+    let mut shown = spawn(&HealthConfig { tcp, ..config(Some(&haproxy.socket()), None) });
+    healthy(&mut shown).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    haproxy.signal(Signal::STOP);
+    // The timeouts take one second. A check that outweighed the socket would add five.
+    assert!(timeout(Duration::from_secs(5), unhealthy(&mut shown)).await.is_ok());
+}

@@ -208,6 +208,7 @@ fn print_manual() -> ExitCode {
     let page = clap_mangen::Man::new(Args::command()).section("8");
     match page.render(&mut std::io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: the manual page cannot be written: {error}");
             ExitCode::FAILURE

@@ -143,9 +143,20 @@ async fn a_tracked_process_is_counted() {
     }
     // The check's user may not signal the process.
     let imported = script("killall -0 sleep", "").await;
-    assert_eq!(imported.report["checks"][0]["script"], "#!/bin/sh\nexec pgrep -x sleep\n");
+    assert_eq!(imported.report["checks"][0]["script"], "#!/usr/bin/env sh\nexec pgrep -x sleep\n");
     let path = put(&imported.dir, "check.sh", "killall -0 haproxy || exit 1\n");
     assert!(script(&path, "").await.says(2, "may not signal"));
+}
+
+#[tokio::test]
+async fn a_check_that_is_named_after_its_process_does_not_find_itself() {
+    let imported = tracked("vrrp_track_process", "track_process", "process no-such-name").await;
+    let path = put(&imported.dir, "text", imported.report["checks"][0]["script"].as_str().unwrap());
+    let installed = "install -m 755 \"$0\" no-such-name && ./no-such-name";
+    let ran =
+        Command::new("sh").args(["-c", installed, &path]).current_dir(imported.dir.path()).output().await;
+    assert_eq!(ran.unwrap().status.code(), Some(1));
+    assert!(script("pgrep -f nginx", "").await.says(2, "searches command lines"));
 }
 
 #[tokio::test]
@@ -160,7 +171,7 @@ async fn the_printed_commands_install_a_check_for_each_group() {
     let pasted = Command::new("sh").args(["-ec", &commands]).current_dir(&root).output().await.unwrap();
     assert_eq!(text(&pasted.stdout), "enable --now vipd-check@a_my_db\nenable --now vipd-check@b_my_db\n");
     let read = |path: &str| std::fs::read_to_string(dir.path().join(path)).unwrap();
-    assert_eq!(read("etc/vipd/checks/b_my_db"), "#!/bin/sh\nexec /bin/db '$1 `a`'\n");
+    assert_eq!(read("etc/vipd/checks/b_my_db"), "#!/usr/bin/env sh\nexec /bin/db '$1 `a`'\n");
     let drop_in = read("etc/systemd/system/vipd-check@b_my_db.service.d/group.conf");
     assert!(drop_in.contains("VIPCTL_ENDPOINTS=unix:/run/vipd-b/admin.sock"), "{drop_in}");
     assert_eq!(checked(&filled_in(&read("b/vipd.toml"))).unwrap().health.checks[0].name, "b_my_db");

@@ -197,6 +197,11 @@ impl<'a> Converter<'a> {
         let command = if tracked.is_reversed { format!("! {command}") } else { format!("exec {command}") };
         let user = tracked.block.all(&["user"]).pop().map_or(self.context.script_user(), |user| user.word(1));
         self.external(tracked, line, command, timings, &format!(", no longer as {user}{note}"))?;
+        if searches_command_lines(text) {
+            let why = "it searches command lines, and that of vipctl check contains the check's name: make sure that the \
+                       check fails while the process is stopped";
+            self.account.remark(line, line.shown(), why);
+        }
         if !matches!(probe, Probe::Signal(_)) {
             for effect in Scripts::read(line, &words).effects(self.context.vips) {
                 self.account.remark(line, format!("script {}", effect.summary()), &effect.advice());
@@ -326,6 +331,14 @@ impl<'a> Converter<'a> {
         let numbered = (2..).map(|n| format!("{name}-{n}"));
         std::iter::once(name.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
     }
+}
+
+/// Whether `command` runs `pgrep -f`, or pipes the output of `ps`.
+fn searches_command_lines(command: &str) -> bool {
+    let words: Vec<&str> = command.split([' ', '/', '\'', '"', '|']).collect();
+    let is_full = |word: &&str| word.starts_with('-') && word.contains('f');
+    (words.contains(&"pgrep") && words.iter().any(is_full))
+        || (words.contains(&"ps") && command.contains('|'))
 }
 
 /// Returns a command as a shell has to read it, and a sentence for the report if the user should know why.

@@ -79,7 +79,8 @@ impl Report {
             name: name.clone(),
             group: group.name.clone(),
             path: format!("/etc/vipd/checks/{name}"),
-            script: format!("#!/bin/sh\n{command}\n"),
+            // With `#!/bin/sh` the process would have the check's name, and `pgrep` might find it.
+            script: format!("#!/usr/bin/env sh\n{command}\n"),
             unit: format!("vipd-check@{name}"),
             drop_in: drop_in.clone(),
         }));

@@ -34,6 +34,8 @@ async fn only_a_command_that_does_the_same_becomes_a_built_in_check() {
     for (command, expected) in [
         ("pidof haproxy", Became::Socket),
         ("/usr/bin/killall -0 haproxy", Became::Socket),
+        ("/bin/kill -0 `cat /var/run/haproxy.pid`", Became::Socket),
+        ("sh -c 'kill -0 $(cat /run/haproxy/haproxy.pid)'", Became::Socket),
         ("/usr/bin/systemctl is-active --quiet haproxy", Became::Socket),
         ("/usr/bin/curl -fsS -o /dev/null 'http://127.0.0.1/up'", http()),
         ("curl --fail -m2 http://127.0.0.1/up >/dev/null 2>&1", http()),
@@ -146,6 +148,60 @@ async fn a_tracked_process_is_counted() {
     assert_eq!(imported.report["checks"][0]["script"], "#!/usr/bin/env sh\nexec pgrep -x sleep\n");
     let path = put(&imported.dir, "check.sh", "killall -0 haproxy || exit 1\n");
     assert!(script(&path, "").await.says(2, "may not signal"));
+}
+
+#[tokio::test]
+async fn a_check_that_sends_signal_0_has_to_be_edited() {
+    for (command, is_marked) in [
+        ("killall -0 nginx || exit 1", true),
+        ("pkill -0 -f nginx", true),
+        ("kill -s 0 $(cat /run/nginx.pid)", true),
+        ("killall -0 nginx", false),
+        ("xargs -0 true", false),
+    ] {
+        let imported = script(command, "").await;
+        let page = filled_in(&imported.pages()[0]);
+        assert_eq!(checked(&page).is_err(), is_marked, "{command}");
+        assert_eq!(imported.report["checks"][0]["script"].as_str().unwrap().contains("FILL IN"), is_marked);
+        checked(&page.replace("user = \"FILL IN\"", "")).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_weight_may_only_mark_the_preferred_host() {
+    assert!(script("test -f /etc/keepalived/MASTER", "weight 50").await.says(3, "remove the check"));
+}
+
+#[tokio::test]
+async fn the_socket_is_said_to_share_slow_timings() {
+    let text = "vrrp_script s {\nscript \"pgrep haproxy\"\n}\n\
+                vrrp_script q {\nscript \"curl -sf http://127.0.0.1/up\"\ninterval 30\n}\n\
+                vrrp_instance A {\ntrack_script {\ns\nq\n}\n}\n";
+    let imported = Imported::from(text).await;
+    assert_eq!(imported.config().health.interval, Duration::from_secs(30));
+    assert!(imported.says(2, "the socket shares them") && !imported.says(2, "with vipd's timings"));
+}
+
+#[tokio::test]
+async fn a_vip_or_a_host_in_a_check_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = put(&dir, "check.sh", "socat - TCP:10.0.2.10:80\n");
+    for (command, finding) in [
+        ("nc -z 10.0.1.10 80", Some("names 10.0.1.10: this is one host's address")),
+        (path.as_str(), Some("names 10.0.2.10: this is one host's address")),
+        ("curl -sf http://192.168.77.10:81/ -H 'Host: x'", Some("names 192.168.77.10: this is a VIP")),
+        ("curl -sf http://[fd00::7]:81/", Some("names fd00::7: this is a VIP")),
+        ("nc -z 10.0.1.100 80", None),
+    ] {
+        let text = format!(
+            "vrrp_script c {{\nscript \"{command}\"\n}}\nvrrp_instance A {{\ntrack_script {{ c }}\n\
+             unicast_src_ip 10.0.1.10\nunicast_peer {{ 10.0.2.10 }}\n\
+             virtual_ipaddress {{\n192.168.77.10\nfd00::7\n}}\n}}\n"
+        );
+        let imported = Imported::from(&text).await;
+        let listed = imported.listed(2);
+        assert!(finding.map_or(listed.is_empty(), |words| imported.says(2, words)), "{command}: {listed:?}");
+    }
 }
 
 #[tokio::test]

@@ -28,6 +28,9 @@ async fn what_a_script_does_besides_moving_the_route_is_named() {
         ("${DIR}/move.sh".to_owned(), Some("runs ${DIR}/move.sh: vipctl cannot read it")),
         ("UNIT=haproxy\nservice $UNIT stop".to_owned(), Some("starts or stops HAProxy")),
         ("/etc/init.d/haproxy $1".to_owned(), Some("starts or stops HAProxy")),
+        ("/usr/sbin/haproxy -f /etc/haproxy/haproxy.cfg -D".to_owned(), Some("starts or stops HAProxy")),
+        ("case $3 in MASTER) sudo haproxy -D -f a.cfg;; esac".to_owned(), Some("starts or stops HAProxy")),
+        ("haproxy -c -f a.cfg; pgrep -f haproxy".to_owned(), None),
         (". /nowhere/more.sh".to_owned(), Some("runs /nowhere/more.sh: vipctl cannot read it")),
     ] {
         let path = put(&dir, "notify", format!("#!/bin/sh\n{script}\n"));
@@ -45,6 +48,7 @@ async fn vipd_replaces_only_the_call_for_its_own_route() {
         let imported = instance(&format!("notify_master \"/usr/bin/{ROUTE} {destination}\"")).await;
         assert_eq!(imported.says(2, "vipd changes the routes of vip.addresses itself"), is_replaced);
         assert_eq!(imported.says(2, "and not this one"), !is_replaced);
+        assert_eq!(imported.says(2, "remove from aws.route_tables"), !is_replaced);
     }
 }
 

@@ -12,7 +12,7 @@ use vipd::config::{CHECK_USER, MAX_CHECKS};
 use super::account::Account;
 use super::blocks::Statement;
 use super::command::{self, in_shell};
-use super::effects::Scripts;
+use super::effects::{Effect, Scripts, addresses_in};
 use super::groups::Context;
 use super::instances::entries;
 use super::probe::{self, Probe, Target};
@@ -32,8 +32,10 @@ const INTERVAL_MS: u64 = 1000;
 /// keepalived's trackers of processes and files cannot time out, so their checks get ample time on a busy host.
 const TRACKER: Timings = Timings { interval_ms: INTERVAL_MS, timeout_ms: 5000, fall: 1, rise: 1 };
 
-const SOCKET: &str = "health.haproxy_socket takes its place, with vipd's timings. It also notices frontends that \
-                      cannot serve, unless you set health.haproxy_serving = false";
+const SOCKET: &str = "health.haproxy_socket takes its place. It also notices frontends that cannot serve, unless you \
+                      set health.haproxy_serving = false. If [health] has the timings of an HTTP or TCP check, the \
+                      socket shares them, and notices a frozen HAProxy only after fall times interval_ms: delete \
+                      them to get vipd's fast defaults";
 const UNPRINTABLE: &str = "it has characters that vipctl cannot print: remove them, and import again";
 
 /// The `[health]` of a group, apart from HAProxy's socket.
@@ -60,6 +62,8 @@ pub struct External {
     /// One printable line for `/bin/sh`.
     pub command: String,
     pub timings: Timings,
+    /// The command cannot pass without privileges, so the user has to rewrite it.
+    pub sends_signal_0: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -152,8 +156,9 @@ impl<'a> Converter<'a> {
         }
         self.account.take(statement, next + usize::from(has_direction));
         if weight != 0 {
-            let why =
-                "vipd has no weights: where keepalived lowered a host's priority, the member is unhealthy";
+            let why = "vipd has no weights: where keepalived lowered a host's priority, the member is unhealthy. If the \
+                       check only marks the preferred host, no other host could take the VIP: remove the check from \
+                       vipd.toml, and use priority";
             self.account.remark(statement, statement.shown(), why);
         }
     }
@@ -190,24 +195,52 @@ impl<'a> Converter<'a> {
             self.account.remark(line, line.words_from(2).join(" "), why);
         }
         let timings = self.timings(tracked.block);
-        if !tracked.is_reversed && self.built_in(&probe, timings)? {
+        let is_built_in = !tracked.is_reversed && self.built_in(&probe, timings)?;
+        let scripts = Scripts::read(line, &words);
+        self.remark_on_addresses(line, &scripts.text());
+        if is_built_in {
             return Ok(());
         }
         let (command, note) = for_shell(&probe, text, &words);
         let command = if tracked.is_reversed { format!("! {command}") } else { format!("exec {command}") };
         let user = tracked.block.all(&["user"]).pop().map_or(self.context.script_user(), |user| user.word(1));
-        self.external(tracked, line, command, timings, &format!(", no longer as {user}{note}"))?;
+        let effects = match probe {
+            Probe::Signal(_) => Vec::new(),
+            _ => scripts.effects(self.context.vips),
+        };
+        let sends_signal_0 = effects.iter().any(|effect| matches!(effect, Effect::Signals));
+        self.external(
+            tracked,
+            line,
+            command,
+            timings,
+            sends_signal_0,
+            &format!(", no longer as {user}{note}"),
+        )?;
         if searches_command_lines(text) {
             let why = "it searches command lines, and that of vipctl check contains the check's name: make sure that the \
                        check fails while the process is stopped";
             self.account.remark(line, line.shown(), why);
         }
-        if !matches!(probe, Probe::Signal(_)) {
-            for effect in Scripts::read(line, &words).effects(self.context.vips) {
-                self.account.remark(line, format!("script {}", effect.summary()), &effect.advice());
-            }
+        for effect in effects {
+            self.account.remark(line, format!("script {}", effect.summary()), &effect.advice());
         }
         Ok(())
+    }
+
+    /// Lists the VIPs and the hosts' addresses in a check's text. They can make a member check another host.
+    fn remark_on_addresses(&mut self, line: &Statement, text: &str) {
+        for ip in addresses_in(text) {
+            let why = if self.context.vips.contains(&ip) {
+                "this is a VIP: a check that connects to it tests the owner, on every member. Use 127.0.0.1"
+            } else if self.context.hosts.contains(&ip) {
+                "this is one host's address: a copy of the check on another host still tests that host. Use \
+                 127.0.0.1, or each host's own address"
+            } else {
+                continue;
+            };
+            self.account.remark(line, format!("{} names {ip}", line.keyword()), why);
+        }
     }
 
     /// Takes a probe over as `health.http` or `health.tcp`, if that keeps its timings.
@@ -248,7 +281,8 @@ impl<'a> Converter<'a> {
             return Err(SOCKET.to_owned());
         }
         let command = trackers::process(block, line, tracked.is_reversed, self.account);
-        self.external(tracked, line, command, TRACKER, ", and looks for the process once a second")
+        self.remark_on_addresses(line, &line.words_from(1).join(" "));
+        self.external(tracked, line, command, TRACKER, false, ", and looks for the process once a second")
     }
 
     fn file(&mut self, tracked: Tracked<'_>) -> Result<(), Refusal> {
@@ -257,7 +291,7 @@ impl<'a> Converter<'a> {
         let note = format!(
             ", and passes while the number in the file {passes}. For maintenance, vipctl drain needs no file"
         );
-        self.external(tracked, line, command, TRACKER, &note)
+        self.external(tracked, line, command, TRACKER, false, &note)
     }
 
     /// Adds an external check, and lists `line` as work for the user. `note` continues the sentence about its user.
@@ -267,6 +301,7 @@ impl<'a> Converter<'a> {
         line: &Statement,
         command: String,
         timings: Timings,
+        sends_signal_0: bool,
         note: &str,
     ) -> Result<(), Refusal> {
         if !command::is_printable(&command) {
@@ -283,7 +318,7 @@ impl<'a> Converter<'a> {
              the unprivileged user {CHECK_USER}{note}"
         );
         self.account.leave_out(line, &why);
-        self.health.external.push(External { name, command, timings });
+        self.health.external.push(External { name, command, timings, sends_signal_0 });
         Ok(())
     }
 

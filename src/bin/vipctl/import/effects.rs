@@ -2,7 +2,7 @@
 //!
 //! The search goes by words, and runs nothing. It knows the names of EC2's calls in the CLI and in the SDKs.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 
 use super::blocks::Statement;
@@ -58,7 +58,8 @@ impl Effect {
             Self::Moves(what) => format!("vipd does not move {what}, only the routes of its VIPs. {KEEP}"),
             Self::OtherRoute(_) => format!(
                 "vipd changes only the routes of vip.addresses, and not this one. If it is the VIP, add it there. \
-                 Otherwise {KEEP}"
+                 Otherwise remove from aws.route_tables each table that the script uses only for this destination, or \
+                 vipd routes the VIP there too. {KEEP}"
             ),
             Self::ControlsHaproxy => KEEP_RUNNING.to_owned(),
             Self::ControlsKeepalived => {
@@ -114,8 +115,12 @@ impl Scripts {
         scripts
     }
 
+    pub fn text(&self) -> String {
+        self.texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n")
+    }
+
     pub fn effects(&self, vips: &[IpAddr]) -> Vec<Effect> {
-        let text = self.texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n");
+        let text = self.text();
         let letters = text.to_ascii_lowercase().replace(['-', '_'], "");
         let calls = |names: &[&str]| names.iter().any(|name| letters.contains(name));
         let moves = MOVES.iter().filter(|(names, _)| calls(names));
@@ -123,11 +128,11 @@ impl Scripts {
         if calls(&["replaceroute", "createroute"]) {
             effects.extend(other_destinations(&text, vips).map(Effect::OtherRoute));
         }
-        effects.extend(controls(&text, "haproxy").then_some(Effect::ControlsHaproxy));
+        let controls_haproxy =
+            controls(&text, "haproxy") || commands(&text).any(|words| runs_haproxy(&words));
+        effects.extend(controls_haproxy.then_some(Effect::ControlsHaproxy));
         effects.extend(controls(&text, "keepalived").then_some(Effect::ControlsKeepalived));
-        effects.extend(
-            ["kill -0", "killall -0"].iter().any(|call| text.contains(call)).then_some(Effect::Signals),
-        );
+        effects.extend(commands(&text).any(|words| sends_signal_0(&words)).then_some(Effect::Signals));
         effects
     }
 
@@ -159,8 +164,7 @@ fn controls(text: &str, service: &str) -> bool {
     let is_in_variable =
         text.split('=').skip(1).any(|value| words_of(value, "._-/").next().is_some_and(is_service));
     text.split(['\n', ';', '|', '&']).any(|command| {
-        let words: Vec<&str> =
-            words_of(command, "._-$/").filter_map(|path| path.rsplit('/').next()).collect();
+        let words = base_names(command);
         let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
         let has_variable = words.iter().any(|word| word.starts_with('$'));
         let is_managed = has(&["systemctl", "service"]) || command.contains("/init.d/");
@@ -170,6 +174,35 @@ fn controls(text: &str, service: &str) -> bool {
             has(&["start", "stop", "restart", "kill", "killall", "pkill"]) || (is_managed && has_variable);
         names_it && acts && !has(&["echo", "logger", "-0", "status", "is-active", "reload"])
     })
+}
+
+/// Tells whether the command starts HAProxy's program itself. With `-c` it only checks the configuration.
+fn runs_haproxy(words: &[&str]) -> bool {
+    const BEFORE_PROGRAM: [&str; 11] =
+        ["if", "then", "else", "do", "exec", "sudo", "nohup", "env", "sh", "bash", "-c"];
+    let call: Vec<&str> = words.iter().copied().skip_while(|word| BEFORE_PROGRAM.contains(word)).collect();
+    call.first() == Some(&"haproxy") && call.contains(&"-f") && !call.contains(&"-c")
+}
+
+fn sends_signal_0(words: &[&str]) -> bool {
+    words.iter().any(|word| ["kill", "killall", "pkill"].contains(word))
+        && words.windows(2).any(|pair| matches!(pair, [_, "-0" | "-s0"] | ["-s" | "-n" | "--signal", "0"]))
+}
+
+/// Returns the words of each simple command in the text.
+fn commands(text: &str) -> impl Iterator<Item = Vec<&str>> {
+    text.split(['\n', ';', '|', '&', '(', ')']).map(base_names)
+}
+
+/// Returns the words of a command, without the directories of its paths.
+fn base_names(command: &str) -> Vec<&str> {
+    words_of(command, "._-$/").filter_map(|path| path.rsplit('/').next()).collect()
+}
+
+/// Returns the IP addresses in a text, also those in a URL or before a port.
+pub fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
+    let words = words_of(text, ".:").flat_map(|word| word.split(':').chain([word]));
+    words.filter_map(|word| word.parse().ok()).collect()
 }
 
 /// Splits a text into words that consist of letters, digits and `signs`.

@@ -58,6 +58,7 @@ pub struct Context<'a> {
     /// The group's instances, followed by its `vrrp_sync_group`.
     pub blocks: &'a [&'a Statement],
     pub vips: &'a [IpAddr],
+    pub hosts: &'a [IpAddr],
 }
 
 impl Context<'_> {
@@ -133,7 +134,7 @@ pub fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) ->
         let vips = instances::vips(instances, &hosts, &of_others, account);
         let mut blocks = instances.clone();
         blocks.extend((head.keyword() == "vrrp_sync_group").then_some(head));
-        let context = Context { file, blocks: &blocks, vips: &vips };
+        let context = Context { file, blocks: &blocks, vips: &vips, hosts: &hosts.seen };
         // All groups of a host share /etc/vipd/checks.
         let (folder, check_prefix) = match parts.len() {
             1 => ("/etc/vipd".to_owned(), String::new()),

@@ -24,7 +24,7 @@ pub struct Hosts {
     /// `own` and its peers. They are sorted, because every host has to list the members in the same order.
     pub all: Vec<IpAddr>,
     /// Also the addresses that other instances of the group name.
-    seen: Vec<IpAddr>,
+    pub seen: Vec<IpAddr>,
 }
 
 impl Hosts {

@@ -50,7 +50,11 @@ pub fn page(group: &Group) -> String {
     table(&mut page, "[aws]", vec![route_tables(group)]);
     table(&mut page, "[health]", health(group));
     for check in &group.health.external {
-        table(&mut page, &format!("[health.checks.{}]", check.name), timings(check.timings));
+        let comment = "FILL IN: the check sends signal 0, which vipd-check may not. Rewrite it with pgrep, and delete \
+                       this line";
+        let mut entries = timings(check.timings);
+        entries.extend(check.sends_signal_0.then(|| entry("user", MARK, comment)));
+        table(&mut page, &format!("[health.checks.{}]", check.name), entries);
     }
     table(&mut page, "[policy]", policy(group));
     let file = |name: &str| format!("{}/{name}", home.folder);
@@ -119,7 +123,9 @@ fn route_tables(group: &Group) -> Entry {
         let comment = "FILL IN: the VPC's route tables, as rtb-0a1b2c3d";
         return Entry("route_tables", list([MARK.to_owned()]), comment.to_owned());
     }
-    let comment = format!("from {}: is the list complete?", one_line(&group.tables.origin));
+    let origin = one_line(&group.tables.origin);
+    let comment =
+        format!("from {origin}: add missing tables, and remove those that it uses only for other routes");
     Entry("route_tables", list(group.tables.ids.iter().cloned()), comment)
 }
 

@@ -80,11 +80,22 @@ fn process(program: &str, arguments: &[&str]) -> Option<Probe> {
         | ("ps", ["-C", "haproxy"])
         | ("systemctl", ["is-active" | "status", "haproxy" | "haproxy.service"])
         | ("service", ["haproxy", "status"]) => Some(Probe::Haproxy),
+        ("kill", ["-0", pid @ ..]) if is_haproxy_pid(&pid.join(" ")) => Some(Probe::Haproxy),
         ("killall", ["-0", name]) | ("pkill", ["-0", "-x", name]) if is_plain(name) => {
             Some(pgrep(&["pgrep", "-x", name]))
         }
         ("pkill", ["-0", name]) if is_plain(name) => Some(pgrep(&["pgrep", name])),
         _ => None,
+    }
+}
+
+/// Tells whether the text substitutes HAProxy's pid file, as `$(cat /run/haproxy.pid)` does.
+fn is_haproxy_pid(text: &str) -> bool {
+    let between = |open: &str, close: &str| text.strip_prefix(open)?.strip_suffix(close);
+    let command = between("$(", ")").or_else(|| between("`", "`")).unwrap_or_default();
+    match command.split_whitespace().collect::<Vec<_>>().as_slice() {
+        [program, path] => system_program(program) == "cat" && path.ends_with("/haproxy.pid"),
+        _ => false,
     }
 }
 

@@ -75,12 +75,11 @@ impl Report {
             let endpoint = format!("VIPCTL_ENDPOINTS=unix:/run/vipd-{name}/admin.sock");
             format!("[Unit]\nBefore=vipd@{name}.service\n[Service]\nEnvironment={endpoint}\n")
         });
-        self.checks.extend(group.health.external.iter().map(|External { name, command, .. }| Check {
+        self.checks.extend(group.health.external.iter().map(|check @ External { name, .. }| Check {
             name: name.clone(),
             group: group.name.clone(),
             path: format!("/etc/vipd/checks/{name}"),
-            // With `#!/bin/sh` the process would have the check's name, and `pgrep` might find it.
-            script: format!("#!/usr/bin/env sh\n{command}\n"),
+            script: script(check),
             unit: format!("vipd-check@{name}"),
             drop_in: drop_in.clone(),
         }));
@@ -124,6 +123,16 @@ impl Report {
         }
         page
     }
+}
+
+fn script(External { command, sends_signal_0, .. }: &External) -> String {
+    let mark = if *sends_signal_0 {
+        "# FILL IN: this sends signal 0, which fails for the user vipd-check. Use pgrep.\n"
+    } else {
+        ""
+    };
+    // With `#!/bin/sh` the process would have the check's name, and `pgrep` might find it.
+    format!("#!/usr/bin/env sh\n{mark}{command}\n")
 }
 
 /// Returns the command that creates a file. It is not indented, because its here-document would not end.

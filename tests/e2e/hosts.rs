@@ -9,8 +9,9 @@ use crate::status::{Status, eni, others};
 const CLONE: &str = "az-d";
 const CLONE_IP: &str = "10.0.4.10";
 
-fn run(command: &mut Command) {
-    assert!(command.status().unwrap().success(), "{command:?}");
+fn run(command: &mut Command) -> Result<(), String> {
+    let output = command.output().unwrap();
+    holds(output.status.success(), || format!("{command:?}: {output:?}"))
 }
 
 /// Three members, and a fourth host on which vipd does not run.
@@ -36,12 +37,21 @@ fn take_image(lab: &Lab, member: &str) {
     for end in ["pem", "key"] {
         std::fs::copy(from.join(format!("{member}.{end}")), to.join(format!("{CLONE}.{end}"))).unwrap();
     }
-    run(Command::new("rm").arg("-rf").arg(to.join("data")));
-    run(Command::new("cp").arg("-a").args([from.join("data"), to.join("data")]));
+    let data = [from.join("data"), to.join("data")];
+    until("the directory does not change while it is copied", BOUND, || {
+        run(Command::new("rm").arg("-rf").arg(&data[1]))?;
+        run(Command::new("cp").arg("-a").args(&data))?;
+        run(Command::new("diff").arg("-rq").args(&data))
+    });
 }
 
 /// Waits until no member has anything left to save, so that an image is as new as its original. Returns the owner.
 fn settle(lab: &Lab) -> String {
+    // A clone that has stopped is named for another 6 s.
+    until("the group is steady", 2 * BOUND, || {
+        let status = lab.status("az-a")?;
+        holds(status.state == "steady", || format!("{status:?}"))
+    });
     let owner = lab.steady();
     lab.says(&owner, "no member lags behind", |s| s.members.iter().all(|m| m.lag == 0));
     owner
@@ -51,27 +61,69 @@ fn names_the_clone(status: &Status, member: &str) -> bool {
     status.problems.iter().any(|p| p.contains(&format!("a second host at {CLONE_IP} runs as {member}")))
 }
 
+/// Starts the fourth host from a new image of `original`, with an empty log.
+fn start_clone_of(lab: &Lab, original: &str) {
+    take_image(lab, original);
+    std::fs::write(lab.dir.join(CLONE).join("vipd.log"), "").unwrap();
+    lab.ok(&["start", CLONE, "--only", "vipd"]);
+}
+
+/// Waits until `ready` holds. Any election or save of the original makes its clone an older copy, which behaves in
+/// another way. Then this stops the clone and returns `Err`, and the caller starts again with a new image.
+fn while_image_is_current(
+    lab: &Lab,
+    what: &str,
+    mut ready: impl FnMut() -> Result<(), String>,
+) -> Result<(), String> {
+    let is_current = until(what, BOUND, || match ready() {
+        Ok(()) => Ok(true),
+        Err(_) if lab.vipd_log(CLONE).contains("is an older copy of itself") => Ok(false),
+        Err(why) => Err(why),
+    });
+    if !is_current {
+        lab.ok(&["stop", CLONE, "--only", "vipd"]);
+    }
+    holds(is_current, || format!("the image became an older copy before this: {what}"))
+}
+
+/// Starts a clone of `original`, and waits until the clone itself and another member say so.
+fn start_named_clone_of(lab: &Lab, original: &str) -> Result<(), String> {
+    start_clone_of(lab, original);
+    while_image_is_current(lab, "the clone is named", || {
+        let log = lab.vipd_log(CLONE);
+        holds(log.contains(&format!("this host is a clone of {original}")), || log.clone())?;
+        let status = lab.status(others(original)[0])?;
+        holds(names_the_clone(&status, original), || format!("{status:?}"))
+    })
+}
+
 #[test]
 fn clones_are_named_and_do_not_stand_in_for_a_dead_original() {
     let lab = lab_with_a_spare_host("twins");
-    let owner = settle(&lab);
-    let start_clone_of = |original: &str| {
-        take_image(&lab, original);
-        lab.ok(&["start", CLONE, "--only", "vipd"]);
-        lab.logs(CLONE, &format!("this host is a clone of {original}"));
-        lab.says(&owner, "the clone is named", |s| names_the_clone(s, original));
-    };
-    start_clone_of(others(&owner)[0]);
+    until("a follower has a clone", 6 * BOUND, || start_named_clone_of(&lab, others(&settle(&lab))[0]));
     // A third lifeline would hide the death of that follower.
-    lab.gauge_is(&owner, "vipd_lifelines", Some("2"));
+    until("the leader has two lifelines", BOUND, || {
+        let leader = lab.status("az-a")?.leader.ok_or("nobody leads")?;
+        let (_, metrics) = lab.get(&leader, "127.0.0.1:9407", "/metrics")?;
+        let lifelines = metrics.lines().find_map(|line| line.strip_prefix("vipd_lifelines "));
+        holds(lifelines == Some("2"), || format!("{leader} has {lifelines:?}"))
+    });
     lab.ok(&["stop", CLONE, "--only", "vipd"]);
 
-    start_clone_of(&owner);
-    lab.ok(&["kill", &owner]);
-    let successor = lab.taken_over_from(&owner);
-    lab.says(&successor, "the original is dead, and the clone is named", |s| {
-        let is_dead = s.problems.iter().any(|p| p.starts_with(&format!("{owner} does not answer")));
-        is_dead && names_the_clone(s, &owner)
+    let successor = until("the owner dies beside its clone", 6 * BOUND, || {
+        let owner = settle(&lab);
+        start_named_clone_of(&lab, &owner)?;
+        lab.ok(&["kill", &owner]);
+        let successor = lab.taken_over_from(&owner);
+        let named = while_image_is_current(&lab, "the original is dead, and the clone is named", || {
+            let status = lab.status(&successor)?;
+            let is_dead = status.problems.iter().any(|p| p.starts_with(&format!("{owner} does not answer")));
+            holds(is_dead && names_the_clone(&status, &owner), || format!("{status:?}"))
+        });
+        if named.is_err() {
+            lab.ok(&["start", &owner]);
+        }
+        named.map(|()| successor)
     });
     let (_, status) = lab.vipctl_json(&successor, &["status"]);
     assert!(!status.to_string().contains(&eni(CLONE)), "{status}");

@@ -440,7 +440,7 @@ impl Ec2 {
         if !self.may_ask_imds {
             return None;
         }
-        tokio::time::timeout(self.timeout, imds::vpc(None)).await.ok()?.ok()
+        tokio::time::timeout(self.timeout, imds::vpc(None, self.eni.as_ref())).await.ok()?.ok()?
     }
 
     /// Reads all pages of one filter. If a page is too long or too slow, it starts again with smaller pages.

@@ -150,10 +150,17 @@ pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     Ok(Identity { region, zone, eni, vpc_cidrs })
 }
 
-/// Reads the id of the instance's VPC.
-pub async fn vpc(endpoint: Option<&str>) -> Result<String, ImdsError> {
+/// Reads the id of the primary network interface's VPC. `None` if `eni` names another interface, which may be in another
+/// VPC.
+pub async fn vpc(endpoint: Option<&str>, eni: Option<&EniId>) -> Result<Option<String>, ImdsError> {
     let client = client(endpoint, ENI)?;
-    ask(&client, format!("{}/vpc-id", interface_path(&client).await?), ENI).await
+    let interface = interface_path(&client).await?;
+    if let Some(eni) = eni
+        && ask(&client, format!("{interface}/interface-id"), ENI).await? != eni.as_str()
+    {
+        return Ok(None);
+    }
+    ask(&client, format!("{interface}/vpc-id"), ENI).await.map(Some)
 }
 
 /// Where IMDS describes the instance's primary network interface.

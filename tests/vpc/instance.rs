@@ -18,6 +18,7 @@ fn instance(asked: &Asked) -> Reply {
         "/latest/meta-data/placement/availability-zone" => status(200, "eu-west-1a"),
         "/latest/meta-data/mac" => status(200, "0e:11:22:33:44:55"),
         "/interface-id" => status(200, "eni-0a"),
+        "/vpc-id" => status(200, "vpc-1"),
         "/vpc-ipv4-cidr-blocks" => status(200, "10.0.0.0/16\n100.64.0.0/16"),
         _ => status(404, "not found"),
     }
@@ -37,6 +38,17 @@ async fn an_instance_knows_where_it_is() {
     assert!(!identity.vpc_cidrs[0].contains("10.1.0.1".parse().unwrap()));
     assert!(!identity.vpc_cidrs[0].contains("fd00::1".parse().unwrap()));
     assert_eq!(imds::region(Some(&url)).await.unwrap(), "eu-west-1");
+}
+
+/// Another interface may be in another VPC. The wrong VPC would leave that member's own tables unmanaged.
+#[tokio::test]
+async fn imds_names_the_vpc_of_the_primary_interface_only() {
+    let fake = Fake::start(instance).await;
+    let url = format!("http://{}", fake.addr);
+    for (eni, expected) in [(None, Some("vpc-1")), (Some("eni-0a"), Some("vpc-1")), (Some("eni-0b"), None)] {
+        let eni = eni.map(|id| id.parse().unwrap());
+        assert_eq!(imds::vpc(Some(&url), eni.as_ref()).await.unwrap().as_deref(), expected, "{eni:?}");
+    }
 }
 
 #[tokio::test]

@@ -13,6 +13,9 @@
 //!
 //! Only the clone draws that conclusion. To the others, a late message of a process that has exited would look the
 //! same. A process stops being a clone when the group calls it, as after `vipctl member replace`.
+//!
+//! A clone that was elected while its original was down never learns what it is: the original has become an older copy,
+//! and refuses every call. The others see reports from two hosts in turn, and name the one at the wrong address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -45,6 +48,8 @@ pub struct Stray {
 pub enum StrayKind {
     /// It has the member's data directory. It may be the member itself, at a new address.
     Unconfirmed,
+    /// Its reports alternate with those of the member's own host, but it does not know that it is a clone. It may lead.
+    Rival,
     /// It has the member's data directory, and has run beside the member.
     Clone,
     /// It has a data directory of its own, and asks to join while the member runs. It may be an early replacement, or a
@@ -67,6 +72,8 @@ struct Hosts {
     residents: BTreeMap<Incarnation, Resident>,
     /// By the member's name, each with the time of its last request.
     strays: BTreeMap<String, (Time, Stray)>,
+    /// The source of each member's last accepted report, and when that report came.
+    accepted: BTreeMap<Incarnation, (Time, IpAddr)>,
 }
 
 /// The process that answered last at a member's address.
@@ -127,8 +134,16 @@ impl Clones {
             resident => is_successor(resident.copied(), node, request, source, now),
         };
         if !is_own {
-            let kind = if request.is_clone { StrayKind::Clone } else { StrayKind::Unconfirmed };
+            let kind = if request.is_clone {
+                StrayKind::Clone
+            } else if hosts.alternates((id, node), source, now) {
+                StrayKind::Rival
+            } else {
+                StrayKind::Unconfirmed
+            };
             hosts.note(Stray { member: node.name.clone(), source, kind }, now);
+        } else if let Some(source) = source {
+            hosts.accepted.insert(id, (now, source));
         }
         is_own
     }
@@ -146,7 +161,10 @@ impl Clones {
 
     /// Forgets the members that have left the group.
     pub(super) fn keep_only(&self, members: &[(Incarnation, Node)]) {
-        self.hosts().residents.retain(|known, _| members.iter().any(|(id, _)| id == known));
+        let is_member = |known: &Incarnation| members.iter().any(|(id, _)| id == known);
+        let mut hosts = self.hosts();
+        hosts.residents.retain(|known, _| is_member(known));
+        hosts.accepted.retain(|known, _| is_member(known));
     }
 
     /// Whether a process that was asked `ago` before the time `sent`, or later, ran beside this one. A predecessor on
@@ -176,6 +194,13 @@ fn is_successor(
 }
 
 impl Hosts {
+    /// Whether the member has reported from another host since the stray at `source` was last noted.
+    fn alternates(&self, (id, node): (Incarnation, &Node), source: Option<IpAddr>, now: Time) -> bool {
+        let Some((noted, stray)) = self.strays.get(&node.name) else { return false };
+        let is_same_stray = stray.source == source && now.since(*noted) < STRAY_NAMED_FOR;
+        is_same_stray && self.accepted.get(&id).is_some_and(|(at, own)| at > noted && Some(*own) != source)
+    }
+
     fn note(&mut self, stray: Stray, now: Time) {
         self.strays.retain(|_, (at, _)| now.since(*at) < STRAY_NAMED_FOR);
         let known = self.strays.get(&stray.member).map(|(_, known)| known.kind);
@@ -184,7 +209,11 @@ impl Hosts {
             kind if known == Some(kind) => {}
             StrayKind::Unconfirmed if known.is_some() => return,
             StrayKind::Namesake if known == Some(StrayKind::Clone) => return,
+            StrayKind::Rival if matches!(known, Some(StrayKind::Clone | StrayKind::Namesake)) => return,
             StrayKind::Unconfirmed => {}
+            StrayKind::Rival => {
+                tracing::warn!(%member, source, "a second host reports in a member's name: stop vipd on that host");
+            }
             StrayKind::Clone => {
                 tracing::warn!(%member, source, "a second host runs as a clone of a member: stop vipd on that host");
             }

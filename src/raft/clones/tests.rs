@@ -57,6 +57,26 @@ fn a_clone_behind_the_same_address_is_ignored_and_named_until_it_stops() {
 }
 
 #[test]
+fn a_second_host_is_a_rival_only_while_its_reports_alternate_with_the_members() {
+    let mut observer = Observer::of(PEER);
+    // The original is an older copy, so it answers no call.
+    observer.clones = Clones::new(Time::default());
+    let mut kinds_after = |process, source| {
+        observer.now = observer.now + STRAY_NAMED_FOR / 3;
+        assert_eq!(observer.accepts(&observer.report(process), source), source == HOME);
+        observer.clones.strays(observer.now).iter().map(|stray| stray.kind).collect::<Vec<_>>()
+    };
+    assert_eq!(kinds_after(17, HOME), []);
+    assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed]);
+    assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed], "the member may have moved");
+    assert_eq!(kinds_after(18, HOME), [StrayKind::Unconfirmed], "it may have moved back");
+    for _ in 0..3 {
+        assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Rival]);
+    }
+    assert_eq!(kinds_after(42, ELSEWHERE), [StrayKind::Unconfirmed], "the original has stopped");
+}
+
+#[test]
 fn a_restarted_member_is_accepted_at_once_from_any_of_its_addresses() {
     let observer = Observer::of(PEER);
     assert!(observer.accepts(&observer.report(17), "10.0.1.77"));

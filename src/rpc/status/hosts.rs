@@ -20,7 +20,8 @@ impl View<'_> {
             source: stray.source.map(|ip| ip.to_string()).unwrap_or_default(),
             is_clone: stray.kind == StrayKind::Clone,
         };
-        self.strays.iter().filter(|stray| stray.kind != StrayKind::Unconfirmed).map(report).collect()
+        let is_confirmed = |stray: &&Stray| matches!(stray.kind, StrayKind::Clone | StrayKind::Namesake);
+        self.strays.iter().filter(is_confirmed).map(report).collect()
     }
 
     /// One problem for each member that has a clone.
@@ -35,7 +36,18 @@ impl View<'_> {
                 m.peer
             ))
         };
-        members.iter().filter_map(problem).collect()
+        members.iter().filter_map(|m| problem(m).or_else(|| self.rival(m))).collect()
+    }
+
+    /// Names a clone that does not know what it is.
+    fn rival(&self, m: &proto::Member) -> Option<String> {
+        let rival =
+            self.strays.iter().find(|stray| stray.member == m.name && stray.kind == StrayKind::Rival)?;
+        Some(format!(
+            "two hosts report as {0}: the group knows {0} at {1}, so the second host at {2} is a clone from an image or a \
+             snapshot; run systemctl disable --now vipd on {2}, even if it leads",
+            m.name, m.peer, rival.source?
+        ))
     }
 
     /// One line for each member in whose name another host asks to join. That host has no vote, so it does no harm.

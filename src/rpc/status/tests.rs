@@ -471,3 +471,17 @@ fn a_member_at_another_address_is_not_called_a_clone() {
     assert!(problems.contains("vipctl member replace az-b --peer 10.0.4.10:1"), "{problems}");
     assert!(!problems.contains("clone"), "{problems}");
 }
+
+#[test]
+fn a_second_host_is_named_although_the_member_reports() {
+    let scene = Scene::new();
+    let strays = vec![Stray {
+        member: "az-c".into(),
+        source: "10.0.4.10".parse().ok(),
+        kind: crate::raft::StrayKind::Rival,
+    }];
+    let problems = View { strays, ..scene.view() }.status().problems.join("\n");
+    assert!(problems.contains("two hosts report as az-c"), "{problems}");
+    assert!(problems.contains("systemctl disable --now vipd on 10.0.4.10"), "{problems}");
+    assert!(!problems.contains("asks to join"), "{problems}");
+}

@@ -42,7 +42,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("relay", &["model", "clock", "decide", "dns", "mutant", "net", "proto", "raft", "runtime"]),
-    ("conn", &["model", "max_age", "log_limit", "proto", "raft", "tls"]),
+    ("conn", &["model", "dns", "max_age", "log_limit", "proto", "raft", "tls"]),
     (
         "rpc",
         &[

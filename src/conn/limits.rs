@@ -1,9 +1,11 @@
 //! The limits of the listeners, each with its reason. docs/SECURITY.md adds them up.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::limiter::{ConnectionLimiter, ConnectionLimits};
+use crate::dns;
 
 /// Each member has at most two connections for calls to each other member: the current one and its replacement.
 /// Lifelines take no slot. Dead connections are replaced within a second and closed here within 20 s. An address counts
@@ -100,10 +102,10 @@ pub(crate) async fn track_member_addresses(limiter: ConnectionLimiter, peers: im
     loop {
         let mut found = Vec::new();
         for peer in &peers() {
-            // A name may have several addresses.
-            let looked_up = tokio::time::timeout(LOOK_UP_DEADLINE, tokio::net::lookup_host(peer)).await;
+            // A name may have several addresses. It keeps them while DNS fails.
+            let looked_up = tokio::time::timeout(LOOK_UP_DEADLINE, dns::lookup_with_port(peer)).await;
             match looked_up {
-                Ok(Ok(addresses)) => found.extend(addresses.map(|a| a.ip())),
+                Ok(Ok(addresses)) => found.extend(addresses.iter().map(SocketAddr::ip)),
                 Ok(Err(error)) => tracing::debug!(%peer, %error, "the name could not be resolved"),
                 Err(_) => tracing::debug!(%peer, "the name was not resolved in time"),
             }

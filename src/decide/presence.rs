@@ -3,13 +3,22 @@
 use std::time::Duration;
 
 use super::{Engine, RaftView, Role, Settings};
-use crate::model::{Incarnation, Name, Time};
+use crate::model::{DiskProblem, Incarnation, Name, Time};
 use crate::mutant::{self, Mutant};
 
 /// How long a voter may acknowledge nothing until the leader counts it as absent: at least a second, because a busy host
 /// sometimes stalls for some hundred milliseconds.
 pub fn absent_after(election_max: Duration) -> Duration {
     (election_max * 2).max(Duration::from_secs(1))
+}
+
+/// The extra time for an answer of a member with a slow disk. It acknowledges nothing while it syncs, and may have two
+/// more syncs ahead of the one that is awaited.
+pub(super) fn sync_allowance(disk: Option<DiskProblem>) -> Duration {
+    match disk {
+        Some(DiskProblem::Slow(sync)) => sync.min(Duration::from_secs(1)) * 3,
+        Some(DiskProblem::Full(_) | DiskProblem::Stalled(_)) | None => Duration::ZERO,
+    }
 }
 
 /// For how long a member counts as reachable after its last report (`raft/reports.rs`).
@@ -38,7 +47,8 @@ impl Engine {
         if self.raft.role != Role::Leader || is_own || mutant::on(Mutant::PresentByAppends) {
             return true;
         }
-        let patience = absent_after(self.settings.election_max);
+        let disk = self.raft.nodes.get(&id).and_then(|member| self.peers.get(&member.name)?.disk);
+        let patience = absent_after(self.settings.election_max) + sync_allowance(disk);
         // A leader that transfers its leadership sends no appends, so nobody acknowledges any.
         let is_recent =
             |at: Time| self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term);

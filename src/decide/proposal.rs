@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::presence::sync_allowance;
 use super::{Effect, Engine};
 use crate::ledger::Command;
-use crate::model::{DiskProblem, Time};
+use crate::model::Time;
 
 /// How long a proposal may take before it is repeated.
 const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
@@ -59,10 +60,6 @@ impl Engine {
     /// earlier entries too, and each attempt that is given up too early would delay the next one.
     pub(super) fn commit_wait(&self) -> Duration {
         let disks = self.peers.values().filter(|peer| peer.reachable).map(|peer| peer.disk);
-        let syncs = disks.chain([self.disk.problem()]).filter_map(|disk| match disk? {
-            DiskProblem::Slow(sync) => Some(sync),
-            DiskProblem::Full(_) | DiskProblem::Stalled(_) => None,
-        });
-        PROPOSAL_WAIT + syncs.max().unwrap_or_default().min(PROPOSAL_WAIT) * 3
+        PROPOSAL_WAIT + disks.chain([self.disk.problem()]).map(sync_allowance).max().unwrap_or_default()
     }
 }

@@ -487,3 +487,17 @@ fn a_handover_waits_for_its_entry_on_slow_disks() {
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
 }
+
+#[test]
+fn a_target_that_syncs_twice_in_a_row_stays_a_target() {
+    let mut w = World::steady();
+    w.peer("b", |p| p.disk = Some(crate::model::DiskProblem::Slow(ms(550))));
+    (w.hands.apply, w.hands.acknowledge) = (false, false);
+    w.ask(1, Some("b"), TransferMode::Do);
+    for _ in 0..120 {
+        w.acknowledge_by(C);
+        w.run(ms(10));
+    }
+    w.apply_all();
+    assert_eq!(w.transfers(), [B]);
+}

@@ -357,9 +357,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             }
             Effect::Propose(command) => {
                 let (group, events) = (self.adapters.group.clone(), self.adapters.events.clone());
+                let deadline = self.engine.commit_wait();
                 runtime::spawn(async move {
                     tracing::debug!(%command, "propose");
-                    if let Err(error) = group.propose(command.clone()).await {
+                    if let Err(error) = group.propose(command.clone(), deadline).await {
                         tracing::debug!(%error, "proposal failed");
                         let _ = events.send(Event::ProposalFailed(command)).await;
                     }

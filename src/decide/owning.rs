@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::backoff::Backoff;
 use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
 use super::unconfirmed::{Progress, Unconfirmed};
@@ -38,9 +39,9 @@ const MOVE_SHOWS_WITHIN: Duration = READ_LAG.saturating_mul(4);
 /// created, or needs no swap.
 const READ_WAIT: Duration = Duration::from_secs(1);
 
-/// How long an owner waits after a handover was called off, before it starts another one by itself. A log
-/// that refuses entries does so at once, so without this pause the handovers would follow each other closely.
-const LEAVE_AGAIN: Duration = Duration::from_millis(100);
+/// How long an owner waits after a handover was called off, before it starts another one by itself. The pause grows,
+/// because each attempt adds entries to a log that may be slow, and those delay the next attempt.
+const LEAVE_AGAIN: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(3) };
 
 /// The state of an owner under one claim.
 #[derive(Debug)]
@@ -79,6 +80,8 @@ pub(super) struct Owning {
     calm_at: Time,
     /// The earliest time at which the owner starts a handover by itself.
     leave_at: Time,
+    /// How many handovers were called off under this claim.
+    call_offs: u32,
     backoff: RewriteBackoff,
     budget: Budget,
     request_ids: Vec<String>,
@@ -171,6 +174,7 @@ impl Owning {
             recall: Proposal::new(now.time),
             calm_at: now.time + SIGNATURE_LIVES,
             leave_at: now.time,
+            call_offs: 0,
             backoff: RewriteBackoff::default(),
             budget: Budget::full(now.time),
             request_ids: Vec::new(),
@@ -270,7 +274,8 @@ impl Owning {
 
     /// A handover was called off, so the next one has to wait.
     pub(super) fn stay_a_while(&mut self, now: Now) {
-        self.leave_at = now.time + LEAVE_AGAIN;
+        self.call_offs = self.call_offs.saturating_add(1);
+        self.leave_at = now.time + LEAVE_AGAIN.after(self.call_offs);
     }
 
     /// Drops the swaps that have not begun. No more calls are made under this claim.

@@ -58,7 +58,7 @@ impl Proposal {
 impl Engine {
     /// How long an entry may take to be committed before its purpose is given up. On a slow disk it waits for the syncs of
     /// earlier entries too, and each attempt that is given up too early would delay the next one.
-    pub(super) fn commit_wait(&self) -> Duration {
+    pub fn commit_wait(&self) -> Duration {
         let disks = self.peers.values().filter(|peer| peer.reachable).map(|peer| peer.disk);
         PROPOSAL_WAIT + disks.chain([self.disk.problem()]).map(sync_allowance).max().unwrap_or_default()
     }

@@ -83,9 +83,6 @@ use crate::runtime;
 /// A snapshot is taken after this many entries. The ledger is small, and a move writes about five.
 const SNAPSHOT_EVERY: u64 = 500;
 
-/// How long a proposal may take. After that the leader has no quorum.
-const PROPOSAL_DEADLINE: Duration = Duration::from_secs(1);
-
 /// Why the group could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -400,13 +397,13 @@ impl Group {
     }
 
     /// Appends to the log, if this member leads. The ledger shows it when it is applied.
-    pub async fn propose(&self, command: Command) -> Result<(), ProposeError> {
+    pub async fn propose(&self, command: Command, deadline: Duration) -> Result<(), ProposeError> {
         codec::command_bytes(&command).map_err(|e| ProposeError::Raft(e.to_string()))?;
         fault!(wait "raft.propose", error(e) => return Err(ProposeError::Raft(e.to_string())));
-        match runtime::timeout(PROPOSAL_DEADLINE, self.raft.client_write(command)).await {
+        match runtime::timeout(deadline, self.raft.client_write(command)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(ProposeError::Raft(error.to_string())),
-            Err(_) => Err(ProposeError::Timeout(PROPOSAL_DEADLINE)),
+            Err(_) => Err(ProposeError::Timeout(deadline)),
         }
     }
 

@@ -139,6 +139,8 @@ async fn a_member_with_its_own_directory_gets_another_address_and_stays_a_voter(
 
     // Nothing reaches it at the old address any more. Two voters have to acknowledge each entry.
     drop(alias);
-    let proposed = async { while leader.group.propose(Command::Resume).await.is_err() {} };
+    let proposed = async {
+        while leader.group.propose(Command::Resume, std::time::Duration::from_secs(1)).await.is_err() {}
+    };
     tokio::time::timeout(BOUND, proposed).await.expect("the leader replicates to the new address");
 }

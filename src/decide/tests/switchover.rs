@@ -501,3 +501,18 @@ fn a_target_that_syncs_twice_in_a_row_stays_a_target() {
     w.apply_all();
     assert_eq!(w.transfers(), [B]);
 }
+
+#[test]
+fn handovers_that_are_called_off_follow_each_other_ever_more_slowly() {
+    let mut w = World::steady();
+    w.hands.apply = false;
+    w.unhealthy();
+    for _ in 0..1_000 {
+        while !w.log.is_empty() {
+            w.refuse();
+        }
+        w.run(ms(10));
+    }
+    // After 0, 0.1, 0.3, 0.7, 1.5, 3.1, 6.1 and 9.1 seconds.
+    assert_eq!(w.stories(|notice| matches!(notice, Notice::HandingOver { .. })), 8);
+}

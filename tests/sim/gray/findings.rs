@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use vipd::runtime::simulated::true_now;
 
-use super::{Gray, ONE_LINK, SERVED_WITHIN, Scenario};
+use super::{Gray, ONE_LINK, SERVED_WITHIN, SERVED_WITHIN_TWO, Scenario};
 use crate::chaos::Act;
 use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
@@ -154,6 +154,21 @@ fn a_voter_that_is_cut_off_from_a_slow_target_waits_for_it() {
     let troubles = [Gray::Disk(1, DiskTrouble::Slow(ms(870))), Gray::Cut(2, 1)];
     let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| c.setup.witnesses = 1);
     assert_served(&plan, "save on a slow disk");
+}
+
+#[test]
+fn an_owner_with_a_slow_disk_hands_over_to_a_target_with_one() {
+    for sync in [550, 890].map(|sync| DiskTrouble::Slow(ms(sync))) {
+        let troubles = [Gray::Disk(0, sync), Gray::Disk(1, sync), Gray::Cut(2, 1)];
+        let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| {
+            c.setup.witnesses = 1;
+            // The limit for two troubles. Few seeds make the first transfer miss its target.
+            c.gray.iter_mut().for_each(|scenario| {
+                (scenario.served_within, scenario.rest) = (SERVED_WITHIN_TWO, ms(1_000))
+            });
+        });
+        assert_happened(&hold(6 * SEEDS, &plan), "save on a slow disk");
+    }
 }
 
 #[test]

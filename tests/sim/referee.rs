@@ -562,10 +562,11 @@ impl Referee {
         // What came a moment ago came too late for the removal.
         let reads = book.reads.get(&seat).into_iter().flatten();
         let read = reads.rev().find(|(at, _)| *at + A_MOMENT < now && !has_moved);
-        // The same holds for the owner before the newest one, unless this member has read the routes again since.
+        // A member that thaws may apply the next claim in the instant before its engine hears of that term.
+        let is_claim_unseen = claim.is_some_and(|c| c.term > life.view.term);
         let before = applied.ledger.moves.iter().rev().nth(1);
-        let had_moved = !owns && before.is_some_and(|moved| moved.in_sync && moved.to.as_str() != name);
-        let read = read.filter(|(at, _)| !had_moved || *at >= book.owned_since);
+        let had_moved = before.is_some_and(|moved| moved.in_sync && moved.to.as_str() != name);
+        let read = read.filter(|_| !(is_claim_unseen && had_moved));
         let here = Observed::Active(Some(eni(seat).parse().expect("an ENI's id")));
         let leads_here = |(route, seen): (&RouteKey, &Observed)| {
             (route.vip == vip && *seen == here).then(|| route.table.clone())

@@ -167,7 +167,7 @@ impl Engine {
         if let Some(why) = &self.relay.view.problem {
             return Some(format!("{me} cannot keep them: {why}"));
         }
-        if self.health().is_unhealthy() {
+        if self.checkup.is_haproxy_lost() {
             return Some(format!("HAProxy on {me} is unhealthy"));
         }
         if let Some(why) = self.ineligible_apart_from_drain() {
@@ -271,7 +271,7 @@ impl Engine {
         });
         let may_recover = self.relay.last_healthy.is_some_and(|at| now.since(at) < STALL_GRACE);
         let serves = !self.addresses.is_empty()
-            && (!self.health().is_unhealthy() || may_recover)
+            && (!self.checkup.is_haproxy_lost() || may_recover)
             && self.ineligible_apart_from_drain().is_none();
         let takes_part = self.relay.view.problem.is_none() && self.raft.removed.is_none() && owner_takes_part;
         (owner != me && serves && takes_part).then_some(former.until)
@@ -361,7 +361,7 @@ impl Engine {
     fn note_health(&mut self, now: Time) {
         if self.relays_until(now).is_none() {
             self.relay.last_healthy = None;
-        } else if !self.health().is_unhealthy() {
+        } else if !self.checkup.is_haproxy_lost() {
             self.relay.last_healthy = Some(now);
         }
     }

@@ -19,7 +19,7 @@ pub(super) struct Differences {
 
 impl Engine {
     pub(super) fn compare_checkups(&mut self, now: Time) {
-        let may_be_shared = self.checkup.health.is_unhealthy() && !self.checkup.spread.is_zero();
+        let may_be_shared = self.checkup.health.is_unhealthy() && !self.checkup.is_haproxy_lost();
         self.differences.failing = may_be_shared.then(|| {
             let another_passes =
                 self.rivals().any(|peer| self.peer_capability(peer).service < Service::Absent);

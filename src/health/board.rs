@@ -114,7 +114,7 @@ impl State {
         let verdicts: Vec<Verdict> = self.entries.iter().map(|entry| entry.verdict.clone()).collect();
         let health = combine(&verdicts);
         let reading = self.reading.as_ref().filter(|_| self.counts_proxies);
-        let proxies_down = reading.map(|reading| reading.down.clone());
+        let proxies_down = reading.and_then(|reading| reading.down.clone());
 
         // One failure that is certainly this host's own is enough to leave at once.
         let failing = self.entries.iter().filter(|entry| entry.verdict.health.is_unhealthy());

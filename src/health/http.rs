@@ -4,6 +4,7 @@
 use std::error::Error;
 use std::future::pending;
 use std::io::ErrorKind;
+use std::pin::Pin;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -95,6 +96,9 @@ pub(super) struct HttpCheck {
     /// Otherwise it is proof of death.
     counts_each: bool,
     held: Option<Held>,
+    /// A request on the held connection. It outlasts its probe, because giving it up would end the connection, and a full
+    /// HAProxy accepts no other.
+    asking: Option<Pin<Box<dyn Future<Output = Option<Held>> + Send>>>,
     held_at: Option<Instant>,
 }
 
@@ -131,7 +135,7 @@ fn with_sources(error: &hyper::Error) -> String {
 impl HttpCheck {
     pub(super) fn new(url: &str, timeout: Duration, counts_each: bool) -> Self {
         let target = url.parse();
-        Self { url: url.to_owned(), timeout, target, counts_each, held: None, held_at: None }
+        Self { url: url.to_owned(), timeout, target, counts_each, held: None, asking: None, held_at: None }
     }
 
     /// Returns when the held connection closes. Never returns if none is held. Cancel-safe.
@@ -159,9 +163,11 @@ impl HttpCheck {
             let look = tokio::time::timeout(self.timeout, look(target, self.counts_each));
             let ask_held = async {
                 sleep(self.timeout / 2).await;
-                // A request that is given up ends its connection, so the connection is put back only with its answer.
                 if let Some(held) = self.held.take_if(|held| matches!(held, Held::Kept { .. })) {
-                    self.held = held.ask(target).await;
+                    self.asking = Some(Box::pin(held.ask(target.clone())));
+                }
+                if let Some(asking) = &mut self.asking {
+                    (self.held, self.asking) = (asking.await, None);
                     is_held_served = self.held.is_some();
                 }
                 pending().await
@@ -173,6 +179,7 @@ impl HttpCheck {
         };
         match looked {
             Ok(Ok(answer)) if is_good(answer.response.status()) => {
+                self.asking = None;
                 self.hold(answer).await;
                 Probe::Passed
             }
@@ -221,13 +228,13 @@ impl HttpCheck {
 
 impl Held {
     /// Sends a GET, and returns the connection if the answer is good.
-    async fn ask(self, target: &Target) -> Option<Self> {
+    async fn ask(self, target: Target) -> Option<Self> {
         let Held::Kept { task, body, mut sender } = self else { return None };
         if let Some(body) = body {
             Limited::new(body, MAX_BODY).collect().await.ok()?;
         }
         sender.ready().await.ok()?;
-        let response = sender.send_request(request(target).ok()?).await.ok()?;
+        let response = sender.send_request(request(&target).ok()?).await.ok()?;
         is_good(response.status()).then(|| Held::Kept { task, body: Some(response.into_body()), sender })
     }
 

@@ -13,6 +13,11 @@ use crate::model::ProxiesDown;
 /// Both commands need only the level `user`. The filter leaves out the servers (management guide, section 9.3).
 const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
 
+const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
+
+/// For how many seconds after HAProxy's start its servers are read too. The answer may be long, so that ends.
+const FIRST_CHECKS_S: u64 = 120;
+
 /// The longest answer: more than ten thousand proxies.
 const MAX_ANSWER: u64 = 4 << 20;
 
@@ -29,7 +34,8 @@ const NAME_MAX: usize = 48;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Reading {
     pub load: Option<Load>,
-    pub down: ProxiesDown,
+    /// `None` while a server has not had its first check.
+    pub down: Option<ProxiesDown>,
 }
 
 /// Why HAProxy makes clients wait. The text names the setting.
@@ -43,15 +49,34 @@ pub(super) enum Load {
 
 /// `None` if no working HAProxy answers in time. The check of the socket reports that.
 pub(super) async fn read(path: &Path) -> Option<Reading> {
+    let answer = ask(path, COMMANDS).await?;
+    let mut reading = parse(&answer)?;
+    // A new process calls its servers up until it has checked them, and would look better than the other members.
+    if Info(&answer).number("Uptime_sec") < FIRST_CHECKS_S {
+        let servers = ask(path, SERVERS_COMMAND).await;
+        if servers.is_none_or(|servers| has_unchecked_server(&servers)) {
+            reading.down = None;
+        }
+    }
+    Some(reading)
+}
+
+async fn ask(path: &Path, commands: &[u8]) -> Option<String> {
     let exchange = async {
         let mut stream = UnixStream::connect(path).await.ok()?;
-        stream.write_all(COMMANDS).await.ok()?;
+        stream.write_all(commands).await.ok()?;
         let mut answer = Vec::new();
         stream.take(MAX_ANSWER).read_to_end(&mut answer).await.ok()?;
-        Some(answer)
+        Some(String::from_utf8_lossy(&answer).into_owned())
     };
-    let answer = tokio::time::timeout(READ_TIMEOUT, exchange).await.ok()??;
-    parse(&String::from_utf8_lossy(&answer))
+    tokio::time::timeout(READ_TIMEOUT, exchange).await.ok()?
+}
+
+/// A server's `check_status` is `INI` before its first check, and `* INI` during it.
+fn has_unchecked_server(servers: &str) -> bool {
+    let mut rows = servers.lines().map(|line| line.split(','));
+    let column = rows.next().and_then(|mut header| header.position(|name| name == "check_status"));
+    column.is_some_and(|column| rows.any(|mut row| matches!(row.nth(column), Some("INI" | "* INI"))))
 }
 
 /// An empty line ends each of the two answers. Without it the answer is incomplete, and would hide proxies.
@@ -65,7 +90,7 @@ pub(super) fn parse(answer: &str) -> Option<Reading> {
     let mut lines = table.lines();
     let columns = Columns::of(lines.next()?.strip_prefix("# ")?)?;
     let proxies: Vec<Proxy<'_>> = lines.filter_map(|line| columns.proxy(line)).collect();
-    Some(Reading { load: load(&info, &proxies), down: down(&proxies) })
+    Some(Reading { load: load(&info, &proxies), down: Some(down(&proxies)) })
 }
 
 fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
@@ -253,11 +278,11 @@ mod tests {
         ] {
             assert_eq!(
                 reading("Pid: 1", rows).down,
-                ProxiesDown { count, is_total, why: why.into() },
+                Some(ProxiesDown { count, is_total, why: why.into() }),
                 "{rows:?}"
             );
         }
-        assert!(reading("Pid: 1", &[empty; 500]).down.why.ends_with("and 497 more are down"));
+        assert!(reading("Pid: 1", &[empty; 500]).down.unwrap().why.ends_with("and 497 more are down"));
     }
 
     #[test]

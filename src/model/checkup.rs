@@ -21,6 +21,13 @@ pub struct Checkup {
     pub proxies_down: Option<ProxiesDown>,
 }
 
+impl Checkup {
+    /// Whether the open connections are worthless. A check that only answers "no" leaves HAProxy serving them.
+    pub fn is_haproxy_lost(&self) -> bool {
+        self.health.is_unhealthy() && self.spread.is_zero()
+    }
+}
+
 /// The frontends that accept no connection, and the backends that have no server left.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProxiesDown {

@@ -76,7 +76,6 @@ fn a_rush_of_clients_moves_nothing_and_status_names_maxconn() {
     lab.nothing_moves(&before);
     served.end().unwrap().assert_none_broke("a rush of clients");
     drop(waiting);
-    lab.tell_haproxy(&owner, "set maxconn global 4000");
     assert_eq!(lab.steady(), owner);
 }
 
@@ -109,7 +108,9 @@ fn servers_that_are_down_everywhere_move_nothing_until_one_member_has_one_again(
     for member in [owner.as_str(), standbys[0], standbys[1]] {
         lab.tell_haproxy(member, "disable server app/one");
     }
-    lab.says(&owner, "nobody serves", |s| s.clients == "not-served" && names(s, "backend app has no server"));
+    lab.says(&owner, "it names the backend", |s| {
+        s.clients == "unknown" && names(s, "backend app has no server")
+    });
     assert_eq!(lab.get("client", &format!("{VIP}:8080"), "/").unwrap().0, 503);
     lab.nothing_moves(&before);
 

@@ -39,9 +39,6 @@ async fn a_full_haproxy_stays_healthy_until_it_freezes() {
         let mut checkups =
             vipd::health::spawn(&config(has_socket.then_some(&*socket), Some(haproxy.url("/healthz"))));
         checkup(&mut checkups, |c| c.health == Health::Healthy).await;
-        // A socket that passes says nothing about the first HTTP probe, which opens the connection that is held.
-        tokio::time::sleep(Duration::from_millis(300)).await;
-
         let _clients = rush(&haproxy);
         let busy = checkup(&mut checkups, |c| c.busy.is_some()).await.busy.unwrap();
         let named = if has_socket { "frontend f has reached its maxconn of 8" } else { "maxconn" };
@@ -90,4 +87,23 @@ async fn an_open_port_does_not_hide_a_frozen_haproxy() {
     haproxy.signal(Signal::STOP);
     // The timeouts take one second. A check that outweighed the socket would add five.
     assert!(timeout(Duration::from_secs(5), unhealthy(&mut shown)).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proxies_are_not_counted_before_the_first_check_of_every_server() {
+    // The kernel accepts the check's connection, and nobody answers until the listener is dropped.
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap();
+    let haproxy = Haproxy::start_with(
+        &[],
+        &format!("backend app\n  option httpchk\n  server one {address} check inter 60s\n"),
+    );
+    let mut checkups = vipd::health::spawn(&config(Some(&haproxy.socket()), None));
+    checkup(&mut checkups, |c| c.health == Health::Healthy).await;
+    assert!(
+        timeout(Duration::from_millis(1_500), checkups.wait_for(|c| c.proxies_down.is_some())).await.is_err()
+    );
+    drop(server);
+    let down = checkup(&mut checkups, |c| c.proxies_down.is_some()).await.proxies_down.unwrap();
+    assert_eq!(down.why, "backend app has no server");
 }

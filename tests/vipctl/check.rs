@@ -293,6 +293,18 @@ async fn a_timeout_is_no_failure_while_haproxy_is_busy() {
 }
 
 #[tokio::test]
+async fn a_command_that_gives_up_by_itself_is_no_failure_while_haproxy_is_busy() {
+    let member = Member::start(QUICK);
+    let mut checker = member.connect().await;
+    requested(&mut checker).await;
+    report(&mut checker, Outcome::Passed).await;
+    member.own.send_modify(|own| own.busy = Some("maxconn".to_owned()));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    report(&mut checker, Outcome::Failed { reason: "curl: (28)".to_owned() }).await;
+    assert_eq!(member.health.borrow().health, Health::Healthy);
+}
+
+#[tokio::test]
 async fn a_failed_command_may_be_shared_but_a_missing_checker_is_not() {
     let mut member = Member::start(QUICK);
     let checker = member.checker("false");

@@ -202,6 +202,16 @@ fn a_former_owner_keeps_its_connections_while_haproxy_stalls_briefly() {
 }
 
 #[test]
+fn a_former_owner_keeps_its_connections_while_a_check_says_no() {
+    let mut w = World::former();
+    let health = Health::Unhealthy("external check maintenance: exit status: 1".into());
+    w.event(Event::Health(crate::model::Checkup { spread: secs(1), ..health.into() }));
+    w.run(secs(5));
+    assert_eq!(w.engine.relay_report(w.now).map(|report| report.open), Some(5));
+    assert_eq!(w.present.len(), 1);
+}
+
+#[test]
 fn an_owner_that_leaves_because_of_haproxy_keeps_no_connection() {
     let mut w = owner();
     w.open_and_reported(5, "b");

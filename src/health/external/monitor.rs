@@ -25,6 +25,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many checkers may wait for the monitor. It takes each one at once, and a further one connects again.
 const ARRIVALS_MAX: usize = 4;
 
+/// A command that fails this late has probably run into a time limit of its own, such as that of `curl -m 1`.
+const QUEUED_AFTER: Duration = Duration::from_millis(900);
+
 /// The verdict of each check, by its name.
 pub(super) type Verdicts = BTreeMap<String, Checkup>;
 
@@ -152,10 +155,13 @@ impl Monitor {
     fn on_outcome(&mut self, outcome: Outcome) {
         self.missing_since = None;
         let is_busy = self.own.borrow().busy.is_some();
+        let has_waited =
+            self.session.as_ref().is_some_and(|session| session.started.elapsed() >= QUEUED_AFTER);
         match outcome {
             Outcome::Passed => self.note(Probe::Passed),
             // The command may be waiting in the queue of a full HAProxy, so the run proves nothing.
             Outcome::TimedOut { .. } if is_busy => {}
+            Outcome::Failed { .. } if is_busy && has_waited => {}
             Outcome::Failed { reason } | Outcome::TimedOut { reason } => {
                 // vipd cannot know what the command looks at, so the cause may be one that all members share.
                 self.spread = (self.check.interval + REPORT_DELAY).min(LONGEST_SPREAD);

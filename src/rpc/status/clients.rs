@@ -71,7 +71,7 @@ pub(super) enum Verdict<'a> {
     Served,
     NoTarget,
     Unhealthy(&'a proto::Member),
-    /// HAProxy runs, but has no open frontend or no server.
+    /// HAProxy runs, but has no open frontend or no server. A frontend may still answer by itself, as with a redirect.
     ProxiesDown(&'a proto::Member),
     NoAddress(&'a proto::Member),
     /// The member's HAProxy may serve without its vipd.
@@ -86,7 +86,7 @@ pub(super) enum Verdict<'a> {
 impl Verdict<'_> {
     /// Whether the clients are known to get no answer.
     pub fn is_failure(self) -> bool {
-        matches!(self, Self::NoTarget | Self::Unhealthy(_) | Self::ProxiesDown(_) | Self::NoAddress(_))
+        matches!(self, Self::NoTarget | Self::Unhealthy(_) | Self::NoAddress(_))
     }
 }
 

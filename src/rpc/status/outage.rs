@@ -99,7 +99,11 @@ impl View<'_> {
                 format!("{}, which is unhealthy ({})", m.name, truncate(&m.health_reason))
             }
             Verdict::ProxiesDown(m) => {
-                format!("{}, where HAProxy cannot serve ({})", m.name, truncate(&m.proxies_down_reason))
+                format!(
+                    "{}, where HAProxy has no open frontend or no server ({})",
+                    m.name,
+                    truncate(&m.proxies_down_reason)
+                )
             }
             Verdict::NoAddress(m) => format!("{}, which lacks the address{}", m.name, self.how_to_add(vip)),
             Verdict::Silent(m) => {
@@ -153,7 +157,7 @@ impl View<'_> {
         let can_serve = |m: &&proto::Member| {
             m.reachable && m.voter && !m.witness && m.health == HEALTHY && m.not_eligible.is_empty()
         };
-        let others = || members.iter().filter(can_serve).filter(|m| !is_owner(m));
+        let others = || members.iter().filter(can_serve).filter(|m| !is_owner(m) && !m.all_proxies_down);
         if let Some(proto::Member { name, .. }) = others().find(|m| !m.drained) {
             return Some(if ledger.paused.is_some() {
                 format!("{name} could serve, but the group is paused: vipctl resume")

@@ -300,7 +300,10 @@ fn limited_haproxy(m: &proto::Member) -> Option<String> {
         None
     } else if m.all_proxies_down {
         let why = truncate(&m.proxies_down_reason);
-        Some(format!("HAProxy on {} runs, but cannot serve: {why}; its log says more", m.name))
+        Some(format!(
+            "HAProxy on {} runs, but cannot serve: {why}; its log says more. If that is intended, set health.haproxy_serving = false",
+            m.name
+        ))
     } else if !m.haproxy_busy.is_empty() {
         Some(format!(
             "HAProxy on {} is busy, so new clients wait: {}; a move of the VIP would not help, so raise the limit in \

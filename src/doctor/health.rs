@@ -3,36 +3,54 @@
 use super::finding::{Finding, Level};
 use super::host::Root;
 use crate::config::HealthConfig;
+use crate::model::{Checkup, Health, ProxiesDown};
 use crate::proto;
 
 const CHECK: &str = "haproxy";
 
-/// `checks_fail` says whether a health check fails. A member is also unhealthy if its kernel refuses the VIP.
-pub fn judge(config: &HealthConfig, me: &proto::Member, checks_fail: bool) -> Finding {
-    match me.health.as_str() {
-        "unhealthy" if checks_fail => Finding::new(
-            Level::Fail,
-            CHECK,
-            format!("unhealthy: {}", me.health_reason),
-            "it would not serve the VIP",
-            repair(config),
-        ),
-        "unhealthy" => Finding::new(
-            Level::Fail,
-            "address",
-            me.health_reason.clone(),
-            "this host cannot carry the VIP",
-            "remove the named cause",
-        ),
-        "healthy" => healthy(config),
-        _ => Finding::new(
+/// `checkup` is what the health checks have found. `me` also shows whether the kernel refuses the VIP.
+pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Finding {
+    if let Health::Unhealthy(why) = &checkup.health {
+        let found = format!("unhealthy: {why}");
+        return Finding::new(Level::Fail, CHECK, found, "it would not serve the VIP", repair(config));
+    }
+    let is_only_of_proxies = me.serves_some_vips && me.refused_vips.is_empty();
+    if me.health == "unhealthy" && !is_only_of_proxies {
+        let why = "this host cannot carry the VIP";
+        return Finding::new(Level::Fail, "address", me.health_reason.clone(), why, "remove the named cause");
+    }
+    if let Some(down) = checkup.proxies_down.as_ref().filter(|down| down.count > 0) {
+        return proxies_down(down);
+    }
+    if let Some(limit) = &checkup.busy {
+        return Finding::new(
             Level::Warn,
             CHECK,
-            format!("not known: {}", me.health_reason),
+            format!("busy: {limit}"),
+            "new clients wait. The VIP does not move for that, because another member would get the same clients",
+            "raise that limit in haproxy.cfg on every member; then systemctl reload-or-restart haproxy",
+        );
+    }
+    match &checkup.health {
+        Health::Unknown(why) | Health::Absent(why) => Finding::new(
+            Level::Warn,
+            CHECK,
+            format!("not known: {why}"),
             "such an owner keeps the VIP, and such a member is the second choice for it",
             "see that the checks in [health] are right, and that vipd may open the socket",
         ),
+        _ => healthy(config, checkup),
     }
+}
+
+fn proxies_down(down: &ProxiesDown) -> Finding {
+    let (level, why) = if down.is_total {
+        (Level::Fail, "HAProxy runs, but would serve no client on this member")
+    } else {
+        (Level::Warn, "the clients of those proxies would not be served on this member")
+    };
+    let mend = "enable the frontends and repair the servers; `show stat` on HAProxy's runtime socket lists their states";
+    Finding::new(level, CHECK, down.why.clone(), why, mend)
 }
 
 fn repair(config: &HealthConfig) -> String {
@@ -40,7 +58,7 @@ fn repair(config: &HealthConfig) -> String {
     format!("systemctl status haproxy{units}; haproxy -c -f /etc/haproxy/haproxy.cfg")
 }
 
-fn healthy(config: &HealthConfig) -> Finding {
+fn healthy(config: &HealthConfig, checkup: &Checkup) -> Finding {
     if !config.has_check() {
         return Finding::new(
             Level::Warn,
@@ -55,13 +73,13 @@ fn healthy(config: &HealthConfig) -> Finding {
         .chain(config.tcp.iter().map(|address| format!("a connection to {address}")))
         .chain(config.checks.iter().map(|check| format!("the external check {}", check.name)));
     let others: Vec<_> = others.collect();
-    if others.is_empty() && !config.haproxy_serving {
+    if others.is_empty() && checkup.proxies_down.is_none() {
         return Finding::new(
             Level::Warn,
             CHECK,
             "HAProxy's process answers; whether it serves clients is not checked",
             "an owner whose frontends are disabled, or whose servers are all down, keeps the VIP",
-            "delete health.haproxy_serving = false, or set health.http",
+            "set health.http, or delete health.haproxy_serving = false if the file has it",
         );
     }
     Finding::ok(

@@ -269,8 +269,7 @@ impl Doctor {
         if me.witness {
             return of_host.await.into_iter().chain(of_disk).collect();
         }
-        let checks_fail = self.health.borrow().health.is_unhealthy();
-        let mut of_service = vec![health::judge(&config.health, &me, checks_fail)];
+        let mut of_service = vec![health::judge(&config.health, &me, &self.health.borrow())];
         of_service.extend(of_disk);
         of_service.extend(address(&status, &me));
         // Each of the two may take long, and the member that asks waits for a limited time.

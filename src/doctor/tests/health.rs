@@ -4,6 +4,7 @@ use super::host::Host;
 use crate::config::HealthConfig;
 use crate::doctor::finding::Level;
 use crate::doctor::health::{judge, missing_socket};
+use crate::model::{Checkup, Health, ProxiesDown};
 use crate::proto;
 
 fn config(health: &str) -> HealthConfig {
@@ -18,6 +19,12 @@ fn member(health: &str) -> proto::Member {
     }
 }
 
+/// The checks pass, and this many proxies are down.
+fn down(count: u32, is_total: bool) -> Checkup {
+    let down = ProxiesDown { count, is_total, why: "backend app has no server".to_owned() };
+    Checkup { proxies_down: Some(down), ..Health::Healthy.into() }
+}
+
 const SOCKET: &str = "haproxy_socket = \"/run/haproxy/admin.sock\"\n";
 const TCP: &str = "tcp = [\"127.0.0.1:80\"]\n";
 
@@ -26,23 +33,40 @@ fn every_kind_of_check_counts() {
     for (health, words) in
         [(SOCKET, "admin.sock"), (TCP, "127.0.0.1:80"), ("[health.checks.sql]", "check sql")]
     {
-        let found = judge(&config(health), &member("healthy"), false);
+        let found = judge(&config(health), &member("healthy"), &down(0, false));
         assert!(found.level == Level::Ok && found.finding.contains(words), "{found:?}");
     }
-    assert_eq!(judge(&config(""), &member("healthy"), false).level, Level::Warn);
+    assert_eq!(judge(&config(""), &member("healthy"), &down(0, false)).level, Level::Warn);
 }
 
 #[test]
 fn a_live_process_alone_is_not_ok() {
     let config = config(&format!("{SOCKET}haproxy_serving = false"));
-    assert_eq!(judge(&config, &member("healthy"), false).level, Level::Warn);
+    assert_eq!(judge(&config, &member("healthy"), &Health::Healthy.into()).level, Level::Warn);
 }
 
 #[test]
 fn a_failed_check_is_told_apart_from_a_refused_address() {
-    let found = |checks_fail| judge(&config("[health.checks.sql]"), &member("unhealthy"), checks_fail);
-    assert_eq!((found(true).check, found(false).check), ("haproxy", "address"));
-    assert!(found(true).mend.contains("vipd-check@sql"));
+    let found = |checks: Health| judge(&config("[health.checks.sql]"), &member("unhealthy"), &checks.into());
+    let failed = found(Health::Unhealthy("exit code 1".to_owned()));
+    assert_eq!((failed.check, found(Health::Healthy).check), ("haproxy", "address"));
+    assert!(failed.mend.contains("vipd-check@sql"));
+}
+
+#[test]
+fn proxies_that_are_down_or_full_are_not_ok() {
+    let worse_than_others = proto::Member { serves_some_vips: true, ..member("unhealthy") };
+    for me in [member("healthy"), worse_than_others] {
+        for (is_total, level) in [(true, Level::Fail), (false, Level::Warn)] {
+            let found = judge(&config(SOCKET), &me, &down(1, is_total));
+            assert_eq!(
+                (found.check, found.level, &*found.finding),
+                ("haproxy", level, "backend app has no server")
+            );
+        }
+    }
+    let full = Checkup { busy: Some("maxconn".to_owned()), ..down(0, false) };
+    assert_eq!(judge(&config(SOCKET), &member("healthy"), &full).level, Level::Warn);
 }
 
 #[test]

@@ -69,7 +69,7 @@ fn start_clone_of(lab: &Lab, original: &str) {
 }
 
 /// Waits until `ready` holds. Any election or save of the original makes its clone an older copy, which behaves in
-/// another way. Then this stops the clone and returns `Err`, and the caller starts again with a new image.
+/// another way. Then this kills the clone and returns `Err`, and the caller starts again with a new image.
 fn while_image_is_current(
     lab: &Lab,
     what: &str,
@@ -81,7 +81,7 @@ fn while_image_is_current(
         Err(why) => Err(why),
     });
     if !is_current {
-        lab.ok(&["stop", CLONE, "--only", "vipd"]);
+        lab.ok(&["kill", CLONE, "--only", "vipd"]);
     }
     holds(is_current, || format!("the image became an older copy before this: {what}"))
 }

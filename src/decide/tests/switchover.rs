@@ -508,8 +508,8 @@ fn handovers_that_are_called_off_follow_each_other_ever_more_slowly() {
     w.hands.apply = false;
     w.unhealthy();
     for _ in 0..1_000 {
-        while !w.log.is_empty() {
-            w.refuse();
+        while let Some((_, command)) = w.log.pop_front() {
+            w.event(Event::ProposalFailed(command));
         }
         w.run(ms(10));
     }

@@ -11,7 +11,7 @@ use crate::model::{SERVER_SPREAD, Time};
 /// Since when the local member has differed from the others.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
-    /// A check has failed since this time, and the flag, which says whether another member passes, has not changed.
+    /// Set while a check of ours fails: since when nothing has changed, and whether another member passes its checks.
     failing: Option<(Time, bool)>,
     /// Another member has had fewer proxies down since this time.
     more_proxies_down: Option<Time>,

@@ -7,6 +7,7 @@
 //! ```text
 //!   RuntimeSocket --Probe--> Judge --Verdict--+
 //!   HttpCheck ------Probe--> Judge --Verdict--+--> Board --> watch<Checkup> --> driver
+//!   TcpCheck -------Probe--> Judge --Verdict--+
 //!   proxies::read -------------------Reading--+
 //! ```
 //!

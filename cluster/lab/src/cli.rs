@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use vip_lab::control::Program;
 use vip_lab::ec2::faults::{Because, Garbage};
+use vip_lab::ec2::lag::LONGEST_LAG_MS;
 
 /// The router's (`spec::PROXY_PORT`).
 const OWN_PROXY: &str = "http://10.0.0.2:3128";
@@ -75,6 +76,12 @@ pub enum Verb {
         /// az-a, a, or all.
         member: String,
     },
+    /// Narrow the path to the client: the router answers larger packets with ICMP "too big", over IPv4 and IPv6.
+    Narrow {
+        /// 1280 or more (the hosts have 1500); 0 ends it.
+        #[arg(value_parser = mtu)]
+        mtu: u16,
+    },
     /// Make EC2 fail in some way, and change it by hand.
     #[command(subcommand)]
     Ec2(Ec2),
@@ -96,7 +103,7 @@ pub enum Verb {
         #[arg(long, default_value_t = 0)]
         since: u64,
     },
-    /// Print every route.
+    /// Print every route: what EC2 says (member), and where packets go (effective_member).
     Routes,
     /// Print processes, cuts and switches.
     Status,
@@ -266,6 +273,15 @@ pub enum Ec2 {
         #[command(flatten)]
         which: Which,
     },
+    /// Let packets follow a route change MS after EC2's reads show it. Changes of one route take effect in order.
+    Lag {
+        /// 0 ends the lag, and the changes that still wait take effect at once.
+        #[arg(value_parser = clap::value_parser!(u64).range(..=LONGEST_LAG_MS))]
+        ms: u64,
+        /// Only this route table.
+        #[arg(long)]
+        table: Option<String>,
+    },
     /// Answer RequestLimitExceeded.
     Throttle {
         #[arg(value_enum)]
@@ -320,7 +336,7 @@ pub enum Ec2 {
     ReadLag { ms: u64 },
     /// Drop a member's packets to and from the endpoint (IMDS still answers).
     Unreachable { member: String },
-    /// End the faults of one kind (delay, throttle, ...), or all and the budget; prints what was in force.
+    /// End the faults of one kind (delay, lag, throttle, ...), or all and the budget; prints what was in force.
     Clear { kind: Option<String> },
     /// Print the faults in force, and how often each was applied.
     Faults,
@@ -381,6 +397,11 @@ fn pair(text: &str) -> Result<(u64, u64), String> {
     let parsed =
         text.split_once(',').and_then(|(a, b)| Some((a.trim().parse().ok()?, b.trim().parse().ok()?)));
     parsed.ok_or_else(|| format!("want MIN,MAX in milliseconds, not {text:?}"))
+}
+
+fn mtu(text: &str) -> Result<u16, String> {
+    let valid = text.parse().ok().filter(|mtu| *mtu == 0 || *mtu >= 1280);
+    valid.ok_or_else(|| "want 1280 (IPv6's minimum) to 65535, or 0 to end it".into())
 }
 
 fn assignment(text: &str) -> Result<(String, String), String> {

@@ -82,6 +82,11 @@ pub enum Request {
         /// `az-a`, `a` or `all`.
         member: String,
     },
+    /// Limits the size of packets to the client. The router answers larger ones with an ICMP error.
+    Narrow {
+        /// 0 removes the limit.
+        mtu: u16,
+    },
     /// Lists every route.
     Routes,
     /// Lists the calls to EC2.
@@ -91,9 +96,16 @@ pub enum Request {
     },
     /// Adds a fault.
     Fault(Rule),
+    /// Sets how long after a route change packets follow it.
+    Lag {
+        /// 0 ends the lag, also for the changes that wait.
+        ms: u64,
+        /// Without it, all tables.
+        table: Option<String>,
+    },
     /// Ends the faults of one kind, or all.
     ClearFaults {
-        /// The name of an `Effect`, in kebab case.
+        /// The name of an `Effect` in kebab case, or `lag`.
         kind: Option<String>,
     },
     /// Lists the faults, and how often each was applied.

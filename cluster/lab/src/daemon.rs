@@ -28,7 +28,7 @@ use crate::serve::Options;
 use crate::spec::{EC2_ADDRESS, EC2_PORT, IMDS_ADDRESS, PROXY_PORT, Spec};
 use crate::supervise::{Running, Supervisor};
 use crate::tls;
-use crate::topology::{Cuts, ruleset};
+use crate::topology::{Cuts, narrow, ruleset};
 
 /// The longest request. A verb has less than a KiB.
 const LONGEST_REQUEST: u64 = 64 * 1024;
@@ -70,6 +70,7 @@ async fn serve(spec: Spec) -> anyhow::Result<()> {
     });
     daemon.filter().await?;
     tokio::spawn(follow_checks(daemon.clone()));
+    tokio::spawn(follow_routes(daemon.ec2.clone()));
     loop {
         tokio::select! {
             () = daemon.over.notified() => return Ok(()),
@@ -100,6 +101,24 @@ async fn follow_checks(daemon: Arc<Daemon>) {
     while checked.changed().await.is_ok() {
         if let Err(error) = daemon.filter().await {
             eprintln!("source/dest check: {error:#}");
+        }
+    }
+}
+
+/// Passes each route change to the router when its lag is over.
+async fn follow_routes(ec2: Arc<Ec2>) {
+    loop {
+        let (queued, next_ns) = {
+            let mut state = ec2.state.lock().await;
+            if let Err(error) = state.apply_due(boot_ns()).await {
+                eprintln!("route lag: {error}");
+            }
+            (state.queued.clone(), state.lag().next_ns())
+        };
+        let wait = Duration::from_nanos(next_ns.unwrap_or_default().saturating_sub(boot_ns()));
+        tokio::select! {
+            () = queued.notified() => {}
+            () = tokio::time::sleep(wait), if next_ns.is_some() => {}
         }
     }
 }
@@ -167,26 +186,34 @@ impl Daemon {
                 self.cuts.lock().await.cut.remove(member);
                 self.filter().await
             }
-            Request::Routes => Ok(serde_json::to_value(self.ec2.state.lock().await.entries(u64::MAX))?),
+            Request::Narrow { mtu } => {
+                tokio::task::spawn_blocking(move || narrow(mtu)).await.context("ip was interrupted")??;
+                Ok(json!({"mtu": mtu, "at_boot_ns": boot_ns()}))
+            }
+            Request::Routes => Ok(serde_json::to_value(self.ec2.state.lock().await.view())?),
             Request::Calls { since_ns } => {
                 Ok(serde_json::to_value(self.ec2.calls.lock().await.since(since_ns))?)
             }
             Request::Fault(rule) => {
-                let mut faults = self.ec2.faults.lock().await;
-                faults.add(rule).map_err(anyhow::Error::msg)?;
-                Ok(serde_json::to_value(faults.view())?)
+                self.ec2.faults.lock().await.add(rule).map_err(anyhow::Error::msg)?;
+                self.faults().await
+            }
+            Request::Lag { ms, table } => {
+                self.ec2.state.lock().await.set_lag(table.as_deref(), ms, boot_ns()).await?;
+                self.faults().await
             }
             Request::ClearFaults { kind } => {
-                let mut faults = self.ec2.faults.lock().await;
-                let before = serde_json::to_value(faults.view())?;
-                faults.clear(kind.as_deref());
+                let before = self.faults().await?;
+                self.ec2.faults.lock().await.clear(kind.as_deref());
+                if matches!(kind.as_deref(), None | Some("lag")) {
+                    self.ec2.state.lock().await.set_lag(None, 0, boot_ns()).await?;
+                }
                 Ok(before)
             }
-            Request::Faults => Ok(serde_json::to_value(self.ec2.faults.lock().await.view())?),
+            Request::Faults => self.faults().await,
             Request::Budget { on } => {
-                let mut faults = self.ec2.faults.lock().await;
-                faults.set_budget(on);
-                Ok(serde_json::to_value(faults.view())?)
+                self.ec2.faults.lock().await.set_budget(on);
+                self.faults().await
             }
             Request::SetRoute { table, destination, eni } => self.set_route(table, destination, eni).await,
             Request::Propagate { table, destination, by } => {
@@ -213,6 +240,13 @@ impl Daemon {
             }
             Request::Shutdown => self.kill(&Target { member: "all".into(), only: None }).await,
         }
+    }
+
+    /// EC2's faults, and the lag of each table.
+    async fn faults(&self) -> anyhow::Result<Value> {
+        let mut view = serde_json::to_value(self.ec2.faults.lock().await.view())?;
+        view["lag_ms"] = json!(self.ec2.state.lock().await.lag().by_table());
+        Ok(view)
     }
 
     fn imds_view(&self) -> Value {

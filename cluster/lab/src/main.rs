@@ -66,6 +66,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             Request::Cut { member, parts: parts(from), ways: ways(direction), percent: loss }
         }
         Verb::Heal { member } => Request::Heal { member },
+        Verb::Narrow { mtu } => Request::Narrow { mtu },
         Verb::Ec2(ec2) => ec2_request(ec2),
         Verb::Imds { on, credentials, lifetime } => {
             Request::Imds { on: on.map(is_on), credentials: credentials.map(is_on), lifetime_s: lifetime }
@@ -222,6 +223,7 @@ fn ec2_request(ec2: Ec2) -> Request {
         Ec2::Delay { ms, which } => fault(Effect::Delay { ms }, which),
         Ec2::Throttle { on: Switch::On, which } => fault(Effect::Throttle, which),
         Ec2::Throttle { on: Switch::Off, .. } => Request::ClearFaults { kind: Some("throttle".into()) },
+        Ec2::Lag { ms, table } => Request::Lag { ms, table },
         Ec2::Budget { on } => Request::Budget { on: is_on(on) },
         Ec2::Error { code, which } => fault(Effect::Error { code }, which),
         Ec2::Hang { which } => fault(Effect::Hang, which),

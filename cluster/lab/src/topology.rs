@@ -80,24 +80,38 @@ fn router_batch(spec: &Spec) -> String {
         port(&zone.port, &zone.ns, &zone.mac, &zone.gateway.to_string(), zone.gateway_v6);
     }
     let _ = writeln!(b, "rule add pref 100 to {VPC_CIDR} lookup main");
+    b + &associations(spec)
+}
+
+fn router_rules_v6(spec: &Spec) -> String {
+    let local = [VPC_CIDR_V6, "fe80::/10"].map(|cidr| format!("rule add pref 100 to {cidr} lookup main\n"));
+    local.concat() + &associations(spec)
+}
+
+/// Says which table each packet uses. The commands are the same for IPv4 and IPv6.
+fn associations(spec: &Spec) -> String {
+    let mut b = String::new();
     for table in &spec.tables {
         let _ = writeln!(b, "route add unreachable default table {}", table.kernel);
         for port in &table.ports {
             let _ = writeln!(b, "rule add pref 200 iif {port} lookup {}", table.kernel);
         }
+    }
+    // The router's own packets use the client's table, as if they came from a hop near the client. So an ICMP error
+    // for the VIP goes where the client's packets go, whichever member has caused it.
+    if let Some(clients) = spec.tables.first() {
+        let _ = writeln!(b, "rule add pref 201 iif lo lookup {}", clients.kernel);
     }
     b
 }
 
-fn router_rules_v6(spec: &Spec) -> String {
-    let mut b = format!("rule add pref 100 to {VPC_CIDR_V6} lookup main\n");
-    for table in &spec.tables {
-        let _ = writeln!(b, "route add unreachable default table {}", table.kernel);
-        for port in &table.ports {
-            let _ = writeln!(b, "rule add pref 200 iif {port} lookup {}", table.kernel);
-        }
-    }
-    b
+/// Limits the size of packets to the client, or removes the limit if `mtu` is 0. Call it in the router's namespace.
+///
+/// The limit is on a route. A smaller MTU on the link would silently drop the client's own large packets.
+pub fn narrow(mtu: u16) -> anyhow::Result<()> {
+    let limit = if mtu == 0 { String::new() } else { format!(" mtu lock {mtu}") };
+    let client = ["10.0.9.10".to_owned(), subnet_v6(9, 0x10).to_string()];
+    ns::ip(None, &client.map(|ip| format!("route replace {ip} dev to-client{limit}\n")).concat())
 }
 
 fn host_batch([ip, gateway]: [&str; 2], [ip_v6, gateway_v6]: [Ipv6Addr; 2]) -> String {

@@ -44,7 +44,12 @@ fn page(spec: &Spec, status: &Value, routes: &Value) -> String {
         let (table, destination, target) =
             (text(route, "table"), text(route, "destination"), text(route, "target"));
         let _ =
-            writeln!(page, "{table:<10}{destination:<20}-> {target:<10}{member:<6}{}", text(route, "state"));
+            write!(page, "{table:<10}{destination:<20}-> {target:<10}{member:<6}{}", text(route, "state"));
+        let effective = text(route, "effective_member");
+        if effective != member && effective != "-" {
+            let _ = write!(page, ", packets still go to {effective}");
+        }
+        page.push('\n');
     }
     page.push('\n');
     page

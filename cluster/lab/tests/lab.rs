@@ -1,10 +1,13 @@
 //! A whole lab without vipd: the routes, the faults and the metadata service do what they say.
 
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
+use vip_lab::ns;
 
 /// A lab that is taken down whatever happens.
 struct Lab {
@@ -57,8 +60,35 @@ impl Lab {
     }
 
     fn owner(&self) -> String {
-        let answer = self.http("client", "192.168.77.10", 8080, r"GET / HTTP/1.0\r\n\r\n");
+        self.answers("client")
+    }
+
+    /// The member that answers a request from `who` to the VIP.
+    fn answers(&self, who: &str) -> String {
+        let answer = self.http(who, "192.168.77.10", 8080, r"GET / HTTP/1.0\r\n\r\n");
         answer.rsplit("\r\n\r\n").next().unwrap_or_default().trim().into()
+    }
+
+    /// What EC2 says about the client's route, and where its packets go.
+    fn route(&self) -> Value {
+        let route = &self.json(&["routes"])[0];
+        json!([route["member"], route["effective_member"]])
+    }
+
+    /// A connection from the client to `address` on az-a: the client's end and az-a's end.
+    fn connect(&self, address: SocketAddr) -> (TcpStream, TcpStream) {
+        let patience = Duration::from_secs(10);
+        let listener = ns::within(&format!("{}-a", self.name), || Ok(TcpListener::bind(address)?)).unwrap();
+        let connect = || Ok(TcpStream::connect_timeout(&address, patience)?);
+        let client = ns::within(&format!("{}-client", self.name), connect).unwrap();
+        client.set_read_timeout(Some(patience)).unwrap();
+        (client, listener.accept().unwrap().0)
+    }
+
+    /// How many ICMP errors of a kind a member has received.
+    fn icmp_errors(&self, member: &str, counter: &str) -> u64 {
+        let counters = self.json(&["ns", member, "--", "nstat", "-aszj", counter]);
+        counters["kernel"][counter].as_u64().unwrap()
     }
 
     /// An EC2 call from a member.
@@ -114,6 +144,79 @@ fn traffic_follows_the_route_table() {
     lab.ok(&["ec2", "delete-route", "--table", "rtb-0a"]);
     assert_eq!(lab.load().0, [""; 0]);
     assert!(lab.ec2("c", &format!("{SWAP}c")).contains("There is no route defined"));
+}
+
+#[test]
+fn packets_follow_a_route_after_its_tables_lag() {
+    let lab = Lab::up("lte", &[]);
+    // az-b uses rtb-0b. It has to send its requests to the router.
+    lab.ok(&["ns", "b", "--", "ip", "address", "del", "192.168.77.10/32", "dev", "lo"]);
+    lab.ok(&["ec2", "lag", "600000"]);
+    let faults = lab.json(&["ec2", "lag", "700", "--table", "rtb-0b"]);
+    assert_eq!(faults["lag_ms"], json!({"rtb-0a": 600_000, "rtb-0b": 700, "rtb-0c": 600_000}));
+    assert!(lab.ec2("c", &format!("{SWAP}c")).contains("<return>true</return>"));
+    assert!(lab.ec2("c", "Action=DescribeRouteTables&RouteTableId.1=rtb-0a").contains("eni-0c"));
+    let begun = Instant::now();
+    lab.ok(&["ec2", "set-route", "--table", "rtb-0b", "--eni", "c"]);
+    wait("rtb-0b leads to az-c", || lab.answers("b") == "az-c");
+    assert!(begun.elapsed() >= Duration::from_millis(700));
+    assert_eq!((lab.owner(), lab.route()), ("az-a".into(), json!(["az-c", "az-a"])));
+    lab.ok(&["ec2", "clear"]);
+    assert_eq!((lab.owner(), lab.route()), ("az-c".into(), json!(["az-c", "az-c"])));
+    lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", "a"]);
+    assert_eq!(lab.owner(), "az-a");
+    assert!(!lab.run(&["ec2", "lag", "5", "--table", "rtb-none"]).status.success());
+}
+
+#[test]
+fn changes_of_a_route_take_effect_in_order() {
+    let lab = Lab::up("ltf", &[]);
+    lab.ok(&["ec2", "lag", "600000"]);
+    lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", "b"]);
+    lab.ok(&["ec2", "lag", "1"]);
+    lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", "c"]);
+    assert_eq!(lab.load(), (vec!["az-a".into()], 0));
+    lab.ok(&["ec2", "lag", "0"]);
+    assert_eq!(lab.owner(), "az-c");
+    // A deleted route carries packets for as long.
+    lab.ok(&["ec2", "lag", "600000"]);
+    lab.ok(&["ec2", "delete-route", "--table", "rtb-0a"]);
+    assert_eq!((lab.owner(), lab.route()), ("az-c".into(), json!([null, "az-c"])));
+    lab.ok(&["ec2", "clear", "lag"]);
+    assert_eq!(lab.owner(), "");
+    assert_eq!(lab.json(&["routes"])[0]["table"], "rtb-0b");
+}
+
+#[test]
+fn icmp_too_big_follows_the_clients_table() {
+    let lab = Lab::up("ltg", &["--vip", "192.168.77.10/32", "--vip", "2001:db8:77::10/128"]);
+    for member in ["a", "b"] {
+        lab.ok(&["ns", member, "--", "ip", "address", "add", "2001:db8:77::10/128", "dev", "lo"]);
+    }
+    // One segment. If a smaller one got through, az-b would reset the connection when the client acknowledges it.
+    let mut body = [0; 1_400];
+    for (address, cidr, counter) in [
+        ("192.168.77.10:9000", "192.168.77.10/32", "IcmpInDestUnreachs"),
+        ("[2001:db8:77::10]:9000", "2001:db8:77::10/128", "Icmp6InPktTooBigs"),
+    ] {
+        let route_to =
+            |eni| lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", eni, "--destination", cidr]);
+        let (mut client, mut server) = lab.connect(address.parse().unwrap());
+        lab.ok(&["narrow", "0"]);
+        server.write_all(&body).unwrap();
+        client.read_exact(&mut body).unwrap();
+        assert_eq!(lab.icmp_errors("a", counter), 0);
+        // The error goes to the member that the route names, and not to the sender.
+        lab.ok(&["narrow", "1300"]);
+        route_to("b");
+        server.write_all(&body).unwrap();
+        wait("an ICMP error on az-b", || lab.icmp_errors("b", counter) > 0);
+        assert_eq!(lab.icmp_errors("a", counter), 0);
+        route_to("a");
+        client.read_exact(&mut body).unwrap();
+        assert!(lab.icmp_errors("a", counter) > 0);
+    }
+    assert!(!lab.run(&["narrow", "1000"]).status.success());
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub struct Call {
     pub received_boot_ns: u64,
     /// The same on the wall clock.
     pub received_unix_ms: u64,
-    /// When it took effect, or was read. Null if that has not happened.
+    /// When EC2 made the change, or read its state. Null if that has not happened. Packets follow after the lag.
     pub executed_boot_ns: Option<u64>,
     /// When the answer was passed to the socket. Null if that has not happened.
     pub answered_boot_ns: Option<u64>,

@@ -223,7 +223,7 @@ async fn run(ec2: &Arc<Ec2>, call: &Call, params: &Params, read_lag_ms: u64) -> 
     let checked = state.checked.clone();
     drop(state);
     if result.is_ok() {
-        // The kernel has the route by now, so packets follow it.
+        // Unless the table lags, the kernel has the route by now, and packets follow it.
         let executed_ns = boot_ns();
         ec2.calls.lock().await.update(call.id, |c| c.executed_boot_ns = Some(executed_ns));
         ec2.checked.send_if_modified(|old| std::mem::replace(old, checked.clone()) != checked);

@@ -1,7 +1,7 @@
 //! EC2, as far as vipd calls it, with faults on demand and a log of every call.
 //!
 //! ```text
-//!   request -> http (receive, log) -> faults (what goes wrong?) -> api (parse, check) -> state -> kernel route
+//!   request -> http (receive, log) -> faults (what goes wrong?) -> api (parse, check) -> state -> lag -> kernel
 //! ```
 //!
 //! Shapes and error codes are EC2's (API reference, version 2016-11-15).
@@ -10,6 +10,7 @@ pub mod api;
 pub mod calls;
 pub mod faults;
 pub mod http;
+pub mod lag;
 pub mod params;
 pub mod state;
 pub mod xml;

@@ -1,12 +1,16 @@
-//! Route tables and ENIs with their history. The router's kernel tables follow them.
+//! Route tables and ENIs with their history. The router's kernel tables follow them, after each table's lag.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use netlink::Fib;
 use serde::Serialize;
+use tokio::sync::Notify;
 
 use super::Refusal;
+use super::lag::{Lag, Update};
+use crate::clock::boot_ns;
 use crate::spec::{Spec, Zone};
 
 /// How many changes of one route are remembered, for reads that lag.
@@ -25,6 +29,11 @@ pub struct State {
     propagated: BTreeMap<(String, String), String>,
     /// Tags by table and key, besides those that every table has.
     tags: BTreeMap<(String, String), String>,
+    lag: Lag,
+    /// The last change of each route that has reached the router.
+    effective: BTreeMap<(String, String), Change>,
+    /// Wakes the task that calls `apply_due`, whenever a change is queued.
+    pub queued: Arc<Notify>,
     fib: Fib,
 }
 
@@ -45,7 +54,26 @@ pub enum Mode {
     Put,
 }
 
-/// One route as `routes` prints it.
+/// One route as `routes` prints it: what EC2 says, and where packets go.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RouteView {
+    /// Route table.
+    pub table: String,
+    /// `192.168.77.10/32`.
+    pub destination: String,
+    /// The ENI that EC2 names. Null if the route is deleted.
+    pub target: Option<String>,
+    /// That ENI's member.
+    pub member: Option<String>,
+    /// `active`, `blackhole`, or `deleted` while packets still follow a deleted route.
+    pub state: &'static str,
+    /// The member to which the router sends packets. Null if it sends them nowhere.
+    pub effective_member: Option<String>,
+    /// When the last change reached the router, in CLOCK_BOOTTIME.
+    pub effective_boot_ns: Option<u64>,
+}
+
+/// One route as EC2 shows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Entry {
     /// Route table.
@@ -63,8 +91,18 @@ pub struct Entry {
 impl State {
     /// The state that the spec describes. The kernel's routes are set accordingly.
     pub async fn new(spec: Spec, fib: Fib, now_ns: u64) -> Result<Self, Refusal> {
-        let (routes, propagated, tags) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let mut state = Self { spec, gone: Vec::new(), checked: Vec::new(), routes, propagated, tags, fib };
+        let mut state = Self {
+            spec,
+            gone: Vec::new(),
+            checked: Vec::new(),
+            routes: BTreeMap::new(),
+            propagated: BTreeMap::new(),
+            tags: BTreeMap::new(),
+            lag: Lag::default(),
+            effective: BTreeMap::new(),
+            queued: Arc::default(),
+            fib,
+        };
         if let Some(eni) = state.spec.initial_route.clone() {
             for table in state.spec.tables.clone() {
                 for vip in state.spec.vips.clone() {
@@ -96,7 +134,7 @@ impl State {
         }
     }
 
-    /// Points a route at an ENI, in the kernel first.
+    /// Points a route at an ENI. Without a lag, packets follow it when this returns.
     pub async fn set(
         &mut self,
         table: &str,
@@ -106,9 +144,7 @@ impl State {
         now_ns: u64,
     ) -> Result<(), Refusal> {
         self.check(table, destination, eni, mode)?;
-        self.follow(table, destination, Some(eni)).await?;
-        self.note(table, destination, Some(eni.into()), now_ns);
-        Ok(())
+        self.change(table, destination, Some(eni.into()), now_ns).await
     }
 
     /// Refuses a delete if there is no such route.
@@ -125,8 +161,45 @@ impl State {
     /// Takes a route away.
     pub async fn delete(&mut self, table: &str, destination: &str, now_ns: u64) -> Result<(), Refusal> {
         self.check_there(table, destination)?;
-        self.follow(table, destination, None).await?;
-        self.note(table, destination, None, now_ns);
+        self.change(table, destination, None, now_ns).await
+    }
+
+    async fn change(
+        &mut self,
+        table: &str,
+        destination: &str,
+        eni: Option<String>,
+        now_ns: u64,
+    ) -> Result<(), Refusal> {
+        let update = Update { table: table.into(), destination: destination.into(), eni: eni.clone() };
+        self.lag.push(update, now_ns).map_err(|full| Refusal::Internal(full.into()))?;
+        self.queued.notify_one();
+        self.apply_due(now_ns).await?;
+        self.note(table, destination, eni, now_ns);
+        Ok(())
+    }
+
+    /// Sets how long after a change packets follow it, in one table or in all. 0 also applies the changes that wait.
+    pub async fn set_lag(&mut self, table: Option<&str>, ms: u64, now_ns: u64) -> Result<(), Refusal> {
+        match table {
+            Some(table) if self.spec.tables.iter().any(|t| t.id == table) => self.lag.set(table, ms),
+            Some(unknown) => return Err(Refusal::NoTable(unknown.into())),
+            None => self.spec.tables.iter().for_each(|table| self.lag.set(&table.id, ms)),
+        }
+        self.apply_due(now_ns).await
+    }
+
+    /// The lags, and the changes that wait.
+    pub fn lag(&self) -> &Lag {
+        &self.lag
+    }
+
+    /// Passes the changes whose lag is over to the router.
+    pub async fn apply_due(&mut self, now_ns: u64) -> Result<(), Refusal> {
+        while let Some(Update { table, destination, eni }) = self.lag.pop_due(now_ns) {
+            self.follow(&table, &destination, eni.as_deref()).await?;
+            self.effective.insert((table, destination), Change { at_ns: boot_ns(), eni });
+        }
         Ok(())
     }
 
@@ -159,9 +232,9 @@ impl State {
         if gone {
             self.gone.push(eni.into());
         }
-        for entry in self.entries(u64::MAX) {
-            if entry.target == eni {
-                self.follow(&entry.table, &entry.destination, Some(eni)).await?;
+        for ((table, destination), change) in &self.effective {
+            if change.eni.as_deref() == Some(eni) {
+                self.follow(table, destination, Some(eni)).await?;
             }
         }
         Ok(())
@@ -210,15 +283,42 @@ impl State {
 
     /// Every route as it was at `at_ns`. `u64::MAX` means now.
     pub fn entries(&self, at_ns: u64) -> Vec<Entry> {
-        let keys =
-            self.spec.tables.iter().flat_map(|t| self.routes.keys().filter(move |(table, _)| *table == t.id));
-        keys.filter_map(|(table, destination)| {
-            let target = self.target(table, destination, at_ns)?.to_owned();
-            let state = if self.gone.contains(&target) { "blackhole" } else { "active" };
-            let member = self.spec.zones.iter().find(|z| z.eni == target).map(|z| z.member.clone());
-            Some(Entry { table: table.clone(), destination: destination.clone(), target, member, state })
-        })
-        .collect()
+        self.places()
+            .filter_map(|(table, destination)| {
+                let target = self.target(table, destination, at_ns)?.to_owned();
+                let state = if self.gone.contains(&target) { "blackhole" } else { "active" };
+                let member = self.spec.zones.iter().find(|z| z.eni == target).map(|z| z.member.clone());
+                Some(Entry { table: table.clone(), destination: destination.clone(), target, member, state })
+            })
+            .collect()
+    }
+
+    /// Every route that EC2 shows or that packets follow.
+    pub fn view(&self) -> Vec<RouteView> {
+        let views = self.places().map(|place @ (table, destination)| {
+            let target = self.target(table, destination, u64::MAX);
+            let effective = self.effective.get(place);
+            let effective_zone = effective.and_then(|change| self.eni(change.eni.as_deref()?).ok());
+            RouteView {
+                table: table.clone(),
+                destination: destination.clone(),
+                target: target.map(str::to_owned),
+                member: target.and_then(|eni| self.spec.zone(eni).ok()).map(|zone| zone.member.clone()),
+                state: match target {
+                    Some(eni) if self.eni(eni).is_ok() => "active",
+                    Some(_) => "blackhole",
+                    None => "deleted",
+                },
+                effective_member: effective_zone.map(|zone| zone.member.clone()),
+                effective_boot_ns: effective.map(|change| change.at_ns),
+            }
+        });
+        views.filter(|view| view.target.is_some() || view.effective_member.is_some()).collect()
+    }
+
+    /// Table and destination of every route that has ever existed, in the order of the tables.
+    fn places(&self) -> impl Iterator<Item = &(String, String)> {
+        self.spec.tables.iter().flat_map(|t| self.routes.keys().filter(move |(table, _)| *table == t.id))
     }
 
     fn target(&self, table: &str, destination: &str, at_ns: u64) -> Option<&str> {

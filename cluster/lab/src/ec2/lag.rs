@@ -1,0 +1,97 @@
+//! Route changes that EC2 has accepted, and that packets do not follow yet.
+
+use std::collections::{BTreeMap, VecDeque};
+
+/// The longest lag: an hour, which outlasts every test.
+pub const LONGEST_LAG_MS: u64 = 3_600_000;
+/// How many changes may wait. Fifty tables that move every second for a minute need 3 000.
+const MOST_WAITING: usize = 10_000;
+
+/// A change of one route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Update {
+    /// `rtb-0a`.
+    pub table: String,
+    /// `192.168.77.10/32`.
+    pub destination: String,
+    /// The new target. `None` deletes the route.
+    pub eni: Option<String>,
+}
+
+/// Each table's lag, and the changes that wait for it.
+#[derive(Debug, Default)]
+pub struct Lag {
+    ms: BTreeMap<String, u64>,
+    /// Changes with the time at which they take effect, in the order in which EC2 accepted them.
+    waiting: VecDeque<(u64, Update)>,
+}
+
+impl Lag {
+    /// Sets the lag of a table's next changes. 0 also makes the changes that wait due at once.
+    pub fn set(&mut self, table: &str, ms: u64) {
+        if ms > 0 {
+            self.ms.insert(table.into(), ms.min(LONGEST_LAG_MS));
+            return;
+        }
+        self.ms.remove(table);
+        for (due_ns, _) in self.waiting.iter_mut().filter(|(_, update)| update.table == table) {
+            *due_ns = 0;
+        }
+    }
+
+    /// The tables that lag, and by how many milliseconds.
+    pub fn by_table(&self) -> &BTreeMap<String, u64> {
+        &self.ms
+    }
+
+    /// Queues a change. It never overtakes an earlier change of the same route, even if the lag has become shorter.
+    pub fn push(&mut self, update: Update, now_ns: u64) -> Result<(), &'static str> {
+        if self.waiting.len() >= MOST_WAITING {
+            return Err("too many route changes wait for the lag; end it (vip-lab ec2 lag 0)");
+        }
+        let lag_ns = self.ms.get(&update.table).map_or(0, |ms| ms * 1_000_000);
+        let same_route =
+            |other: &Update| other.table == update.table && other.destination == update.destination;
+        let previous_ns =
+            self.waiting.iter().rfind(|(_, other)| same_route(other)).map_or(0, |(due_ns, _)| *due_ns);
+        self.waiting.push_back((previous_ns.max(now_ns + lag_ns), update));
+        Ok(())
+    }
+
+    /// Removes the oldest change that is due.
+    pub fn pop_due(&mut self, now_ns: u64) -> Option<Update> {
+        let place = self.waiting.iter().position(|(due_ns, _)| *due_ns <= now_ns)?;
+        self.waiting.remove(place).map(|(_, update)| update)
+    }
+
+    /// When the next change is due.
+    pub fn next_ns(&self) -> Option<u64> {
+        self.waiting.iter().map(|(due_ns, _)| *due_ns).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+
+    fn update(table: &str, eni: &str) -> Update {
+        Update { table: table.into(), destination: "192.168.77.10/32".into(), eni: Some(eni.into()) }
+    }
+
+    #[test]
+    fn a_change_waits_only_for_changes_of_its_own_route() {
+        let mut lag = Lag::default();
+        lag.set("rtb-0a", 30_000);
+        lag.push(update("rtb-0a", "eni-0b"), 0).unwrap();
+        lag.set("rtb-0a", 10);
+        lag.push(update("rtb-0a", "eni-0c"), MS).unwrap();
+        lag.push(update("rtb-0b", "eni-0c"), MS).unwrap();
+        assert_eq!(lag.pop_due(MS), Some(update("rtb-0b", "eni-0c")));
+        assert_eq!((lag.pop_due(29_999 * MS), lag.next_ns()), (None, Some(30_000 * MS)));
+        assert_eq!(lag.pop_due(30_000 * MS), Some(update("rtb-0a", "eni-0b")));
+        assert_eq!(lag.pop_due(30_000 * MS), Some(update("rtb-0a", "eni-0c")));
+        assert_eq!(lag.next_ns(), None);
+    }
+}

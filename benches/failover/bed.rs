@@ -1,12 +1,13 @@
 //! The lab for one group of runs. It is the same for vipd and for keepalived.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use serde_json::Value;
 use tokio::sync::watch;
+use vip_lab::clock::boot_ns;
 use vip_lab::control::{Program, Request, Target, ask};
 use vip_lab::ec2::calls::Call;
 use vip_lab::ec2::faults::{Effect, Rule};
@@ -30,21 +31,35 @@ pub const PATIENCE: Duration = Duration::from_secs(180);
 /// How often a condition is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
+/// Where a lab is made, and with which programs.
+pub struct Site {
+    pub name: String,
+    pub dir: PathBuf,
+    /// The directory of vipd and vipctl, unless they are the ones that cargo has built with the benchmark.
+    pub programs: Option<PathBuf>,
+}
+
+impl Site {
+    pub fn vipd(&self) -> PathBuf {
+        self.programs.as_ref().map_or_else(|| env!("CARGO_BIN_EXE_vipd").into(), |dir| dir.join("vipd"))
+    }
+}
+
 /// A lab that is up. It is taken down when this is dropped.
 pub struct Bed {
     pub spec: Spec,
 }
 
 impl Bed {
-    pub fn up(name: &str, dir: &Path, group: &Group) -> anyhow::Result<Self> {
-        let mut spec = Spec::new(name, dir, 3, group.tables)?;
+    pub fn up(site: &Site, group: &Group) -> anyhow::Result<Self> {
+        let mut spec = Spec::new(&site.name, &site.dir, 3, group.tables)?;
         let (profile, enabled) = match group.system {
             System::Vipd(profile) => (Some(profile.raft().to_owned()), true),
             System::Keepalived(_) | System::Yardstick => (None, false),
         };
         spec.vipd = Vipd {
             enabled,
-            path: env!("CARGO_BIN_EXE_vipd").into(),
+            path: std::path::absolute(site.vipd())?,
             profile,
             ec2_tls: matches!(group.system, System::Vipd(profile) if profile.is_over_tls()),
             ec2_idle_timeout: group.is_rested().then_some(EC2_IDLE_TIMEOUT),
@@ -60,6 +75,10 @@ impl Bed {
         if group.ec2_delay_ms > 0 {
             bed.ask(&Request::Fault(Rule::always(Effect::Delay { ms: group.ec2_delay_ms })))?;
         }
+        if group.route_lag_ms > 0 {
+            // The lab counts from the change, which EC2 makes half a round trip before its answer arrives.
+            bed.ask(&Request::Lag { ms: group.route_lag_ms + group.ec2_delay_ms / 2, table: None })?;
+        }
         Ok(bed)
     }
 
@@ -71,14 +90,29 @@ impl Bed {
         self.spec.zones.iter().map(|zone| zone.member.clone()).collect()
     }
 
-    /// The member to which every route table points.
+    /// The member to which every route table points, as EC2 says.
     pub fn routed_to(&self) -> anyhow::Result<Option<String>> {
+        self.in_every_route("member")
+    }
+
+    /// The member to which the router sends the packets of every table.
+    pub fn entry(&self) -> anyhow::Result<Option<String>> {
+        self.in_every_route("effective_member")
+    }
+
+    /// The member to which every route points, once all of them have taken effect.
+    pub fn settled_on(&self) -> anyhow::Result<Option<String>> {
+        let entry = self.entry()?;
+        Ok(self.routed_to()?.filter(|member| Some(member) == entry.as_ref()))
+    }
+
+    fn in_every_route(&self, field: &str) -> anyhow::Result<Option<String>> {
         let routes = self.ask(&Request::Routes)?;
         let members: Vec<Option<&str>> = routes
             .as_array()
             .into_iter()
             .flatten()
-            .map(|route| route.get("member").and_then(Value::as_str))
+            .map(|route| route.get(field).and_then(Value::as_str))
             .collect();
         let first = members.first().copied().flatten();
         Ok(first.filter(|_| members.iter().all(|m| *m == first)).map(str::to_owned))
@@ -121,25 +155,51 @@ impl Bed {
         Ok(())
     }
 
+    /// Drops all packets between the members and EC2. Instance metadata still answers.
+    pub fn cut_ec2(&self) -> anyhow::Result<()> {
+        for member in self.members() {
+            self.ask(&Request::Cut {
+                member,
+                parts: vec![Part::Ec2],
+                ways: vec![Way::In, Way::Out],
+                percent: 100,
+            })?;
+        }
+        Ok(())
+    }
+
     /// Ends the part of a fault that does not concern the daemon.
     pub fn mend(&self, member: &str, fault: Fault) -> anyhow::Result<()> {
         match fault {
-            Fault::OwnerKilled | Fault::HaproxyKilled => self.haproxy(member, Request::Start),
+            Fault::OwnerKilled | Fault::HaproxyKilled | Fault::Ec2Down => {
+                self.haproxy(member, Request::Start)
+            }
             Fault::HaproxyFrozen => self.haproxy(member, Request::Continue),
             Fault::ZoneCut => self.ask(&Request::Heal { member: member.into() }).map(drop),
-            Fault::OwnerFrozen | Fault::Transfer | Fault::Sigterm => Ok(()),
+            Fault::OwnerFrozen
+            | Fault::Transfer
+            | Fault::BareTransfer
+            | Fault::Sigterm
+            | Fault::DaemonKilled => Ok(()),
         }
     }
 
-    /// Waits until all routes point at another member than `old`, and that member serves the client. `None` if this
-    /// does not happen.
-    pub fn wait_moved(&self, client: &Client, old: &str) -> anyhow::Result<Option<String>> {
+    /// Waits until all routes lead to another member than `old`, then for `linger`, and then until that member serves
+    /// the client. `None` if this does not happen.
+    ///
+    /// Earlier answers do not end the wait: they may have been forwarded, and the change of the route can still break
+    /// requests.
+    pub fn wait_moved(&self, client: &Client, old: &str, linger: Duration) -> anyhow::Result<Option<String>> {
         let begun = Instant::now();
+        let linger_ns = u64::try_from(linger.as_nanos())?;
+        let mut settled_ns = None;
         while begun.elapsed() < PATIENCE {
-            if let Some(new) = self.routed_to()?.filter(|member| member != old)
-                && client.is_served(|by| by == new)
-            {
-                return Ok(Some(new));
+            match self.settled_on()?.filter(|member| member != old) {
+                Some(new) if client.is_served(&new, *settled_ns.get_or_insert_with(boot_ns) + linger_ns) => {
+                    return Ok(Some(new));
+                }
+                Some(_) => {}
+                None => settled_ns = None,
             }
             std::thread::sleep(LOOK_EVERY);
         }
@@ -160,6 +220,9 @@ fn sets(group: &Group) -> Vec<String> {
     let mut sets = vec!["health.interval_ms=100".to_owned()];
     if group.system == System::Vipd(Profile::HttpCheckAlone) {
         sets.push("health.haproxy_socket=".to_owned());
+    }
+    if group.system == System::Vipd(Profile::NoRelay) {
+        sets.push("relay.limit_s=0".to_owned());
     }
     if group.is_warm() {
         sets.push(format!("aws.warm_connections={}", group.tables));
@@ -228,15 +291,16 @@ impl Client {
         let (ns, plan, shared) = (bed.spec.namespace("client")?, load.clone(), samples.clone());
         let thread = std::thread::spawn(move || load::run(&ns, &plan, &shared, None, stopped));
         let client = Self { samples, stop, thread, load };
-        until("the client's first answers", PATIENCE, || Ok(client.is_served(|by| by == owner)))?;
+        until("the client's first answers", PATIENCE, || Ok(client.is_served(owner, 0)))?;
         Ok(client)
     }
 
-    /// Whether such a member has answered the last requests that ended.
-    fn is_served(&self, by: impl Fn(&str) -> bool) -> bool {
+    /// Whether `member` has answered the last requests that ended, and all of them began after `since_ns`.
+    fn is_served(&self, member: &str, since_ns: u64) -> bool {
         let all = self.samples.all();
         let last = all.iter().rev().take(IN_A_ROW);
-        all.len() >= IN_A_ROW && last.into_iter().all(|s| s.result.as_ref().is_ok_and(|m| by(m)))
+        all.len() >= IN_A_ROW
+            && last.into_iter().all(|s| s.start_ns >= since_ns && s.result.as_deref() == Ok(member))
     }
 
     /// Ends the client and returns every request, also those that take long to fail.

@@ -35,6 +35,8 @@ pub struct Held {
     /// The lost connections that ended, by the kind of error. The others got no answer.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub broken: BTreeMap<String, usize>,
+    /// The longest wait for an answer on one of them.
+    pub slowest_ms: f64,
     /// 99 of 100 new connections were answered as fast, from the fault on. Infinite if more than one of 100 failed.
     pub new_p99_ms: f64,
     /// The least that was left of the old owner's lease before the move, or of the new owner's until the connections
@@ -55,6 +57,7 @@ impl Held {
             open: seen.opened,
             lost: lost(seen),
             broken: seen.broken.clone(),
+            slowest_ms: seen.slowest.as_secs_f64() * 1_000.0,
             new_p99_ms: took.get((took.len() * 99).div_ceil(100).saturating_sub(1)).copied().unwrap_or(0.0),
             lowest_lease_ms,
         }
@@ -110,6 +113,7 @@ impl Open {
             let seen: Seen = serde_json::from_slice(&output.stdout)?;
             sum.opened += seen.opened;
             sum.hung += seen.hung;
+            sum.slowest = sum.slowest.max(seen.slowest);
             seen.broken.into_iter().for_each(|(how, n)| *sum.broken.entry(how).or_default() += n);
         }
         Ok(sum)

@@ -7,9 +7,10 @@ use std::process::Command;
 use anyhow::ensure;
 use serde::Serialize;
 
+use crate::bed::Site;
 use crate::keepalived;
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Machine {
     pub cores: usize,
     pub processor: String,
@@ -30,7 +31,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn look(dir: &Path) -> anyhow::Result<Self> {
+    pub fn look(site: &Site) -> anyhow::Result<Self> {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let value = |text: &str, key: &str, by: char| {
             let line = text.lines().find(|line| line.starts_with(key)).unwrap_or_default();
@@ -38,8 +39,17 @@ impl Machine {
         };
         let memory = value(&text("/proc/meminfo"), "MemTotal", ':');
         let memory_kib: u64 = memory.split(' ').next().and_then(|n| n.parse().ok()).unwrap_or(0);
-        let optimized =
-            if cfg!(debug_assertions) { "dev profile (vipd is not optimized)" } else { "release profile" };
+        let build = match &site.programs {
+            Some(programs) => format!("as built in {}", programs.display()),
+            None if cfg!(debug_assertions) => "dev profile (vipd is not optimized)".into(),
+            None => "release profile".into(),
+        };
+        let version = said(&site.vipd().display().to_string(), &["--version"]);
+        ensure!(
+            !version.is_empty(),
+            "{} does not run: --programs needs vipd and vipctl",
+            site.vipd().display()
+        );
         let commit = commit()?;
         let aws = keepalived::aws()?;
         Ok(Self {
@@ -50,9 +60,9 @@ impl Machine {
             system: value(&text("/etc/os-release"), "PRETTY_NAME", '='),
             load: text("/proc/loadavg").split(' ').next().unwrap_or_default().to_owned(),
             nice: rustix::process::getpriority_process(None)?,
-            disk: filesystem(dir)?,
-            vipd: format!("{} ({commit})", env!("CARGO_PKG_VERSION")),
-            build: optimized.into(),
+            disk: filesystem(&site.dir)?,
+            vipd: format!("{} ({commit})", word(&version, 1)),
+            build,
             haproxy: word(&said("haproxy", &["-v"]), 2),
             keepalived: word(&said("keepalived", &["--version"]), 1),
             aws_cli: word(&said(&aws.display().to_string(), &["--version"]), 0).replace("aws-cli/", ""),

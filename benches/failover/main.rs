@@ -1,16 +1,17 @@
 //! Measures how long clients get no answer, fault by fault: with vipd, and with keepalived and the AWS CLI, in one run.
 //!
-//! `cargo bench --workspace --bench failover -- [short|full|idle] [--runs N] [--out DIR]`, as root.
+//! `cargo bench --workspace --bench failover -- [short|full|aws|idle] [--runs N] [--out DIR]`, as root.
 //!
 //! ```text
 //!   plan: what is measured      bed: the lab             run: one fault, the client's view
-//!   vipd, keepalived: daemons   idle: the cost at rest   tables, plot: what is written
-//!                               yardstick: the cost of the calls alone
+//!   vipd, keepalived: daemons   idle: the cost at rest   tables, aws, plot: what is written
+//!   traffic: the rules' cost    yardstick: the cost of the calls alone
 //! ```
 //!
 //! It asserts nothing about time. `short` shows within a quarter of an hour that everything works. Figures for
-//! publication come from `full`, on a machine that does nothing else.
+//! publication come from `full` and `aws`, on a machine that does nothing else.
 
+mod aws;
 mod bed;
 mod daemons;
 mod held;
@@ -22,6 +23,7 @@ mod plot;
 mod results;
 mod run;
 mod tables;
+mod traffic;
 mod vipd;
 mod yardstick;
 
@@ -36,9 +38,9 @@ use vip_lab::clock::{rfc3339, unix_ms};
 use vip_lab::lifecycle;
 use vip_lab::spec::{Spec, default_dir};
 
-use bed::Bed;
+use bed::{Bed, Site};
 use daemons::Daemons;
-use plan::{Group, LAB_UP, Plan, System};
+use plan::{Fault, Group, LAB_UP, Plan, Section, System};
 use results::{Case, Results};
 use run::Run;
 
@@ -50,16 +52,24 @@ const MOST_ERRORS: usize = 5;
 struct Cli {
     #[arg(value_enum, default_value_t = Form::Short)]
     form: Form,
-    /// The number of runs for each fault and setting (full 20, short 3).
+    /// The number of runs for each fault and setting (full 20, short and aws 3).
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     runs: Option<u16>,
-    /// Where failover.json, failover.svg and the tables are written at the end. For full that is docs, with the tables
-    /// in PERFORMANCE.md. Otherwise, and with --only, it is the folder under target that has the results so far.
+    /// Where the JSON files, failover.svg and the tables are written at the end. For full and aws that is docs, with the
+    /// tables in PERFORMANCE.md. Otherwise, and with --only or --fault, it is the folder under target that has the
+    /// results so far.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Measure only the labs whose progress line contains this text, such as "vipd balanced" or "50 tables".
+    /// Measure only the labs whose progress line contains this text, such as "vipd balanced", "50 tables" or
+    /// "traffic".
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Measure only these faults.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    fault: Vec<Fault>,
+    /// Measure the vipd and vipctl in this directory, instead of those that were built with the benchmark.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
     /// The lab's name. Labs with different names can run at the same time.
     #[arg(long, default_value = "bench")]
     name: String,
@@ -78,8 +88,10 @@ struct Cli {
 enum Form {
     /// Under fifteen minutes.
     Short,
-    /// Over three hours.
+    /// Over four hours. It includes aws.
     Full,
+    /// Twelve minutes: an EC2 that is slow or down, routes that take effect late, and what the rules cost.
+    Aws,
     /// Ten minutes: only what the members cost at rest.
     Idle,
     /// The lab's daemon.
@@ -95,56 +107,76 @@ enum Form {
     Answer,
 }
 
+impl Cli {
+    /// The options that change what is measured, for the command line above the tables.
+    fn options(&self) -> String {
+        let only = self.only.iter().map(|only| format!(" --only {only:?}"));
+        let faults = self.fault.iter().filter_map(Fault::to_possible_value);
+        let faults = faults.map(|fault| format!(" --fault {}", fault.get_name()));
+        let programs = self.programs.iter().map(|dir| format!(" --programs {}", dir.display()));
+        only.chain(faults).chain(programs).collect()
+    }
+
+    fn is_published(&self) -> bool {
+        matches!(self.form, Form::Full | Form::Aws) && self.only.is_none() && self.fault.is_empty()
+    }
+}
+
 fn main() -> anyhow::Result<()> {
     let cli = Cli::parse();
     let dir = cli.dir.clone().unwrap_or_else(|| default_dir(&cli.name));
-    let (mut plan, form) = match cli.form {
+    let (mut plans, form) = match cli.form {
         Form::Serve => return vip_lab::daemon::run(Spec::load(&dir)?),
         Form::Hold => return held::hold_until_eof(&cli.at),
         Form::Ask => return yardstick::ask(&cli.at),
         Form::Answer => return yardstick::answer(&cli.at),
-        Form::Short => (Plan::short(), "short"),
-        Form::Full => (Plan::full(), "full"),
-        Form::Idle => (Plan::idle(), "idle"),
+        Form::Short => (vec![Plan::short()], "short"),
+        Form::Full => (vec![Plan { runs: Plan::full().runs, ..Plan::aws() }, Plan::full()], "full"),
+        Form::Aws => (vec![Plan::aws()], "aws"),
+        Form::Idle => (vec![Plan::idle()], "idle"),
     };
-    plan.runs = cli.runs.map_or(plan.runs, usize::from);
-    if let Some(only) = &cli.only {
-        plan.groups.retain(|group| group.to_string().contains(only));
-        ensure!(!plan.groups.is_empty(), "no lab's line has {only:?} in it");
+    for plan in &mut plans {
+        plan.runs = cli.runs.map_or(plan.runs, usize::from);
+        plan.select(cli.only.as_deref(), &cli.fault);
     }
+    plans.retain(|plan| plan.traffic || !plan.groups.is_empty());
+    ensure!(!plans.is_empty(), "no lab of the form {form} fits{}", cli.options());
     let scratch = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("failover-{}", cli.name));
-    let published = cli.form == Form::Full && cli.only.is_none();
     // Cargo runs this in the package's folder. A folder that was noted at build time could be another checkout's.
-    let out = cli.out.clone().unwrap_or(if published { PathBuf::from("docs") } else { scratch.clone() });
+    let out =
+        cli.out.clone().unwrap_or(if cli.is_published() { PathBuf::from("docs") } else { scratch.clone() });
     for folder in [&scratch, &out] {
         std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
     }
-    take_down_when_interrupted(&cli.name, &dir);
-    let machine = machine::Machine::look(&dir)?;
+    let site = Site { name: cli.name.clone(), dir, programs: cli.programs.clone() };
+    take_down_when_interrupted(&site);
+    // This comes before anything is written into docs, which would mark the commit as dirty.
+    let machine = machine::Machine::look(&site)?;
+    let planned = plans.iter().map(Plan::takes).sum();
     eprintln!(
         "failover: about {} min, as it goes in {}; ^C takes the lab down",
-        minutes(plan.takes()),
+        minutes(planned),
         scratch.display()
     );
-    let at = rfc3339(unix_ms() / 1_000);
-    let mut bench = Bench {
-        name: &cli.name,
-        dir: &dir,
-        scratch: &scratch,
-        plan: &plan,
-        progress: Progress { begun: Instant::now(), planned: plan.takes(), done: Duration::ZERO },
-        results: Results::new(form, cli.only.clone(), at, plan.runs, machine),
-        ticks: machine::ticks(),
-    };
-    for group in &plan.groups {
-        bench.measure(group);
+    let mut progress = Progress { begun: Instant::now(), planned, done: Duration::ZERO };
+    let mut errors = 0;
+    for plan in &plans {
+        let bench = Bench {
+            site: &site,
+            scratch: &scratch,
+            plan,
+            progress: &mut progress,
+            results: Results::new(form, cli.options(), rfc3339(unix_ms() / 1_000), plan, machine.clone()),
+            begun: Instant::now(),
+            ticks: machine::ticks(),
+        };
+        let results = bench.measure_all();
+        println!("{}", markdown(&results));
+        write(&out, &results)?;
+        errors += results.errors.len() + results.cases.iter().map(|case| case.errors.len()).sum::<usize>();
     }
-    let results = bench.results;
-    println!("{}", tables::markdown(&results));
-    write(&out, &results)?;
     eprintln!("failover: what was written is in {}", out.display());
-    let errors = results.errors.len() + results.cases.iter().map(|case| case.errors.len()).sum::<usize>();
-    ensure!(errors == 0, "{errors} runs or labs went wrong: see \"errors\" in failover.json");
+    ensure!(errors == 0, "{errors} runs or labs went wrong: see \"errors\" in the JSON files");
     Ok(())
 }
 
@@ -158,17 +190,40 @@ fn start(bed: &Bed, group: &Group) -> anyhow::Result<Box<dyn Daemons>> {
 
 /// The state of the benchmark while it runs.
 struct Bench<'a> {
-    name: &'a str,
-    dir: &'a Path,
+    site: &'a Site,
     scratch: &'a Path,
     plan: &'a Plan,
-    progress: Progress,
+    progress: &'a mut Progress,
     results: Results,
+    begun: Instant,
     /// The processors' time before the first lab.
     ticks: (u64, u64),
 }
 
 impl Bench<'_> {
+    fn measure_all(mut self) -> Results {
+        for group in &self.plan.groups {
+            self.measure(group);
+        }
+        if self.plan.traffic {
+            self.measure_traffic();
+        }
+        self.results
+    }
+
+    /// Each run has new labs, so that no peculiarity of one lab passes for a cost of the rules.
+    fn measure_traffic(&mut self) {
+        for number in 1..=self.plan.runs {
+            for error in self.results.traffic.measure(self.site) {
+                self.progress.tell(&format!("{error:#}"));
+                self.results.errors.push(format!("{error:#}"));
+            }
+            self.progress.done += traffic::RUN_TAKES;
+            self.progress.tell(&format!("traffic {number}/{}", self.plan.runs));
+            self.keep();
+        }
+    }
+
     /// Measures everything in one lab.
     fn measure(&mut self, group: &Group) {
         let first = self.results.cases.len();
@@ -214,7 +269,7 @@ impl Bench<'_> {
     /// lab would measure.
     fn up(&mut self, group: &Group) -> anyhow::Result<(Bed, Box<dyn Daemons>)> {
         let once = || {
-            let bed = Bed::up(self.name, self.dir, group)?;
+            let bed = Bed::up(self.site, group)?;
             let daemons = start(&bed, group)?;
             anyhow::Ok((bed, daemons))
         };
@@ -239,9 +294,9 @@ impl Bench<'_> {
     ) -> bool {
         let Some(case) = self.results.cases.get_mut(place) else { return false };
         std::thread::sleep(group.rest());
-        self.progress.done += group.run_takes();
+        self.progress.done += group.run_takes(case.fault);
         let what = format!("{} {number}/{}", case.name(), case.planned);
-        let (run, error) = match Run::measure(bed, daemons, case.fault, group.held) {
+        let (run, error) = match Run::measure(bed, daemons, case.fault, group) {
             Ok(mut run) => {
                 let after = run.put_in_order(bed, daemons, case.fault);
                 (Some(run), after.err())
@@ -269,7 +324,7 @@ impl Bench<'_> {
     /// Writes the results so far, so that a run of three hours that is broken off leaves what it has. Published files are
     /// replaced only at the end.
     fn keep(&mut self) {
-        self.results.took_s = self.progress.begun.elapsed().as_secs();
+        self.results.took_s = self.begun.elapsed().as_secs();
         let ((all, stolen), (all_then, stolen_then)) = (machine::ticks(), self.ticks);
         let (part, whole) = (stolen.saturating_sub(stolen_then), all.saturating_sub(all_then));
         self.results.stolen_percent = 100.0 * idle::number(part) / idle::number(whole).max(1.0);
@@ -279,11 +334,21 @@ impl Bench<'_> {
     }
 }
 
+fn markdown(results: &Results) -> String {
+    match results.section {
+        Section::Failover => tables::markdown(results),
+        Section::Aws => aws::markdown(results),
+    }
+}
+
 /// Writes every file of the results.
 fn write(out: &Path, results: &Results) -> anyhow::Result<()> {
     results.write(out)?;
-    tables::write(out, &tables::markdown(results))?;
-    plot::write(out, results)
+    tables::write(out, results.section, &markdown(results))?;
+    match results.section {
+        Section::Failover => plot::write(out, results),
+        Section::Aws => Ok(()),
+    }
 }
 
 /// How much is done, in planned time.
@@ -307,9 +372,10 @@ fn minutes(time: Duration) -> u64 {
     time.as_secs().div_ceil(60)
 }
 
-/// Takes the lab down after ^C or SIGTERM. It has its own thread, because the main one waits for processes.
-fn take_down_when_interrupted(name: &str, dir: &Path) {
-    let (name, dir) = (name.to_owned(), dir.to_owned());
+/// Takes the labs down after ^C or SIGTERM. It has its own thread, because the main one waits for processes.
+fn take_down_when_interrupted(site: &Site) {
+    let mut labs = vec![(site.name.clone(), site.dir.clone())];
+    labs.extend(traffic::labs(site));
     std::thread::spawn(move || {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
         let caught = runtime.block_on(async {
@@ -320,7 +386,7 @@ fn take_down_when_interrupted(name: &str, dir: &Path) {
         });
         if caught.is_ok() {
             eprintln!("failover: interrupted; taking the lab down");
-            for error in lifecycle::down(&name, &dir) {
+            for error in labs.iter().flat_map(|(name, dir)| lifecycle::down(name, dir)) {
                 eprintln!("failover: {error:#}");
             }
             std::process::exit(130);

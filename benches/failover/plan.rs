@@ -4,10 +4,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use serde::Serialize;
 
+use crate::traffic;
+
 /// A fault of the owner, or a planned move.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
     /// Its daemon and its HAProxy are killed (SIGKILL).
@@ -24,9 +27,17 @@ pub enum Fault {
     Transfer,
     /// Its daemon is stopped (SIGTERM), and HAProxy lives.
     Sigterm,
+    /// Only its daemon is killed (SIGKILL).
+    DaemonKilled,
+    /// Only its HAProxy is killed (SIGKILL), while no member reaches EC2.
+    Ec2Down,
+    /// A planned move with short requests only. Open connections would keep the address on the former owner, and so hide
+    /// a former owner that drops it before the route has taken effect.
+    BareTransfer,
 }
 
 impl Fault {
+    /// The faults that are measured with routes that take effect at once.
     pub const ALL: [Self; 7] = [
         Self::OwnerKilled,
         Self::HaproxyKilled,
@@ -37,9 +48,22 @@ impl Fault {
         Self::Sigterm,
     ];
 
-    /// Whether the owner's HAProxy goes on serving its connections.
-    pub fn leaves_haproxy(self) -> bool {
-        matches!(self, Self::OwnerFrozen | Self::Transfer | Self::Sigterm)
+    /// The faults that are measured with routes that take effect late.
+    pub const WITH_LAG: [Self; 9] = [
+        Self::BareTransfer,
+        Self::Transfer,
+        Self::HaproxyKilled,
+        Self::OwnerKilled,
+        Self::HaproxyFrozen,
+        Self::Ec2Down,
+        Self::DaemonKilled,
+        Self::OwnerFrozen,
+        Self::ZoneCut,
+    ];
+
+    /// Whether connections are held open across the fault. That needs the owner's HAProxy to go on serving them.
+    pub fn holds_connections(self) -> bool {
+        matches!(self, Self::OwnerFrozen | Self::Transfer | Self::Sigterm | Self::DaemonKilled)
     }
 
     pub fn label(self) -> &'static str {
@@ -50,7 +74,10 @@ impl Fault {
             Self::ZoneCut => "owner's zone cut off",
             Self::OwnerFrozen => "owner's daemon frozen",
             Self::Transfer => "planned move",
+            Self::BareTransfer => "planned move, no connection open",
             Self::Sigterm => "owner's daemon stopped (SIGTERM)",
+            Self::DaemonKilled => "owner's daemon killed",
+            Self::Ec2Down => "HAProxy killed while EC2 is down",
         }
     }
 
@@ -58,15 +85,30 @@ impl Fault {
     pub fn goal_ms(self, system: System) -> Option<f64> {
         let System::Vipd(profile) = system else { return None };
         match self {
-            Self::OwnerKilled | Self::HaproxyKilled => Some(60.0),
+            Self::OwnerKilled | Self::HaproxyKilled | Self::Ec2Down => Some(60.0),
             // The lease, the longest election timeout, and 25 ms.
             Self::ZoneCut => match profile {
                 Profile::Steady => Some(625.0),
                 Profile::Fast => Some(265.0),
                 _ => Some(425.0),
             },
-            Self::OwnerFrozen | Self::Transfer | Self::Sigterm => Some(0.0),
+            Self::OwnerFrozen | Self::Transfer | Self::BareTransfer | Self::Sigterm | Self::DaemonKilled => {
+                Some(0.0)
+            }
             Self::HaproxyFrozen => Some(500.0),
+        }
+    }
+
+    /// The same with routes that take effect late. A host that is lost forwards nothing, so its clients wait for the
+    /// route.
+    pub fn goal_with_lag_ms(self) -> Option<f64> {
+        match self {
+            Self::OwnerKilled | Self::HaproxyKilled | Self::Ec2Down => Some(50.0),
+            Self::HaproxyFrozen => Some(500.0),
+            Self::OwnerFrozen | Self::Transfer | Self::BareTransfer | Self::Sigterm | Self::DaemonKilled => {
+                Some(0.0)
+            }
+            Self::ZoneCut => None,
         }
     }
 }
@@ -87,6 +129,8 @@ pub enum Profile {
     Ec2OverTlsRested,
     /// Over TLS, with a connection for each table kept open by `aws.warm_connections`.
     Ec2OverTlsWarm,
+    /// Balanced, with `relay.limit_s = 0`.
+    NoRelay,
 }
 
 impl Profile {
@@ -141,6 +185,7 @@ impl System {
             Self::Vipd(Profile::Rested) => "balanced, rested",
             Self::Vipd(Profile::Ec2OverTlsRested) => "balanced, EC2 over TLS, rested",
             Self::Vipd(Profile::Ec2OverTlsWarm) => "balanced, EC2 over TLS, warm",
+            Self::Vipd(Profile::NoRelay) => "balanced, no relay",
             Self::Keepalived(Tuning::Default) => "default",
             Self::Keepalived(Tuning::Tuned) => "tuned",
             Self::Yardstick => "alone, two calls each 30 ms",
@@ -153,6 +198,8 @@ impl System {
 pub struct Group {
     pub system: System,
     pub ec2_delay_ms: u64,
+    /// How long after EC2's answer packets follow a route.
+    pub route_lag_ms: u64,
     pub tables: usize,
     pub faults: Vec<Fault>,
     /// Whether the members are measured at rest, with vipd's defaults.
@@ -163,7 +210,23 @@ pub struct Group {
 
 impl Group {
     fn new(system: System, ec2_delay_ms: u64, tables: usize, faults: &[Fault]) -> Self {
-        Self { system, ec2_delay_ms, tables, faults: faults.to_vec(), idle: false, held: HELD }
+        Self {
+            system,
+            ec2_delay_ms,
+            route_lag_ms: 0,
+            tables,
+            faults: faults.to_vec(),
+            idle: false,
+            held: HELD,
+        }
+    }
+
+    fn with_lag(system: System, route_lag_ms: u64, faults: &[Fault]) -> Self {
+        Self { route_lag_ms, held: HELD_WITH_LAG, ..Self::new(system, SLOW_EC2_MS, TABLES, faults) }
+    }
+
+    pub fn for_traffic(profile: Profile) -> Self {
+        Self::new(System::Vipd(profile), 0, TABLES, &[])
     }
 
     fn at_rest(system: System) -> Self {
@@ -177,7 +240,7 @@ impl Group {
 
     /// How long a run takes, with the wait until all is in order again. The times were measured, and are good enough
     /// for an estimate.
-    pub fn run_takes(&self) -> Duration {
+    pub fn run_takes(&self, fault: Fault) -> Duration {
         // For each table the CLI's start takes half a second of one core, and there are two cores.
         let tables = u64::try_from(self.tables).unwrap_or(u64::MAX);
         let ms = match self.system {
@@ -186,7 +249,14 @@ impl Group {
             System::Keepalived(Tuning::Tuned) => 3_000 + 250 * tables,
         };
         // On two cores some 5 000 connections a second are opened, and later closed.
-        Duration::from_millis(ms + u64::try_from(self.held / 3).unwrap_or(u64::MAX)) + self.rest()
+        let ms = ms + self.route_lag_ms + u64::try_from(self.held / 3).unwrap_or(u64::MAX);
+        let ec2_down = if fault == Fault::Ec2Down { EC2_DOWN } else { Duration::ZERO };
+        Duration::from_millis(ms) + self.rest() + self.linger() + ec2_down
+    }
+
+    /// How long a run goes on after the last route has taken effect.
+    pub fn linger(&self) -> Duration {
+        if self.route_lag_ms > 0 { LINGER } else { Duration::ZERO }
     }
 
     /// How long nothing happens before each fault.
@@ -209,12 +279,16 @@ impl fmt::Display for Group {
         let tables = if self.tables == 1 { "table" } else { "tables" };
         let rest = if self.idle { ", at rest" } else { "" };
         write!(f, "{name} {setting}, EC2 +{} ms, {} {tables}{rest}", self.ec2_delay_ms, self.tables)?;
+        if self.route_lag_ms > 0 {
+            write!(f, ", routes {} ms late", self.route_lag_ms)?;
+        }
         if self.held == CROWD { write!(f, ", {CROWD} connections") } else { Ok(()) }
     }
 }
 
 /// How many connections are open, unless there is a crowd.
 const HELD: usize = 50;
+const HELD_WITH_LAG: usize = 200;
 pub const CROWD: usize = 100_000;
 /// The number of route tables, unless it is varied.
 pub const TABLES: usize = 3;
@@ -231,14 +305,42 @@ const REST: Duration = Duration::from_secs(4);
 /// The rested and warm labs need more runs: they differ by a few milliseconds, and single runs vary by more.
 pub const RESTED_RUNS_FACTOR: usize = 6;
 /// A round trip to a slow EC2 endpoint.
-const SLOW_EC2_MS: u64 = 150;
+pub const SLOW_EC2_MS: u64 = 150;
+/// How late routes take effect: beside keepalived, and for vipd alone. AWS publishes no figure.
+pub const LAGS_MS: [u64; 2] = [2_000, 4_000];
+/// How long EC2 stays down after the fault. It is longer than every lag, and a hundred times the goal.
+pub const EC2_DOWN: Duration = Duration::from_secs(5);
+/// Each held connection carries a request within this time.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// The three systems that are compared.
 pub const LANES: [System; 3] =
     [System::Vipd(Profile::Balanced), System::Keepalived(Tuning::Tuned), System::Keepalived(Tuning::Default)];
 
-/// Everything that is measured, or a part that shows within a quarter of an hour whether it works.
+/// A generated section of PERFORMANCE.md. Each has its own plan and its own files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Section {
+    /// Routes take effect at once.
+    Failover,
+    /// Routes take effect late.
+    Aws,
+}
+
+impl Section {
+    /// The name of its files, and of its marks in the page.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Failover => "failover",
+            Self::Aws => "failover-aws",
+        }
+    }
+}
+
+/// What is measured for one section.
 pub struct Plan {
+    pub section: Section,
+    /// Whether the cost of the rules and of forwarding is measured.
+    pub traffic: bool,
     pub runs: usize,
     pub settle: Duration,
     pub watch: Duration,
@@ -271,7 +373,8 @@ impl Plan {
         }
         groups.push(Group::crowded(balanced));
         // Long enough for two rounds of what a member does once a minute.
-        Self { runs: 20, settle: Duration::from_secs(20), watch: Duration::from_secs(120), groups }
+        let (settle, watch) = (Duration::from_secs(20), Duration::from_secs(120));
+        Self { section: Section::Failover, traffic: false, runs: 20, settle, watch, groups }
     }
 
     pub fn short() -> Self {
@@ -290,7 +393,38 @@ impl Plan {
         groups.push(Group::new(tuned, 0, MANY_TABLES, &[OwnerKilled]));
         groups.push(Group::new(balanced, SLOW_EC2_MS, MANY_TABLES, &[OwnerKilled]));
         groups.push(Group::crowded(balanced));
-        Self { runs: 3, settle: Duration::from_secs(10), watch: Duration::from_secs(20), groups }
+        Self {
+            runs: 3,
+            settle: Duration::from_secs(10),
+            watch: Duration::from_secs(20),
+            groups,
+            ..Self::full()
+        }
+    }
+
+    /// A slow EC2 whose routes take effect late, and the cost of the rules.
+    pub fn aws() -> Self {
+        let ([balanced, tuned, _], [short, long]) = (LANES, LAGS_MS);
+        let host_lives: Vec<Fault> = Fault::WITH_LAG.into_iter().filter(|f| *f != Fault::ZoneCut).collect();
+        let groups = vec![
+            Group::with_lag(balanced, short, &Fault::WITH_LAG),
+            Group::with_lag(tuned, short, &Fault::WITH_LAG),
+            Group::with_lag(balanced, long, &host_lives),
+        ];
+        Self { section: Section::Aws, traffic: true, groups, ..Self::short() }
+    }
+
+    /// Keeps the labs whose line contains `text`, and in them only these faults, if any are named.
+    pub fn select(&mut self, text: Option<&str>, faults: &[Fault]) {
+        if let Some(text) = text {
+            self.groups.retain(|group| group.to_string().contains(text));
+            self.traffic &= "traffic".contains(text);
+        }
+        if !faults.is_empty() {
+            self.groups.iter_mut().for_each(|group| group.faults.retain(|fault| faults.contains(fault)));
+            self.groups.retain(|group| !group.faults.is_empty());
+            self.traffic = false;
+        }
     }
 
     /// Measures only what the members cost at rest.
@@ -308,12 +442,15 @@ impl Plan {
     }
 
     pub fn takes(&self) -> Duration {
-        self.groups.iter().map(|group| self.group_takes(group)).sum()
+        let traffic_runs = if self.traffic { u32::try_from(self.runs).unwrap_or(u32::MAX) } else { 0 };
+        self.groups.iter().map(|group| self.group_takes(group)).sum::<Duration>()
+            + traffic::RUN_TAKES * traffic_runs
     }
 
     pub fn group_takes(&self, group: &Group) -> Duration {
-        let runs = u32::try_from(self.runs_of(group) * group.faults.len()).unwrap_or(u32::MAX);
+        let runs = u32::try_from(self.runs_of(group)).unwrap_or(u32::MAX);
         let idle = if group.idle { self.settle + self.watch } else { Duration::ZERO };
-        LAB_UP + group.run_takes() * runs + idle
+        let round: Duration = group.faults.iter().map(|fault| group.run_takes(*fault)).sum();
+        LAB_UP + round * runs + idle
     }
 }

@@ -1,4 +1,4 @@
-//! All results, as they are written to `failover.json`.
+//! All results, as they are written to `failover.json` and `failover-aws.json`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,16 +9,19 @@ use vip_lab::load::Spread;
 
 use crate::idle::Idle;
 use crate::machine::Machine;
-use crate::plan::{CROWD, Fault, Group, LANES, MANY_TABLES, System, TABLES};
+use crate::plan::{CROWD, Fault, Group, LANES, MANY_TABLES, Plan, Section, System, TABLES};
 use crate::run::Run;
+use crate::traffic::Traffic;
 
 /// The results of one form of the benchmark.
 #[derive(Debug, Serialize)]
 pub struct Results {
     pub form: &'static str,
     pub at: String,
-    /// The value of `--only`.
-    pub only: Option<String>,
+    /// The options that select labs, faults and programs.
+    pub options: String,
+    #[serde(skip)]
+    pub section: Section,
     pub took_s: u64,
     /// How much of the processors' time other machines on the same hardware took meanwhile, in percent.
     pub stolen_percent: f64,
@@ -27,6 +30,8 @@ pub struct Results {
     pub machine: Machine,
     pub cases: Vec<Case>,
     pub idle: Vec<Idle>,
+    #[serde(flatten)]
+    pub traffic: Traffic,
     /// Labs that did not start or were given up, with the reason.
     pub errors: Vec<String>,
 }
@@ -37,6 +42,7 @@ pub struct Case {
     pub system: &'static str,
     pub setting: &'static str,
     pub ec2_delay_ms: u64,
+    pub route_lag_ms: u64,
     pub tables: usize,
     pub fault: Fault,
     pub planned: usize,
@@ -53,7 +59,7 @@ pub struct Case {
     /// How often the daemons had to be started again after such a fault.
     pub mended: usize,
     #[serde(skip)]
-    kept_by: System,
+    pub kept_by: System,
     /// How many connections each run had open.
     #[serde(skip)]
     crowd: usize,
@@ -67,6 +73,7 @@ impl Case {
             system: group.system.name(),
             setting: group.system.setting(),
             ec2_delay_ms: group.ec2_delay_ms,
+            route_lag_ms: group.route_lag_ms,
             tables: group.tables,
             fault,
             planned,
@@ -123,9 +130,9 @@ impl Case {
         counts.then_some(2 * self.ec2_delay_ms)
     }
 
-    /// The goals are only for an EC2 that adds no delay.
+    /// The clients of a zone that is cut off wait for EC2, so that goal is only for an EC2 that adds no delay.
     pub fn goal_ms(&self) -> Option<f64> {
-        self.fault.goal_ms(self.kept_by).filter(|_| self.ec2_delay_ms == 0)
+        self.fault.goal_ms(self.kept_by).filter(|_| self.ec2_delay_ms == 0 || self.fault != Fault::ZoneCut)
     }
 }
 
@@ -133,22 +140,24 @@ impl Case {
 pub const PHASES: [&str; 6] = ["detect", "elect", "claim", "address", "route", "verify"];
 
 impl Results {
-    pub fn new(form: &'static str, only: Option<String>, at: String, runs: usize, machine: Machine) -> Self {
+    pub fn new(form: &'static str, options: String, at: String, plan: &Plan, machine: Machine) -> Self {
         Self {
             form,
             at,
-            only,
+            options,
+            section: plan.section,
             took_s: 0,
             stolen_percent: 0.0,
-            runs,
+            runs: plan.runs,
             machine,
             cases: Vec::new(),
             idle: Vec::new(),
+            traffic: Traffic::default(),
             errors: Vec::new(),
         }
     }
 
-    /// Writes `failover.json`, with one line for each key, and for each element of a list.
+    /// Writes the JSON file, with one line for each key, and for each element of a list.
     pub fn write(&self, out: &Path) -> anyhow::Result<()> {
         let serde_json::Value::Object(mut keys) = serde_json::to_value(self)? else { bail!("not an object") };
         keys.values_mut().for_each(round);
@@ -160,7 +169,7 @@ impl Results {
             value => format!("\"{key}\": {value}"),
         });
         let text = format!("{{\n{}\n}}\n", lines.collect::<Vec<_>>().join(",\n"));
-        replace(&out.join("failover.json"), text.as_bytes())
+        replace(&out.join(format!("{}.json", self.section.name())), text.as_bytes())
     }
 
     /// The runs of this system and fault with no delay and three tables.

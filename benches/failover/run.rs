@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::bail;
 use serde::Serialize;
 use vip_lab::clock::boot_ns;
+use vip_lab::control::Request;
 use vip_lab::load::{Failure, Report, Sample};
 
 use crate::bed::{Bed, Client, PATIENCE};
 use crate::daemons::Daemons;
 use crate::held::{Held, Open};
-use crate::plan::{CROWD, Fault};
+use crate::plan::{CROWD, EC2_DOWN, Fault, Group};
 
 /// The pause before each fault. It is longer than a quarantine. By then a member that has just come back has its
 /// connections to EC2 open.
@@ -33,7 +34,12 @@ pub struct Run {
     /// The requests that failed, without those in `open_broken`.
     pub failed: usize,
     pub failed_by_kind: BTreeMap<String, usize>,
+    /// The failed requests that began after the new owner's first answer: when the route took effect, for example.
+    pub failed_after_takeover: usize,
+    /// EC2 was down, and requests still failed when it came back. `outage_ms` then depends on how long it was down.
+    pub waited_for_ec2: bool,
     /// Connections that were open when the VIP moved, were reset at once, and whose immediate second try was answered.
+    /// Where routes take effect late, such requests count as failed.
     pub open_broken: usize,
     pub requests: usize,
     /// Connections that stayed open meanwhile, if the fault left HAProxy running.
@@ -50,9 +56,18 @@ pub struct Run {
 
 impl Run {
     /// Makes the fault, and waits until the VIP has moved. After an error the lab must not be used any more.
-    pub fn measure(bed: &Bed, daemons: &mut dyn Daemons, fault: Fault, held: usize) -> anyhow::Result<Self> {
+    pub fn measure(
+        bed: &Bed,
+        daemons: &mut dyn Daemons,
+        fault: Fault,
+        group: &Group,
+    ) -> anyhow::Result<Self> {
+        let held = group.held;
         let from = daemons.ready(bed)?;
-        let open = if fault.leaves_haproxy() { Some(Open::new(bed, held)?) } else { None };
+        let open = if fault.holds_connections() { Some(Open::new(bed, held)?) } else { None };
+        if fault == Fault::Ec2Down {
+            bed.cut_ec2()?;
+        }
         std::thread::sleep(REST);
         let mut leases = Vec::new();
         if held == CROWD {
@@ -63,7 +78,8 @@ impl Run {
         let client = Client::start(bed, &from)?;
         let since_ns = boot_ns();
         daemons.inflict(bed, fault, &from)?;
-        let to = bed.wait_moved(&client, &from)?;
+        let ec2_back_ns = (fault == Fault::Ec2Down).then(|| restore_ec2(bed)).transpose()?;
+        let to = bed.wait_moved(&client, &from, group.linger())?;
         let load = client.load.clone();
         let samples = client.end()?;
         let held = match (open, &to) {
@@ -86,12 +102,20 @@ impl Run {
             None => None,
         };
         // A connection that was opened after its route moved was broken by the new owner, not by the move.
-        let stood = |sample: &Sample| swaps.as_ref().is_some_and(|s| sample.start_ns < s.client_ns);
+        let stood = |sample: &Sample| {
+            group.route_lag_ms == 0 && swaps.as_ref().is_some_and(|s| sample.start_ns < s.client_ns)
+        };
         let (open, counted): (Vec<Sample>, Vec<Sample>) =
             samples.into_iter().partition(|sample| sample.broke_and_recovered() && stood(sample));
         let report = Report::new(&load, &counted);
         let outage_ms = report.outages.iter().fold(0.0, |sum, outage| sum + outage.ms);
+        let after_takeover = counted.iter().skip_while(|s| !s.result.as_ref().is_ok_and(|by| *by != from));
+        let spans = |at_ns: u64| {
+            report.outages.iter().any(|o| o.from_boot_ns <= at_ns && o.to_boot_ns.is_none_or(|to| at_ns < to))
+        };
         Ok(Self {
+            failed_after_takeover: after_takeover.filter(|sample| sample.result.is_err()).count(),
+            waited_for_ec2: ec2_back_ns.is_some_and(spans),
             from,
             outage_ms: if to.is_some() { outage_ms } else { f64::INFINITY },
             to,
@@ -139,6 +163,14 @@ impl Run {
         self.phases_ms = daemons.phases_ms(bed, &self.from, to)?;
         Ok(())
     }
+}
+
+/// Leaves EC2 down for a while, and returns when its outage ended.
+fn restore_ec2(bed: &Bed) -> anyhow::Result<u64> {
+    std::thread::sleep(EC2_DOWN);
+    let back_ns = boot_ns();
+    bed.ask(&Request::Heal { member: "all".into() })?;
+    Ok(back_ns)
 }
 
 fn label(kind: Failure) -> String {

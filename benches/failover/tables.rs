@@ -6,27 +6,32 @@ use std::path::Path;
 use anyhow::Context as _;
 use vip_lab::load::Spread;
 
-use crate::plan::{Fault, LANES, RESTED_RUNS_FACTOR};
+use crate::plan::{Fault, LANES, RESTED_RUNS_FACTOR, Section};
 use crate::results::{Case, PHASES, Results, replace};
 
-/// The text between these two lines of PERFORMANCE.md is replaced.
-const BEGIN: &str = "<!-- failover: begin -->\n";
-const END: &str = "<!-- failover: end -->\n";
 /// How much of an error is shown. It contains what the daemons printed.
 const MOST_OF_ERROR: usize = 240;
 
-/// Writes `failover.md`. If this folder has PERFORMANCE.md, it replaces the tables in that page instead.
-pub fn write(out: &Path, tables: &str) -> anyhow::Result<()> {
+/// Writes the section to a file of its name. If this directory has PERFORMANCE.md, it replaces the text between the
+/// section's marks in that page instead.
+pub fn write(out: &Path, section: Section, tables: &str) -> anyhow::Result<()> {
+    let name = section.name();
+    let (begin, end) = (format!("<!-- {name}: begin -->\n"), format!("<!-- {name}: end -->\n"));
     let page = out.join("PERFORMANCE.md");
     if !page.exists() {
-        return replace(&out.join("failover.md"), tables.as_bytes());
+        return replace(&out.join(format!("{name}.md")), tables.as_bytes());
     }
     let text = std::fs::read_to_string(&page)?;
     let (before, rest) =
-        text.split_once(BEGIN).with_context(|| format!("no {BEGIN:?} in {}", page.display()))?;
-    let (_, after) = rest.split_once(END).with_context(|| format!("no {END:?} in {}", page.display()))?;
-    let plot = "![How long new connections failed, by fault: vipd and keepalived](failover.svg)";
-    replace(&page, format!("{before}{BEGIN}\n{plot}\n\n{tables}\n{END}{after}").as_bytes())
+        text.split_once(&begin).with_context(|| format!("no {begin:?} in {}", page.display()))?;
+    let (_, after) = rest.split_once(&end).with_context(|| format!("no {end:?} in {}", page.display()))?;
+    let plot = match section {
+        Section::Failover => {
+            "![How long new connections failed, by fault: vipd and keepalived](failover.svg)\n\n"
+        }
+        Section::Aws => "",
+    };
+    replace(&page, format!("{before}{begin}\n{plot}{tables}\n{end}{after}").as_bytes())
 }
 
 pub fn markdown(results: &Results) -> String {
@@ -45,18 +50,18 @@ pub fn markdown(results: &Results) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-fn machine(results: &Results) -> String {
+pub fn machine(results: &Results) -> String {
     let m = &results.machine;
     let form = results.form;
     // Without this option cargo uses the profile `bench`, which is `release`.
     let profile = if cfg!(debug_assertions) { "--profile dev " } else { "" };
     format!(
-        "`cargo bench --workspace {profile}--bench failover -- {form} --runs {runs}{only}`, {at}, {took} min.\n\
+        "`cargo bench --workspace {profile}--bench failover -- {form} --runs {runs}{options}`, {at}, {took} min.\n\
          {cores} cores ({processor}), {memory} GiB, load {load} before, {stolen:.1} % of their time stolen, all at nice {nice}.\n\
          {system}, Linux {kernel}; the members' logs on {disk}.\n\
          vipd {vipd}, {build}; HAProxy {haproxy}; keepalived {keepalived}, AWS CLI {aws}.\n",
         runs = results.runs,
-        only = results.only.as_ref().map(|only| format!(" --only {only:?}")).unwrap_or_default(),
+        options = results.options,
         stolen = results.stolen_percent,
         disk = m.disk,
         at = results.at,
@@ -94,7 +99,7 @@ fn outage(case: Option<&Case>) -> String {
     text
 }
 
-fn goal(ms: Option<f64>) -> String {
+pub fn goal(ms: Option<f64>) -> String {
     match ms {
         None => "-".into(),
         Some(0.0) => "none".into(),
@@ -217,7 +222,7 @@ fn held(results: &Results) -> String {
         [vec![fault.label().to_owned()], cases.map(lost).to_vec()].concat()
     };
     let rows: Vec<Vec<String>> =
-        measured(results).filter(|(fault, _)| fault.leaves_haproxy()).map(row).collect();
+        measured(results).filter(|(fault, _)| fault.holds_connections()).map(row).collect();
     if rows.is_empty() {
         return String::new();
     }
@@ -308,7 +313,7 @@ fn varied(results: &Results) -> String {
         "One thing varied at a time. The client's own route table is the first of the list; *last table*: from the\n\
          fault until the last one named the new owner, as EC2 executed it. *Route*: vipd's own account of all swaps,\n\
          whose goal with 50 tables is two round trips to EC2. An EC2 that adds 150 ms executes a call after\n\
-         half of it, and the client is served from then on. *Rested*: EC2 has closed the idle connections before the\n\
+         half of it, and the route takes effect at once. *Rested*: EC2 has closed the idle connections before the\n\
          fault. *Warm*: `aws.warm_connections` keeps one open for each table. These rows have {} runs.\n\n{}",
         results.runs * RESTED_RUNS_FACTOR,
         table(&head, &rows)
@@ -363,7 +368,7 @@ fn idle(results: &Results) -> String {
 }
 
 /// Runs after which the daemons had to be started again. The medians do not show them.
-fn mended(results: &Results) -> String {
+pub fn mended(results: &Results) -> String {
     let mended = results.cases.iter().filter(|c| c.mended > 0);
     let lines: String =
         mended.map(|c| format!("- {}: {} of {} runs\n", c.name(), c.mended, c.runs.len())).collect();
@@ -376,7 +381,7 @@ fn mended(results: &Results) -> String {
 }
 
 /// Everything that went wrong.
-fn failed(results: &Results) -> String {
+pub fn failed(results: &Results) -> String {
     let cases = results.cases.iter();
     let runs = cases.flat_map(|c| c.errors.iter().map(|error| format!("{}: {error}", c.name())));
     let lines: String = results.errors.iter().cloned().chain(runs).map(|line| brief(&line)).collect();
@@ -385,7 +390,7 @@ fn failed(results: &Results) -> String {
     }
     format!(
         "Labs that did not come up or were given up, and runs that came to no end or left a lab that did not come to\n\
-         order (failover.json has each in full):\n\n{lines}"
+         order (the JSON file has each in full):\n\n{lines}"
     )
 }
 
@@ -398,7 +403,7 @@ fn brief(error: &str) -> String {
 }
 
 /// A table with its columns padded to their widest cell.
-fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
         cells.chain(head.get(column).map(|h| h.len())).max().unwrap_or(0)

@@ -35,6 +35,7 @@ impl Daemons for Vipd {
         waited.with_context(|| last.to_string())?;
         let owner = last.get("owner").and_then(Value::as_str).context("nobody owns the VIP")?;
         ensure!(bed.routed_to()?.as_deref() == Some(owner), "the routes do not name the owner {owner}");
+        until("the routes to take effect", PATIENCE, || Ok(bed.entry()?.as_deref() == Some(owner)))?;
         Ok(owner.to_owned())
     }
 
@@ -43,11 +44,14 @@ impl Daemons for Vipd {
             Fault::OwnerKilled => {
                 bed.ask(&Request::Kill(Target { member: owner.into(), only: None })).map(drop)
             }
-            Fault::HaproxyKilled => bed.haproxy(owner, Request::Kill),
+            Fault::HaproxyKilled | Fault::Ec2Down => bed.haproxy(owner, Request::Kill),
+            Fault::DaemonKilled => bed.one(owner, Program::Vipd, Request::Kill),
             Fault::HaproxyFrozen => bed.haproxy(owner, Request::Freeze),
             Fault::ZoneCut => bed.cut(owner),
             Fault::OwnerFrozen => bed.one(owner, Program::Vipd, Request::Freeze),
-            Fault::Transfer => vipctl(bed, &["transfer-leader", "--wait", "10s"]).map(drop),
+            Fault::Transfer | Fault::BareTransfer => {
+                vipctl(bed, &["transfer-leader", "--wait", "10s"]).map(drop)
+            }
             Fault::Sigterm => {
                 bed.one(owner, Program::Vipd, |target| Request::Stop { target, wait_ms: STOP_WAIT_MS })
             }
@@ -56,9 +60,16 @@ impl Daemons for Vipd {
 
     fn bring_back(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
         match fault {
-            Fault::OwnerKilled | Fault::Sigterm => bed.one(owner, Program::Vipd, Request::Start),
+            Fault::OwnerKilled | Fault::DaemonKilled | Fault::Sigterm => {
+                bed.one(owner, Program::Vipd, Request::Start)
+            }
             Fault::OwnerFrozen => bed.one(owner, Program::Vipd, Request::Continue),
-            Fault::HaproxyKilled | Fault::HaproxyFrozen | Fault::ZoneCut | Fault::Transfer => Ok(()),
+            Fault::HaproxyKilled
+            | Fault::Ec2Down
+            | Fault::HaproxyFrozen
+            | Fault::ZoneCut
+            | Fault::Transfer
+            | Fault::BareTransfer => Ok(()),
         }
     }
 
@@ -120,7 +131,7 @@ fn is_ready(status: &Value) -> bool {
 
 /// Asks any member that answers.
 fn vipctl(bed: &Bed, verb: &[&str]) -> anyhow::Result<Value> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_vipctl"));
+    let mut command = Command::new(bed.spec.vipd.path.with_file_name("vipctl"));
     for zone in &bed.spec.zones {
         let socket = bed.spec.member_dir(zone).join("admin.sock");
         command.arg("--endpoint").arg(format!("unix:{}", socket.display()));

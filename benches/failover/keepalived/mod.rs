@@ -148,7 +148,7 @@ impl Keepalived {
             }
         }
         let [master] = masters.as_slice() else { return Ok(None) };
-        Ok(Some(master.clone()).filter(|m| bed.routed_to().is_ok_and(|r| r.as_ref() == Some(m))))
+        Ok(Some(master.clone()).filter(|m| bed.settled_on().is_ok_and(|r| r.as_ref() == Some(m))))
     }
 
     fn wait_in_order(&self, bed: &Bed, patience: Duration) -> anyhow::Result<String> {
@@ -184,11 +184,12 @@ impl Daemons for Keepalived {
                 bed.haproxy(owner, Request::Kill)?;
                 self.reap(owner)
             }
-            Fault::HaproxyKilled => bed.haproxy(owner, Request::Kill),
+            Fault::HaproxyKilled | Fault::Ec2Down => bed.haproxy(owner, Request::Kill),
+            Fault::DaemonKilled => self.kill(bed, owner),
             Fault::HaproxyFrozen => bed.haproxy(owner, Request::Freeze),
             Fault::ZoneCut => bed.cut(owner),
             Fault::OwnerFrozen => self.signal(bed, owner, Signal::STOP),
-            Fault::Transfer => self.drain(bed, owner, "1"),
+            Fault::Transfer | Fault::BareTransfer => self.drain(bed, owner, "1"),
             Fault::Sigterm => self.stop(bed, owner),
         }
     }
@@ -197,13 +198,13 @@ impl Daemons for Keepalived {
     /// killed before it can send anything.
     fn bring_back(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
         match fault {
-            Fault::OwnerKilled | Fault::Sigterm => self.spawn(bed, owner),
+            Fault::OwnerKilled | Fault::DaemonKilled | Fault::Sigterm => self.spawn(bed, owner),
             Fault::OwnerFrozen | Fault::ZoneCut => {
                 self.kill(bed, owner)?;
                 self.spawn(bed, owner)
             }
-            Fault::Transfer => self.drain(bed, owner, "0"),
-            Fault::HaproxyKilled | Fault::HaproxyFrozen => Ok(()),
+            Fault::Transfer | Fault::BareTransfer => self.drain(bed, owner, "0"),
+            Fault::HaproxyKilled | Fault::Ec2Down | Fault::HaproxyFrozen => Ok(()),
         }
     }
 

@@ -1,0 +1,198 @@
+//! The tables of the form `aws`: failovers with routes that take effect late, and the cost of the rules.
+
+use std::fmt::Write as _;
+
+use crate::plan::{EC2_DOWN, Fault, LAGS_MS, LANES, SLOW_EC2_MS, System};
+use crate::results::{Case, Results};
+use crate::run::Run;
+use crate::tables::{self, goal, table};
+use crate::traffic::{BLOCK_BYTES, Path, Series, Traffic, Workload};
+
+pub fn markdown(results: &Results) -> String {
+    let mut parts = vec![tables::machine(results)];
+    parts.extend(LAGS_MS.map(|lag_ms| failovers(results, lag_ms)));
+    parts.extend([rules(&results.traffic), forwarded(&results.traffic)]);
+    parts.extend([tables::mended(results), tables::failed(results)]);
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n")
+}
+
+/// One row for each fault, and three columns for each system.
+fn failovers(results: &Results, lag_ms: u64) -> String {
+    let cases: Vec<&Case> = results.cases.iter().filter(|case| case.route_lag_ms == lag_ms).collect();
+    let systems: Vec<System> =
+        LANES.into_iter().filter(|s| cases.iter().any(|case| case.kept_by == *s)).collect();
+    if systems.is_empty() {
+        return String::new();
+    }
+    let mut head = vec!["fault".to_owned(), "goal ms".to_owned()];
+    for system in &systems {
+        head.extend([format!("{}: no answer ms", system.name()), "failed".into(), "connections lost".into()]);
+    }
+    let mut rows = Vec::new();
+    for fault in Fault::WITH_LAG.into_iter().filter(|fault| cases.iter().any(|case| case.fault == *fault)) {
+        let mut row = vec![fault.label().to_owned(), goal(fault.goal_with_lag_ms())];
+        for system in &systems {
+            let case = cases.iter().find(|case| (case.kept_by, case.fault) == (*system, fault));
+            row.extend(case.map_or_else(|| ["-"; 3].map(String::from), |case| cells(case)));
+        }
+        rows.push(row);
+    }
+    format!(
+        "**EC2 answers after {SLOW_EC2_MS} ms, and a route takes effect {} s later.** Median (least to most) of {} runs; lost\n\
+         connections are summed over the runs. Where EC2 is down, it is back {} s after the fault.\n\n{}{}",
+        lag_ms / 1_000,
+        results.runs,
+        EC2_DOWN.as_secs(),
+        table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows),
+        aftermath(&cases)
+    )
+}
+
+fn cells(case: &Case) -> [String; 3] {
+    let runs = case.runs.len();
+    let times = range(case.runs.iter().map(|run| run.outage_ms));
+    let mut outage = match case.runs.iter().filter(|run| run.waited_for_ec2).count() {
+        0 => times,
+        all if all == runs => "until EC2 is back".into(),
+        some => format!("{times}; until EC2 is back in {some} of {runs}"),
+    };
+    if runs < case.planned {
+        let _ = write!(outage, ", {runs} of {} runs", case.planned);
+    }
+    let lost = match case.held {
+        (0, _) => "-".into(),
+        (open, lost) => format!("{lost} of {open}"),
+    };
+    [outage, range(case.runs.iter().map(|run| run.failed as f64)), lost]
+}
+
+/// What the medians do not show of vipd's runs.
+fn aftermath(cases: &[&Case]) -> String {
+    let of_vipd = cases.iter().filter(|case| matches!(case.kept_by, System::Vipd(_)));
+    let runs: Vec<&Run> = of_vipd.flat_map(|case| &case.runs).collect();
+    let slowest = |run: &&Run| run.slowest_ok_ms.max(run.held.as_ref().map_or(0.0, |held| held.slowest_ms));
+    let Some(slowest_ms) = runs.iter().map(slowest).reduce(f64::max) else { return String::new() };
+    format!(
+        "\nIn all {} runs of vipd, {} of the failed requests began after the new owner's first answer, and {} more failed\n\
+         while the fault was taken back. The slowest answer took {slowest_ms:.0} ms.\n",
+        runs.len(),
+        runs.iter().map(|run| run.failed_after_takeover).sum::<usize>(),
+        runs.iter().filter_map(|run| run.failed_on_return).sum::<usize>(),
+    )
+}
+
+/// `316 (305 to 340)`, or `none` if all values are 0.
+fn range(values: impl Iterator<Item = f64>) -> String {
+    let whole = |n: f64| if n.is_finite() { format!("{n:.0}") } else { "endless".into() };
+    match Ranks::of(values) {
+        None => "-".into(),
+        Some(ranks) if ranks.max == 0.0 => "none".into(),
+        Some(ranks) if whole(ranks.min) == whole(ranks.max) => whole(ranks.median),
+        Some(ranks) => format!("{} ({} to {})", whole(ranks.median), whole(ranks.min), whole(ranks.max)),
+    }
+}
+
+fn rules(traffic: &Traffic) -> String {
+    let row = |(without, with): (&Series, &Series)| {
+        let added = Ranks::of(ratios(&with.cpu_us, &without.cpu_us).map(|ratio| 100.0 * (ratio - 1.0)))?;
+        Some(vec![
+            label(with.workload).into(),
+            cpu(without)?,
+            cpu(with)?,
+            format!("{:+.1} % ({:+.1} to {:+.1})", added.median, added.lower_quartile, added.upper_quartile),
+            rate(without)?,
+            rate(with)?,
+        ])
+    };
+    let rows: Vec<Vec<String>> = pairs(traffic, Path::WithoutRules, Path::Direct).filter_map(row).collect();
+    let Some(slices) = traffic.series.first().map(|series| series.cpu_us.len()).filter(|_| !rows.is_empty())
+    else {
+        return String::new();
+    };
+    let count = |path| traffic.rules.iter().find(|(of, _)| *of == path).map_or(0, |(_, rules)| *rules);
+    let head =
+        ["traffic", "kernel us, without", "with the rules", "added", "rate, without", "with the rules"];
+    format!(
+        "**What the rules cost ordinary traffic.** The goal is under 5 % of the kernel's time. The owner has {} nftables\n\
+         rules, and {} with `relay.limit_s = 0` (*without*). Median (quartiles) of {slices} slices.\n\n{}",
+        count(Path::Direct),
+        count(Path::WithoutRules),
+        table(&head, &rows)
+    )
+}
+
+fn forwarded(traffic: &Traffic) -> String {
+    let row = |(direct, forwarded): (&Series, &Series)| {
+        let share = Ranks::of(ratios(&forwarded.rate, &direct.rate).map(|ratio| 100.0 * ratio))?;
+        Some(vec![
+            label(direct.workload).into(),
+            rate(direct)?,
+            rate(forwarded)?,
+            format!("{:.0} % ({:.0} to {:.0})", share.median, share.lower_quartile, share.upper_quartile),
+            cpu(direct)?,
+            cpu(forwarded)?,
+        ])
+    };
+    let rows: Vec<Vec<String>> = pairs(traffic, Path::Direct, Path::Forwarded).filter_map(row).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    let head =
+        ["traffic", "rate, direct", "forwarded", "forwarded / direct", "kernel us, direct", "forwarded"];
+    format!("**Forwarded traffic beside direct traffic.** Median (quartiles).\n\n{}", table(&head, &rows))
+}
+
+fn pairs(traffic: &Traffic, first: Path, second: Path) -> impl Iterator<Item = (&Series, &Series)> {
+    Workload::ALL.into_iter().filter_map(move |w| Some((traffic.of(w, first)?, traffic.of(w, second)?)))
+}
+
+/// Compares each slice with the other path's slice of the same round.
+fn ratios<'a>(values: &'a [f64], bases: &'a [f64]) -> impl Iterator<Item = f64> + 'a {
+    values.iter().zip(bases).map(|(value, base)| value / base)
+}
+
+fn label(workload: Workload) -> &'static str {
+    match workload {
+        Workload::RoundTrip => "round trip",
+        Workload::Upload => "upload of 64 KiB",
+        Workload::Download => "download of 64 KiB",
+        Workload::Connection => "new connection",
+    }
+}
+
+fn cpu(series: &Series) -> Option<String> {
+    Some(format!("{:.1}", Ranks::of(series.cpu_us.iter().copied())?.median))
+}
+
+fn rate(series: &Series) -> Option<String> {
+    let rate = Ranks::of(series.rate.iter().copied())?.median;
+    Some(match series.workload {
+        Workload::RoundTrip | Workload::Connection => format!("{rate:.0}/s"),
+        Workload::Upload | Workload::Download => format!("{:.1} Gbit/s", rate * BLOCK_BYTES as f64 * 8e-9),
+    })
+}
+
+struct Ranks {
+    min: f64,
+    lower_quartile: f64,
+    median: f64,
+    upper_quartile: f64,
+    max: f64,
+}
+
+impl Ranks {
+    fn of(values: impl Iterator<Item = f64>) -> Option<Self> {
+        let mut sorted: Vec<f64> = values.collect();
+        sorted.sort_by(f64::total_cmp);
+        let last = sorted.len().checked_sub(1)?;
+        let at = |place: usize| sorted.get(place).copied();
+        Some(Self {
+            min: at(0)?,
+            lower_quartile: at(last / 4)?,
+            median: f64::midpoint(at(last / 2)?, at(last.div_ceil(2))?),
+            upper_quartile: at(last - last / 4)?,
+            max: at(last)?,
+        })
+    }
+}

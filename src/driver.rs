@@ -286,8 +286,13 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         has_effects
     }
 
+    /// The other members hand nothing over to this one meanwhile.
+    fn has_just_started(&self) -> bool {
+        self.adapters.group.in_quarantine() || self.engine.is_relay_starting(clock::now())
+    }
+
     fn show(&mut self) {
-        (self.shown, self.shown_in_quarantine) = (clock::now(), self.adapters.group.in_quarantine());
+        (self.shown, self.shown_in_quarantine) = (clock::now(), self.has_just_started());
         self.publish();
     }
 
@@ -339,7 +344,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             engine: &self.engine,
             heard: &self.heard,
             leader_heard: self.adapters.group.heard(),
-            quarantined: self.adapters.group.in_quarantine(),
+            quarantined: self.has_just_started(),
             not_taken_in: self.adapters.group.refused(),
             strays: self.adapters.group.strays(),
             unresolved: dns::failures(),

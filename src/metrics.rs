@@ -62,6 +62,9 @@ pub struct Metrics {
     relayed: IntGaugeVec,
     relay_left: IntGaugeVec,
     move_resets: IntGaugeVec,
+    traffic_enters: IntGaugeVec,
+    traffic_forwarded: IntGaugeVec,
+    route_lag: GaugeVec,
     route_in_sync: IntGaugeVec,
     requests: IntCounterVec,
     request_time: HistogramVec,
@@ -208,7 +211,7 @@ impl Metrics {
             )?,
             relayed: gauges(
                 "vipd_relayed_connections",
-                "Connections that a former owner still serves after a planned move, by the owner",
+                "Connections that a former owner still serves, by the owner",
                 &["member"],
             )?,
             relay_left: gauges(
@@ -220,6 +223,26 @@ impl Metrics {
                 "vipd_move_resets_connections",
                 "1 where a planned move to that member would reset the open connections, by the owner",
                 &["member"],
+            )?,
+            traffic_enters: gauges(
+                "vipd_traffic_enters",
+                "1 if clients' packets enter at that member's host, by the owner",
+                &["member"],
+            )?,
+            traffic_forwarded: gauges(
+                "vipd_traffic_forwarded",
+                "1 if that member's host forwards the clients' packets that enter there, by the owner",
+                &["member"],
+            )?,
+            route_lag: add(
+                &r,
+                GaugeVec::new(
+                    Opts::new(
+                        "vipd_route_lag_seconds",
+                        "How long packets still entered at that member after EC2 had shown the last move away from it, by the owner",
+                    ),
+                    &["member"],
+                ),
             )?,
             route_in_sync: gauges(
                 "vipd_route_in_sync",
@@ -312,6 +335,16 @@ impl Metrics {
         self.relay_left.with_label_values(&[member]).set(number(left_s));
     }
 
+    /// Whether clients' packets enter at `member`'s host, and whether it forwards them.
+    pub fn traffic(&self, member: &str, enters: bool, is_forwarded: bool) {
+        self.traffic_enters.with_label_values(&[member]).set(i64::from(enters));
+        self.traffic_forwarded.with_label_values(&[member]).set(i64::from(is_forwarded));
+    }
+
+    pub fn route_lag(&self, member: &str, lag: Duration) {
+        self.route_lag.with_label_values(&[member]).set(lag.as_secs_f64());
+    }
+
     /// Whether a planned move to `member` would reset the open connections.
     pub fn move_resets(&self, member: &str, resets: bool) {
         self.move_resets.with_label_values(&[member]).set(i64::from(resets));
@@ -329,6 +362,9 @@ impl Metrics {
         self.relayed.reset();
         self.relay_left.reset();
         self.move_resets.reset();
+        self.traffic_enters.reset();
+        self.traffic_forwarded.reset();
+        self.route_lag.reset();
         self.route_in_sync.reset();
     }
 

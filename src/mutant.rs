@@ -126,12 +126,14 @@ pub enum Mutant {
     OwnerKeepsLimit,
     /// The owner forwards packets to a former owner that does not answer its clients.
     ForwardToTheDead,
-    /// A handover does not wait until its target knows the open connections.
-    ReportFirst,
-    /// A new owner resets connections that a former owner has not reported yet.
-    HoldResets,
-    /// A former owner's process ends before the owner knows every connection that it serves.
-    ReportBeforeEnd,
+    /// The owner directs only its own kernel, so a host whose vipd is dead forwards nothing.
+    DirectOthers,
+    /// An owner that was frozen directs the kernels after its lease has ended.
+    DirectWithoutLease,
+    /// A failover resets the connections of an owner whose HAProxy still runs.
+    LostOwnerServes,
+    /// An owner that serves nobody stays while no other member reaches EC2.
+    HandOverWithoutEc2,
     /// A new leader asks a member to take over that ignored an earlier transfer, and has not answered since.
     AskAgain,
     /// A leader without a lease goes on sending heartbeats, so the others elect nobody.
@@ -226,9 +228,10 @@ impl Mutant {
         Mutant::RelayLimit,
         Mutant::OwnerKeepsLimit,
         Mutant::ForwardToTheDead,
-        Mutant::ReportFirst,
-        Mutant::HoldResets,
-        Mutant::ReportBeforeEnd,
+        Mutant::DirectOthers,
+        Mutant::DirectWithoutLease,
+        Mutant::LostOwnerServes,
+        Mutant::HandOverWithoutEc2,
         Mutant::AskAgain,
         Mutant::Silence,
         Mutant::LateVote,

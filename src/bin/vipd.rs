@@ -390,7 +390,7 @@ async fn run(
         tokio::spawn(Arc::clone(credentials).warn_as_it_ages());
     }
     let relay::Started { plan: relay_plan, view: relay_view, rest: relay } =
-        relay::start(&config.config, &group);
+        relay::start(&config.config, &group, &gate);
     let adapters = Adapters {
         config,
         local_host,

@@ -116,7 +116,7 @@ enum AddressGoal {
     Keep,
     /// As `Keep`, but the missing addresses to which a route leads are added without a permit.
     Restore,
-    /// As `Keep`, for connections that were opened here before a planned move, until the limit.
+    /// As `Keep`, for connections that were opened here before a move, until the limit.
     Serve(Time),
     Remove,
 }
@@ -411,8 +411,9 @@ impl Engine {
 
     fn address_goal(&self, now: Now) -> AddressGoal {
         if let Some(departure) = &self.addresses.departure {
-            let is_needed = departure.unrouted.is_none_or(|at| now.time < at + ANSWERS_FOR)
-                && !mutant::on(Mutant::AddressWhileRouted);
+            let is_routed = departure.unrouted.is_none_or(|at| now.time < at + ANSWERS_FOR);
+            let is_needed =
+                (is_routed || self.serves_late_clients()) && !mutant::on(Mutant::AddressWhileRouted);
             // A leader without a claim is about to make one, so it keeps its address.
             let is_claiming = matches!(self.stage, Stage::Claiming(_)) && self.raft.removed.is_none();
             let keeps = is_needed || is_claiming || mutant::on(Mutant::ReleaseAddress);

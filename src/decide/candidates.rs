@@ -79,9 +79,7 @@ impl Engine {
     pub(super) fn is_target(&self, name: &Name, filter: &TargetFilter) -> bool {
         let is_meant = match filter {
             TargetFilter::Named(named) | TargetFilter::Owner(named) => name == named,
-            TargetFilter::Better(doubts) => {
-                self.peers.get(name).is_some_and(|peer| self.advantage_of(peer, *doubts).is_some())
-            }
+            TargetFilter::Better(doubts) => self.advantage_of(name, *doubts).is_some(),
             TargetFilter::Fit | TargetFilter::Turn | TargetFilter::Any | TargetFilter::Voter => true,
         };
         is_meant && self.refusal(name, filter).is_none()
@@ -201,8 +199,11 @@ impl Engine {
 
     /// Whether `filter` accepts a member in spite of this objection.
     fn tolerates(&self, filter: &TargetFilter, objection: &Refusal) -> bool {
-        use TargetFilter::{Any, Named, Owner, Turn};
-        let needs_no_access = matches!(filter, Any | Owner(_) | Turn);
+        use TargetFilter::{Any, Better, Named, Owner, Turn};
+        let needs_no_access = |name| match filter {
+            Better(_) => self.can_replace_without_ec2(name),
+            _ => matches!(filter, Any | Owner(_) | Turn),
+        };
         match objection {
             Refusal::Unhealthy(name, _) => {
                 // A member that serves some of the VIPs is good enough if clients get no more from us.
@@ -210,11 +211,13 @@ impl Engine {
                 let is_enough = *filter == Turn || self.own_capability().outcome() >= Service::SomeVips;
                 *filter == Any || (serves_some && is_enough)
             }
-            Refusal::CutOff(..) => needs_no_access,
+            Refusal::CutOff(name, _) => needs_no_access(name),
             // An operator may name a member that EC2 denies tables, if it denies us the same ones.
             Refusal::Denied(name, _) if matches!(filter, Named(_)) => !self.is_denied_more(name),
             Refusal::Denied(..) if mutant::on(Mutant::DeniedIsRank) => matches!(filter, Any | Owner(_)),
-            Refusal::Denied(name, _) => needs_no_access || self.capability(name).access != Access::NoTable,
+            Refusal::Denied(name, _) => {
+                needs_no_access(name) || self.capability(name).access != Access::NoTable
+            }
             Refusal::Quarantined(_) => matches!(filter, Any | Owner(_)),
             _ => false,
         }

@@ -54,7 +54,7 @@ pub(super) enum Access {
 pub(super) struct Capability {
     pub(super) service: Service,
     pub(super) access: Access,
-    /// Whether the member is the owner and routes lead to it. It then serves clients without any call to EC2.
+    /// Whether clients' packets reach the member without any call to EC2: routes lead to it, or the packets are forwarded.
     pub(super) has_routes: bool,
 }
 
@@ -101,13 +101,14 @@ pub(super) enum Advantage {
 }
 
 impl Engine {
-    /// The rule. Returns how `peer` is better than the local member, or `None` if it is not proven to be better.
-    pub(super) fn advantage_of(&self, peer: &Peer, doubts: Doubts) -> Option<Advantage> {
+    /// The rule. Returns how `name` is better than the local member, or `None` if it is not proven to be better.
+    pub(super) fn advantage_of(&self, name: &Name, doubts: Doubts) -> Option<Advantage> {
+        let peer = self.peers.get(name)?;
         let (ours, reported) = (self.own_capability(), self.peer_capability(peer));
         let proven = Capability {
             service: proven_service(reported.service, ours.service, doubts),
             access: self.proven_access(peer, doubts).max(reported.access),
-            has_routes: false,
+            has_routes: self.can_replace_without_ec2(name),
         };
         let has_better_access = mutant::on(Mutant::YieldToUnknown) && proven.access < ours.access;
         if proven.grade() >= ours.grade() && !has_better_access {
@@ -119,6 +120,12 @@ impl Engine {
         } else {
             Some(Advantage::Permission)
         }
+    }
+
+    /// Whether `name` needs no access to EC2 to take over from the local member. Forwarding makes clients depend on two
+    /// hosts, so it is a reason to move only if the local member serves nobody.
+    pub(super) fn can_replace_without_ec2(&self, name: &Name) -> bool {
+        self.serves_nobody() && self.would_get_packets(name)
     }
 
     /// The access that we credit `peer` with. We assume that it shares our problems with EC2, until EC2 has answered it
@@ -143,13 +150,17 @@ impl Engine {
     }
 
     pub(super) fn own_capability(&self) -> Capability {
-        let is_eligible = self.ineligible_apart_from_drain().is_none();
         let is_owner = self.ledger.owner() == Some(&self.settings.me);
         Capability {
-            service: Service::of(&self.fitness(), self.serves_some(), is_eligible),
+            service: self.local_service(),
             access: self.access(self.cut_off().is_some(), self.permissions.denied_tables().count()),
-            has_routes: is_owner && (self.reach.is_led_to() || !self.ledger.is_out_of_sync()),
+            has_routes: (is_owner && (self.reach.is_led_to() || !self.ledger.is_out_of_sync()))
+                || self.would_get_packets(&self.settings.me),
         }
+    }
+
+    fn local_service(&self) -> Service {
+        Service::of(&self.fitness(), self.serves_some(), self.ineligible_apart_from_drain().is_none())
     }
 
     /// A report does not say where the routes lead, so `has_routes` is false.
@@ -175,7 +186,7 @@ impl Engine {
 
     /// Whether the local member would answer no client, even if every route led here.
     pub(super) fn serves_nobody(&self) -> bool {
-        self.own_capability().service == Service::Nothing
+        self.local_service() == Service::Nothing
     }
 
     /// Whether EC2 denies `name` a table that the local member may change.

@@ -38,7 +38,7 @@ pub struct Settings {
     pub min_hold: Duration,
     /// How often the owner renews the address's kernel lifetime; `None` if the address has no lifetime.
     pub refresh_address: Option<Duration>,
-    /// How long a former owner serves its connections after a planned move; zero if it does not serve them.
+    /// How long a former owner serves its connections; zero switches the relay off.
     pub relay_limit: Duration,
 }
 
@@ -643,6 +643,10 @@ pub enum Notice {
     },
     Released {
         vip: Vip,
+    },
+    /// Clients' packets no longer enter at this former owner. The last one came `lag` after EC2 had shown the new routes.
+    TrafficEnded {
+        lag: Duration,
     },
     /// The last owner has no quorum, and adds the address because routes still lead to it.
     AddressRestored {

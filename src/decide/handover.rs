@@ -36,10 +36,6 @@ pub(super) struct HandingOver {
 }
 
 impl HandingOver {
-    pub(super) fn to(&self) -> &Name {
-        &self.to
-    }
-
     pub(super) fn proposal_failed(&mut self, now: Now, command: &Command) {
         self.owning.proposal_failed(now, command);
         if let Command::Handover { term, to, at, .. } = command {
@@ -217,9 +213,6 @@ impl Engine {
         let patience = self.settings.attempt_timeout + Duration::from_millis(100);
         let waits = !mutant::on(Mutant::CallsInTheAir);
         if waits && h.owning.calls_in_flight() > 0 && now.time.since(h.since) < patience {
-            return Stage::HandingOver(h);
-        }
-        if h.recorded.is_none() && self.waits_for_report(now.time, &h.to, h.since) {
             return Stage::HandingOver(h);
         }
         let Some((recorded, _)) = h.recorded else {

@@ -88,8 +88,8 @@ impl Engine {
     /// The reason that the ledger keeps when this member gives way to `to`, which `filter` has chosen.
     pub(super) fn reason_to_prefer(&self, to: &Name, filter: &TargetFilter) -> String {
         let me = &self.settings.me;
-        let advantage = match (filter, self.peers.get(to)) {
-            (TargetFilter::Better(doubts), Some(peer)) => self.advantage_of(peer, *doubts),
+        let advantage = match filter {
+            TargetFilter::Better(doubts) => self.advantage_of(to, *doubts),
             _ => None,
         };
         match advantage {

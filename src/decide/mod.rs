@@ -68,7 +68,7 @@ pub use permit::{Gate, Permit};
 pub use plan::{Fix, plan};
 pub use presence::absent_after;
 pub use promise::{AppendVerdict, GIVE_UP, Promise};
-pub use relay::{HOLDS_RESETS_BEFORE, RelayPlan, RelayReport, RelayView, Remaining};
+pub use relay::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayStatus, RelayView, Sockets};
 
 use crate::ledger::Ledger;
 use crate::model::{Checkup, Disk, Epoch, Health, Incarnation, Name, Term, Time, Vip};
@@ -164,7 +164,7 @@ impl Engine {
             routes: Routes::new(now.time),
             reach: Reach::default(),
             permissions: Permissions::new(now.time),
-            relay: Relay::default(),
+            relay: Relay::new(now.time),
             lease: Lease::default(),
             lease_end: Some(now.time),
             stage: Stage::Idle,
@@ -248,7 +248,7 @@ impl Engine {
                 self.raft.last_index = self.raft.last_index.max(index);
                 self.routes.on_applied(now.time, &self.ledger, &ledger);
                 self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
-                self.relay.note_moves(now, &ledger, self.settings.relay_limit);
+                self.relay.on_applied(now, &ledger, self.settings.relay_limit);
                 if ledger.owner() != Some(&self.settings.me) {
                     self.reach.lost_the_vip();
                 }
@@ -261,7 +261,7 @@ impl Engine {
             Event::AddressTried { vip, error } => self.on_address_tried(now, vip, error),
             Event::AddressTimedOut { vip, error } => self.on_address_timed_out(now, vip, error),
             Event::AddressesBlocked(why) => self.addresses.on_blocked(why),
-            Event::Relay(view) => self.relay.on_view(view),
+            Event::Relay(view) => self.relay.on_view(view, out),
             Event::Peer(name, peer) => self.on_peer_report(now, name, peer),
             Event::Ineligible(why) => {
                 // This answer is newer than what a swap or a read said about the interface.

@@ -244,11 +244,6 @@ impl Owning {
         self.proposed.take_if(|_| now.time.since(self.proposed_at) >= commit_wait);
     }
 
-    /// Whether the pause before the next write of `route` ends soon, within `margin`.
-    pub(super) fn rewrites_within(&self, route: &RouteKey, now: Time, margin: Duration) -> bool {
-        self.backoff.ends_within(route, now, margin)
-    }
-
     pub(super) fn had_address(&self) -> bool {
         self.marks.address.is_some()
     }

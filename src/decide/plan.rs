@@ -66,11 +66,6 @@ impl RewriteBackoff {
         self.0.get(route).is_none_or(|s| now >= s.not_before) || mutant::on(Mutant::RewriteBackoff)
     }
 
-    /// Whether the pause of `route` ends soon, within `margin`.
-    pub fn ends_within(&self, route: &RouteKey, now: Time, margin: Duration) -> bool {
-        self.0.get(route).is_some_and(|s| now < s.not_before && now + margin >= s.not_before)
-    }
-
     /// EC2 asks for fewer calls, so `route` waits up to half as long again. The extra time differs between tables, so
     /// that they do not all retry at once.
     pub fn throttled(&mut self, route: &RouteKey) {

@@ -1,414 +1,357 @@
-//! The relay. After a planned move the former owner goes on serving the connections that it has, and the owner forwards
-//! their packets to it, until they have ended or `relay.limit_s` has passed.
+//! The relay: a host passes on the packets that it cannot serve. So clients do not wait for EC2 unless a whole host is
+//! lost, and a move keeps the open connections.
 //!
-//! ```text
-//!   client --> route --> owner --- new connections ---------> HAProxy
-//!                          '------ a former owner's --------> its HAProxy --> client
-//! ```
+//! - New connections go to the owner, wherever the routes lead.
+//! - A former owner serves the connections that it has, until they end or `relay.limit_s` has passed.
 //!
-//! Everything follows from the moves in the ledger and from what the members report. A former owner needs no permit,
-//! because it takes nothing: it keeps the address that it has, and only shortens its life.
+//! [`Relay::plan`] computes what the kernels are to do. The owner directs every member's kernel, because a member's vipd
+//! may be dead or frozen. That takes clients from those hosts, so it needs a permit. Without such an owner, each member
+//! directs its own kernel by what it knows.
+
+mod former_owners;
+mod status;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::former_owners::{FormerOwner, FormerOwners};
+pub use self::status::RelayStatus;
+pub use self::view::{HostState, Probed, RelayReport, RelayView};
 use super::address::ANSWERS_FOR;
-use super::{Effect, Engine, Now, Peer, Role, Stage};
-use crate::ledger::{Kind, Ledger};
-use crate::model::{Epoch, Name, RouteKey, Term, Time};
+use super::{Effect, Engine, Notice, Now, Peer, RaftView, Role};
+use crate::ledger::Ledger;
+use crate::model::{Epoch, Name, Time};
 use crate::mutant::{self, Mutant};
 
-/// How long a handover waits for its target to take in the next part of the owner's connections. After that the move is
-/// made anyway, and connections that the target does not know are reset.
-const REPORT_STALLS: Duration = Duration::from_secs(3);
-
-/// How long it waits at most. 100 000 connections take a second or two, and a vipd that is stopped has ten in all.
-const REPORT_WAIT: Duration = Duration::from_secs(6);
-
-/// How long a new owner sends no resets for connections that it does not know. The former owner reports those that were
-/// opened after its last report, and clients repeat what was not answered after 200 ms, 600 ms and 1.4 s.
-const HOLDS_RESETS: Duration = Duration::from_secs(4);
-
-/// For how long the target of a handover sends no resets once it hears of connections. Its own claim sets a new end.
-pub const HOLDS_RESETS_BEFORE: Duration = REPORT_WAIT.saturating_add(HOLDS_RESETS);
-
-/// The same after a failover, for the connections of former owners that live. Those of the lost owner are reset, and
-/// their clients shall not wait for it.
-const HOLDS_RESETS_AFTER_FAILOVER: Duration = Duration::from_millis(500);
-
-/// How long before the retry of a failed swap this member begins to hold resets back.
-const HOLDS_RESETS_AHEAD: Duration = Duration::from_secs(1);
-
-/// How long a former owner goes on serving after its HAProxy has become unhealthy. A stall of half a second is enough
-/// for that verdict, and an address that was given up does not come back. Clients of a dead HAProxy do not wait for this
-/// time: its kernel resets them.
+/// How long a former owner keeps its connections after its HAProxy has stopped answering. A stall of half a second is
+/// enough for that verdict, and a closed connection does not come back.
 const STALL_GRACE: Duration = Duration::from_millis(1_500);
+
+/// How long a former owner keeps its connections while the owner's host does not answer probes.
+const CUT_OFF_GRACE: Duration = Duration::from_secs(15);
+
+/// How long after a failover the lost owner's kernel has to answer a probe. Otherwise its host counts as gone, and its
+/// clients get their resets.
+const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
+
+/// How long a new owner's directions take to reach every kernel, if several messages get lost.
+const DIRECTIONS_SPREAD: Duration = Duration::from_secs(1);
+
+/// How long a member that has just started waits for its relay before it offers to take the VIP. The set-up takes about
+/// 50 ms.
+const START_WAIT: Duration = Duration::from_secs(3);
+
+/// How long after a move packets may still follow the old route. AWS gives no bound.
+const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
 
 /// What the relay's task is to do on this member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayPlan {
-    /// The member that is to know the connections that are served here.
-    pub report_to: Option<Name>,
-    /// That member is about to get the VIP.
-    pub before_move: bool,
-    /// New connections may still be opened here, so that reports are frequent.
-    pub quickly: bool,
-    /// The former owners that get the packets of their connections, each until its end. The newest comes first.
-    pub forward: Vec<(Name, Time)>,
-    /// This member's newest claim. It ends what was held back for an earlier move.
+    pub directions: Directions,
+    /// The claim under which this member directs kernels. `None` without a permit, or if it would not serve.
     pub claim: Option<Epoch>,
-    /// Until when this member sends no resets for connections that it does not know.
-    pub hold_resets: Option<Time>,
+    /// The other members whose kernels it directs: those that answer its probes.
+    pub directed: BTreeSet<Name>,
+    /// The members of version 0.2.
+    pub older: BTreeSet<Name>,
+    pub sockets: Sockets,
+    /// Whether packets may need this host's rules after vipd has stopped.
+    pub outlasts_vipd: bool,
 }
 
-/// What the relay's task has found.
+/// Where a kernel sends the packets that it cannot serve. It ignores its own name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct RelayView {
-    /// Why this member cannot take part; `None` if it can.
-    pub problem: Option<String>,
-    /// How many connections to the VIP are open here; `None` if that is not known yet.
-    pub open: Option<usize>,
-    /// This member knows every connection that was open here at that time.
-    pub reported: Option<(Name, Time)>,
-    /// This member has taken in a part of the list at that time.
-    pub progress: Option<(Name, Time)>,
-    /// How many connections each former owner has reported to this member.
-    pub known: BTreeMap<Name, usize>,
-    /// Members that do not answer through the relay's tunnel: their host is gone, or UDP is closed on the way.
-    pub unreachable: BTreeSet<Name>,
-    /// Members that have not answered for so long that the connections are lost. Some packets get lost at any time, and
-    /// an address that was given up does not come back.
-    pub cut_off: BTreeSet<Name>,
+pub struct Directions {
+    /// The member that takes new connections. `None`: each host serves those that enter there.
+    pub new: Option<Name>,
+    /// The members that may have open connections. The last stop need not be among them.
+    pub holders: BTreeSet<Name>,
+    /// The member that gets a packet which no holder has taken. Its kernel accepts the packet, or resets the connection.
+    pub last: Option<Name>,
 }
 
-/// What a member reports of its part in the relay.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct RelayReport {
-    /// Why it cannot take part; `None` if it can.
-    pub problem: Option<String>,
-    /// How many connections it still serves as a former owner.
-    pub open: u64,
+/// What to do about this host's sockets of connections to the VIPs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Sockets {
+    #[default]
+    Ignore,
+    Count,
+    /// Nobody can use them any more. They would swallow the packets of a client that uses its port again.
+    Close,
 }
 
-/// Connections that a former owner still serves.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Remaining {
-    pub member: Name,
-    pub connections: u64,
-    /// What is open then is reset.
-    pub until: Time,
-}
-
-/// The newest planned move away from a member.
-#[derive(Debug)]
-struct Former {
-    epoch: Epoch,
-    until: Time,
+/// What the relay reads of the rest of the engine.
+struct Situation<'a> {
+    now: Time,
+    me: &'a Name,
+    owner: Option<&'a Name>,
+    /// The claim of the open permit.
+    claim: Option<Epoch>,
+    raft: &'a RaftView,
+    peers: &'a BTreeMap<Name, Peer>,
+    /// Whether any VIP is on the interface.
+    has_address: bool,
+    /// Whether this host would answer a new connection.
+    serves: bool,
 }
 
 /// What this member knows of the relay.
 #[derive(Debug, Default)]
 pub(super) struct Relay {
+    started: Time,
     view: RelayView,
     plan: RelayPlan,
-    former: BTreeMap<Name, Former>,
-    /// This member's newest claim.
-    claimed: Option<Epoch>,
-    /// For how long resets are held back under that claim each time routes change.
-    holds: Option<Duration>,
-    /// Until when they are held back.
-    hold_resets: Option<Time>,
-    /// The first term in which this process heard a leader or led. Moves of later terms were made while it ran.
-    first_term: Option<Term>,
-    /// When this member last served as a former owner with a working HAProxy. `None` if it does not serve now.
-    last_healthy: Option<Time>,
+    former_owners: FormerOwners,
+    /// Since when HAProxy has been dead or frozen.
+    haproxy_lost: Option<Time>,
+    /// When the last packet of an old route entered here, and how long after EC2 had shown the new route that was.
+    route_lag: Option<(Time, Duration)>,
 }
 
+/// The plan.
 impl Relay {
-    pub(super) fn on_view(&mut self, view: RelayView) {
-        self.view = view;
-    }
-
-    /// Follows the moves in the ledger. A process that has started after a move counts the limit from the time that the
-    /// ledger has of it. For later moves it does not depend on the members' wall clocks.
-    pub(super) fn note_moves(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
-        let mut newest = BTreeSet::new();
-        for one in ledger.moves.iter().rev() {
-            let Some(from) = one.from.as_ref().filter(|from| newest.insert((*from).clone())) else {
-                continue;
-            };
-            if one.kind != Kind::Switchover {
-                self.former.remove(from);
-            } else if self.former.get(from).is_none_or(|former| former.epoch != one.epoch) {
-                let is_earlier = self.first_term.is_none_or(|first| one.term <= first);
-                let passed = if is_earlier { now.wall.0.saturating_sub(one.at.0) } else { 0 };
-                let passed = Duration::from_millis(passed);
-                let mut until = now.time + limit.saturating_sub(passed);
-                if mutant::on(Mutant::RelayLimit) {
-                    until = now.time + Duration::from_secs(1_000_000);
-                }
-                self.former.insert(from.clone(), Former { epoch: one.epoch, until });
-            }
-        }
-        // The ledger forgets moves by their number, and connections last for a time.
-        self.former.retain(|name, former| newest.contains(name) || now.time < former.until);
-    }
-}
-
-/// What others may know.
-impl Engine {
-    /// Why a planned move of the VIP from this member to `to` would reset the open connections; `None` if it keeps
-    /// them.
-    pub fn resets_connections(&self, to: &Name) -> Option<String> {
-        let me = &self.settings.me;
-        if self.settings.relay_limit.is_zero() {
-            return Some(format!("relay.limit_s is 0 on {me}"));
-        }
-        if let Some(why) = &self.relay.view.problem {
-            return Some(format!("{me} cannot keep them: {why}"));
-        }
-        if self.checkup.is_haproxy_lost() {
-            return Some(format!("HAProxy on {me} is unhealthy"));
-        }
-        if let Some(why) = self.ineligible_apart_from_drain() {
-            return Some(format!("the answers of {me} would not arrive: {why}"));
-        }
-        match self.peers.get(to).map(|peer| &peer.relay) {
-            Some(Some(RelayReport { problem: None, .. })) if self.relay.view.unreachable.contains(to) => {
-                let peer = self.raft.member(to).map(|member| member.peer.as_str()).unwrap_or_default();
-                let port = peer.rsplit(':').next().unwrap_or_default();
-                Some(format!(
-                    "no UDP packet gets through to {to} and back: open UDP {port} between the members"
-                ))
-            }
-            Some(Some(RelayReport { problem: None, .. })) => None,
-            Some(Some(RelayReport { problem: Some(why), .. })) => {
-                Some(format!("{to} cannot forward them: {why}"))
-            }
-            Some(None) => Some(format!("{to} runs an older version of vipd, or has relay.limit_s = 0")),
-            None => Some(format!("{to} has not reported yet")),
+    fn plan(&self, s: &Situation<'_>) -> RelayPlan {
+        let older = s.peers.keys().filter(|name| is_older(s.peers, name)).cloned().collect();
+        // Until a new owner has the address, the kernels go on following the one before.
+        let claim = s.claim.filter(|_| s.serves);
+        let may_direct = claim.is_some() && !mutant::on(Mutant::DirectOthers);
+        let directed =
+            s.peers.keys().filter(|name| may_direct && self.reaches(s.peers, name)).cloned().collect();
+        let has_just_left =
+            self.former_owners.get(s.me).is_some_and(|me| s.now.since(me.since) < ROUTE_LAG_MAX);
+        RelayPlan {
+            directions: self.directions(s),
+            claim,
+            directed,
+            older,
+            sockets: self.sockets(s),
+            outlasts_vipd: s.has_address || has_just_left || self.view.has_traffic,
         }
     }
 
-    /// The former owners that still serve connections, as far as this member knows. The owner knows of all of them.
-    pub fn remaining(&self, now: Time) -> Vec<Remaining> {
-        let mut remaining: Vec<Remaining> = Vec::new();
-        if let Some(until) = self.relays_until(now) {
-            let connections = self.relay.view.open.unwrap_or_default() as u64;
-            remaining.push(Remaining { member: self.settings.me.clone(), connections, until });
+    fn directions(&self, s: &Situation<'_>) -> Directions {
+        let Some(owner) = s.owner else { return Directions::default() };
+        let is_there = owner == s.me || self.view.answers(owner);
+        let former = self
+            .former_owners
+            .iter()
+            .filter(|(name, former)| *name != owner && self.is_holder(s, name, former));
+        let serving = is_there.then_some(owner).into_iter().chain(former.map(|(name, _)| name));
+        let has_older_rules = |name| self.view.state_of(name).is_some_and(|state| state.has_older_rules);
+        // The owner is the last stop, unless a member of version 0.2 has to be: that version passes nothing on.
+        let (older, mut holders): (Vec<&Name>, Vec<&Name>) =
+            serving.partition(|name| is_older(s.peers, name) || has_older_rules(name));
+        let last = older.first().copied().or(is_there.then_some(owner));
+        // A kernel that still follows the former owner has another last stop. Until all follow the new owner, it is
+        // searched as a holder too.
+        let is_settled =
+            self.former_owners.iter().all(|(_, former)| s.now.since(former.since) >= DIRECTIONS_SPREAD);
+        if is_settled {
+            holders.retain(|name| Some(*name) != last);
         }
-        // The newest report of a member that is silent may be old.
-        let reported = |member: &Name| {
-            let peer = self.peers.get(member).filter(|peer| peer.reachable)?;
-            peer.relay.as_ref().map(|relay| relay.open)
-        };
-        if self.is_owner() {
-            for (member, until) in &self.relay.plan.forward {
-                let known = self.relay.view.known.get(member).map(|known| *known as u64);
-                let connections = known.or_else(|| reported(member)).unwrap_or_default();
-                remaining.push(Remaining { member: member.clone(), connections, until: *until });
-            }
-            // The relay cannot reach these members now. Their idle connections may survive, so they still count.
-            for member in &self.relay.view.unreachable {
-                let former = self.relay.former.get(member).filter(|former| now < former.until);
-                if let Some((former, connections)) = former.zip(reported(member)) {
-                    remaining.push(Remaining { member: member.clone(), connections, until: former.until });
-                }
-            }
+        Directions {
+            new: self.takes_new_connections(s, owner).then(|| owner.clone()),
+            holders: holders.into_iter().cloned().collect(),
+            last: last.cloned(),
         }
-        remaining.retain(|one| one.connections > 0);
-        remaining
     }
 
-    /// What this member tells the others; `None` if the relay is switched off here.
-    pub fn relay_report(&self, now: Time) -> Option<RelayReport> {
-        if self.settings.relay_limit.is_zero() {
-            return None;
+    fn takes_new_connections(&self, s: &Situation<'_>, owner: &Name) -> bool {
+        if owner == s.me {
+            return s.serves && s.claim.is_some();
         }
-        let open = self.relays_until(now).and(self.relay.view.open).unwrap_or_default() as u64;
-        Some(RelayReport { problem: self.relay.view.problem.clone(), open })
+        match s.peers.get(owner) {
+            _ if !self.reaches(s.peers, owner) => false,
+            Some(peer) if peer.reachable => peer.answers_clients(),
+            // The owner's HAProxy may have died with its vipd. So a host that can serve does not rely on it.
+            _ => !s.serves && self.view.state_of(owner).is_some_and(|state| state.has_address),
+        }
     }
 
-    /// Whether the process may end although the address is here: no route leads here, the owner knows every connection,
-    /// and the kernel removes the address at the relay's limit.
-    pub fn may_end_with_address(&self, now: Time) -> bool {
-        let answered = self.unrouted_since().map(|free| free + ANSWERS_FOR);
-        let reported = self.relay.view.reported.as_ref().filter(|(who, _)| Some(who) == self.ledger.owner());
-        let knows = reported.zip(answered).is_some_and(|((_, at), answered)| *at >= answered);
-        let knows = knows || mutant::on(Mutant::ReportBeforeEnd);
-        knows && self.relays_until(now).is_some() && self.has_limited_addresses()
-    }
-}
-
-impl Engine {
-    /// Whether a handover waits: its target is to know the open connections before it becomes the owner.
-    pub(super) fn waits_for_report(&self, now: Time, to: &Name, since: Time) -> bool {
-        let at = |known: &Option<(Name, Time)>| {
-            let known = known.as_ref().filter(|(who, at)| who == to && *at >= since);
-            known.map(|(_, at)| *at)
-        };
-        let knows_all = at(&self.relay.view.reported).is_some();
-        let newest = at(&self.relay.view.progress).unwrap_or(since);
-        let is_in_time = now.since(newest) < REPORT_STALLS && now.since(since) < REPORT_WAIT;
-        let waits = !knows_all && is_in_time && !mutant::on(Mutant::ReportFirst);
-        waits && self.resets_connections(to).is_none()
-    }
-
-    /// Until when this member, a former owner, serves the connections that it has; `None` if it has none to serve.
-    pub(super) fn relays_until(&self, now: Time) -> Option<Time> {
-        let owner = self.ledger.owner()?;
-        self.relays_for(now, owner).filter(|_| self.relay.view.open != Some(0))
-    }
-
-    /// The same, whether or not a connection is open at present.
-    fn relays_for(&self, now: Time, owner: &Name) -> Option<Time> {
-        let me = &self.settings.me;
-        let former = self.relay.former.get(me).filter(|former| now < former.until)?;
-        // The owner may not have reported yet, if this member has just started.
-        let owner_takes_part = self.peers.get(owner).is_none_or(|peer| {
-            let is_able = peer.relay.as_ref().is_some_and(|relay| relay.problem.is_none());
-            !peer.reachable || (is_able && !self.relay.view.cut_off.contains(owner))
-        });
-        let may_recover = self.relay.last_healthy.is_some_and(|at| now.since(at) < STALL_GRACE);
-        let serves = !self.addresses.is_empty()
-            && (!self.checkup.is_haproxy_lost() || may_recover)
-            && self.ineligible_apart_from_drain().is_none();
-        let takes_part = self.relay.view.problem.is_none() && self.raft.removed.is_none() && owner_takes_part;
-        (owner != me && serves && takes_part).then_some(former.until)
-    }
-
-    /// Whether this former owner still answers its clients. If not, they are to get a reset at their next packet, so
-    /// that they connect again.
-    fn is_serving(&self, name: &Name) -> bool {
+    /// Whether a former owner may still have connections. It keeps the address as long as it does, and its kernel tells
+    /// of the address even if its vipd does not run.
+    fn is_holder(&self, s: &Situation<'_>, name: &Name, former: &FormerOwner) -> bool {
+        if s.now >= former.until || s.raft.member(name).is_none() {
+            return false;
+        }
+        if name == s.me {
+            return s.has_address;
+        }
         if mutant::on(Mutant::ForwardToTheDead) {
             return true;
         }
-        if self.relay.view.unreachable.contains(name) {
+        // EC2 drops the responses of a member that is not eligible. A drained one does not report that here.
+        if s.peers.get(name).is_some_and(|peer| peer.ineligible.is_some() || peer.relay.is_none()) {
             return false;
         }
-        match self.peers.get(name) {
-            // EC2 drops its answers, with or without vipd. A drained member does not report that here.
-            Some(peer) if peer.ineligible.is_some() => false,
-            Some(peer) if peer.reachable => {
-                // It reports its connections for as long as it waits for a stalled HAProxy.
-                peer.answers_clients() || (peer.has_addresses && has_connections(peer))
-            }
-            // Its vipd may have been stopped. HAProxy and the address do without it.
-            Some(_) | None => true,
+        let Some(probed) = self.view.probed.get(name) else { return true };
+        match probed.state.filter(|_| probed.heard > former.since) {
+            _ if probed.is_silent() => false,
+            Some(state) => state.has_address,
+            None => former.was_planned || probed.asked < former.since + FAILOVER_PROBE_WAIT,
         }
     }
 
+    fn sockets(&self, s: &Situation<'_>) -> Sockets {
+        if s.owner.is_none_or(|owner| owner == s.me) {
+            return Sockets::Ignore;
+        }
+        let are_useless = !s.has_address || self.has_haproxy_failed(s.now);
+        match self.connections(s.me) {
+            _ if !are_useless => Sockets::Count,
+            // Another program may have the VIP on another interface, as keepalived does during a migration.
+            _ if self.former_owners.get(s.me).is_none() => Sockets::Ignore,
+            Some(0) => Sockets::Ignore,
+            Some(_) | None => Sockets::Close,
+        }
+    }
+
+    /// Whether packets can be forwarded between this host and `name`'s.
+    fn reaches(&self, peers: &BTreeMap<Name, Peer>, name: &Name) -> bool {
+        let report = peers.get(name).and_then(|peer| peer.relay.as_ref());
+        let takes_part = report.is_some_and(|report| report.forwards && report.problem.is_none());
+        takes_part && self.view.problem.is_none() && self.view.answers(name)
+    }
+
+    /// How many connections are open here; `None` if they were not counted since this member lost the VIP.
+    fn connections(&self, me: &Name) -> Option<usize> {
+        let (at, count) = self.view.connections?;
+        self.former_owners.get(me).is_none_or(|former| at >= former.since).then_some(count)
+    }
+
+    fn has_haproxy_failed(&self, now: Time) -> bool {
+        self.haproxy_lost.is_some_and(|since| now.since(since) >= STALL_GRACE)
+    }
+}
+
+/// Whether `name` runs version 0.2, which forwards only the connections that it is told of, and no new ones.
+fn is_older(peers: &BTreeMap<Name, Peer>, name: &Name) -> bool {
+    peers.get(name).and_then(|peer| peer.relay.as_ref()).is_some_and(|report| !report.forwards)
+}
+
+/// The inputs.
+impl Relay {
+    pub(super) fn new(now: Time) -> Self {
+        Self { started: now, ..Self::default() }
+    }
+
+    pub(super) fn on_view(&mut self, view: RelayView, out: &mut Vec<Effect>) {
+        let has_ended = self.view.has_traffic && !view.has_traffic;
+        if let Some((_, lag)) = self.route_lag.filter(|(last, _)| has_ended && view.entered == Some(*last)) {
+            out.push(Effect::Report(Notice::TrafficEnded { lag }));
+        }
+        self.view = view;
+    }
+
+    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
+        self.former_owners.on_applied(now, ledger, limit);
+    }
+
+    /// Whether this host passes new connections to another one.
+    fn forwards(&self, me: &Name) -> bool {
+        self.plan.directions.new.as_ref().is_some_and(|owner| owner != me)
+    }
+
+    /// `unrouted` is when this member learned that EC2 shows no route to it any more.
+    fn measure_route_lag(&mut self, me: &Name, unrouted: Option<Time>) {
+        let (Some(former), Some(unrouted), Some(entered)) =
+            (self.former_owners.get(me), unrouted, self.view.entered)
+        else {
+            return;
+        };
+        let had_traffic = entered + ANSWERS_FOR >= former.since;
+        if had_traffic && entered.since(unrouted) < ROUTE_LAG_MAX {
+            self.route_lag = Some((entered, entered.since(unrouted)));
+        }
+    }
+}
+
+impl Engine {
     pub(super) fn follow_relay(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.settings.relay_limit.is_zero() {
             return;
         }
         if self.raft.heard.is_some() || self.raft.role == Role::Leader {
-            self.relay.first_term.get_or_insert(self.raft.term);
+            self.relay.former_owners.on_leader(self.raft.term);
         }
-        self.note_health(now);
-        self.note_claim(now);
-        self.note_swaps(now, out);
-        let report_to = self.report_target(now);
-        let owns = self.ledger.owner() == Some(&self.settings.me);
-        let may_come = self.unrouted_since().is_none_or(|free| now < free + ANSWERS_FOR);
-        let plan = RelayPlan {
-            before_move: report_to.is_some() && owns,
-            quickly: report_to.is_some() && may_come,
-            report_to,
-            forward: self.forward_targets(now),
-            claim: self.relay.claimed,
-            hold_resets: self.relay.hold_resets.filter(|until| now < *until),
-        };
+        self.relay.haproxy_lost =
+            self.checkup.is_haproxy_lost().then(|| self.relay.haproxy_lost.unwrap_or(now));
+        let unrouted = self.unrouted_since();
+        self.relay.measure_route_lag(&self.settings.me, unrouted);
+        let plan = self.relay.plan(&Situation {
+            now,
+            me: &self.settings.me,
+            owner: self.ledger.owner(),
+            claim: self.permit(now).map(|permit| permit.epoch()),
+            raft: &self.raft,
+            peers: &self.peers,
+            has_address: !self.addresses.is_empty(),
+            serves: !self.serves_nobody() && self.has_other_vips(),
+        });
         if plan != self.relay.plan {
             self.relay.plan = plan.clone();
             out.push(Effect::Relay(plan));
         }
     }
 
-    fn report_target(&self, now: Time) -> Option<Name> {
-        let owner = self.ledger.owner()?;
-        match &self.stage {
-            Stage::HandingOver(handover) => {
-                let to = handover.to();
-                self.resets_connections(to).is_none().then(|| to.clone())
-            }
-            Stage::Claiming(_) | Stage::Owning(_) => None,
-            // It has handed over, and does not know the new claim yet.
-            Stage::Idle | Stage::Transferred { .. } if *owner == self.settings.me => {
-                self.relay.plan.report_to.clone()
-            }
-            Stage::Idle | Stage::Transferred { .. } => self.relays_for(now, owner).map(|_| owner.clone()),
-        }
+    /// Whether a planned move to this member has to wait, because the member could not forward yet.
+    pub fn is_relay_starting(&self, now: Time) -> bool {
+        let is_expected = !self.settings.relay_limit.is_zero() && now.since(self.relay.started) < START_WAIT;
+        is_expected && !self.relay.view.has_started && self.relay.view.problem.is_none()
     }
 
-    /// The owner forwards. A former owner goes on for as long as packets may still come here.
-    fn forward_targets(&self, now: Time) -> Vec<(Name, Time)> {
-        let me = &self.settings.me;
-        if self.ledger.owner() != Some(me) {
-            let is_free = self.unrouted_since().is_some_and(|free| now >= free + ANSWERS_FOR);
-            let mut forward = self.relay.plan.forward.clone();
-            forward.retain(|(_, until)| now < *until && !is_free);
-            return forward;
-        }
-        let is_left = |(name, former): &(&Name, &Former)| {
-            *name != me && now < former.until && self.raft.member(name).is_some() && self.is_serving(name)
-        };
-        let mut formers: Vec<_> = self.relay.former.iter().filter(is_left).collect();
-        formers.sort_by_key(|(_, former)| std::cmp::Reverse(former.epoch));
-        formers.into_iter().map(|(name, former)| (name.clone(), former.until)).collect()
+    /// Until when this member, a former owner, serves the connections that it has; `None` if it has none to serve.
+    pub(super) fn relays_until(&self, now: Time) -> Option<Time> {
+        let (me, relay) = (&self.settings.me, &self.relay);
+        let owner = self.ledger.owner().filter(|owner| *owner != me)?;
+        let former = relay.former_owners.get(me).filter(|former| now < former.until)?;
+        // The owner may not have reported yet, if this member has just started.
+        let owner_takes_part = self.peers.get(owner).is_none_or(|peer| {
+            let is_able = peer.relay.as_ref().is_some_and(|report| report.problem.is_none());
+            let is_cut_off =
+                relay.view.probed.get(owner).is_some_and(|probed| probed.silence() >= CUT_OFF_GRACE);
+            !peer.reachable || (is_able && !is_cut_off)
+        });
+        let serves = !self.addresses.is_empty()
+            && !relay.has_haproxy_failed(now)
+            && self.ineligible_apart_from_drain().is_none();
+        let takes_part = relay.view.problem.is_none() && self.raft.removed.is_none() && owner_takes_part;
+        (serves && takes_part && relay.connections(me) != Some(0)).then_some(former.until)
     }
 
-    fn note_health(&mut self, now: Time) {
-        if self.relays_until(now).is_none() {
-            self.relay.last_healthy = None;
-        } else if !self.checkup.is_haproxy_lost() {
-            self.relay.last_healthy = Some(now);
-        }
+    /// Whether clients still open connections here, because their packets follow the old route and the owner cannot take
+    /// them over.
+    pub(super) fn serves_late_clients(&self) -> bool {
+        self.relay.view.has_traffic && !self.relay.forwards(&self.settings.me) && !self.serves_nobody()
     }
 
-    /// Under a new claim of this member resets are held back for a while, if a former owner has connections.
-    fn note_claim(&mut self, now: Time) {
-        let me = &self.settings.me;
-        let newest = self.ledger.claim.as_ref().filter(|claim| claim.member == *me);
-        let Some(claim) = newest.filter(|claim| Some(claim.epoch) != self.relay.claimed) else { return };
-        let has_reported = |name: &Name| self.relay.view.known.contains_key(name);
-        let is_planned = claim.kind == Kind::Switchover && claim.previous.as_ref().is_some_and(has_reported);
-        let reports = |name: &Name| self.peers.get(name).is_some_and(|p| p.reachable && has_connections(p));
-        let others_serve = self.forward_targets(now).iter().any(|(name, _)| reports(name));
-        let hold = match (is_planned, others_serve) {
-            (true, _) => Some(HOLDS_RESETS),
-            (false, true) => Some(HOLDS_RESETS_AFTER_FAILOVER),
-            (false, false) => None,
-        };
-        self.relay.claimed = Some(claim.epoch);
-        self.relay.holds = hold;
-        self.relay.hold_resets = hold.map(|hold| now + hold);
+    /// Whether the process may end although the address is here: no route leads here, and the kernel removes the address at
+    /// the relay's limit.
+    pub fn may_end_with_address(&self, now: Time) -> bool {
+        let is_counted = self.relay.connections(&self.settings.me).is_some();
+        let is_unrouted = self.unrouted_since().is_some_and(|since| now >= since + ANSWERS_FOR);
+        is_unrouted && is_counted && self.relays_until(now).is_some() && self.has_limited_addresses()
     }
 
-    /// A table may follow much later than the others. It then brings packets of connections that were opened at a former
-    /// owner a moment ago. A failed swap is tried again, and EC2 may be faster than the kernel. So after a planned move
-    /// resets are held back a while before that; after a failover clients of the lost owner wait for theirs. Swaps in a
-    /// denied table change nothing as a rule.
-    fn note_swaps(&mut self, now: Time, out: &[Effect]) {
-        let may_change = |route: &RouteKey| !self.permissions.is_denied(&route.table);
-        let Some(hold) = self.relay.holds else { return };
-        let is_swapped =
-            out.iter().any(|effect| matches!(effect, Effect::Swap(swap, ..) if may_change(&swap.route)));
-        let is_soon = |route: &RouteKey| match &self.stage {
-            Stage::Owning(o) => may_change(route) && o.rewrites_within(route, now, HOLDS_RESETS_AHEAD),
-            Stage::Idle | Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. } => false,
-        };
-        let swaps = is_swapped || (hold > HOLDS_RESETS_AHEAD && self.routes.failed().any(is_soon));
-        if !swaps || self.forward_targets(now).is_empty() {
-            return;
-        }
-        if self.relay.hold_resets.is_none_or(|until| until.since(now) < hold / 2) {
-            self.relay.hold_resets = Some(now + hold);
-        }
+    /// Whether `name` would get the clients' packets as the owner without any call to EC2, because the host to which the
+    /// routes lead would forward them.
+    pub(super) fn would_get_packets(&self, name: &Name) -> bool {
+        let is_linked = |name: &Name| *name == self.settings.me || self.relay.reaches(&self.peers, name);
+        let entry = self.ledger.last_routed();
+        let takes_part = !self.settings.relay_limit.is_zero() && self.relay.view.problem.is_none();
+        takes_part
+            && is_linked(name)
+            && entry.is_some_and(is_linked)
+            && !mutant::on(Mutant::HandOverWithoutEc2)
     }
-}
 
-/// Whether the member reports that it still serves connections as a former owner.
-fn has_connections(peer: &Peer) -> bool {
-    peer.relay.as_ref().is_some_and(|relay| relay.open > 0)
+    /// The member to which `host` passes new connections, as far as this member knows. A host whose vipd is silent does so
+    /// only while there is a leader to direct it.
+    pub fn forwarding_target(&self, host: &Name) -> Option<&Name> {
+        let target = self.relay.plan.directions.new.as_ref().filter(|target| *target != host)?;
+        let is_directed = self.is_reachable(host) || self.raft.leader_name() == Some(target);
+        (*host == self.settings.me || (is_directed && self.relay.reaches(&self.peers, host)))
+            .then_some(target)
+    }
 }

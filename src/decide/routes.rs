@@ -109,11 +109,6 @@ impl Routes {
         self.errors.remove(route);
     }
 
-    /// The routes that have an error.
-    pub(super) fn failed(&self) -> impl Iterator<Item = &RouteKey> {
-        self.errors.keys()
-    }
-
     pub(super) fn set_contended(&mut self, contended: BTreeMap<RouteKey, usize>) {
         self.contended = contended;
     }

@@ -40,7 +40,7 @@ enum Prospect {
 /// An outage, as the owner sees it.
 struct Outage {
     stranded: Vec<Stranded>,
-    /// Whether the clients of other routes are served.
+    /// Whether some clients are served: those of other routes, or those whose packets are forwarded.
     is_partial: bool,
 }
 
@@ -103,7 +103,19 @@ impl Engine {
             let is_half_done = self.ledger.is_out_of_sync() && !mutant::on(Mutant::FinishInPause);
             stranded.retain(|stranded| is_half_done && stranded.target != Target::Here);
         }
-        Outage { stranded, is_partial: served > 0 }
+        let is_forwarded = |stranded: &Stranded| match &stranded.target {
+            Target::Member(entry) => self.forwarding_target(entry).is_some(),
+            Target::EarlierOwner => {
+                self.ledger.last_routed().is_some_and(|entry| self.forwarding_target(entry).is_some())
+            }
+            Target::Here | Target::Outside => false,
+        };
+        let is_partial = served > 0 || stranded.iter().any(is_forwarded);
+        // EC2 is probably down for everybody. A member that proves to reach it gets the VIP by the first rule.
+        if self.cut_off().is_some() || self.reach.is_uncertain() {
+            stranded.retain(|stranded| !is_forwarded(stranded));
+        }
+        Outage { stranded, is_partial }
     }
 
     /// The member with the best prospect, and then with the fewest failed turns.

@@ -27,7 +27,7 @@ pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding
     all
 }
 
-/// Whether planned moves keep the open connections. A failover resets them in any case.
+/// Whether planned moves keep the open connections. If not, clients also wait for EC2 in each move.
 fn relay(status: &proto::Status) -> Option<Finding> {
     let check = "relay";
     let targets: Vec<_> = moves::targets(&status.members).collect();
@@ -49,7 +49,7 @@ fn relay(status: &proto::Status) -> Option<Finding> {
         Level::Warn,
         check,
         format!("planned moves reset the open connections, to {}", lost.join("; to ")),
-        "clients have to connect again after a switchover, as after a failover",
+        "clients have to connect again after a switchover, and wait until EC2 has changed the routes",
         "do what is named for each member, and open the peer port for UDP between the members; relay.limit_s = 0 in every file \
          switches this off",
     ))

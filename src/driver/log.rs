@@ -109,6 +109,13 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Notice::AddressRestored { vip } => {
                 tracing::warn!(%vip, "no quorum, and routes still lead to this member: adding the address again");
             }
+            Notice::TrafficEnded { lag } => {
+                let lag_ms = lag.as_millis();
+                tracing::info!(
+                    lag_ms,
+                    "clients' packets have followed the routes: the last one entered here this long after EC2 showed the change"
+                );
+            }
             Notice::Claiming { term } => tracing::info!(%term, "elected: claiming the VIP"),
             Notice::LeaderDied { term, place } => {
                 tracing::info!(%term, place, "the leader's process has ended: asking for votes");

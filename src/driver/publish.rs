@@ -9,7 +9,7 @@ use crate::model::DiskProblem;
 use crate::net::Interface;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::clients::Clients;
-use crate::rpc::status::relay::{has_relay, targets};
+use crate::rpc::status::relay::{forwarding, has_relay, targets};
 use crate::vpc::Cloud;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -75,6 +75,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             if let Some(relay) = member.relay.as_ref().filter(|_| self.engine.is_owner()) {
                 let left = relay.ends_in_s.unwrap_or_default();
                 self.adapters.metrics.relayed(&member.name, relay.connections, left);
+                self.adapters.metrics.traffic(&member.name, relay.has_traffic, forwarding(member).is_some());
+                if let Some(ms) = relay.route_lag_ms {
+                    self.adapters.metrics.route_lag(&member.name, Duration::from_millis(ms));
+                }
             }
         }
         if has_relay(&status.members, status.owner.as_deref()) {

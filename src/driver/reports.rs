@@ -66,5 +66,5 @@ fn rights(member: &proto::Member) -> impl Iterator<Item = (RouteTableId, &proto:
 
 fn read_relay(relay: &proto::RelayState) -> RelayReport {
     let problem = Some(relay.problem.clone()).filter(|why| !why.is_empty());
-    RelayReport { problem, open: relay.connections }
+    RelayReport { problem, open: relay.connections, forwards: relay.can_forward }
 }

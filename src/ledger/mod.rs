@@ -257,6 +257,11 @@ impl Ledger {
         self.claim.as_ref().map(|c| &c.member)
     }
 
+    /// The last owner that has read every route back as leading to it.
+    pub fn last_routed(&self) -> Option<&Name> {
+        self.moves.iter().rev().find(|moved| moved.in_sync).map(|moved| &moved.to)
+    }
+
     pub fn last_move(&self) -> Option<&Move> {
         self.moves.back()
     }

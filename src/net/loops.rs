@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use rtnetlink::MulticastGroup;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteProtocol};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -252,13 +252,34 @@ fn outside(links: Vec<Link>, gateways: &BTreeSet<u32>) -> impl Iterator<Item = S
     links.into_iter().filter(move |l| !inside(l)).map(|l| l.name)
 }
 
-/// The interfaces on which packets from the VPC may arrive now.
+/// The interfaces on which packets from the VPC may arrive now. The one with the preferred default route comes first.
 pub(super) async fn outside_interfaces() -> Result<Vec<String>, NetError> {
     ask(|handle| async move {
-        let links = list_links(&handle).await?;
-        Ok(outside(links, &gateways(&list_routes(&handle).await?)).collect())
+        let (mut links, routes) = (list_links(&handle).await?, list_routes(&handle).await?);
+        let default = default_interface(&routes);
+        links.sort_by_key(|link| (Some(link.index) != default, link.index));
+        Ok(outside(links, &gateways(&routes)).collect())
     })
     .await
+}
+
+/// The interface of the main table's default route with the lowest metric.
+fn default_interface(routes: &[RouteMessage]) -> Option<u32> {
+    let is_default = |route: &&RouteMessage| {
+        route.header.destination_prefix_length == 0 && route.header.table == RouteHeader::RT_TABLE_MAIN
+    };
+    let metric_and_interface = |route: &RouteMessage| {
+        let (mut metric, mut interface) = (0, None);
+        for attribute in &route.attributes {
+            match attribute {
+                RouteAttribute::Priority(priority) => metric = *priority,
+                RouteAttribute::Oif(index) => interface = Some(*index),
+                _ => {}
+            }
+        }
+        Some((metric, interface?))
+    };
+    routes.iter().filter(is_default).filter_map(metric_and_interface).min().map(|(_, interface)| interface)
 }
 
 /// The interfaces by which some route of any table reaches a gateway.

@@ -1,12 +1,14 @@
-//! Asks the kernel for TCP sockets, by sock_diag(7). The request blocks.
+//! Lists and closes TCP sockets, by sock_diag(7). The requests block.
 
 use std::io;
 use std::time::{Duration, Instant};
 
-use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
+use rtnetlink::packet_core::{
+    NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+};
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
@@ -25,21 +27,7 @@ pub(super) fn ask(
     states: StateFlags,
     mut each: impl FnMut(&InetResponse),
 ) -> io::Result<()> {
-    let family = if id.source_address.is_ipv4() { AF_INET } else { AF_INET6 };
-    let request = InetRequest {
-        family,
-        protocol: IPPROTO_TCP,
-        extensions: ExtensionFlags::empty(),
-        states,
-        socket_id: id,
-    };
-    let mut header = NetlinkHeader::default();
-    header.flags = NLM_F_REQUEST | flags;
-    let mut message = NetlinkMessage::new(header, SockDiagMessage::InetRequest(request).into());
-    message.finalize();
-    let mut bytes = vec![0; message.buffer_len()];
-    message.serialize(&mut bytes);
-
+    let bytes = encode(request(id, states), flags);
     let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
     socket.send_to(&bytes, &SocketAddr::new(0, 0), 0)?;
@@ -77,4 +65,32 @@ pub(super) fn ask(
             worked_since = Instant::now();
         }
     }
+}
+
+/// Aborts the sockets' connections. The kernel's answers are not read: a socket may be gone already, and a kernel without
+/// CONFIG_INET_DIAG_DESTROY leaves the sockets to their programs' timeouts.
+pub(super) fn destroy(sockets: Vec<SocketId>) -> io::Result<()> {
+    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    for id in sockets {
+        let request = SockDiagDestroy::new(request(id, StateFlags::all()));
+        socket.send_to(&encode(request, 0), &SocketAddr::new(0, 0), 0)?;
+        std::thread::yield_now();
+    }
+    Ok(())
+}
+
+fn request(socket_id: SocketId, states: StateFlags) -> SockDiagMessage {
+    let family = if socket_id.source_address.is_ipv4() { AF_INET } else { AF_INET6 };
+    let extensions = ExtensionFlags::empty();
+    SockDiagMessage::InetRequest(InetRequest { family, protocol: IPPROTO_TCP, extensions, states, socket_id })
+}
+
+fn encode(request: impl NetlinkSerializable, flags: u16) -> Vec<u8> {
+    let mut header = NetlinkHeader::default();
+    header.flags = NLM_F_REQUEST | flags;
+    let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));
+    message.finalize();
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
+    bytes
 }

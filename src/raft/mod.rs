@@ -28,7 +28,6 @@ pub mod lifeline;
 mod links;
 mod network;
 mod quarantine;
-mod relayed;
 mod removed;
 mod reports;
 mod reverted;
@@ -52,7 +51,6 @@ use tokio::sync::{Notify, mpsc, watch};
 pub use clones::{Stray, StrayKind};
 pub use forwarded::{Forwarded, Unanswered, Who};
 pub use lifeline::{End, Held, Lifelines};
-pub use relayed::RelayHandler;
 #[cfg(test)]
 pub(crate) use reports::REPORT_MAX_BYTES;
 pub use reports::{Heard, Reports, SILENT_AFTER};
@@ -135,7 +133,6 @@ pub struct Shared {
     clones: Clones,
     changing: tokio::sync::Mutex<()>,
     forward_handler: OnceLock<ForwardHandler>,
-    relay_handler: OnceLock<RelayHandler>,
     refusals: Refusals,
     /// The reason why this member waits before there is a group, in words.
     waits: Arc<watch::Sender<String>>,
@@ -269,7 +266,6 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             clones: Clones::new(clock::now()),
             changing: tokio::sync::Mutex::default(),
             forward_handler: OnceLock::new(),
-            relay_handler: OnceLock::new(),
             refusals: Refusals::default(),
             waits: Arc::new(watch::Sender::new("vipd has just started".to_owned())),
         };
@@ -373,6 +369,13 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
 impl Group {
     pub fn incarnation(&self) -> Incarnation {
         self.shared.me
+    }
+
+    /// The addresses of the other members, `host:port`, by name.
+    pub fn peer_addresses(&self) -> BTreeMap<Name, String> {
+        let view = self.view();
+        let others = view.members().filter(|(_, member)| member.name != self.shared.name);
+        others.map(|(_, member)| (member.name.clone(), member.peer.clone())).collect()
     }
 
     /// Returns when this member has abandoned its data directory. The process then has to start again. It begins with

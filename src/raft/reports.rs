@@ -96,6 +96,11 @@ fn fitting(mut mine: proto::Member) -> proto::Member {
     mine
 }
 
+/// Whether the member still serves connections as a former owner.
+fn has_connections(report: &proto::Member) -> bool {
+    report.relay.as_ref().is_some_and(|relay| relay.connections > 0)
+}
+
 /// This member's report, and the newest ones of the others.
 #[derive(Debug, Default)]
 pub struct Reports {
@@ -113,7 +118,8 @@ impl Reports {
         let mut old = self.mine.lock().unwrap_or_else(PoisonError::into_inner);
         let urgent = (&old.health, &old.not_eligible, old.vip_local, old.quarantined, &old.cloud_error)
             != (&mine.health, &mine.not_eligible, mine.vip_local, mine.quarantined, &mine.cloud_error)
-            || old.proxies_down != mine.proxies_down;
+            || old.proxies_down != mine.proxies_down
+            || has_connections(&old) != has_connections(&mine);
         *old = mine;
         if urgent {
             self.changed.notify_one();

@@ -399,14 +399,12 @@ impl Peer for PeerService {
         Ok(Response::new(answer))
     }
 
+    /// A member of version 0.2 hands over only after its list of connections is acknowledged. This version needs no list.
     async fn relay(&self, request: Request<proto::RelayRequest>) -> Answer<proto::RelayResponse> {
         let (principal, request) = open(request)?;
         self.admit(&principal, request.envelope.as_ref())?;
         fault!(wait "serve.relay", error(e) => return Err(internal(e)));
-        let off =
-            || Status::unimplemented("this member forwards no connections: relay.limit_s is 0 in its file");
-        let handler = self.0.relay_handler.get().ok_or_else(off)?;
-        Ok(Response::new(handler(request).await))
+        Ok(Response::new(proto::RelayResponse::default()))
     }
 
     async fn forward(&self, request: Request<proto::ForwardRequest>) -> Answer<proto::ForwardResponse> {

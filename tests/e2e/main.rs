@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Timings are slow and only order and outcome are asserted, under one bound: what is measured is printed. It needs what
-//! the lab needs (root, ip, nft, haproxy), `./cluster/setup.sh moto awscli` for moto.rs and pilot.rs, and for fault points
-//! vipd-faults (`fault.rs`). Each test has its own lab:
+//! the lab needs (root, ip, nft, haproxy), `./cluster/setup.sh moto awscli` for moto.rs and pilot.rs,
+//! `./cluster/setup.sh firewalls` for firewalls.rs, and for fault points vipd-faults (`fault.rs`). Each test has its own lab:
 //! `cargo test --workspace --test e2e -- --test-threads=4`.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
@@ -43,6 +43,7 @@ mod failover;
 mod flap;
 mod follow;
 mod forming;
+mod forwarding;
 mod frozen;
 mod gray;
 mod haproxy;

@@ -231,7 +231,7 @@ fn a_new_member_gets_the_log_then_votes_then_owns() {
     lab.members_change(ask, &["add", "az-d", "--peer", "10.0.4.10:7400", "--witness"]);
     // Its own file has the last word: it is no witness, and its priority is another.
     let listed = lab.says(ask, "what az-d says of itself", |s| {
-        s.members.iter().any(|m| m.name == "az-d" && m.priority == 70 && !m.witness)
+        !s.changing && s.members.iter().any(|m| m.name == "az-d" && m.priority == 70 && !m.witness)
     });
     assert_eq!((listed.member("az-d").role.as_str(), listed.member("az-d").voter), ("learner", false));
     lab.voters_are(ask, &MEMBERS);

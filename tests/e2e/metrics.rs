@@ -75,6 +75,8 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
     // The former owner serves it all the time: metrics of the relay are there only meanwhile.
     let client = lab.clients(1);
     let relayed = format!("vipd_relayed_connections{{member=\"{owner}\"}} 1");
+    // The lag is exported once a packet has followed the old route.
+    lab.ok(&["ec2", "lag", "600000"]);
     assert_eq!(lab.vipctl_json(&owner, &["transfer-leader", "--to", to]).0, 0);
     lab.steady();
     for member in MEMBERS {
@@ -107,7 +109,8 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
     let metrics = until("everything is counted", BOUND, || {
         let (_, metrics) = lab.get(to, "127.0.0.1:9407", "/metrics")?;
         let missing = wanted.iter().find(|wanted| !metrics.lines().any(|line| line == **wanted));
-        holds(missing.is_none(), || format!("{missing:?} in {metrics}")).map(|()| metrics)
+        let has_lag = metrics.contains("vipd_route_lag_seconds{");
+        holds(missing.is_none() && has_lag, || format!("{missing:?} in {metrics}")).map(|()| metrics)
     });
     client.end().unwrap();
     let samples: Vec<_> = metrics.lines().filter(|l| !l.starts_with('#')).collect();

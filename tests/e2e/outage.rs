@@ -34,7 +34,8 @@ fn a_pause_that_holds_a_dead_haproxy_is_an_outage_on_every_member() {
 
 #[test]
 fn a_swap_that_ec2_refuses_is_named_as_the_cause() {
-    let lab = Lab::up("unswapped");
+    // Otherwise the former owner's host would forward the clients.
+    let lab = Lab::up_with("unswapped", &["--set", "relay.limit_s=0"]);
     let owner = lab.steady();
     lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute"]);
     // One member is left to take over, so the VIP comes to rest there.

@@ -29,7 +29,7 @@ impl Lab {
 
     /// It may be refused at first: one move a second is made (FAULTS 67), and a member that has just started takes no
     /// leadership.
-    fn make_move(&self, to: &str) {
+    pub fn make_move(&self, to: &str) {
         until(&format!("the VIP moves to {to}"), BOUND, || {
             let (code, answer) = self.vipctl_json(to, &["transfer-leader", "--to", to]);
             let passes = ["one transfer a second", "has just started"];
@@ -44,6 +44,10 @@ impl Lab {
     pub fn relay_is_ready(&self) -> String {
         let owner = self.steady();
         self.targets_keep_connections(&owner);
+        self.says(&owner, "every host forwards to the owner", |s| {
+            let relays = s.members.iter().filter(|m| m.name != owner).filter_map(|m| m.relay.as_ref());
+            relays.filter(|relay| relay.can_forward).all(|relay| relay.forwards_to.as_ref() == Some(&owner))
+        });
         owner
     }
 
@@ -55,7 +59,7 @@ impl Lab {
     }
 
     /// So many connections are served by `member`, as the owner says.
-    fn still_serves(&self, ask: &str, member: &str, connections: usize) {
+    pub fn still_serves(&self, ask: &str, member: &str, connections: usize) {
         self.says(ask, &format!("{member} still serves {connections}"), |s| {
             s.member(member).relay.as_ref().is_some_and(|relay| relay.connections == connections)
         });
@@ -96,21 +100,20 @@ fn a_transfer_resets_no_connection_and_status_shows_what_is_left() {
     lab.assert_fenced();
 }
 
-/// As right after the target's start, when its relay is not set up. No connection is open that would tell.
+/// The relay of a member that has just started is not set up yet.
 #[test]
-fn a_handover_waits_while_its_target_cannot_forward() {
+fn a_member_takes_no_planned_move_before_it_can_forward() {
     let lab = Lab::up_faulty("relaylate");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
-    lab.arm(to, "relay.announced", "error");
-    std::thread::scope(|scope| {
-        let moved = scope.spawn(|| lab.vipctl_json(&first, &["transfer-leader", "--to", to]));
-        lab.hit(to, "relay.announced", 5);
-        assert_eq!(lab.status(&first).unwrap().owner.as_ref(), Some(&first), "it did not wait");
-        lab.release(to, "relay.announced");
-        let (code, moved) = moved.join().unwrap();
-        assert_eq!((code, moved["to"].as_str()), (0, Some(to)), "{moved}");
-    });
+    let clients = lab.clients(CLIENTS);
+    lab.ok(&["stop", to, "--only", "vipd"]);
+    lab.arm(to, "relay.list", "delay:2500@1");
+    lab.ok(&["start", to, "--only", "vipd"]);
+    lab.says(&first, "it is back", |s| s.member(to).reachable);
+    lab.move_to(to);
+    lab.hit(to, "relay.list", 1);
+    end_later(clients).assert_none_broke("a move to a member that has just started");
 }
 
 #[test]
@@ -170,6 +173,7 @@ fn moves_in_a_row_and_back_reset_no_connection() {
     let lab = Lab::up("inarow");
     let first = lab.relay_is_ready();
     let [second, third] = others(&first)[..] else { panic!("three members") };
+    lab.routes_lag(&[1_500, 0, 30_000]);
     let mut all = vec![(first.clone(), lab.clients(CLIENTS))];
     for to in [second, third, &first, second, &first] {
         lab.move_to(to);
@@ -244,7 +248,7 @@ fn a_former_owners_connections_outlast_a_stall_of_haproxy_but_not_a_freeze() {
     // This client sends nothing into the freeze. It asks between the steps, because HAProxy closes it after five idle
     // seconds.
     let mut is_answered = || {
-        idle.write_all(b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n").unwrap();
+        idle.write_all(b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n").map_err(|error| error.kind())?;
         idle.read(&mut [0; 1024]).map(|length| length > 0).map_err(|error| error.kind())
     };
     assert_eq!(is_answered(), Ok(true));
@@ -437,6 +441,7 @@ fn switchovers(name: &str, many: usize) {
     // The connections outlive all of them.
     let lab = Lab::up_with(name, &["--set", "relay.limit_s=3600"]);
     let mut owner = lab.relay_is_ready();
+    lab.routes_lag(&[2_500, 0, 30_000]);
     let clients = lab.clients(CLIENTS);
     let load = lab.load(&owner);
     let started = Instant::now();
@@ -510,6 +515,7 @@ fn moves_by(reason: Reason, many: usize) {
         lab.routes_come_to("az-a");
     }
     let mut owner = lab.relay_is_ready();
+    lab.routes_lag(&[2_500, 0, 30_000]);
     let clients = lab.clients(CLIENTS);
     let load = lab.load(&owner);
     for _ in 0..many {

@@ -43,9 +43,3 @@ fn a_blocked_rtnetlink_does_not_cost_the_owner_its_lease() {
 fn parsing_a_large_answer_of_ec2_does_not_cost_the_owner_its_lease() {
     the_owner_outlasts_a_stall("parsing", "vpc.parsed");
 }
-
-/// The owner looks through the former owners' connections each second, also if there are none.
-#[test]
-fn a_long_list_of_connections_does_not_cost_the_owner_its_lease() {
-    the_owner_outlasts_a_stall("longlist", "relay.known");
-}

@@ -72,18 +72,18 @@ fn fault_09_a_stop_that_cannot_end_is_bounded() {
         .filter(|c| c.faults.iter().any(|f| f.starts_with("hang")))
         .collect();
     assert!(hung.len() >= 3 && hung.iter().all(|c| !c.is_of(&first)), "{hung:?}");
-    // The routes point to it still: it goes on serving.
+    // The routes still point to it, and its kernel goes on forwarding.
     lab.logs(&first, "vipd stops, and not every route has moved within 10s: routes may still point here");
     assert!(lab.has_address(&first));
-    lab.client_reaches(&first);
     let second =
         lab.says(others(&first)[0], "another owns", |s| s.owner.as_deref() != Some(&first)).owner.unwrap();
+    lab.client_reaches(&second);
     lab.ok(&["ec2", "clear", "hang"]);
     lab.routes_come_to(&second);
     lab.assert_fenced();
 }
 
-/// What EC2 does not change yet, the old owner goes on serving.
+/// The former owner forwards the packets of a table that EC2 does not change yet.
 #[test]
 fn fault_39_a_switchover_that_stops_at_one_table_fails_no_new_connection_there() {
     let lab = Lab::up("stuck");
@@ -97,8 +97,8 @@ fn fault_39_a_switchover_that_stops_at_one_table_fails_no_new_connection_there()
     assert!(answer["error"]["next"].as_str().is_some_and(|n| n.contains("vipctl routes")), "{answer}");
     let status = lab.says(to, "two of three", |s| s.state == "degraded" && !s.route("rtb-0a").in_sync);
     assert_eq!(status.owner.as_deref(), Some(to), "{status:?}");
-    assert!(lab.has_address(&first), "the move is over for {to}, and not for the client");
-    lab.client_reaches(&first);
+    assert!(lab.has_address(&first), "a route still leads there");
+    lab.client_reaches(to);
     lab.ok(&["ec2", "clear", "error"]);
     lab.routes_come_to(to);
     lab.client_reaches(to);

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::lab::{BOUND, Lab, programs, until};
+use crate::clients::Expect as _;
+use crate::lab::{BOUND, Lab, MEMBERS, programs, until};
+use crate::relay::end_later;
 use crate::rolling::owner_last;
 use crate::status::others;
 
@@ -16,6 +18,13 @@ fn released(version: &str) -> PathBuf {
 }
 
 impl Lab {
+    fn running(name: &str, vipd: &Path) -> Self {
+        let lab = Lab::up_with(name, &["--no-vipd"]);
+        lab.ok(&["install", "all", vipd.to_str().unwrap()]);
+        lab.ok(&["start", "all", "--only", "vipd"]);
+        lab
+    }
+
     fn vip_moves(&self, from: &str, to: &str) {
         // One transfer a second is made.
         let moved = until(&format!("the VIP moves to {to}"), BOUND, || {
@@ -30,18 +39,22 @@ impl Lab {
         self.client_reaches(to);
     }
 
-    /// Version 0.1 cannot keep connections.
+    /// Version 0.1 cannot keep connections, and version 0.2 needs a list of them.
     fn warns_of_resets_by(&self, owner: &str, older: &str) {
         let (code, would) = self.vipctl_json(owner, &["transfer-leader", "--to", older, "--dry-run"]);
         let warning = would["warnings"][0].as_str().unwrap_or_default();
         assert!(code == 0 && warning.contains("runs an older version of vipd"), "{would}");
     }
 
-    /// As docs/OPERATIONS.md has it: install, restart, wait.
+    /// As docs/OPERATIONS.md has it: install, restart, wait. A member that goes back removes its relay first.
     fn runs_from_now_on(&self, member: &str, vipd: &Path) {
         self.ok(&["install", member, vipd.to_str().unwrap()]);
         let ended = self.json(&["stop", member, "--only", "vipd"]);
         assert_eq!(ended[0]["exit_code"], 0, "{ended}");
+        let newest = programs().join("vipd");
+        if vipd != newest {
+            self.inside(member, &[newest.to_str().unwrap(), "--remove-relay"]);
+        }
         self.ok(&["start", member, "--only", "vipd"]);
         let (code, said) = self.vipctl_json(member, &["in-service", "--all", "--wait", "30s"]);
         assert_eq!(code, 0, "{said}");
@@ -50,21 +63,40 @@ impl Lab {
 
 #[test]
 fn members_of_0_1_are_upgraded_and_go_back() {
-    upgrade_and_go_back("upgrade1", "0.1", Lab::warns_of_resets_by);
+    upgrade_and_go_back("upgrade1", "0.1");
 }
 
 #[test]
 fn members_of_0_2_are_upgraded_and_go_back() {
-    upgrade_and_go_back("upgrade2", "0.2", |lab, owner, _| lab.targets_keep_connections(owner));
+    upgrade_and_go_back("upgrade2", "0.2");
 }
 
-/// The VIP moves between the versions in both directions at each step. `while_mixed` is called with an upgraded owner and
-/// a member of the old version.
-fn upgrade_and_go_back(name: &str, version: &str, while_mixed: fn(&Lab, &str, &str)) {
+/// An earlier move has left connections on a former owner, which the owner of version 0.2 forwards by its list.
+#[test]
+fn a_rolling_upgrade_from_0_2_resets_no_connection() {
+    let lab = Lab::running("upgradekeeps", &released("0.2"));
+    if lab.relay_is_ready() != "az-c" {
+        lab.move_to("az-c");
+    }
+    let earlier = lab.clients(100);
+    lab.relay_is_ready();
+    lab.move_to("az-a");
+    let (later, load) = (lab.clients(100), lab.load("az-a"));
+    for member in owner_last("az-a") {
+        lab.targets_keep_connections("az-a");
+        lab.runs_from_now_on(member, &programs().join("vipd"));
+    }
+    let owner = lab.relay_is_ready();
+    end_later(earlier).assert_none_broke("an upgrade: connections of the former owner");
+    end_later(later).assert_none_broke("an upgrade: connections of the owner");
+    load.end(&lab, &owner).assert_none_failed("an upgrade", &owner);
+    assert!(MEMBERS.iter().all(|member| !lab.inside(member, &["nft", "list", "tables"]).contains("netdev")));
+}
+
+/// The VIP moves between the versions in both directions at each step.
+fn upgrade_and_go_back(name: &str, version: &str) {
     let (old, new) = (released(version), programs().join("vipd"));
-    let lab = Lab::up_with(name, &["--no-vipd"]);
-    lab.ok(&["install", "all", old.to_str().unwrap()]);
-    lab.ok(&["start", "all", "--only", "vipd"]);
+    let lab = Lab::running(name, &old);
     let mut owner = lab.steady();
     let load = lab.load(&owner);
     for (vipd, is_newer) in [(new, true), (old, false)] {
@@ -74,7 +106,7 @@ fn upgrade_and_go_back(name: &str, version: &str, while_mixed: fn(&Lab, &str, &s
             // From one version to the other, and back.
             lab.vip_moves(last, member);
             if is_newer {
-                while_mixed(&lab, member, last);
+                lab.warns_of_resets_by(member, last);
             }
             lab.vip_moves(member, last);
         }

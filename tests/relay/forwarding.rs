@@ -1,225 +1,218 @@
-//! Packets of connections that a former owner has.
+//! Where the packets of clients end.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::Instant;
 
-use tokio::net::TcpStream;
-use vipd::net::relay::{KernelRelay, Relay as _};
+use tokio::net::UdpSocket;
+use tokio::time::timeout;
+use vipd::decide::Directions;
+use vipd::net::relay::{HOLDER_GATE_LIFETIME, NEW_GATE_LIFETIME, OWNER_PRECEDENCE, Relay as _};
 
-use crate::network::{Host, Network, eventually, isolated, vips};
+use crate::group::{Group, name, owned_by};
+use crate::network::{NOTHING, Network, eventually, isolated, vips};
 
-const LONG: Duration = Duration::from_secs(60);
-
-/// A relay on each member, with all others.
-fn prepared(network: &Network, v6: bool) -> Vec<KernelRelay> {
-    let others = |member: &Host| -> BTreeSet<_> {
-        network.members.iter().filter(|other| other.name != member.name).map(|other| other.peer(v6)).collect()
-    };
-    network
-        .members
-        .iter()
-        .map(|member| {
-            let (relay, others) = (member.relay(v6), others(member));
-            let prepared = relay.clone();
-            member.run(async move { prepared.prepare(others).await }).unwrap();
-            relay
-        })
-        .collect()
-}
-
-/// Gives `to` the connections that `from` has.
-fn report(from: (&Host, &KernelRelay), to: (&Host, &KernelRelay)) -> usize {
-    let relay = from.1.clone();
-    let flows = from.0.run(async move { relay.open_connections().await }).unwrap();
-    let (count, name, relay) = (flows.len(), from.0.name.parse().unwrap(), to.1.clone());
-    to.0.run(async move { relay.add(&name, flows.into_iter().collect(), LONG).await }).unwrap();
-    count
-}
-
-fn forward(host: &Host, relay: &KernelRelay, to: &[&Host], lifetime: Duration) {
-    let to = to.iter().map(|host| (host.name.parse().unwrap(), lifetime)).collect();
-    let relay = relay.clone();
-    host.run(async move { relay.forward(to).await }).unwrap();
-}
-
-/// With packets as large as the link allows, in each combination of IPv4 and IPv6.
-fn held_connections_stay(v6: bool) {
-    let network = Network::new(&["a", "b"]);
-    let (client, a, b) = (&network.client, &network.members[0], &network.members[1]);
-    network.route_to(a);
-    // Opened before anything limits the size of its segments.
-    let early = client.connect(vips()[0].ip(), 0).unwrap();
-    let relays = prepared(&network, v6);
-    let mut held = vec![];
-    for vip in vips() {
-        held.push(client.connect(vip.ip(), 0).unwrap());
-    }
-    if !v6 {
-        held.push(early);
-    }
-    let held: Vec<_> = held.into_iter().map(|stream| client.exchange(stream, 10)).collect();
-    assert!(held.iter().all(|(_, answer)| answer.as_ref().unwrap() == "a"));
-
-    assert_eq!(report((a, &relays[0]), (b, &relays[1])), 3);
-    forward(b, &relays[1], &[a], LONG);
-    network.route_to(b);
-    for (stream, _) in held {
-        let port = stream.local_addr().unwrap().port();
-        let vip = stream.peer_addr().unwrap().ip();
-        let (stream, answer) = client.exchange(stream, 1);
-        assert_eq!(answer.unwrap(), "a");
-        let (stream, answer) = client.exchange(stream, 1_000_000);
-        assert_eq!(answer.unwrap(), "a", "full-size packets to {vip}");
-        // A reset frees the port at once.
-        stream.set_zero_linger().unwrap();
-        drop(stream);
-        let again = client.connect(vip, port).unwrap();
-        let (again, answer) = client.exchange(again, 100_000);
-        assert_eq!(answer.unwrap(), "b", "the port was used again");
-        // The former owner may report its whole list again.
-        report((a, &relays[0]), (b, &relays[1]));
-        assert_eq!(client.exchange(again, 1).1.unwrap(), "b");
-    }
-}
-
-#[test]
-fn held_connections_stay_by_ipv4() {
-    isolated("forwarding::held_connections_stay_by_ipv4", || held_connections_stay(false));
-}
-
-#[test]
-fn held_connections_stay_by_ipv6() {
-    isolated("forwarding::held_connections_stay_by_ipv6", || held_connections_stay(true));
-}
-
-#[test]
-fn forwarding_ends_by_itself_and_then_clients_get_a_reset() {
-    isolated("forwarding::forwarding_ends_by_itself_and_then_clients_get_a_reset", || {
-        let network = Network::new(&["a", "b"]);
-        let (client, a, b) = (&network.client, &network.members[0], &network.members[1]);
-        network.route_to(a);
-        let relays = prepared(&network, false);
-        let held = vips().map(|vip| client.connect(vip.ip(), 0).unwrap());
-        report((a, &relays[0]), (b, &relays[1]));
-        forward(b, &relays[1], &[a], Duration::from_secs(2));
-        network.route_to(b);
-        for stream in held {
-            let (stream, answer) = client.exchange(stream, 1);
-            assert_eq!(answer.unwrap(), "a");
-            std::thread::sleep(Duration::from_secs(2));
-            let reset = client.exchange(stream, 1).1.unwrap_err();
-            assert_eq!(reset.kind(), std::io::ErrorKind::ConnectionReset);
-            forward(b, &relays[1], &[a], Duration::from_secs(2));
+/// Each member owns in turn, and the packets enter at each member. Every connection stays where it was opened.
+fn connections_stay_wherever_packets_enter(group: &Group) {
+    let mut held = Vec::new();
+    for (owner, former_owners) in [("b", &[][..]), ("c", &["b"]), ("a", &["b", "c"])] {
+        for entry in ["a", "b", "c"] {
+            group.move_to(owner, former_owners);
+            group.route_to(entry);
+            held =
+                held.into_iter().map(|(server, streams)| (server, group.answered(streams, server))).collect();
+            held.push((owner, group.connect(owner)));
         }
+    }
+}
+
+#[test]
+fn moves_keep_connections_over_ipv4() {
+    isolated("forwarding::moves_keep_connections_over_ipv4", || {
+        connections_stay_wherever_packets_enter(&Group::new());
+    });
+}
+
+#[test]
+fn moves_keep_connections_over_ipv6() {
+    isolated("forwarding::moves_keep_connections_over_ipv6", || {
+        connections_stay_wherever_packets_enter(&Group::on(Network::new(&["a", "b", "c"]), true));
+    });
+}
+
+/// As with `bind 192.168.77.10:443`. nftables cannot tell such a listener from a connection.
+#[test]
+fn moves_keep_connections_of_a_listener_on_the_vip() {
+    isolated("forwarding::moves_keep_connections_of_a_listener_on_the_vip", || {
+        let addresses = vips().map(|vip| vip.ip());
+        connections_stay_wherever_packets_enter(&Group::on(
+            Network::listening_on(&addresses, &["a", "b", "c"]),
+            false,
+        ));
+    });
+}
+
+#[test]
+fn a_host_without_the_address_forwards_tcp_and_udp() {
+    isolated("forwarding::a_host_without_the_address_forwards_tcp_and_udp", || {
+        let group = Group::new();
+        group.host("a").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
+        group.move_to("b", &[]);
+        group.connect("b");
+        for ip in vips().map(|vip| vip.ip()) {
+            let server = group.host("b").run(async move { UdpSocket::bind((ip, 443)).await }).unwrap();
+            let own = group.network.client.address(ip.is_ipv6());
+            group
+                .network
+                .client
+                .run(async move { UdpSocket::bind((own, 0)).await?.send_to(b"?", (ip, 443)).await })
+                .unwrap();
+            group
+                .host("b")
+                .run(async move { timeout(NOTHING, server.recv(&mut [0])).await })
+                .unwrap()
+                .unwrap();
+        }
+    });
+}
+
+/// Its segments do not fit through the tunnel in one packet.
+#[test]
+fn a_connection_from_before_vipds_start_is_forwarded() {
+    isolated("forwarding::a_connection_from_before_vipds_start_is_forwarded", || {
+        let network = Network::new(&["a", "b"]);
+        network.route_to(&network.members[0]);
+        let early = network.client.connect(vips()[0].ip(), 0).unwrap();
+        let group = Group::on(network, false);
+        group.move_to("b", &["a"]);
+        group.route_to("b");
+        group.answered(vec![early], "a");
+    });
+}
+
+/// The former owner still has a socket for the port: one that it has not noticed to be dead.
+#[test]
+fn a_port_that_is_used_again_belongs_to_the_new_connection() {
+    isolated("forwarding::a_port_that_is_used_again_belongs_to_the_new_connection", || {
+        let group = Group::new();
+        let client = &group.network.client;
+        let old = group.connect("a");
+        let ports: Vec<_> =
+            old.iter().map(|old| (old.peer_addr().unwrap().ip(), old.local_addr().unwrap().port())).collect();
+        client.sh("nft 'table inet mute { chain out { type filter hook output priority 0; tcp flags rst drop; }; }'");
+        old.into_iter().for_each(|old| old.set_zero_linger().unwrap());
+        client.sh("nft delete table inet mute");
+        group.move_to("b", &["a"]);
+        let mut again = ports.into_iter().map(|(ip, port)| client.connect(ip, port).unwrap()).collect();
+        for entry in ["a", "c", "b"] {
+            group.route_to(entry);
+            again = group.answered(again, "b");
+        }
+
+        assert_eq!(group.count("a"), 2);
+        let relay = group.relay("a");
+        group.host("a").run(async move { relay.close_connections(|| false).await }).unwrap();
+        assert_eq!(group.count("a"), 2, "the member has become the owner meanwhile");
+        let relay = group.relay("a");
+        group.host("a").run(async move { relay.close_connections(|| true).await }).unwrap();
+        assert_eq!(group.count("a"), 0);
+        group.move_to("a", &["b"]);
+        group.route_to("a");
+        group.answered(again, "b");
+    });
+}
+
+/// With SYN cookies a handshake leaves nothing in the kernel, and a flood may have filled the set of young connections.
+#[test]
+fn a_syn_flood_costs_the_owner_no_connection() {
+    isolated("forwarding::a_syn_flood_costs_the_owner_no_connection", || {
+        let group = Group::new();
+        let b = group.host("b");
+        b.sh("echo 2 > /proc/sys/net/ipv4/tcp_syncookies");
+        // The SYN passes vipd's rules under another address, so that they do not note it.
+        b.sh("nft 'table inet flood { chain in { type filter hook prerouting priority -400;
+              tcp flags syn ip daddr 192.168.77.10 ip daddr set 192.168.77.11; }
+              chain back { type filter hook prerouting priority -340; ip daddr 192.168.77.11 ip daddr set 192.168.77.10; }; }'");
+        group.move_to("b", &["a", "c"]);
+        group.route_to("b");
+        let received = || Group::counter(group.host("a"), "IpInReceives");
+        let before = received();
+        group.connect("b");
+        assert!(Group::counter(b, "TcpExtSyncookiesRecv") >= 2 && received() > before);
+    });
+}
+
+#[test]
+fn a_connection_that_nobody_has_is_reset_whatever_the_members_believe() {
+    isolated("forwarding::a_connection_that_nobody_has_is_reset_whatever_the_members_believe", || {
+        let group = Group::new();
+        group.route_to("c");
+        let lost = group.connect("c");
+        let a = group.host("a");
+        eventually("the rules let resets pass", || !a.sh("nft list ruleset").contains("expires"));
+        // Each of the two takes the other for the owner, and for a former owner.
+        group.relay("a").suggest(&owned_by("b", &["b"]));
+        group.relay("b").suggest(&owned_by("a", &["a"]));
+        a.sh("nft 'table inet count { chain in { type filter hook prerouting priority -400; tcp dport 8080 counter; }; }'");
+        group.route_to("b");
+        group.are_reset(lost);
+        let visits = a.sh("nft list table inet count");
+        assert!(visits.contains("packets 4 "), "two packets visit a twice each: {visits}");
+    });
+}
+
+#[test]
+fn gates_close_by_themselves() {
+    isolated("forwarding::gates_close_by_themselves", || {
+        let group = Group::new();
+        group.move_to("b", &[]);
+        let (directed, held) = (Instant::now(), group.connect("b"));
+        std::thread::sleep(NEW_GATE_LIFETIME);
+        group.connect("a");
+        let held = group.answered(held, "b");
+        std::thread::sleep((HOLDER_GATE_LIFETIME + NOTHING).saturating_sub(directed.elapsed()));
+        group.are_reset(held);
+    });
+}
+
+#[test]
+fn the_owners_directions_take_precedence_for_a_while() {
+    isolated("forwarding::the_owners_directions_take_precedence_for_a_while", || {
+        let group = Group::new();
+        group.move_to("b", &[]);
+        group.relay("a").suggest(&owned_by("c", &[]));
+        group.connect("b");
+        std::thread::sleep(OWNER_PRECEDENCE);
+        group.relay("a").suggest(&owned_by("c", &[]));
+        group.connect("c");
+        group.direct("b", &Directions { holders: [name("c")].into(), ..Directions::default() });
+        group.probe("b");
+        group.connect("a");
     });
 }
 
 #[test]
 fn renewing_the_gates_disturbs_no_connection() {
     isolated("forwarding::renewing_the_gates_disturbs_no_connection", || {
-        let network = Network::new(&["a", "b", "c"]);
-        let [a, b, c] = &network.members[..] else { panic!("three members") };
-        network.route_to(a);
-        let relays = prepared(&network, false);
-        let mut held = network.client.connect(vips()[0].ip(), 0).unwrap();
-        report((a, &relays[0]), (b, &relays[1]));
-        forward(b, &relays[1], &[a], LONG);
-        network.route_to(b);
+        let group = Group::new();
+        let mut held = group.connect("a");
+        group.move_to("b", &["a"]);
+        group.route_to("b");
         std::thread::scope(|scope| {
-            let (former, relay) = ([c, a], &relays[1]);
-            let renewing = scope.spawn(move || {
-                for n in 0..50 {
-                    forward(b, relay, &former[n % 2..], LONG);
-                }
-            });
+            let renewing = scope.spawn(|| (0..50).for_each(|n| group.move_to("b", &["c", "a"][n % 2..])));
             while !renewing.is_finished() {
-                let (stream, answer) = network.client.exchange(held, 1);
-                assert_eq!(answer.unwrap(), "a");
-                held = stream;
+                held = group.answered(std::mem::take(&mut held), "a");
             }
         });
     });
 }
 
 #[test]
-fn a_flow_that_becomes_known_late_is_not_reset_meanwhile() {
-    isolated("forwarding::a_flow_that_becomes_known_late_is_not_reset_meanwhile", || {
-        let network = Network::new(&["a", "b"]);
-        let (client, a, b) = (&network.client, &network.members[0], &network.members[1]);
-        network.route_to(a);
-        let relays = prepared(&network, false);
-        forward(b, &relays[1], &[a], LONG);
-        for vip in vips() {
-            network.route_to(a);
-            let held = client.connect(vip.ip(), 0).unwrap();
-            let relay = relays[1].clone();
-            b.run(async move { relay.hold_resets(LONG).await }).unwrap();
-            network.route_to(b);
-            let (held, answer) = client.exchange(held, 1);
-            assert_eq!(answer.unwrap_err().kind(), std::io::ErrorKind::TimedOut, "no reset, no answer");
-            let ip = vip.ip();
-            let refused = client.run(async move { TcpStream::connect((ip, 9)).await }).unwrap_err();
-            assert_eq!(
-                refused.kind(),
-                std::io::ErrorKind::ConnectionRefused,
-                "a closed port is no held reset"
-            );
-            report((a, &relays[0]), (b, &relays[1]));
-            // TCP repeats what was not answered 3 s and 6.2 s after the first time.
-            assert_eq!(client.exchange_within(LONG, held, 1).1.unwrap(), "a");
-        }
-        let relay = relays[1].clone();
-        b.run(async move { relay.hold_resets(Duration::ZERO).await }).unwrap();
-        assert!(!b.sh("nft list table inet vipd_7400").contains("expires"));
-    });
-}
-
-#[test]
-fn of_two_former_owners_the_first_gets_the_packets() {
-    isolated("forwarding::of_two_former_owners_the_first_gets_the_packets", || {
-        let network = Network::new(&["a", "b", "c"]);
-        let [a, b, c] = &network.members[..] else { panic!("three members") };
-        network.route_to(a);
-        let relays = prepared(&network, false);
-        let held = network.client.connect(vips()[0].ip(), 0).unwrap();
-        report((a, &relays[0]), (c, &relays[2]));
-        // b claims to have it too.
-        let relay = relays[0].clone();
-        let flows = a.run(async move { relay.open_connections().await }).unwrap();
-        let relay = relays[2].clone();
-        c.run(async move { relay.add(&"b".parse().unwrap(), flows.into_iter().collect(), LONG).await })
-            .unwrap();
-        network.route_to(c);
-        forward(c, &relays[2], &[a, b], LONG);
-        let (held, answer) = network.client.exchange(held, 1);
-        assert_eq!(answer.unwrap(), "a");
-        forward(c, &relays[2], &[b, a], LONG);
-        assert!(network.client.exchange(held, 1).1.is_err(), "b has no such connection");
-    });
-}
-
-#[test]
-fn half_closed_connections_are_listed_and_ended_ones_are_not() {
-    isolated("forwarding::half_closed_connections_are_listed_and_ended_ones_are_not", || {
-        let network = Network::new(&["a"]);
-        let (client, a) = (&network.client, &network.members[0]);
-        network.route_to(a);
-        let relay = a.relay(false);
-        let listed = || {
-            let relay = relay.clone();
-            a.run(async move { relay.open_connections().await }).unwrap()
-        };
-        for vip in vips() {
-            let stream = client.connect(vip.ip(), 0).unwrap();
-            let port = stream.local_addr().unwrap().port();
-            let flow = listed().into_iter().next().unwrap();
-            let v6 = vip.ip().is_ipv6();
-            assert_eq!((flow.client, flow.client_port, flow.vip), (client.address(v6), port, vip));
-            // Its address is not the VIP.
-            let other = client.connect(a.address(v6), 0).unwrap();
-            assert_eq!(listed().len(), 1);
-            drop((stream, other));
-            eventually("the connection has ended", || listed().is_empty());
-        }
+fn open_connections_to_the_vips_are_counted() {
+    isolated("forwarding::open_connections_to_the_vips_are_counted", || {
+        let group = Group::new();
+        let _other = group.network.client.connect(group.host("a").address(false), 0).unwrap();
+        let held = group.connect("a");
+        assert_eq!(group.count("a"), 2);
+        drop(held);
+        eventually("the connections have ended", || group.count("a") == 0);
     });
 }

@@ -5,9 +5,11 @@ use std::net::IpAddr;
 
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
+use vipd::net::LoopGuard;
 use vipd::net::relay::Relay as _;
 
-use crate::network::{Host, NOTHING, Network, isolated, vips};
+use crate::group::Group;
+use crate::network::{Host, NOTHING, Network, PEER_PORT, eventually, isolated, vips};
 
 /// The MAC address that members write into packets for `a`. It follows from the name.
 const MAC_OF_A: &str = "ae:63:dc:4c:86:01";
@@ -99,17 +101,13 @@ fn without_the_rules_nothing_gets_through() {
 }
 
 #[test]
-fn from_a_member_only_tcp_to_a_vip_gets_through_and_no_new_connection() {
-    isolated("guards::from_a_member_only_tcp_to_a_vip_gets_through_and_no_new_connection", || {
+fn from_a_member_only_packets_for_a_vip_get_through() {
+    isolated("guards::from_a_member_only_packets_for_a_vip_get_through", || {
         let network = sender(true);
         let [a, b, _] = &network.members[..] else { panic!("three members") };
         for vip in vips() {
-            route(b, vip.ip(), false);
-            assert!(datagram_arrives(a, b, vip.ip()));
-            assert!(b.connect(vip.ip(), 0).is_ok());
             route(b, vip.ip(), true);
-            assert!(!datagram_arrives(a, b, vip.ip()), "UDP came through the relay to {vip}");
-            assert!(b.connect(vip.ip(), 0).is_err(), "a SYN came through the relay to {vip}");
+            assert!(datagram_arrives(a, b, vip.ip()) && b.connect(vip.ip(), 0).is_ok());
         }
         // Another address of the same host.
         a.sh("ip addr add 10.7.7.7 dev lo; ip addr add fd00:7::7 dev lo nodad");
@@ -123,8 +121,8 @@ fn from_a_member_only_tcp_to_a_vip_gets_through_and_no_new_connection() {
 }
 
 #[test]
-fn what_comes_by_the_relay_never_leaves_the_host() {
-    isolated("guards::what_comes_by_the_relay_never_leaves_the_host", || {
+fn a_forwarded_packet_is_never_routed_back_into_the_network() {
+    isolated("guards::a_forwarded_packet_is_never_routed_back_into_the_network", || {
         let network = sender(true);
         let [a, b, c] = &network.members[..] else { panic!("three members") };
         let vip = vips()[0].ip();
@@ -144,7 +142,54 @@ fn what_comes_by_the_relay_never_leaves_the_host() {
         route(b, vip, false);
         let (stream, answer) = b.exchange(stream, 1);
         assert_eq!(answer.unwrap(), c.name, "a forwards what comes by eth0");
+        let guard = a.run(async { LoopGuard::set(vips().to_vec()) });
+        eventually("the rules against loops are set", || !guard.rules().borrow().is_empty());
         route(b, vip, true);
         assert!(b.exchange(stream, 1).1.is_err());
+    });
+}
+
+/// A client's datagram that looks like a message would come to the owner through the tunnel, as a real one does.
+#[test]
+fn a_client_cannot_send_messages() {
+    isolated("guards::a_client_cannot_send_messages", || {
+        let group = Group::new();
+        group.move_to("b", &[]);
+        let (vip, client) = (vips()[0].ip(), &group.network.client);
+        let own = client.address(false);
+        client
+            .run(async move { UdpSocket::bind((own, 3)).await?.send_to(b"", (vip, PEER_PORT)).await })
+            .unwrap();
+        // This packet follows on the same path.
+        assert!(datagram_arrives(group.host("b"), client, vip));
+        assert!(!group.host("b").sh("nft list set ip vipd_7400 answers").contains("10.0.0.1 "));
+    });
+}
+
+#[test]
+fn another_user_of_a_members_host_cannot_use_the_tunnel() {
+    isolated("guards::another_user_of_a_members_host_cannot_use_the_tunnel", || {
+        let group = Group::new();
+        let sends = |user: u32| {
+            let send = "bash -c 'echo > /dev/udp/10.0.0.3/7400'";
+            group.host("a").sh(&format!("setpriv --reuid {user} {send} 2>/dev/null && echo sent || true"))
+        };
+        assert_eq!([sends(0), sends(65_534)], ["sent\n", ""]);
+    });
+}
+
+/// Nobody restores the device while vipd is stopped, and the gates stay open for some seconds.
+#[test]
+fn without_the_device_no_packet_is_sent_back_into_the_network() {
+    isolated("guards::without_the_device_no_packet_is_sent_back_into_the_network", || {
+        let mut group = Group::new();
+        group.move_to("b", &[]);
+        group.relays.clear();
+        let client = &group.network.client;
+        group.host("a").sh("ip link del vipd7400");
+        // The client is the members' gateway.
+        client.sh("nft 'table ip count { chain in { type filter hook prerouting priority 0; ip daddr 192.168.77.10 counter; }; }'");
+        assert!(client.connect(vips()[0].ip(), 0).is_err());
+        assert!(client.sh("nft list table ip count").contains("packets 0 "));
     });
 }

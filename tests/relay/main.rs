@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 mod forwarding;
+mod group;
 mod guards;
+mod hosts;
 mod network;
 mod probes;
 mod upkeep;

@@ -69,6 +69,7 @@ impl Host {
              ip link add v{name} type veth peer name eth0 netns {name}
              ip link set v{name} master br0 up
              ip -n {name} link set lo up
+             ip netns exec {name} sh -c 'echo 0 > /proc/sys/net/ipv6/conf/eth0/accept_dad'
              ip -n {name} link set eth0 up
              ip -n {name} addr add 10.0.0.{number}/24 dev eth0
              ip -n {name} addr add fd00:1::{number}/64 dev eth0 nodad"
@@ -86,6 +87,11 @@ impl Host {
     /// Runs `work` on this host.
     pub fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         self.runtime.block_on(self.runtime.spawn(work)).unwrap()
+    }
+
+    /// Runs `work` on this host, beside the test.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(work);
     }
 
     /// The shell's output on this host.
@@ -154,7 +160,12 @@ pub struct Network {
 }
 
 impl Network {
+    /// The servers listen on every address.
     pub fn new(members: &[&'static str]) -> Self {
+        Self::listening_on(&["::".parse().unwrap()], members)
+    }
+
+    pub fn listening_on(addresses: &[IpAddr], members: &[&'static str]) -> Self {
         sh("mkdir -p /run/netns; ip link add br0 type bridge; ip link set br0 up");
         let client = Host::new("client", 1);
         let members: Vec<Host> =
@@ -166,12 +177,15 @@ impl Network {
                  ip route add default via 10.0.0.1; ip -6 route add default via fd00:1::1
                  ip addr add 192.168.77.10 dev lo; ip addr add fd00:77::10 dev lo nodad");
             let name = member.name;
-            member.run(async move {
-                let socket = TcpSocket::new_v6().unwrap();
-                socket.bind(SocketAddr::new("::".parse().unwrap(), PORT)).unwrap();
-                // With the usual 128, the kernel drops a SYN when a busy machine keeps the server waiting for 20 ms.
-                tokio::spawn(serve(socket.listen(4096).unwrap(), name));
-            });
+            for ip in addresses.iter().copied() {
+                member.run(async move {
+                    let socket =
+                        if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.unwrap();
+                    socket.bind(SocketAddr::new(ip, PORT)).unwrap();
+                    // With the usual 128, the kernel drops a SYN when a busy machine keeps the server waiting for 20 ms.
+                    tokio::spawn(serve(socket.listen(4096).unwrap(), name));
+                });
+            }
         }
         Self { client, members }
     }

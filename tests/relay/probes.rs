@@ -1,43 +1,55 @@
-//! Whether the tunnel carries packets between two hosts.
+//! What a member's kernel tells of its host.
 
 use std::collections::BTreeSet;
 
-use vipd::net::relay::{KernelRelay, Relay as _, remove_all};
+use vipd::decide::HostState;
+use vipd::net::relay::remove_all;
 
-use crate::network::{Host, Network, eventually, isolated};
+use crate::group::{Group, name};
+use crate::network::{eventually, isolated};
 
-fn prepared(host: &Host, others: &[&Host]) -> KernelRelay {
-    let (relay, others) = (host.relay(false), others.iter().map(|other| other.peer(false)).collect());
-    let preparing = relay.clone();
-    host.run(async move { preparing.prepare(others).await }).unwrap();
-    relay
-}
-
-fn answering(host: &Host, relay: &KernelRelay) -> BTreeSet<String> {
-    let relay = relay.clone();
-    let answering = host.run(async move { relay.probe().await }).unwrap();
-    answering.iter().filter(|(_, answers)| **answers).map(|(name, _)| name.to_string()).collect()
+fn answering(group: &Group) -> BTreeSet<String> {
+    let answers = group.probe("a").answers;
+    answers.iter().filter(|(_, answer)| answer.is_some()).map(|(name, _)| name.to_string()).collect()
 }
 
 #[test]
 fn a_host_answers_without_vipd_until_its_port_is_closed_or_its_relay_is_removed() {
     let name = "probes::a_host_answers_without_vipd_until_its_port_is_closed_or_its_relay_is_removed";
     isolated(name, || {
-        let network = Network::new(&["a", "b", "c"]);
-        let [a, b, c] = &network.members[..] else { panic!("three members") };
-        let relay = prepared(a, &[b, c]);
-        assert!(answering(a, &relay).is_empty(), "nobody has a relay");
-        drop(prepared(b, &[a, c]));
-        drop(prepared(c, &[a, b]));
-        assert_eq!(answering(a, &relay), ["b", "c"].map(str::to_owned).into());
-
+        let mut group = Group::new();
+        group.relays.truncate(1);
+        let b = group.host("b");
+        eventually("both answer", || answering(&group).len() == 2);
         b.sh("nft 'add table inet closed; add chain inet closed input { type filter hook input priority 0; }
               add rule inet closed input udp dport 7400 drop'");
-        eventually("the port of b is closed", || answering(a, &relay) == ["c".to_owned()].into());
+        eventually("the port of b is closed", || answering(&group) == ["c".to_owned()].into());
         b.sh("nft delete table inet closed");
-        assert_eq!(answering(a, &relay), ["b", "c"].map(str::to_owned).into());
+        eventually("both answer again", || answering(&group).len() == 2);
         b.run(async { remove_all().await }).unwrap();
-        assert_eq!(b.sh("nft list tables; ip -br link show type vxlan"), "");
-        eventually("b has no relay", || answering(a, &relay) == ["c".to_owned()].into());
+        assert_eq!(b.sh("nft list tables; ip -br link show type vxlan; tc qdisc show dev eth0 ingress"), "");
+        eventually("b has no relay", || answering(&group) == ["c".to_owned()].into());
+    });
+}
+
+#[test]
+fn an_answer_says_whether_the_host_has_the_address_and_traffic() {
+    isolated("probes::an_answer_says_whether_the_host_has_the_address_and_traffic", || {
+        let group = Group::new();
+        let shows = |has_address, has_traffic| {
+            let wanted = Some(HostState { has_address, has_traffic, ..HostState::default() });
+            eventually(&format!("{wanted:?}"), || {
+                group.probe("b").answers[&name("a")].map(|(_, state)| state) == wanted
+            });
+        };
+        shows(true, false);
+        assert_eq!(group.probe("a").traffic_age, None);
+        group.move_to("b", &[]);
+        let _held = group.connect("b");
+        shows(true, true);
+        assert!(group.probe("a").traffic_age.is_some());
+        assert_eq!(group.probe("b").traffic_age, None, "its packets have entered elsewhere");
+        group.host("a").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
+        shows(false, false);
     });
 }

@@ -1,5 +1,5 @@
 //! EC2 as it can be: it delays, loses, throttles, fails after the deed, executes late, and shows old
-//! routes.
+//! routes. Packets follow a route later than EC2 shows it.
 //!
 //! ```text
 //!   swap --connect--> door --bytes leave--> [network] --> execute, now or late --> answer, or none
@@ -118,6 +118,10 @@ const PAST: usize = 64;
 struct Account {
     routes: RouteMap,
     past: VecDeque<(Duration, RouteMap)>,
+    /// Where packets go. They follow each change after a delay of up to `route_lag`, in the order of the changes.
+    effective: RouteMap,
+    coming: Vec<(Duration, RouteKey, Observed)>,
+    route_lag: Duration,
     tables: Vec<RouteTableId>,
     /// The tables that the members list, and that no longer exist.
     deleted: BTreeSet<RouteTableId>,
@@ -165,10 +169,13 @@ const BURST: u32 = 50;
 const REFILL: Duration = Duration::from_millis(200);
 
 impl Ec2 {
-    pub fn new(seed: u64, routes: RouteMap, referee: Referee) -> Self {
+    pub fn new(seed: u64, routes: RouteMap, route_lag: Duration, referee: Referee) -> Self {
         let tables: BTreeSet<_> = routes.keys().map(|r| r.table.clone()).collect();
         referee.routes_begin(&routes);
         let account = Account {
+            effective: routes.clone(),
+            coming: Vec::new(),
+            route_lag,
             routes,
             past: VecDeque::new(),
             tables: tables.into_iter().collect(),
@@ -211,6 +218,19 @@ impl Ec2 {
 
     pub fn routes(&self) -> RouteMap {
         self.lock().routes.clone()
+    }
+
+    /// Where packets really go.
+    pub fn effective_routes(&self) -> RouteMap {
+        let a = &mut *self.lock();
+        let due = a.coming.extract_if(.., |(at, ..)| *at <= true_now());
+        a.effective.extend(due.map(|(_, route, target)| (route, target)));
+        a.effective.clone()
+    }
+
+    /// When packets follow every change that has been made.
+    pub fn settles_at(&self) -> Duration {
+        self.lock().coming.iter().map(|(at, ..)| *at).max().unwrap_or_default()
     }
 
     /// Whether `seat` reaches EC2.
@@ -315,7 +335,12 @@ impl Ec2 {
             a.past.pop_front();
         }
         let target = Observed::Active(Some(eni.clone()));
-        if a.routes.insert(route.clone(), target.clone()) != Some(target) {
+        if a.routes.insert(route.clone(), target.clone()).as_ref() != Some(&target) {
+            let most = a.route_lag;
+            let lag = if most.is_zero() { most } else { a.rng.random_range(Duration::ZERO..=most) };
+            let earlier = a.coming.iter().filter(|(_, other, _)| other == route).map(|(at, ..)| *at);
+            let at = earlier.fold(true_now() + lag, Duration::max);
+            a.coming.push((at, route.clone(), target));
             a.changes += 1;
             a.changed_at = true_now();
         }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use vipd::model::{Health, RouteMap, Vip};
+use vipd::model::{Health, Observed, RouteKey, RouteMap, Vip};
 use vipd::runtime::simulated::true_now;
 
 use crate::invariants::served::{Server, served};
+use crate::kernels::Packet;
 use crate::seat::{Seat, TABLES, eni, seat_behind};
 use crate::stories::Broken;
 use crate::world::World;
@@ -80,7 +81,7 @@ impl World {
             .fold(self.around.ec2.changed_at(), Duration::max)
     }
 
-    /// Whether each route leads to a member that serves, if any could: else what is wrong.
+    /// Whether the clients of each route reach a member that serves, if any could: else what is wrong.
     pub fn served(&self) -> Result<(), String> {
         self.served_by(&self.around.ec2.routes())
     }
@@ -96,7 +97,9 @@ impl World {
         if self.are_answered(routes) || self.is_held_by_pause() {
             return Ok(());
         }
-        served(&self.servers(None), routes)
+        let mut routes = routes.clone();
+        routes.retain(|route, seen| !self.is_answered(route, seen));
+        served(&self.servers(None), &routes)
     }
 
     /// Whether each route leads to a member that serves, whatever is possible.
@@ -105,10 +108,14 @@ impl World {
     }
 
     fn are_answered(&self, routes: &RouteMap) -> bool {
-        routes.iter().all(|(route, seen)| {
-            let seat = seat_behind(seen).map(|seat| &self.seats[seat]);
-            seat.is_some_and(|seat| self.has_haproxy(seat) && seat.interface.present().contains(&route.vip))
-        })
+        routes.iter().all(|(route, seen)| self.is_answered(route, seen))
+    }
+
+    /// Whether a new connection by this route is accepted, where it enters or after it was forwarded.
+    fn is_answered(&self, route: &RouteKey, seen: &Observed) -> bool {
+        let end = seat_behind(seen).and_then(|entry| self.around.kernels.path(entry, Packet::Opening));
+        let seat = end.map(|seat| &self.seats[seat]);
+        seat.is_some_and(|seat| self.has_haproxy(seat) && seat.interface.present().contains(&route.vip))
     }
 
     /// A pause holds the VIP on a dead HAProxy, if all routes lead there and that member's daemon runs.

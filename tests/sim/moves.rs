@@ -20,13 +20,13 @@ const OWNERS: &str = "an owner's address has no limit";
 /// How many moves a run has.
 const MOVES: usize = 6;
 
-/// A client repeats a packet after 200 ms, 600 ms and 1.4 s: by then it has to have an answer.
-const ANSWERED_WITHIN: Duration = Duration::from_millis(1_400);
-
 /// The owner sends a probe each second, and counts a host as gone after three without an answer.
 const TOLD_WITHIN: Duration = Duration::from_secs(7);
 
-/// Longer than a new owner holds resets back for a former owner that has not reported.
+/// The longest time by which packets follow a route later than EC2's answer.
+pub const ROUTE_LAG: Duration = Duration::from_secs(30);
+
+/// Longer than a kernel follows its last directions for new connections.
 pub const AWAY: Duration = Duration::from_secs(8);
 
 const HEALS_WITHIN: Duration = Duration::from_secs(15);
@@ -36,7 +36,14 @@ const HEARD_OF: Duration = Duration::from_secs(2);
 
 /// A plan without faults, in which all moves are asked for.
 pub fn plan(relay_limit: Duration) -> Plan {
-    Plan { faults: none, story: Notice::Moves, relay_limit, away: AWAY, ..Plan::default() }
+    Plan {
+        faults: none,
+        story: Notice::Moves,
+        relay_limit,
+        route_lag: ROUTE_LAG,
+        away: AWAY,
+        ..Plan::default()
+    }
 }
 
 /// Shorter than the run, so that it passes on members that own the VIP again.
@@ -50,6 +57,7 @@ impl World {
     /// dies.
     pub async fn moves(&mut self) -> Result<(), (&'static str, String)> {
         self.pass(true_now() + HEARD_OF).await;
+        self.around.clients.take_seen();
         for _ in 0..MOVES {
             let owner = self.healed().map_err(|e| (HEALED, e))?;
             let count = self.seats.len();
@@ -79,8 +87,9 @@ impl World {
         if expired > 0 {
             return Err((OWNERS, format!("{expired} addresses of owners have expired")));
         }
-        let seen = self.around.clients.seen();
-        let is_kept = seen.resets == 0 && seen.longest_wait <= ANSWERED_WITHIN && seen.forwarded > 0;
+        let seen = self.around.clients.take_seen();
+        let is_kept =
+            seen.resets == 0 && seen.failed == 0 && seen.longest_wait.is_zero() && seen.forwarded > 0;
         // At a short limit connections are reset.
         if self.around.relay_limit == LONG && !is_kept {
             return Err((KEPT, format!("{seen:?}")));
@@ -90,6 +99,7 @@ impl World {
 
     async fn former_owner_dies(&mut self) -> Result<(), (&'static str, String)> {
         let owner = self.healed().map_err(|e| (HEALED, e))?;
+        self.until_packets_follow().await;
         let former = (0..self.seats.len()).find(|s| *s != owner && self.around.clients.are_served_by(*s));
         let Some(seat) = former else { return Ok(()) };
         self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });

@@ -8,8 +8,10 @@ use vipd::mutant::Mutant;
 use crate::chaos;
 use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
 use crate::ec2::SwapTrouble;
+use crate::forwarding::{self, Fault};
 use crate::gray::findings;
 use crate::judge::{AT_REST, SERVED};
+use crate::kernels::LEASED_DIRECTIONS;
 use crate::moves;
 use crate::runner::{After, many};
 use crate::seat::Profile;
@@ -153,9 +155,9 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::RelayLimit => (stories::none, &["after healing route = owner = address"]),
         Mutant::OwnerKeepsLimit => (stories::none, &["an owner's address has no limit"]),
         Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),
-        Mutant::ReportFirst | Mutant::HoldResets | Mutant::ReportBeforeEnd => {
-            (stories::none, &["a planned move resets no connection"])
-        }
+        Mutant::DirectOthers | Mutant::HandOverWithoutEc2 => (stories::none, &[forwarding::NO_WAIT]),
+        Mutant::LostOwnerServes => (stories::none, &[forwarding::KEPT]),
+        Mutant::DirectWithoutLease => (chaos::everything, &[LEASED_DIRECTIONS]),
     };
     // The drift is a hundredth of the lease, so the longest lease shows it best.
     let profile = (mutant == Mutant::Drift).then_some(Profile::Steady);
@@ -198,7 +200,8 @@ fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     let is_fence =
         caught_by.iter().all(|property| [LEASED, ONE_PERMIT, CLAIMED, PROMISE, FIT, DEAF].contains(property));
     let story = if is_fence { Notice::HealingOnly } else { story };
-    let plan = Plan { faults, story, profile, newcomers, relay_limit, away, ..Plan::default() };
+    let route_lag = if matches!(story, Notice::Forwarding(_)) { moves::ROUTE_LAG } else { Duration::ZERO };
+    let plan = Plan { faults, story, profile, newcomers, relay_limit, route_lag, away, ..Plan::default() };
     Some((Plan { safety: safety(mutant), conditions: conditions(mutant), ..plan }, caught_by))
 }
 
@@ -208,7 +211,10 @@ fn story(mutant: Mutant) -> Notice {
         Mutant::PreVote => Notice::Unmoved,
         Mutant::DrainedLeader => Notice::Drained,
         Mutant::RelayLimit | Mutant::OwnerKeepsLimit | Mutant::ForwardToTheDead => Notice::Moves,
-        Mutant::ReportFirst | Mutant::HoldResets | Mutant::ReportBeforeEnd => Notice::Moves,
+        Mutant::DirectOthers => Notice::Forwarding(Fault::DaemonAndHaproxy),
+        Mutant::LostOwnerServes => Notice::Forwarding(Fault::DaemonCrashes),
+        Mutant::HandOverWithoutEc2 => Notice::Forwarding(Fault::HaproxyWithoutEc2),
+        Mutant::DirectWithoutLease => Notice::HealingOnly,
         Mutant::StayInPause => Notice::Pauses,
         Mutant::DoubtOldDenial => Notice::PolicyIsCorrected,
         Mutant::OneRanking => Notice::FollowerIsDenied,
@@ -274,7 +280,8 @@ fn relay_limit(mutant: Mutant) -> Duration {
         Mutant::RelayLimit | Mutant::OwnerKeepsLimit => moves::SHORT,
         // Longer than clients would wait.
         Mutant::ForwardToTheDead => moves::LONG,
-        Mutant::ReportFirst | Mutant::HoldResets | Mutant::ReportBeforeEnd => moves::LONG,
+        Mutant::DirectOthers | Mutant::LostOwnerServes | Mutant::HandOverWithoutEc2 => moves::LONG,
+        Mutant::DirectWithoutLease => moves::LONG,
         _ => Plan::default().relay_limit,
     }
 }
@@ -350,7 +357,6 @@ fn known_seed(mutant: Mutant) -> u64 {
         Mutant::CallsInTheAir => 20,
         Mutant::VoterKnowsItIsIn => 31,
         Mutant::SilentLeader => 59,
-        Mutant::ReportBeforeEnd => 60,
         Mutant::AskAgain => 23,
         _ => 0,
     }

@@ -103,6 +103,8 @@ struct Book {
     /// How often each lasting trouble had an effect.
     counts: BTreeMap<&'static str, u64>,
     newest_term: u64,
+    /// The newest term that has had a leader.
+    led_term: u64,
     /// The newest term whose leader has triggered a transfer.
     transferred: u64,
     /// The newest term of which each incarnation sent an append.
@@ -161,6 +163,7 @@ impl Referee {
             routes: BTreeMap::new(),
             counts: BTreeMap::new(),
             newest_term: 0,
+            led_term: 0,
             transferred: 0,
             led: BTreeMap::new(),
         })))
@@ -228,6 +231,11 @@ impl Referee {
         self.lock().lives.iter().map(|(seat, life)| (*seat, life.me)).collect()
     }
 
+    /// The newest term that has had a leader.
+    pub fn led_term(&self) -> u64 {
+        self.lock().led_term
+    }
+
     pub fn newest_term(&self) -> u64 {
         self.lock().newest_term
     }
@@ -288,6 +296,9 @@ impl Referee {
         life.view = view.clone();
         let (me, number, disk) = (life.me, life.number, life.disk.clone());
         book.newest_term = book.newest_term.max(view.term.0);
+        if view.role == Role::Leader {
+            book.led_term = book.led_term.max(view.term.0);
+        }
         book.joint += u64::from(joint);
         if news {
             let words = format!("{} is {:?} in term {}", book.names[seat], view.role, view.term);

@@ -13,6 +13,7 @@ use vipd::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, s
 use vipd::metrics::Metrics;
 use vipd::model::route::Stamp;
 use vipd::model::{Checkup, EniId, Health, Observed, Vip};
+use vipd::net::relay::Relay as _;
 use vipd::raft::Starting;
 use vipd::raft::direct::Port;
 use vipd::raft::store::DurableState as _;
@@ -30,6 +31,7 @@ use crate::conditions::Setup;
 use crate::disk::{Disk, Unsaved};
 use crate::ec2::Ec2;
 use crate::interface::SimInterface;
+use crate::kernels::Kernels;
 use crate::referee::{Life, Referee};
 use crate::wires::Wires;
 
@@ -77,6 +79,7 @@ pub struct Around {
     pub founders: usize,
     pub setup: Setup,
     pub clients: Clients,
+    pub kernels: Kernels,
     /// `relay.limit_s`
     pub relay_limit: Duration,
     pub uses_codec: bool,
@@ -245,7 +248,8 @@ impl Seat {
         self.kill(around, unsaved);
         if matches!(unsaved, Unsaved::Lost) {
             self.interface.clear();
-            around.clients.host_ends(self.index);
+            around.clients.close_sockets_on(self.index);
+            around.kernels.clear(self.index);
             around.wires.host_is_dark(self.index);
             self.has_power = false;
         }
@@ -367,16 +371,11 @@ impl Daemon {
         let cloud = around.ec2.client(index, config.aws.attempt_timeout);
         let (relay_plan, plan) = watch::channel(RelayPlan::default());
         let (view, relay_view) = watch::channel(RelayView::default());
-        if !around.setup.is_witness(index) {
-            let relay = relay::Settings {
-                me: config.member.clone(),
-                address: config.peer_listen,
-                vips: config.vip.addresses.clone(),
-                address_lasts: Duration::from_secs(config.vip.lifetime_s.into()),
-            };
-            let (kernel, channels) =
-                (around.clients.kernel(index, &around.wires), relay::Channels { plan, view });
-            runtime::spawn(relay::run(relay, group.clone(), kernel, channels));
+        let kernel = around.kernels.relay(index, around.clients.clone());
+        if !around.setup.is_witness(index) && !around.relay_limit.is_zero() {
+            let (me, address, gate) = (config.member.clone(), config.peer_listen, Arc::clone(&gate));
+            let (group, kernel, plan) = (group.clone(), kernel.clone(), plan.clone());
+            runtime::spawn(relay::Task { me, address, group, gate, kernel, plan, view }.run());
         }
         let config = InForce::new(config);
         let adapters = Adapters {
@@ -407,7 +406,12 @@ impl Daemon {
         };
         tokio::select! {
             biased;
-            () = driver.run(inputs) => {}
+            () = driver.run(inputs) => {
+                // As `bin/vipd/relay.rs` does.
+                if !plan.borrow().outlasts_vipd {
+                    let _ = kernel.close().await;
+                }
+            }
             _ = group.watch() => {}
             () = group.abandoned() => {}
         }

@@ -45,6 +45,8 @@ pub enum Notice {
     LateCall,
     /// The VIP moves only as planned (`moves.rs`).
     Moves,
+    /// One fault that leaves the routed host alive (`forwarding.rs`).
+    Forwarding(crate::forwarding::Fault),
     /// These seven are in `staying.rs`.
     Pauses,
     PolicyIsCorrected,
@@ -188,6 +190,7 @@ impl World {
             Notice::Drained => self.drained().await.map(|()| None),
             Notice::Lossy => self.lossy(plan).await.map(|()| None),
             Notice::Moves => self.moves().await.map(|()| None),
+            Notice::Forwarding(fault) => self.forwards_after(fault).await.map(|()| None),
             Notice::Pauses => self.pauses().await.map(|()| None),
             Notice::PolicyIsCorrected => self.policy_is_corrected().await.map(|()| None),
             Notice::OnlyOneServes => self.only_one_serves().await.map(|()| None),

@@ -320,13 +320,10 @@ impl Wires {
         self.speakers[seat].clone()
     }
 
-    /// Whether the kernel of `to` answers `from`, with a daemon or without one.
-    pub async fn host_answers(&self, from: usize, to: usize) -> bool {
-        for (from, to) in [(from, to), (to, from)] {
-            let Leg::After(delay) = self.leg(from, to) else { return false };
-            Simulation::sleep(delay).await;
-        }
-        !self.lock().dark.contains(&to)
+    /// How long a UDP packet takes to the kernel of `to`, with a daemon or without one; `None` if it gets lost.
+    pub fn datagram(&self, from: usize, to: usize) -> Option<Duration> {
+        let Leg::After(delay) = self.leg(from, to) else { return None };
+        (!self.lock().dark.contains(&to)).then_some(delay)
     }
 }
 

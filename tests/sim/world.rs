@@ -13,12 +13,13 @@ use vipd::proto::{self, TransferLeaderRequest};
 use vipd::runtime::simulated::{Simulation, true_now};
 
 use crate::chaos::{Act, Cut, Schedule, What};
-use crate::clients::{Clients, Host};
+use crate::clients::{Clients, Host, Network};
 use crate::conditions::{Conditions, Trouble};
 use crate::disk::{DiskWeather, Unsaved};
 use crate::ec2::{self, Ec2, Ec2Faults, Ec2Weather, Reach};
 use crate::interface::SimInterface;
 use crate::invariants::healed::Member;
+use crate::kernels::Kernels;
 use crate::members::Changes;
 use crate::referee::{Referee, Transcript, Violation};
 use crate::seat::{Around, Profile, Seat, TABLES, eni, seat_behind};
@@ -87,6 +88,8 @@ pub struct Plan {
     pub conditions: Option<Conditions>,
     /// `relay.limit_s`. With zero the clients keep no connections.
     pub relay_limit: Duration,
+    /// How much later than EC2's answer packets follow a route at most. Each run draws its own bound below this.
+    pub route_lag: Duration,
     /// How long a daemon that has ended stays away at most.
     pub away: Duration,
     /// Whether each message between the members is encoded and decoded by gRPC. The run is the same, only slower.
@@ -105,6 +108,7 @@ impl Default for Plan {
             clocks: Clocks::Off,
             conditions: None,
             relay_limit: Duration::ZERO,
+            route_lag: Duration::ZERO,
             away: Duration::from_secs(1),
             uses_codec: false,
         }
@@ -127,6 +131,7 @@ impl Plan {
             conditions: Some(conditions),
             // The default, one that ends during the run, and none.
             relay_limit: Duration::from_secs([600, 600, 600, 600, 4, 4, 0][(seed % 7) as usize]),
+            route_lag: if seed % 3 == 0 { Duration::ZERO } else { crate::moves::ROUTE_LAG },
             faults: if comes { crate::chaos::members } else { crate::chaos::everything },
             story: match seed {
                 _ if fails_back => Notice::HealingOnly,
@@ -198,12 +203,14 @@ impl World {
         let conditions = plan.conditions.clone().unwrap_or_else(|| Conditions::none(plan.seats));
         let setup = conditions.setup;
         let first = ec2::routes(&TABLES, setup.vips(), &eni(rng.random_range(0..plan.seats)));
-        let ec2 = Ec2::new(rng.random(), first, referee.clone());
+        // Short lags meet more races, so they are drawn more often.
+        let share: f64 = SmallRng::seed_from_u64(seed ^ 0x6c61_6773).random();
+        let ec2 = Ec2::new(rng.random(), first, plan.route_lag.mul_f64(share * share), referee.clone());
         let (exits_tx, exits) = mpsc::unbounded_channel();
         let profile = plan.profile.unwrap_or(Profile::ALL[rng.random_range(0..3)]);
         let ppm = RATES_APART_PPM / 2;
         let extreme = plan.clocks == Clocks::Extreme;
-        let seats = (0..names.len())
+        let seats: Vec<Seat> = (0..names.len())
             .map(|index| {
                 let base = Duration::from_secs(rng.random_range(100..1_000_000));
                 let fast_ppm = match rng.random_range(-ppm..=ppm) {
@@ -216,7 +223,9 @@ impl World {
                 Seat::new(index, rng.random(), profile, fast_ppm, base, interface)
             })
             .collect();
-        let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965, &names), plan.relay_limit);
+        let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
+        let interfaces = seats.iter().map(|seat| seat.interface.clone()).collect();
+        let kernels = Kernels::new(&names, interfaces, wires.clone(), referee.clone());
         let (exits_tx, founders, uses_codec) = (exits_tx, plan.seats, plan.uses_codec);
         let around = Around {
             wires,
@@ -227,10 +236,10 @@ impl World {
             founders,
             setup,
             clients,
+            kernels,
             relay_limit,
             uses_codec,
         };
-        let seats: Vec<Seat> = seats;
         let off = seats.iter().filter(|s| s.fast_ppm != 0).count();
         let faults = BTreeMap::from([
             ("clock of another rate", off as u64),
@@ -286,9 +295,14 @@ impl World {
         }
     }
 
-    /// The clients' packets go where the routes lead now.
+    /// Waits until packets follow every route.
+    pub async fn until_packets_follow(&mut self) {
+        self.pass(self.around.ec2.settles_at()).await;
+    }
+
+    /// The clients' packets go where the routes really lead now.
     fn clients_ask(&self) {
-        let Around { clients, ec2, wires, setup, relay_limit, .. } = &self.around;
+        let Around { clients, ec2, kernels, referee, setup, relay_limit, .. } = &self.around;
         if relay_limit.is_zero() || !clients.are_due() {
             return;
         }
@@ -303,12 +317,12 @@ impl World {
             let table = TABLES.iter().position(|table| *table == route.table.as_str())?;
             Some(((table, route.vip), seat_behind(&seen)?))
         };
-        let targets: Vec<_> = ec2.routes().into_iter().filter_map(target).collect();
+        let targets: Vec<_> = ec2.effective_routes().into_iter().filter_map(target).collect();
         let leads_to =
             |table, vip| targets.iter().find(|(route, _)| *route == (table, vip)).map(|(_, seat)| *seat);
         // Some outlast the limit.
         let longest = relay_limit.mul_f64(1.5).min(Duration::from_secs(60));
-        clients.ask(&hosts, &vips, longest, leads_to, |from, to| wires.passes(from, to));
+        clients.ask(&Network { hosts: &hosts, kernels, referee, route: &leads_to }, &vips, longest);
     }
 
     /// Looks are a millisecond apart. Those are left out before which no member does anything, while no call is in

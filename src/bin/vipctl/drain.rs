@@ -34,7 +34,7 @@ pub struct Arguments {
     /// Then wait until the member serves no connection any more, and show how many are left
     ///
     /// After a planned move the former owner goes on serving its connections, for relay.limit_s at most. What is open
-    /// then is reset.
+    /// then is reset. It also waits while clients' packets still follow the old routes to the member.
     #[arg(long)]
     until_idle: bool,
 }

@@ -1,9 +1,10 @@
-//! `vipctl drain --until-idle`: waits for the connections that a drained member still serves.
+//! `vipctl drain --until-idle`: waits until clients no longer depend on a drained member's host.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 use vipd::proto::{Member, RelayState, Status};
+use vipd::rpc::status::relay::forwarding;
 
 use crate::client::Client;
 use crate::error::{Error, Kind};
@@ -22,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// themselves.
 const NEAR_THE_LIMIT_S: u64 = 2;
 
-/// Returns when `member` serves no connection any more. The result says what became of those that did not end by
+/// Returns when `member` neither serves a connection nor forwards traffic any more. The result says what became of those that did not end by
 /// themselves; it is empty if all did.
 pub async fn wait(client: &Client, member: &str) -> Result<String, Error> {
     let mut progress = Progress { is_terminal: render::errors_on_a_terminal(), told: None };
@@ -46,14 +47,21 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
             Ok(view) => {
                 answered = Instant::now();
                 let found = find(&view.status, member)?;
-                // For a moment after its start a member knows nothing of the others' connections.
-                if found.relay.is_some() || last.connections == 0 {
+                // For a moment after its start a member knows nothing of the others' connections. And a former owner keeps
+                // the address until it has counted its own.
+                let may_have_more =
+                    found.relay.as_ref().map_or(last.connections > 0, |_| found.vip_local && found.reachable);
+                if !may_have_more {
                     known = answered;
                 }
                 let state = found.relay.clone().unwrap_or_default();
                 if state.connections > 0 {
-                    progress.tell(member, &state);
-                    last = state;
+                    progress.tell(&still_serves(member, &state));
+                    (last, known) = (state, answered);
+                } else if let Some(to) = forwarding(found) {
+                    progress.tell(&format!(
+                        "clients' packets still enter at {member}, and are forwarded to {to}"
+                    ));
                 } else if known == answered || known.elapsed() > PATIENCE {
                     return Ok(lost(&last, found));
                 }
@@ -63,6 +71,12 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
         }
         tokio::time::sleep(EVERY).await;
     }
+}
+
+fn still_serves(member: &str, state: &RelayState) -> String {
+    let left =
+        state.ends_in_s.map_or(String::new(), |s| format!("; after {s} s those that are left are reset"));
+    format!("{member} still serves {}{left}", render::connections(state.connections))
 }
 
 fn no_majority(status: &Status) -> Error {
@@ -101,14 +115,11 @@ struct Progress {
 
 impl Progress {
     /// On a terminal one line is written again and again.
-    fn tell(&mut self, member: &str, state: &RelayState) {
+    fn tell(&mut self, line: &str) {
         if !self.is_terminal && self.told.is_some_and(|at| at.elapsed() < TOLD_EVERY) {
             return;
         }
         self.told = Some(Instant::now());
-        let left =
-            state.ends_in_s.map_or(String::new(), |s| format!("; after {s} s those that are left are reset"));
-        let line = format!("{member} still serves {}{left}", render::connections(state.connections));
         // A line that wrapped could not be written over.
         let line =
             if self.is_terminal { format!("\r\x1b[K\x1b[?7l{line}\x1b[?7h") } else { format!("{line}\n") };

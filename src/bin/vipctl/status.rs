@@ -1,10 +1,12 @@
 //! `vipctl status`, and the view of which other verbs print a part.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Args;
 use vipd::proto::{Member, Status};
 use vipd::rpc::status::clients::Clients;
+use vipd::rpc::status::relay::forwarding;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -233,7 +235,15 @@ fn notes(m: &Member) -> Vec<String> {
     if let Some(relay) = m.relay.as_ref().filter(|relay| relay.connections > 0) {
         let left = relay.ends_in_s.map_or(String::new(), |s| format!(", for {s} s at most"));
         let connections = render::connections(relay.connections);
-        notes.push(format!("still serves {connections} from before a planned move{left}"));
+        notes.push(format!("still serves {connections} from before a move{left}"));
+    }
+    if let Some(to) = forwarding(m) {
+        notes.push(format!("clients' packets enter here, and are forwarded to {to}"));
+    }
+    // A shorter lag is within the error of the measurement.
+    if let Some(ms) = m.relay.as_ref().and_then(|relay| relay.route_lag_ms).filter(|ms| *ms >= 100) {
+        let lag = Duration::from_millis(ms).as_secs_f64();
+        notes.push(format!("after its last move, packets followed the old route for {lag:.1} s"));
     }
     if m.quarantined && m.reachable {
         notes.push("has just started: takes no leadership yet".to_owned());

@@ -276,7 +276,7 @@ mod tests {
             learner_for_s: Some(tick),
             not_in_service: Some(String::new()),
             round_trip_least_ms: u32::try_from(tick).ok().map(f64::from),
-            relay: Some(RelayState { problem: String::new(), connections: 3, ends_in_s: Some(tick) }),
+            relay: Some(RelayState { connections: 3, ends_in_s: Some(tick), ..RelayState::default() }),
             resets_connections: None,
             unfit: None,
             serves_some_vips: false,

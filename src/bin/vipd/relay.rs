@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use vipd::config::Config;
-use vipd::decide::{RelayPlan, RelayView};
+use vipd::decide::{Gate, RelayPlan, RelayView};
 use vipd::net::relay::{KernelRelay, Peer, Relay as _};
 use vipd::raft::Group;
-use vipd::relay::{self, Channels, Settings};
+use vipd::relay::{self, Task};
 
 /// How long the end of vipd waits for the kernel.
 const CLOSES_WITHIN: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ pub struct Rest {
 }
 
 /// Starts the relay's task, unless the file or the member's part in the group says that it has none.
-pub fn start(config: &Config, group: &Group) -> Started {
+pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> Started {
     let (plan, planned) = watch::channel(RelayPlan::default());
     let (found, view) = watch::channel(RelayView::default());
     let rest = Rest { kernel: Arc::default(), plan: planned.clone() };
@@ -47,15 +47,12 @@ pub fn start(config: &Config, group: &Group) -> Started {
         tokio::spawn(async move { old.close().await });
         return Started { plan, view, rest };
     }
-    let address_lasts = Duration::from_secs(config.vip.lifetime_s.into());
-    let vips = config.vip.addresses.clone();
-    let (group, made) = (group.clone(), Arc::clone(&rest.kernel));
+    let (group, gate, made) = (group.clone(), Arc::clone(gate), Arc::clone(&rest.kernel));
     tokio::spawn(async move {
         let address =
             if listen.ip().is_unspecified() { own_address(&own.peer, &found).await } else { listen };
         let kernel = made.get_or_init(|| kernel(address)).clone();
-        let settings = Settings { me: own.name, address, vips, address_lasts };
-        relay::run(settings, group, kernel, Channels { plan: planned, view: found }).await;
+        Task { me: own.name, address, group, gate, kernel, plan: planned, view: found }.run().await;
     });
     Started { plan, view, rest }
 }
@@ -93,11 +90,10 @@ pub fn remove_all() -> ExitCode {
 }
 
 impl Rest {
-    /// Removes the relay from the kernel, unless connections need it: those of this member, which serves them without
-    /// vipd, or those that it forwards.
+    /// Removes the relay from the kernel, unless clients may still need it.
     pub async fn end(self) {
-        let plan = self.plan.borrow().clone();
-        if plan.report_to.is_none() && plan.forward.is_empty() {
+        let is_needed = self.plan.borrow().outlasts_vipd;
+        if !is_needed {
             self.close().await;
         }
     }

@@ -49,7 +49,11 @@ impl World {
                     self.trying.push(effect.clone());
                 }
                 Effect::Relay(plan) => {
-                    assert!(plan.forward.iter().all(|(name, _)| *name != self.settings.me), "a loop");
+                    assert!(plan.claim.is_none() || plan.claim == self.gate.map(|permit| permit.epoch()));
+                    assert!(
+                        plan.claim.is_some() || plan.directed.is_empty(),
+                        "it directs others without a permit"
+                    );
                 }
                 Effect::RemoveAddress(vip) => {
                     assert!(self.present.contains(vip));

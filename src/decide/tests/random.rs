@@ -262,7 +262,11 @@ impl Chaos {
             allowed: dice.one_in(4).then(|| (table("rtb-1"), self.w.now)).into_iter().collect(),
             denied: dice.one_in(8).then(|| (table("rtb-2"), "no".to_owned())).into_iter().collect(),
             says: dice.one_in(2).then(|| (dice.pick(&[B, C]), member("b", dice.pick(&[90, 150]) as u32))),
-            relay: dice.one_in(2).then(|| RelayReport { problem: None, open: dice.below(3) }),
+            relay: dice.one_in(2).then(|| RelayReport {
+                problem: None,
+                open: dice.below(3),
+                forwards: !dice.one_in(4),
+            }),
             disk: None,
             healthy_peers: Default::default(),
         };
@@ -404,14 +408,23 @@ impl Chaos {
 
     fn relayed(&mut self) {
         let dice = &mut self.dice;
+        let now = self.w.now;
+        let mut probed = |who| {
+            let state = HostState {
+                has_address: dice.one_in(2),
+                has_traffic: dice.one_in(2),
+                ..HostState::default()
+            };
+            let heard = now.before(dice.pick(&[ms(0), ms(0), secs(3), secs(20)]));
+            (name(who), Probed { asked: now, heard, state: (!dice.one_in(4)).then_some(state) })
+        };
         let view = RelayView {
+            has_started: true,
+            probed: [probed("b"), probed("c")].into(),
             problem: dice.one_in(6).then(|| "no device".to_owned()),
-            open: dice.pick(&[None, Some(0), Some(3)]),
-            reported: dice.one_in(2).then(|| (name(dice.pick(&["b", "c"])), self.w.now)),
-            known: [(name(dice.pick(&["b", "c"])), 2)].into(),
-            unreachable: if dice.one_in(4) { [name("b")].into() } else { Default::default() },
-            cut_off: if dice.one_in(8) { [name("b")].into() } else { Default::default() },
-            progress: dice.one_in(2).then(|| (name("b"), self.w.now)),
+            connections: dice.pick(&[None, Some((now, 0)), Some((now, 3))]),
+            entered: dice.one_in(2).then_some(now),
+            has_traffic: dice.one_in(4),
         };
         self.w.event(Event::Relay(view));
     }

@@ -1,22 +1,21 @@
-//! The relay: a planned move resets no connection, and nobody waits for connections that are lost.
+//! The relay on a former owner: how long it serves its connections, and what becomes of its address.
 
 use std::time::Duration;
 
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::{Kind, MOVES_KEPT};
-use crate::model::route::{CloudError, Outcome};
 use crate::model::*;
 
-const LIMIT: Duration = Duration::from_secs(600);
+pub(super) const LIMIT: Duration = Duration::from_secs(600);
 
-fn takes_part(peer: &mut Peer) {
+pub(super) fn takes_part(peer: &mut Peer) {
     peer.has_addresses = true;
-    peer.relay = Some(RelayReport::default());
+    peer.relay = Some(RelayReport { forwards: true, ..RelayReport::default() });
 }
 
 /// The owner of a group that has the relay.
-fn owner() -> World {
+pub(super) fn owner() -> World {
     owner_with(|_| {})
 }
 
@@ -27,12 +26,13 @@ fn owner_with(change: impl FnOnce(&mut Setup)) -> World {
     });
     w.peer("b", takes_part);
     w.peer("c", takes_part);
+    w.finds(|_| {});
     w.forget();
     w
 }
 
 impl World {
-    fn plan(&self) -> RelayPlan {
+    pub(super) fn plan(&self) -> RelayPlan {
         let plan = |effect: &Effect| match effect {
             Effect::Relay(plan) => Some(plan.clone()),
             _ => None,
@@ -40,20 +40,28 @@ impl World {
         self.past.iter().rev().find_map(|(_, effect)| plan(effect)).unwrap_or_default()
     }
 
-    fn forwards_to(&self) -> Vec<String> {
-        self.plan().forward.iter().map(|(name, _)| name.to_string()).collect()
+    /// The relay's task finds five connections here, and that b and c answer and have the address, apart from `change`.
+    pub(super) fn finds(&mut self, change: impl FnOnce(&mut RelayView)) {
+        self.pass(ms(1));
+        let state = Some(HostState { has_address: true, has_traffic: false, ..HostState::default() });
+        let probed = Probed { asked: self.now, heard: self.now, state };
+        let probed = [(name("b"), probed), (name("c"), probed)].into();
+        let mut view = RelayView { probed, connections: Some((self.now, 5)), ..RelayView::default() };
+        change(&mut view);
+        self.event(Event::Relay(view));
     }
 
-    /// So many connections are open here, and `who` knows them.
-    fn open_and_reported(&mut self, open: usize, who: &str) {
-        let reported = Some((name(who), self.now));
-        self.event(Event::Relay(RelayView { open: Some(open), reported, ..RelayView::default() }));
+    fn counts(&mut self, connections: usize) {
+        self.finds(|view| view.connections = view.connections.map(|(at, _)| (at, connections)));
+    }
+
+    fn reports_open(&self) -> Option<u64> {
+        self.engine.relay_report(self.now).map(|report| report.open)
     }
 
     /// A planned move from this member to b, with open connections.
-    fn moves_to_b(&mut self) {
+    pub(super) fn moves_to_b(&mut self) {
         self.ask(1, Some("b"), TransferMode::Do);
-        self.open_and_reported(5, "b");
         self.apply_all();
         assert_eq!(self.transfers(), [B]);
         let term = self.view.term.0 + 1;
@@ -62,10 +70,11 @@ impl World {
         assert_eq!(self.claim().kind, Kind::Switchover);
         self.routes_lead_to("eni-b");
         self.moved(true);
+        self.counts(5);
     }
 
     /// b owns after a planned move from this member, which still serves five connections.
-    fn former() -> World {
+    pub(super) fn former() -> World {
         let mut w = owner();
         w.moves_to_b();
         w.run(secs(2));
@@ -83,6 +92,14 @@ impl World {
     }
 }
 
+/// The member has not answered probes for so long.
+pub(super) fn silent(who: &str, silence: Duration) -> impl FnOnce(&mut RelayView) {
+    move |view| {
+        let probed = view.probed.get_mut(&name(who)).unwrap();
+        probed.heard = probed.asked.before(silence);
+    }
+}
+
 fn is_add(effect: &Effect) -> bool {
     matches!(effect, Effect::AddAddress(..))
 }
@@ -96,60 +113,30 @@ fn limits(w: &World) -> Vec<Duration> {
 }
 
 #[test]
-fn the_target_knows_the_connections_before_the_handover_is_announced() {
-    let mut w = owner();
-    w.ask(1, Some("b"), TransferMode::Do);
-    assert_eq!(w.plan().report_to, Some(name("b")));
-    w.run(secs(1));
-    assert!(w.ledger.handover.is_none() && w.transfers().is_empty());
-    w.open_and_reported(5, "c");
-    assert!(w.log.is_empty(), "the target has to know them");
-    w.open_and_reported(5, "b");
-    assert_eq!(w.log.len(), 1);
-    w.apply_all();
-    assert_eq!(w.transfers(), [B]);
-    assert_eq!(w.plan().report_to, Some(name("b")), "it goes on until the new claim is known");
-}
-
-#[test]
-fn a_handover_waits_for_a_bounded_time_and_not_at_all_if_nothing_can_be_kept() {
-    let mut w = owner();
-    w.ask(1, Some("b"), TransferMode::Do);
-    w.run(ms(2_980));
-    assert!(w.transfers().is_empty());
-    w.run(ms(40));
-    assert_eq!(w.transfers(), [B]);
-
-    // A long list comes in by parts.
-    let mut w = owner();
-    w.ask(1, Some("b"), TransferMode::Do);
-    for _ in 0..2 {
-        w.run(ms(2_900));
-        w.event(Event::Relay(RelayView { progress: Some((name("b"), w.now)), ..RelayView::default() }));
-    }
-    assert!(w.transfers().is_empty());
-    w.run(ms(220));
-    assert_eq!(w.transfers(), [B], "six seconds have passed");
-
+fn a_move_that_resets_connections_is_known_beforehand() {
     type Case = (&'static str, fn(&mut World));
-    let cases: [Case; 5] = [
+    let cases: [Case; 8] = [
         ("relay.limit_s is 0 on a", |_| {}),
         ("a cannot keep them: no module vxlan", |w| {
-            let problem = Some("no module vxlan".to_owned());
-            w.event(Event::Relay(RelayView { problem, ..RelayView::default() }));
+            w.finds(|view| view.problem = Some("no module vxlan".into()))
         }),
         ("b cannot forward them: no nft", |w| {
-            let report = RelayReport { problem: Some("no nft".to_owned()), open: 0 };
-            w.peer("b", |p| p.relay = Some(report));
+            w.peer("b", |p| {
+                p.relay = Some(RelayReport { problem: Some("no nft".into()), open: 0, forwards: true })
+            });
         }),
         ("b runs an older version of vipd, or has relay.limit_s = 0", |w| {
-            w.peer("b", |p| p.relay = None);
+            drop(w.peer("b", |p| p.relay = None))
         }),
-        ("HAProxy on a is unhealthy", |w| {
-            w.order(9, Directive::Pause, WhilePaused::Refuse);
-            w.apply_all();
-            w.unhealthy();
-            w.order(10, Directive::Resume, WhilePaused::Refuse);
+        ("b runs an older version of vipd, which cannot take them over from this one", |w| {
+            w.peer("b", |p| p.relay = Some(RelayReport::default()));
+        }),
+        ("no UDP packet gets through to b and back: open UDP 7400 between the members", |w| {
+            w.finds(silent("b", secs(3)))
+        }),
+        ("HAProxy on a is unhealthy", |w| drop(w.unhealthy())),
+        ("the answers of a would not arrive: its source/dest check is on", |w| {
+            w.event(Event::Ineligible(Some("its source/dest check is on".into())));
         }),
     ];
     for (why, change) in cases {
@@ -157,33 +144,43 @@ fn a_handover_waits_for_a_bounded_time_and_not_at_all_if_nothing_can_be_kept() {
         let mut w = owner_with(|s| s.relay_limit = limit);
         change(&mut w);
         assert_eq!(w.engine.resets_connections(&name("b")).as_deref(), Some(why));
-        w.ask(1, Some("b"), TransferMode::Do);
-        w.apply_all();
-        assert_eq!(w.transfers(), [B], "{why}");
-        assert_eq!(w.plan().report_to, None, "{why}");
     }
+    let mut w = owner();
+    w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
+    w.apply_all();
+    assert_eq!(w.engine.resets_connections(&name("b")), None, "a drained owner keeps them");
 }
 
 #[test]
 fn a_former_owner_keeps_its_address_until_its_connections_have_ended() {
     let mut w = World::former();
-    assert_eq!(w.plan().report_to, Some(name("b")));
+    assert_eq!(w.plan().sockets, Sockets::Count);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
     assert!(limit <= LIMIT && limit > LIMIT - secs(2), "{limit:?}");
     w.run_by(secs(300), ms(100));
-    assert_eq!(w.engine.remaining(w.now)[0].connections, 5);
-    w.open_and_reported(0, "b");
+    assert_eq!(w.reports_open(), Some(5));
+    w.counts(0);
     w.run(ms(50));
-    assert!(w.present.is_empty() && w.engine.remaining(w.now).is_empty());
-    assert_eq!(w.plan(), RelayPlan { claim: w.plan().claim, ..RelayPlan::default() });
+    assert!(w.present.is_empty());
+    assert_eq!((w.reports_open(), w.plan().sockets), (Some(0), Sockets::Ignore));
+}
+
+#[test]
+fn a_count_from_before_the_move_does_not_remove_the_address() {
+    let mut w = owner();
+    let before = w.now;
+    w.pass(ms(10));
+    w.moves_to_b();
+    w.finds(|view| view.connections = Some((before, 0)));
+    w.run(secs(3));
+    assert_eq!(w.present.len(), 1);
 }
 
 /// The address would not come back.
 #[test]
 fn a_former_owner_keeps_its_address_while_a_few_packets_are_lost() {
     let mut w = World::former();
-    let unreachable = [name("b")].into();
-    w.event(Event::Relay(RelayView { unreachable, open: Some(5), ..RelayView::default() }));
+    w.finds(silent("b", secs(14)));
     w.run(secs(2));
     assert_eq!(w.present.len(), 1);
 }
@@ -194,7 +191,7 @@ fn a_former_owner_keeps_its_connections_while_haproxy_stalls_briefly() {
     for _ in 0..3 {
         w.unhealthy();
         w.run(ms(1_400));
-        assert_eq!(w.engine.relay_report(w.now).map(|report| report.open), Some(5));
+        assert_eq!((w.reports_open(), w.plan().sockets), (Some(5), Sockets::Count));
         w.event(Event::Health(Health::Healthy.into()));
         w.run(ms(100));
     }
@@ -207,30 +204,65 @@ fn a_former_owner_keeps_its_connections_while_a_check_says_no() {
     let health = Health::Unhealthy("external check maintenance: exit status: 1".into());
     w.event(Event::Health(crate::model::Checkup { spread: secs(1), ..health.into() }));
     w.run(secs(5));
-    assert_eq!(w.engine.relay_report(w.now).map(|report| report.open), Some(5));
+    assert_eq!(w.reports_open(), Some(5));
     assert_eq!(w.present.len(), 1);
 }
 
+/// Their packets would otherwise end in these sockets for as long as EC2 is down.
 #[test]
-fn an_owner_that_leaves_because_of_haproxy_keeps_no_connection() {
+fn a_frozen_haproxys_connections_are_closed_while_routes_still_lead_here() {
     let mut w = owner();
-    w.open_and_reported(5, "b");
     w.unhealthy();
-    w.moves_to_b();
-    assert_eq!(w.engine.relay_report(w.now).map(|report| report.open), Some(0));
+    w.apply_all();
+    w.follow(3, Some(B));
+    w.claimed_by("b", 3, &[]);
+    w.counts(5);
+    w.run(secs(2));
+    assert_eq!((w.plan().sockets, w.present.len()), (Sockets::Close, 1));
+    w.counts(0);
+    assert_eq!(w.plan().sockets, Sockets::Ignore);
 }
 
 #[test]
-fn the_owner_forwards_to_a_stalled_haproxy_until_its_member_gives_up() {
-    let mut w = third_owner();
-    for (open, forwards_to) in [(3, ["c", "b"].as_slice()), (0, &["c"])] {
-        w.peer("b", |p| {
-            takes_part(p);
-            p.health = Health::Unhealthy("no answer".into());
-            p.relay = Some(RelayReport { problem: None, open });
+fn a_member_that_has_never_owned_the_vip_closes_no_connection() {
+    let mut w = World::with(|s| s.relay_limit = LIMIT);
+    w.claimed_by("b", 1, &[]);
+    w.counts(5);
+    assert_eq!(w.plan().sockets, Sockets::Ignore);
+}
+
+#[test]
+fn a_former_owner_that_cannot_forward_serves_the_clients_of_a_late_route() {
+    for (owner_answers, keeps_address) in [(true, false), (false, true)] {
+        let mut w = owner();
+        w.moves_to_b();
+        let now = w.now;
+        w.finds(|view| {
+            silent("b", if owner_answers { ms(0) } else { secs(3) })(view);
+            (view.connections, view.has_traffic) = (Some((now, 0)), true);
         });
-        assert_eq!(w.forwards_to(), forwards_to);
+        w.run(secs(10));
+        assert_eq!(!w.present.is_empty(), keeps_address);
     }
+}
+
+#[test]
+fn the_route_lag_counts_from_ec2s_confirmation_to_the_last_packet() {
+    let mut w = owner();
+    let confirmed = w.now;
+    w.moves_to_b();
+    assert_eq!(w.engine.route_lag(), None, "no packet has entered here");
+    w.run(secs(5));
+    w.finds(|view| (view.entered, view.has_traffic) = (Some(confirmed + secs(4)), true));
+    w.finds(|view| view.entered = Some(confirmed + secs(4)));
+    assert_eq!(w.engine.route_lag(), Some(secs(4)));
+    assert_eq!(w.stories(|notice| *notice == Notice::TrafficEnded { lag: secs(4) }), 1);
+    w.run_by(secs(200), ms(100));
+    let now = w.now;
+    w.finds(|view| (view.entered, view.has_traffic) = (Some(now), true));
+    w.finds(|view| view.entered = Some(now));
+    assert_eq!(w.engine.route_lag(), Some(secs(4)), "somebody has changed a route by hand");
+    assert_eq!(w.stories(|notice| matches!(notice, Notice::TrafficEnded { .. })), 1);
 }
 
 #[test]
@@ -240,7 +272,7 @@ fn at_the_limit_the_address_goes_whatever_is_open() {
     assert_eq!(w.present.len(), 1);
     w.run_by(secs(4), ms(100));
     assert!(w.present.is_empty());
-    assert_eq!(w.plan().report_to, None);
+    assert_eq!(w.plan().sockets, Sockets::Close);
 }
 
 /// The ledger keeps the newest 256 moves.
@@ -265,7 +297,6 @@ fn a_former_owner_serves_however_often_the_vip_moves_on() {
 fn the_address_gets_no_limit_while_a_route_leads_here() {
     let mut w = owner();
     w.ask(1, Some("b"), TransferMode::Do);
-    w.open_and_reported(5, "b");
     w.apply_all();
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
@@ -277,30 +308,25 @@ fn the_address_gets_no_limit_while_a_route_leads_here() {
 }
 
 #[test]
-fn after_a_failover_the_old_owner_lets_go_as_ever() {
+fn an_owner_that_lost_the_vip_in_a_failover_serves_its_connections_too() {
     let mut w = owner();
-    w.open_and_reported(5, "b");
     w.follow(3, Some(B));
     w.claimed_by("b", 3, &[]);
     assert_eq!(w.claim().kind, Kind::Failover);
     w.routes_lead_to("eni-b");
     w.moved(true);
+    w.counts(5);
     w.run(secs(2));
-    assert!(w.present.is_empty() && w.plan().report_to.is_none());
+    assert_eq!((w.present.len(), w.reports_open()), (1, Some(5)));
 }
 
 #[test]
 fn one_that_does_not_serve_or_cannot_take_part_lets_go_as_ever() {
-    let cases: [fn(&mut World); 5] = [
+    let cases: [fn(&mut World); 6] = [
         |w| drop(w.unhealthy()),
-        |w| {
-            let cut_off = [name("b")].into();
-            w.event(Event::Relay(RelayView { cut_off, open: Some(5), ..RelayView::default() }));
-        },
-        |w| {
-            let problem = Some("the table is gone".to_owned());
-            w.event(Event::Relay(RelayView { problem, open: Some(5), ..RelayView::default() }));
-        },
+        |w| drop(w.event(Event::Ineligible(Some("its source/dest check is on".into())))),
+        |w| w.finds(silent("b", secs(15))),
+        |w| w.finds(|view| view.problem = Some("the table is gone".to_owned())),
         |w| drop(w.peer("b", |p| p.relay = None)),
         |w| drop(w.raft(|v| v.removed = Some(99))),
     ];
@@ -411,122 +437,12 @@ fn a_former_owner_that_has_restarted_serves_for_the_rest_of_the_time() {
     assert!(w.present.is_empty());
 }
 
-/// a owns; b and c were owners before, and each has connections.
-fn third_owner() -> World {
-    let mut w = owner();
-    let known = [(name("b"), 3), (name("c"), 4)].into();
-    w.event(Event::Relay(RelayView { known, ..RelayView::default() }));
-    w.moves_to_b();
-    w.hand_over("b", "c", 3);
-    w.claimed_by("c", 4, &[]);
-    w.hand_over("c", "a", 4);
-    w.lead(5);
-    let known = [(name("b"), 3), (name("c"), 4)].into();
-    w.event(Event::Relay(RelayView { known, ..RelayView::default() }));
-    w.acknowledge();
-    w.apply_all();
-    w
-}
-
-#[test]
-fn the_owner_forwards_for_every_former_owner_the_newest_first() {
-    let mut w = third_owner();
-    assert_eq!(w.forwards_to(), ["c", "b"]);
-    let serves: Vec<_> = w.engine.remaining(w.now).into_iter().map(|one| one.connections).collect();
-    assert_eq!(serves, [4, 3]);
-    w.run_by(LIMIT + secs(1), ms(100));
-    assert!(w.forwards_to().is_empty() && w.engine.remaining(w.now).is_empty());
-}
-
-#[test]
-fn it_forwards_only_to_those_that_answer_and_serve() {
-    let cases: [fn(&mut Peer); 4] = [
-        |p| p.health = Health::Unhealthy("down".into()),
-        |p| p.has_addresses = false,
-        |p| p.ineligible = Some("its source/dest check is on".into()),
-        // Its vipd has been stopped since. EC2 drops its answers all the same.
-        |p| (p.ineligible, p.reachable) = (Some("its interface is detached".into()), false),
-    ];
-    for change in cases {
-        let mut w = third_owner();
-        w.peer("b", |p| {
-            takes_part(p);
-            change(p);
-        });
-        assert_eq!(w.forwards_to(), ["c"]);
-        w.peer("b", takes_part);
-        assert_eq!(w.forwards_to(), ["c", "b"]);
-    }
-    let mut w = third_owner();
-    w.peer("b", |p| {
-        takes_part(p);
-        (p.health, p.serves_some) = (Health::Unhealthy("IPv6 is switched off on lo".into()), true);
-    });
-    assert_eq!(w.forwards_to(), ["c", "b"], "it serves the other VIPs");
-    w.peer("b", |p| p.reachable = false);
-    assert_eq!(w.forwards_to(), ["c", "b"], "its vipd was stopped; HAProxy does without it");
-    let unreachable = RelayView { unreachable: [name("b")].into(), ..RelayView::default() };
-    w.event(Event::Relay(unreachable));
-    assert_eq!(w.forwards_to(), ["c"], "its host is gone");
-    w.peer("b", takes_part);
-    assert_eq!(w.forwards_to(), ["c"], "its reports come by TCP, and UDP is closed");
-    w.peer("b", |p| {
-        takes_part(p);
-        p.relay = Some(RelayReport { problem: None, open: 7 });
-    });
-    let remaining = w.engine.remaining(w.now);
-    let of_b = remaining.iter().find(|one| one.member == name("b")).map(|one| one.connections);
-    assert_eq!(of_b, Some(7), "idle connections do not notice");
-    w.event(Event::Relay(RelayView::default()));
-    assert_eq!(w.forwards_to(), ["c", "b"]);
-}
-
-/// The answers of a former owner leave by its network interface. EC2 drops them while its source/dest check is on.
-#[test]
-fn an_owner_whose_answers_would_not_arrive_keeps_no_connection() {
-    let mut w = owner();
-    w.event(Event::Ineligible(Some("its source/dest check is on".into())));
-    let why = w.engine.resets_connections(&name("b"));
-    assert_eq!(why.as_deref(), Some("the answers of a would not arrive: its source/dest check is on"));
-    w.run(ms(50));
-    assert_eq!((w.transfers().len(), w.plan().report_to), (1, None), "it hands over without waiting");
-
-    let mut w = World::former();
-    w.event(Event::Ineligible(Some("its source/dest check is on".into())));
-    w.run(secs(2));
-    assert!(w.present.is_empty());
-}
-
-#[test]
-fn a_drained_owner_keeps_its_connections() {
-    let mut w = owner();
-    w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
-    w.apply_all();
-    assert!(w.engine.ineligible().is_some());
-    assert_eq!(w.engine.resets_connections(&name("b")), None);
-    w.run(ms(10));
-    assert!(w.plan().report_to.is_some() && w.transfers().is_empty(), "the target gets to know them first");
-}
-
-#[test]
-fn a_member_that_no_packet_reaches_is_named_with_the_port_to_open() {
-    let mut w = owner();
-    w.event(Event::Relay(RelayView { unreachable: [name("b")].into(), ..RelayView::default() }));
-    let why = w.engine.resets_connections(&name("b")).unwrap();
-    assert!(why.ends_with("open UDP 7400 between the members"), "{why}");
-    assert_eq!(w.engine.resets_connections(&name("c")), None);
-    w.ask(1, Some("b"), TransferMode::Do);
-    w.apply_all();
-    assert_eq!((w.transfers(), w.plan().report_to), (vec![B], None));
-}
-
 /// The new owner's clock is minutes behind this one's.
 #[test]
 fn the_limit_does_not_depend_on_the_members_wall_clocks() {
     let limit = secs(60);
     let mut w = owner_with(|s| s.relay_limit = limit);
     w.ask(1, Some("b"), TransferMode::Do);
-    w.open_and_reported(5, "b");
     w.apply_all();
     let term = w.view.term.0 + 1;
     w.follow(term, Some(B));
@@ -541,130 +457,29 @@ fn the_limit_does_not_depend_on_the_members_wall_clocks() {
 }
 
 #[test]
-fn an_owner_that_hands_over_forwards_until_no_packet_comes_any_more() {
-    let mut w = third_owner();
-    w.run(secs(2));
-    w.hand_over("a", "b", 5);
-    w.follow(6, Some(B));
-    w.claimed_by("b", 6, &[]);
-    w.run(ms(500));
-    assert_eq!(w.forwards_to(), ["c", "b"]);
-    w.routes_lead_to("eni-b");
-    w.moved(true);
-    w.run(ms(500));
-    assert_eq!(w.forwards_to(), ["c", "b"]);
-    w.run(secs(1));
-    assert!(w.forwards_to().is_empty());
-}
-
-/// This member has taken over from b, which is lost, and c still serves so many connections.
-fn failed_over(open: u64) -> World {
-    let mut w = World::with(|s| s.relay_limit = LIMIT);
-    w.peer("c", |p| {
-        takes_part(p);
-        p.relay = Some(RelayReport { problem: None, open });
-    });
-    w.claimed_by("c", 1, &[]);
-    w.hand_over("c", "b", 1);
-    w.claimed_by("b", 2, &[]);
-    w.lead(3);
-    w.acknowledge();
-    w.apply_all();
-    assert_eq!(w.claim().kind, Kind::Failover);
-    w
-}
-
-#[test]
-fn resets_are_held_back_only_where_a_former_owner_has_connections() {
-    let held = |w: &World| w.plan().hold_resets.map(|until| until.since(w.now));
-    let w = third_owner();
-    assert_eq!(held(&w), Some(secs(4)));
-
-    // The lost owner's connections are lost too: their clients are told at once.
-    assert_eq!(held(&failed_over(0)), None);
-    let mut w = failed_over(7);
-    assert_eq!(held(&w), Some(ms(500)), "those that c still serves have a chance");
-    w.run(secs(1));
-    assert_eq!(w.plan().hold_resets, None);
-}
-
-#[test]
-fn a_table_that_follows_late_holds_resets_back_again() {
-    let mut w = third_owner();
-    w.run(secs(5));
-    assert_eq!(w.plan().hold_resets, None);
-    w.forget();
-    w.routes_lead_to("eni-b");
-    w.run(secs(15));
-    let plans = w.past.iter().filter_map(|(at, effect)| match effect {
-        Effect::Relay(plan) => Some((*at, plan.hold_resets?)),
-        _ => None,
-    });
-    let swapped = w.past.iter().find(|(_, effect)| matches!(effect, Effect::Swap(..))).expect("a swap").0;
-    assert_eq!(plans.collect::<Vec<_>>(), [(swapped, swapped + secs(4))]);
-    // EC2 denies the table: it is tried again and again, and clients of lost connections need their resets.
-    w.deny.extend([table("rtb-1"), table("rtb-2")]);
-    w.routes_lead_to("eni-b");
-    w.run(secs(15));
-    w.forget();
-    w.run(secs(30));
-    assert!(!w.told(is_swap).is_empty());
-    assert_eq!(w.plan().hold_resets, None);
-}
-
-/// Each swap fails, for so long. Returns for how long resets had been held back at each, and the longest time in all.
-fn swaps_fail(w: &mut World, by: Duration) -> (Vec<Duration>, Duration) {
-    // The others lag, so that none of them gets a turn.
-    w.raft(|v| v.last_index = 1_000);
-    w.hands.swap = false;
-    let (mut tries, mut held, mut longest) = (Vec::new(), Duration::ZERO, Duration::ZERO);
-    let end = w.now + by;
-    while w.now < end {
-        w.run(ms(10));
-        held = w.plan().hold_resets.map_or(Duration::ZERO, |_| held + ms(10));
-        longest = longest.max(held);
-        if !w.air.is_empty() {
-            tries.push(held);
-            w.finish(&Outcome::Refused(CloudError::Other {
-                action: "ReplaceRoute",
-                code: "InternalError".into(),
-                message: "try again".into(),
-            }));
-        }
-    }
-    (tries, longest)
-}
-
-/// EC2 may move a route sooner than the kernel holds resets back.
-#[test]
-fn resets_are_held_back_before_a_failed_swap_is_tried_again() {
-    let mut w = third_owner();
-    w.run(secs(5));
-    w.routes_lead_to("eni-b");
-    let (tries, _) = swaps_fail(&mut w, secs(40));
-    assert!(tries.len() > 4 && tries[1..].iter().all(|held| *held >= ms(900)), "{tries:?}");
-    assert_eq!(w.plan().hold_resets, None, "and not all the time");
-
-    let (tries, longest) = swaps_fail(&mut failed_over(7), secs(40));
-    assert!(tries.len() > 4 && longest <= ms(510), "clients of a lost owner wait: {longest:?}, {tries:?}");
-}
-
-#[test]
-fn the_process_may_end_once_the_owner_knows_all_and_the_address_has_its_limit() {
+fn the_process_may_end_once_the_address_has_its_limit() {
     let mut w = owner();
     w.moves_to_b();
     w.run(ms(500));
-    w.open_and_reported(5, "b");
     assert!(!w.engine.may_end_with_address(w.now), "packets may still be on their way here");
-    w.run(ms(510));
-    assert!(!w.engine.may_end_with_address(w.now), "what came meanwhile is not reported");
-    w.open_and_reported(5, "b");
-    w.run(ms(10));
+    w.run(ms(530));
     assert!(w.engine.may_end_with_address(w.now));
 
     let mut w = owner_with(|s| s.refresh_address = Some(secs(1)));
     w.moves_to_b();
     w.run(secs(2));
-    w.open_and_reported(5, "b");
     assert!(w.engine.may_end_with_address(w.now) && limits(&w).is_empty(), "it has a shorter lifetime");
+}
+
+#[test]
+fn the_rules_outlast_vipd_while_a_route_may_still_lead_here() {
+    let mut w = owner();
+    w.moves_to_b();
+    w.counts(0);
+    w.run_by(secs(100), ms(100));
+    assert!(w.present.is_empty() && w.plan().outlasts_vipd);
+    w.run_by(secs(30), ms(100));
+    assert!(!w.plan().outlasts_vipd);
+    w.finds(|view| view.has_traffic = true);
+    assert!(w.plan().outlasts_vipd);
 }

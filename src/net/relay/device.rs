@@ -1,41 +1,40 @@
-//! The VXLAN device, which carries packets to a former owner by UDP.
+//! The VXLAN device, which carries packets between the members by UDP.
 //!
-//! Each member has a MAC address that follows from its name. The forwarding entries lead from there to its host. The
-//! device itself has a random address. So the kernel takes what comes in for another host's, and drops it, unless the
-//! rules accept it ([`rules`](super::rules)). If somebody deletes the rules while vipd is stopped, nothing gets
-//! through.
+//! To send, the rules name a member's *gateway*: an address that exists only as a route and a neighbour entry on this
+//! device. The entry has the member's MAC address, which follows from its name, and leads to its host.
+//!
+//! The device itself has a random MAC address, which the [`rules`](super::rules) write into the members' frames. So
+//! without the rules nothing gets in.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use futures_util::TryStreamExt as _;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::AddressScope;
 use rtnetlink::packet_route::link::{
-    AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConf, LinkAttribute, LinkExtentMask,
-    LinkMessage,
+    AfSpecInet, AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InetDevConf, InfoData, InfoVxlan, LinkAttribute,
+    LinkExtentMask, LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
-use rtnetlink::{Handle, LinkUnspec, LinkVxlan};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric, RouteScope};
+use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
-use super::{Peer, RelayError};
+use super::{Family, Peer, RelayError};
 use crate::model::Name;
-use crate::net::NetError;
-use crate::net::request::{ask, find_interface};
+use crate::net::request::{ask, find_interface, list_routes};
 
 /// The number of the virtual network (VNI). Groups differ by their ports.
 pub(super) const NETWORK: u32 = 77;
 
-/// Loose: a client's packets come in by this device, and the route to the client leads elsewhere. The kernel applies
-/// the larger one of this and of `all`, so that a strict `all` does not matter.
-const RP_FILTER_LOOSE: i32 = 2;
-
-/// The kernel drops IPv4 packets from an interface without any address if `all` has a reverse path filter, even a loose
-/// one (`__fib_validate_source` in net/ipv4/fib_frontend.c). Nobody sends to this one.
-const ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 77, 77);
-
 /// The device's alias (`ip link` shows it) is this and the cluster's name.
 const ALIAS: &str = "vipd of cluster ";
+
+/// The device accepts packets of any size. If one does not fit the path, the kernel fragments the tunnel's packet.
+const DEVICE_MTU: u32 = 65_000;
+
+/// The bit of RTAX_MTU (linux/rtnetlink.h) in a route's locks. The tunnel cannot lower a locked MTU.
+const MTU_LOCK: u32 = 1 << 2;
 
 /// VXLAN and UDP headers, and the inner Ethernet header.
 const TUNNEL: u32 = 8 + 8 + 14;
@@ -53,70 +52,149 @@ pub(super) struct Segments {
     pub(super) v6: u32,
 }
 
+/// A MAC address. Those made here are unicast and locally administered.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Mac(pub(super) [u8; 6]);
+
+impl Mac {
+    /// A member's address, from the FNV-1a hash of its name. It is the same on each member and in each version.
+    pub(super) fn of(member: &Name) -> Self {
+        let mix = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+        let hash = member.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, mix);
+        let [a, b, c, d, e, f, ..] = hash.to_be_bytes();
+        Self([(a & 0xfc) | 0x02, b, c, d, e, f])
+    }
+
+    /// An address that can replace this one in a packet without a change of the packet's checksum.
+    fn replacement(self, [a, b, c, d]: [u8; 4]) -> Self {
+        let random = [(a & 0xfc) | 0x02, b, c, d];
+        let [e, f] = sum(&[&self.0[..], &random.map(|byte| !byte)].concat()).to_be_bytes();
+        Self([(a & 0xfc) | 0x02, b, c, d, e, f])
+    }
+}
+
+impl fmt::Display for Mac {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.map(|byte| format!("{byte:02x}")).join(":"))
+    }
+}
+
+impl fmt::LowerHex for Mac {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte)).fmt(f)
+    }
+}
+
+/// The ones' complement sum of 16-bit words (RFC 1071).
+pub(super) fn sum(bytes: &[u8]) -> u16 {
+    bytes.as_chunks().0.iter().fold(0, |sum: u16, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    })
+}
+
 pub(super) fn name(port: u16) -> String {
     format!("vipd{port}")
 }
 
-/// A locally administered unicast address from the FNV-1a hash of the name: the same on each member, in each version.
-pub(super) fn mac(member: &Name) -> [u8; 6] {
-    let mix = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    let hash = member.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, mix);
-    let [a, b, c, d, e, f, ..] = hash.to_be_bytes();
-    [(a & 0xfc) | 0x02, b, c, d, e, f]
+/// The gateways of the other members, in the order of their names. They come from ranges that no network uses:
+/// 240.0.0.0/4 (RFC 1112) and 100::/64 (RFC 6666).
+pub(super) fn gateways(port: u16, family: Family) -> impl Iterator<Item = IpAddr> {
+    let [high, low] = port.to_be_bytes();
+    (1..=u8::MAX).map(move |n| match family {
+        Family::V4 => Ipv4Addr::new(240, high, low, n).into(),
+        Family::V6 => Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, port, n.into()).into(),
+    })
 }
 
-pub(super) fn mac_text(member: &Name) -> String {
-    mac(member).map(|byte| format!("{byte:02x}")).join(":")
+/// The device as the kernel has it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Device {
+    pub(super) index: u32,
+    pub(super) port: u16,
+    pub(super) cluster: String,
+    pub(super) mac: Mac,
+    source: Option<IpAddr>,
+    is_up: bool,
+    /// How many routes lead to it.
+    routes: usize,
 }
 
-/// Makes the device in the place of one that is there, and leaves it down: its rules have to stand first. Returns its
-/// index.
-pub(super) async fn make(cluster: &Name, own: &Peer, others: &BTreeSet<Peer>) -> Result<u32, RelayError> {
-    remove(own.address.port()).await?;
-    let name = name(own.address.port());
-    ask(|handle| async move { Ok(make_by(&handle, &name, cluster, own, others).await) }).await?
+/// All devices that vipd has made on this host.
+pub(super) async fn all() -> Result<Vec<Device>, RelayError> {
+    let routes = ask(|handle| async move { list_routes(&handle).await }).await?;
+    let links = request("listing the interfaces", async |handle| {
+        let links =
+            handle.link().get().set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]);
+        links.execute().try_collect::<Vec<_>>().await
+    });
+    let leads_to =
+        |index| routes.iter().filter(move |route| route.attributes.contains(&RouteAttribute::Oif(index)));
+    let with_routes = |device: Device| Device { routes: leads_to(device.index).count(), ..device };
+    Ok(links.await?.iter().filter_map(read_device).map(with_routes).collect())
 }
 
-async fn make_by(
-    handle: &Handle,
-    name: &str,
-    cluster: &Name,
-    own: &Peer,
-    others: &BTreeSet<Peer>,
-) -> Result<u32, RelayError> {
-    let failed = |error| RelayError::of_device("making the relay's VXLAN device", error);
-    // Without an address of its own in the request, it gets a random one.
-    let device = LinkVxlan::new(name, NETWORK).port(own.address.port()).learning(false);
-    let device = match source(own) {
-        IpAddr::V4(ip) => device.local(ip),
-        IpAddr::V6(ip) => device.local6(ip),
-    };
-    handle.link().add(device.build()).execute().await.map_err(failed)?;
-    let index = find_interface(handle, name).await?;
+pub(super) async fn find(port: u16) -> Result<Option<Device>, RelayError> {
+    Ok(all().await?.into_iter().find(|device| device.port == port))
+}
 
-    let message = LinkUnspec::new_with_index(index);
-    let message = message.alias(format!("{ALIAS}{cluster}"));
-    let message = message.append_extra_attribute(settings()).build();
-    handle.link().set(message).execute().await.map_err(failed)?;
-
-    let mut address = handle.address().add(index, ADDRESS.into(), 32);
-    // Never the source of a packet that leaves by another interface.
-    address.message_mut().header.scope = AddressScope::Link;
-    address.execute().await.map_err(failed)?;
-
-    for other in others {
-        let mut entry = handle.neighbours().add_bridge(index, &mac(&other.name)).replace();
-        entry = entry.destination(other.address.ip()).flags(NeighbourFlags::Own);
-        entry.message_mut().attributes.push(NeighbourAttribute::Port(other.address.port()));
-        entry.execute().await.map_err(failed)?;
+fn read_device(link: &LinkMessage) -> Option<Device> {
+    let (mut port, mut cluster, mut mac, mut source) = (None, None, None, None);
+    for attribute in &link.attributes {
+        match attribute {
+            LinkAttribute::IfName(name) => port = name.strip_prefix("vipd")?.parse().ok(),
+            LinkAttribute::IfAlias(alias) => cluster = alias.strip_prefix(ALIAS),
+            LinkAttribute::Address(bytes) => mac = bytes.as_slice().try_into().ok().map(Mac),
+            LinkAttribute::LinkInfo(infos) => source = infos.iter().find_map(read_source),
+            _ => {}
+        }
     }
-    Ok(index)
+    let (index, is_up) = (link.header.index, link.header.flags.contains(LinkFlags::Up));
+    Some(Device { index, port: port?, cluster: cluster?.to_owned(), mac: mac?, source, is_up, routes: 0 })
 }
 
-fn settings() -> LinkAttribute {
+fn read_source(info: &LinkInfo) -> Option<IpAddr> {
+    let LinkInfo::Data(InfoData::Vxlan(settings)) = info else { return None };
+    settings.iter().find_map(|setting| match setting {
+        InfoVxlan::Local(ip) => Some((*ip).into()),
+        InfoVxlan::Local6(ip) => Some((*ip).into()),
+        _ => None,
+    })
+}
+
+/// Adopts the device of an earlier process, which may be forwarding, or creates a new one.
+pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device, RelayError> {
+    let (port, source, member) = (own.address.port(), source(own), Mac::of(&own.name));
+    let fits = |device: &Device| {
+        let has_source = device.source.map_or(source.is_unspecified(), |its| its == source);
+        has_source && device.cluster == cluster.as_str() && sum(&device.mac.0) == sum(&member.0)
+    };
+    if let Some(device) = find(port).await?.filter(fits) {
+        return Ok(device);
+    }
+    remove(port).await?;
+    let mut random = [0; 4];
+    let what = "creating the relay's VXLAN device";
+    getrandom::fill(&mut random)
+        .map_err(|error| RelayError::Io { what, source: std::io::Error::other(error) })?;
+    let link = LinkVxlan::new(&name(port), NETWORK).port(port).learning(false).mtu(DEVICE_MTU);
+    let link = link.address(member.replacement(random).0.to_vec());
+    let link = match source {
+        IpAddr::V4(ip) => link.local(ip),
+        IpAddr::V6(ip) => link.local6(ip),
+    };
+    let settings = LinkUnspec::new_with_name(&name(port)).alias(format!("{ALIAS}{cluster}"));
+    request(what, async |handle| {
+        handle.link().add(link.build()).execute().await?;
+        handle.link().set(settings.append_extra_attribute(quiet()).build()).execute().await
+    })
+    .await?;
+    find(port).await?.ok_or_else(|| crate::net::NetError::NoInterface(name(port)).into())
+}
+
+/// The device gets no address, and drops IPv4 packets in broadcast frames, which the rules do not have to admit.
+fn quiet() -> LinkAttribute {
     let mut inet = InetDevConf::default();
-    inet.rp_filter = RP_FILTER_LOOSE;
-    // Broadcast frames are for every host. A packet for one address in such a frame is dropped.
     inet.drop_unicast_in_l2_multicast = 1;
     LinkAttribute::AfSpecUnspec(vec![
         AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(inet)]),
@@ -124,78 +202,69 @@ fn settings() -> LinkAttribute {
     ])
 }
 
-/// Sets the loose filter again if somebody has changed it. A moment after the device appears, udev applies the host's
-/// `sysctl.d` to it, which is strict on RHEL. The former owner would then drop its clients' packets.
-pub(super) async fn keep_loose(port: u16) -> Result<(), RelayError> {
-    let path = format!("/proc/sys/net/ipv4/conf/{}/rp_filter", name(port));
-    let is_loose = |text: String| text.trim() == RP_FILTER_LOOSE.to_string();
-    if std::fs::read_to_string(path).map_or(true, is_loose) {
-        return Ok(());
+impl Device {
+    /// Sets the device up, with a gateway of each of these IP versions for each other member.
+    pub(super) async fn connect(
+        &self,
+        others: &BTreeSet<Peer>,
+        families: &BTreeSet<Family>,
+    ) -> Result<(), RelayError> {
+        let index = self.index;
+        request("setting up the relay's VXLAN device", async |handle| {
+            handle.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?;
+            for other in others {
+                let mut entry = handle.neighbours().add_bridge(index, &Mac::of(&other.name).0).replace();
+                entry = entry.destination(other.address.ip()).flags(NeighbourFlags::Own);
+                entry.message_mut().attributes.push(NeighbourAttribute::Port(other.address.port()));
+                entry.execute().await?;
+            }
+            for family in families {
+                for (other, gateway) in others.iter().zip(gateways(self.port, *family)) {
+                    add_gateway(&handle, index, gateway, Mac::of(&other.name)).await?;
+                }
+            }
+            Ok(())
+        })
+        .await
     }
-    let Some(index) = find(port).await? else { return Ok(()) };
-    let message = LinkUnspec::new_with_index(index).append_extra_attribute(settings()).build();
-    ask(|handle| async move { Ok(handle.link().set(message).execute().await) }).await?.map_err(|error| {
-        RelayError::of_device("setting the relay's VXLAN device to a loose rp_filter", error)
-    })
 }
 
-/// From here on packets come in.
-pub(super) async fn set_up(index: u32) -> Result<(), RelayError> {
-    let message = LinkUnspec::new_with_index(index).up().build();
-    ask(|handle| async move { Ok(handle.link().set(message).execute().await) })
-        .await?
-        .map_err(|error| RelayError::of_device("setting up the relay's VXLAN device", error))
-}
-
-/// No packet comes in any more. Ok if the device is not there.
-pub(super) async fn set_down(port: u16) -> Result<(), RelayError> {
-    let Some(index) = find(port).await? else { return Ok(()) };
-    let message = LinkUnspec::new_with_index(index).down().build();
-    ask(|handle| async move { Ok(handle.link().set(message).execute().await) })
-        .await?
-        .map_err(|error| RelayError::of_device("setting down the relay's VXLAN device", error))
-}
-
-/// The ports of all devices that vipd has made on this host, each with the name of its cluster.
-pub(super) async fn all() -> Result<Vec<(u16, String)>, RelayError> {
-    let list = |handle: Handle| async move {
-        let links =
-            handle.link().get().set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]);
-        Ok(links.execute().try_collect::<Vec<_>>().await)
+async fn add_gateway(handle: &Handle, index: u32, gateway: IpAddr, mac: Mac) -> Result<(), rtnetlink::Error> {
+    handle.neighbours().add(index, gateway).link_layer_address(&mac.0).replace().execute().await?;
+    let mut route = match gateway {
+        IpAddr::V4(ip) => {
+            RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(ip, 32).scope(RouteScope::Link).build()
+        }
+        IpAddr::V6(ip) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(ip, 128).build(),
     };
-    let links = ask(list).await?;
-    let links = links.map_err(|error| RelayError::of_device("listing the interfaces", error))?;
-    Ok(links.iter().filter_map(port_and_cluster).collect())
+    route
+        .attributes
+        .extend([RouteAttribute::Oif(index), RouteAttribute::Metrics(vec![RouteMetric::Lock(MTU_LOCK)])]);
+    handle.route().add(route).replace().execute().await
 }
 
-fn port_and_cluster(link: &LinkMessage) -> Option<(u16, String)> {
-    let port = link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::IfName(name) => name.strip_prefix("vipd")?.parse().ok(),
-        _ => None,
-    })?;
-    let cluster = link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::IfAlias(alias) => alias.strip_prefix(ALIAS),
-        _ => None,
-    })?;
-    Some((port, cluster.to_owned()))
-}
-
-/// The device's index; `None` if it is not there.
-pub(super) async fn find(port: u16) -> Result<Option<u32>, RelayError> {
+/// Ok if the device is not there.
+pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     let name = name(port);
     match ask(|handle| async move { find_interface(&handle, &name).await }).await {
-        Ok(index) => Ok(Some(index)),
-        Err(NetError::NoInterface(_)) => Ok(None),
+        Ok(index) => {
+            request("removing the relay's VXLAN device", async |handle| {
+                handle.link().del(index).execute().await
+            })
+            .await
+        }
+        Err(crate::net::NetError::NoInterface(_)) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Ok if it is not there.
-pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
-    let Some(index) = find(port).await? else { return Ok(()) };
-    ask(|handle| async move { Ok(handle.link().del(index).execute().await) })
-        .await?
-        .map_err(|error| RelayError::of_device("removing the relay's VXLAN device", error))
+/// Sends the requests of `work`, and explains a refusal.
+pub(super) async fn request<T, F>(what: &'static str, work: impl FnOnce(Handle) -> F) -> Result<T, RelayError>
+where
+    F: Future<Output = Result<T, rtnetlink::Error>>,
+{
+    let outcome = ask(|handle| async move { Ok(work(handle).await) }).await?;
+    outcome.map_err(|error| RelayError::of_device(what, error))
 }
 
 /// The address from which this host sends to the others: its own, or the kernel's choice if the host does not have that
@@ -208,7 +277,7 @@ pub(super) fn source(own: &Peer) -> IpAddr {
     UdpSocket::bind((own.address.ip(), 0)).map_or(any, |_| own.address.ip())
 }
 
-/// What fits through the narrowest way to one of the others, as the kernel knows it now.
+/// What fits through the narrowest path to one of the others, as the kernel knows it now.
 pub(super) fn segments(own: &Peer, others: &BTreeSet<Peer>) -> Segments {
     let mtu = |other: &Peer| {
         let socket = UdpSocket::bind((source(own), 0)).ok()?;
@@ -231,12 +300,21 @@ mod tests {
 
     #[test]
     fn a_members_mac_address_never_changes_and_is_no_other_devices() {
-        let text = |name: &str| mac_text(&name.parse().unwrap());
-        assert_eq!(text("a"), "ae:63:dc:4c:86:01");
-        assert_ne!(text("az-a"), text("az-b"));
+        let mac = |name: &str| Mac::of(&name.parse().unwrap());
+        assert_eq!(mac("a").to_string(), "ae:63:dc:4c:86:01");
+        assert_ne!(mac("az-a"), mac("az-b"));
         for name in ["az-a", "az-b", "x"] {
             // The lowest bits of the first byte: unicast, and not a vendor's.
-            assert_eq!(mac(&name.parse().unwrap())[0] & 3, 2);
+            assert_eq!(mac(name).0[0] & 3, 2);
+        }
+    }
+
+    #[test]
+    fn a_replacement_keeps_the_checksum() {
+        let mac = Mac::of(&"az-a".parse().unwrap());
+        for seed in (0..=u32::MAX).step_by(65_521) {
+            let other = mac.replacement(seed.to_be_bytes());
+            assert_eq!((sum(&other.0), other.0[0] & 3), (sum(&mac.0), 2), "{other}");
         }
     }
 }

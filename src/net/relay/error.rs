@@ -17,10 +17,14 @@ pub enum RelayError {
     #[error("the program nft is missing, so a planned move resets connections: install the package nftables")]
     NoNft,
     #[error(
-        "the kernel has no module {0}, so a planned move resets connections: `modprobe {0}`, or install the package with \
+        "the kernel has no module {0}, so a planned move resets connections: `modprobe -a {0}`, or install the package with \
          the kernel's extra modules"
     )]
     NoModule(&'static str),
+    #[error(
+        "nftables has no `socket wildcard`, so a planned move resets connections: use Linux 5.10 and nft 0.9.7, or newer"
+    )]
+    TooOld,
     #[error(
         "CAP_NET_ADMIN is missing, so a planned move resets connections: run as root, or grant it with \
          AmbientCapabilities=CAP_NET_ADMIN in the systemd unit"
@@ -35,10 +39,6 @@ pub enum RelayError {
          members IPv4 addresses, or all of them IPv6 addresses"
     )]
     OtherFamily(Name),
-    #[error("the relay was not prepared for {0}, so its connections are not forwarded")]
-    Unknown(Name),
-    #[error("{0} has more connections than the relay can forward, so some of them are reset")]
-    TooMany(Name),
     #[error("nftables refused the relay's rules, so a planned move resets connections: {0}")]
     Refused(String),
     #[error("{what} failed, so a planned move resets connections: {source}")]
@@ -66,16 +66,26 @@ impl RelayError {
         }
     }
 
-    /// What `errno` means as the answer to a request for sockets.
-    pub(super) fn of_sockets(errno: i32) -> Self {
-        match errno {
-            ENOENT => RelayError::NoModule("tcp_diag"),
-            errno => RelayError::sockets(io::Error::from_raw_os_error(errno)),
+    /// The kernel answers ENOENT if it does not know a kind of queue, filter or action.
+    pub(super) fn of_filter(self) -> Self {
+        match self {
+            RelayError::Io { source, .. } if source.raw_os_error() == Some(ENOENT) => {
+                RelayError::NoModule("sch_ingress cls_u32 act_mirred")
+            }
+            other => other,
         }
     }
 
-    pub(super) fn sockets(source: io::Error) -> Self {
-        RelayError::Io { what: "listing the open connections", source }
+    /// What `error` means as the answer to a request for connections.
+    pub(super) fn of_sockets(error: io::Error) -> Self {
+        match error.raw_os_error() {
+            Some(ENOENT) => RelayError::NoModule("tcp_diag"),
+            _ => RelayError::Io { what: "listing the open connections", source: error },
+        }
+    }
+
+    pub(super) fn of_rules(source: io::Error) -> Self {
+        RelayError::Io { what: "listing the nftables rules", source }
     }
 }
 
@@ -99,7 +109,8 @@ mod tests {
             (device(EOPNOTSUPP), "no module vxlan"),
             (device(EADDRINUSE), "peer port of UDP"),
             (device(22), "making the device failed"),
-            (RelayError::of_sockets(ENOENT), "no module tcp_diag"),
+            (device(ENOENT).of_filter(), "no module sch_ingress"),
+            (RelayError::of_sockets(io::Error::from_raw_os_error(ENOENT)), "no module tcp_diag"),
         ] {
             let said = error.to_string();
             assert!(said.contains(words) && said.contains("resets connections"), "{said}");

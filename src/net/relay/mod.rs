@@ -1,105 +1,121 @@
-//! The kernel's side of the relay: after a planned move the new owner forwards the packets of connections that a former
-//! owner still serves.
+//! The kernel's side of the relay. The route decides where a packet enters, and the group decides who serves it. A host
+//! passes on what it cannot serve, and the member with the socket answers the client directly.
 //!
 //! ```text
-//!   client --> route table --> owner --- a SYN, or a flow of its own ---------> HAProxy here
-//!                                |
-//!                                '------ a flow that a former owner has ---UDP---> HAProxy there --> client
+//!   client --> route table --> any member --- has the socket ------------------> HAProxy here
+//!                                  |--------- opens a connection ---- tunnel --> the owner
+//!                                  '--------- anything else --------- tunnel --> each member that may have the socket
 //! ```
 //!
-//! Nothing here decides who forwards for whom, or until when.
+//! [`rules`] sorts the packets, [`device`] carries them, and [`message`]s open and close the gates in the rules. Nothing
+//! here decides which gates are open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::model::{Name, Vip};
+use crate::decide::{Directions, HostState, Permit};
+use crate::model::Name;
 
+mod conntrack;
 mod device;
-mod elements;
 mod error;
+mod filters;
 mod kernel;
+mod message;
 mod netfilter;
 mod nft;
-mod probe;
 mod rules;
 mod sockets;
+mod upkeep;
 
 pub use error::RelayError;
 pub use kernel::{KernelRelay, remove_all};
 
-/// One TCP connection to a VIP, as every member sees it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Flow {
-    /// Never an IPv4 address in IPv6 notation.
-    pub client: IpAddr,
-    pub client_port: u16,
-    /// Of the client's family.
-    pub vip: Vip,
-    /// The port of the VIP.
-    pub port: u16,
-}
+/// How long a kernel passes new connections on without new directions. After that the host serves them itself, as it
+/// must when vipd has stopped everywhere.
+pub const NEW_GATE_LIFETIME: Duration = Duration::from_secs(5);
+
+/// How long a kernel passes on the packets of open connections without new directions. That covers a restart of vipd.
+pub const HOLDER_GATE_LIFETIME: Duration = Duration::from_secs(15);
+
+/// How long after the owner's directions a kernel ignores those of its own vipd, which may know less.
+pub const OWNER_PRECEDENCE: Duration = Duration::from_millis(2_500);
+
+/// How long a kernel remembers that a client's packet has entered at its host.
+pub const TRAFFIC_LIFETIME: Duration = Duration::from_secs(3);
 
 /// Another member, as far as the relay has to know it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Peer {
     pub name: Name,
-    /// Its peer port, looked up: packets go to the same number of UDP.
+    /// The resolved address of its peer port. The tunnel uses the UDP port with the same number.
     pub address: SocketAddr,
 }
 
-/// The port. [`KernelRelay`] is the real one; the first request to it after its start removes what an earlier process
-/// left.
-///
-/// Each request may be repeated, and does nothing where what it asks for holds already. Each can take a second and
-/// blocks no thread of the runtime. Requests are carried out one after the other, in the order in which they were first
-/// polled.
+/// The result of one round of probes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Probes {
+    /// Each member that was probed, with the age of its newest answer. `None` if it has not answered for some seconds.
+    pub answers: BTreeMap<Name, Option<(Duration, HostState)>>,
+    /// How long ago a client's packet last entered at this host. `None` after [`TRAFFIC_LIFETIME`].
+    pub traffic_age: Option<Duration>,
+}
+
+/// The interface to the kernel's forwarding. [`KernelRelay`] implements it. No request blocks a thread of the runtime.
 pub trait Relay: Clone + Send + Sync + 'static {
-    /// Makes the device and the rules for exactly these other members, or says why it cannot. Flows of members that are
-    /// still listed stay. A member has to be listed before it can send packets here or get any.
-    ///
-    /// To be called at the start and when the members change, on each member: a former owner needs it as well. From
-    /// then on the rules are restored when somebody deletes them.
+    /// Sets up the tunnel and the rules for exactly these other members, and from then on restores what other programs
+    /// delete. Gates that an earlier process has opened stay open.
     fn prepare(&self, others: BTreeSet<Peer>) -> impl Future<Output = Result<(), RelayError>> + Send;
 
-    /// Notes that `former` has these flows. They are forwarded while [`forward`](Self::forward) names it, so they can
-    /// be added before the move. The kernel drops them after `lifetime`, which a second `add` does not extend. Flows
-    /// that this host serves itself are left out: their clients have used a port again.
-    fn add(
+    /// Returns when the rules were installed or reloaded. Their gates may then be closed or outdated.
+    fn reloaded(&self) -> impl Future<Output = ()> + Send;
+
+    /// Sets the gates of this host's kernel, unless the owner has set them within [`OWNER_PRECEDENCE`].
+    fn suggest(&self, directions: &Directions);
+
+    /// Sets the gates of `host`'s kernel, whether or not its vipd runs. That takes clients from the host, so it needs a
+    /// permit. The message may get lost.
+    fn direct(&self, host: &Name, directions: &Directions, permit: &Permit);
+
+    /// Probes each other member through the tunnel. The member's kernel answers, with or without vipd.
+    fn probe(&self) -> impl Future<Output = Result<Probes, RelayError>> + Send;
+
+    /// Tells a member of version 0.2 that the tunnel works. This kernel cannot answer that version's probes.
+    fn greet(&self, older: &Name);
+
+    /// How many connections to the VIPs this host has, including half-open and half-closed ones.
+    fn count_connections(&self) -> impl Future<Output = Result<usize, RelayError>> + Send;
+
+    /// Closes this host's sockets of connections to the VIPs, if `is_wanted` still holds once they are listed.
+    fn close_connections(
         &self,
-        former: &Name,
-        flows: Vec<Flow>,
-        lifetime: Duration,
+        is_wanted: impl Fn() -> bool + Send + 'static,
     ) -> impl Future<Output = Result<(), RelayError>> + Send;
 
-    /// Notes that these flows have ended.
-    fn remove(&self, former: &Name, flows: Vec<Flow>) -> impl Future<Output = Result<(), RelayError>> + Send;
-
-    /// Forwards to exactly these former owners, each for so long from now on. It ends by itself if this is not called
-    /// again in time, and clients get a reset at their next packet. The flows of the others stay.
-    ///
-    /// If two have the same flow, the first in the list gets its packets: name the newest former owner first.
-    fn forward(&self, to: Vec<(Name, Duration)>) -> impl Future<Output = Result<(), RelayError>> + Send;
-
-    /// Drops all flows of `former`, and stops forwarding to it.
-    fn forget(&self, former: &Name) -> impl Future<Output = Result<(), RelayError>> + Send;
-
-    /// For so long from now on, this host's kernel resets no connection to a VIP that it does not know: those that were
-    /// opened after the last report become known meanwhile. Zero ends it.
-    fn hold_resets(&self, lifetime: Duration) -> impl Future<Output = Result<(), RelayError>> + Send;
-
-    /// The connections to any of the VIPs that this host has now, half-open and half-closed ones too. It needs no
-    /// [`prepare`](Self::prepare).
-    fn open_connections(&self) -> impl Future<Output = Result<BTreeSet<Flow>, RelayError>> + Send;
-
-    /// Sends a small packet through the tunnel to each other member that [`prepare`](Self::prepare) has listed. Returns
-    /// for each whether it has come back, or the one before. The kernel there sends it back, with or without vipd, for
-    /// as long as it has the device.
-    fn probe(&self) -> impl Future<Output = Result<BTreeMap<Name, bool>, RelayError>> + Send;
-
-    /// Removes the device and all rules. [`prepare`](Self::prepare) makes them again.
+    /// Removes the device and all rules. [`prepare`](Self::prepare) creates them again.
     fn close(&self) -> impl Future<Output = Result<(), RelayError>> + Send;
+}
+
+/// An IP version. Each one has its own table, because nftables can pass a packet on only from such a table.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    fn of(ip: std::net::IpAddr) -> Self {
+        if ip.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+
+    fn ether_type(self) -> u16 {
+        match self {
+            Self::V4 => 0x0800,
+            Self::V6 => 0x86dd,
+        }
+    }
 }
 
 /// Does `work` in a thread of its own.

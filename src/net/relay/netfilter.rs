@@ -1,41 +1,46 @@
-//! nftables by netlink, for what has to be quick: many elements of sets, and a look at the rules. The program `nft`
-//! makes everything else.
+//! Reads netfilter's state by netlink: tables, rules and the elements of sets. The program `nft` makes all changes.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::time::Duration;
 
 use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, SocketAddr, TokioSocket};
 
+use super::Family;
+
 /// Numbers of linux/netfilter/nfnetlink.h.
 const NFNLGRP_NFTABLES: u32 = 7;
-const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
-const NFNL_MSG_BATCH_END: u16 = 0x11;
-const NFNL_SUBSYS_NFTABLES: u8 = 10;
 
-/// Numbers of linux/netfilter/nf_tables.h, with the subsystem's.
-const NFT_MSG_NEWTABLE: u16 = 10 << 8;
+/// Numbers of linux/netfilter/nf_tables.h. Those of messages include the subsystem's.
 const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
-const NFT_MSG_NEWRULE: u16 = 10 << 8 | 6;
+const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
 const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
-pub(super) const NFT_MSG_NEWSETELEM: u16 = 10 << 8 | 12;
-pub(super) const NFT_MSG_GETSETELEM: u16 = 10 << 8 | 13;
-pub(super) const NFT_MSG_DELSETELEM: u16 = 10 << 8 | 14;
+const NFT_MSG_GETSETELEM: u16 = 10 << 8 | 13;
 const NFTA_TABLE_NAME: u16 = 1;
+const NFTA_CHAIN_TYPE: u16 = 7;
 const NFTA_RULE_TABLE: u16 = 1;
+const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
+const NFTA_SET_ELEM_LIST_SET: u16 = 2;
+const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_SET_ELEM_EXPIRATION: u16 = 5;
+const NFTA_DATA_VALUE: u16 = 1;
 
 /// Numbers of linux/netfilter.h.
-const NFPROTO_UNSPEC: u8 = 0;
-pub(super) const NFPROTO_INET: u8 = 1;
-pub(super) const NFPROTO_NETDEV: u8 = 5;
+pub(super) const NFPROTO_UNSPEC: u8 = 0;
+const NFPROTO_IPV4: u8 = 2;
+const NFPROTO_IPV6: u8 = 10;
+
+/// The families in which any version of vipd has tables, with nftables' words for them.
+const TABLE_FAMILIES: [(u8, &str); 4] =
+    [(1, "inet"), (NFPROTO_IPV4, "ip"), (5, "netdev"), (NFPROTO_IPV6, "ip6")];
 
 /// Numbers of linux/netlink.h.
 const NLM_F_REQUEST: u16 = 1;
-const NLM_F_ACK: u16 = 4;
 const NLM_F_DUMP: u16 = 0x300;
-const NLM_F_CREATE: u16 = 0x400;
-const NLMSG_ERROR: u16 = 2;
-const NLMSG_DONE: u16 = 3;
+const NLMSG_MIN_TYPE: u16 = 0x10;
 const NLA_F_NESTED: u16 = 0x8000;
 
 /// nlmsghdr and nfgenmsg.
@@ -45,82 +50,148 @@ const FAMILY: usize = 4;
 /// More than a full socket buffer holds (rmem_default 212992 bytes).
 const SWEEP: usize = 1024;
 
-/// Changes that the kernel makes together or not at all.
-pub(super) struct Batch(Vec<u8>);
+/// A table of this host.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Table {
+    family: (u8, &'static str),
+    pub(super) name: String,
+}
 
-impl Batch {
-    pub(super) fn new() -> Self {
-        let mut batch = Self(Vec::new());
-        batch.mark(NFNL_MSG_BATCH_BEGIN);
-        batch
+impl Table {
+    pub(super) fn is_of(&self, family: Family) -> bool {
+        self.family.0 == number(family)
     }
 
-    fn mark(&mut self, kind: u16) {
-        message(&mut self.0, kind, NLM_F_REQUEST, [0, 0, 0, NFNL_SUBSYS_NFTABLES], &[]);
-    }
-
-    /// One request about a table of this family.
-    pub(super) fn push(&mut self, kind: u16, family: u8, attributes: &[u8]) {
-        let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
-        message(&mut self.0, kind, flags, [family, 0, 0, 0], attributes);
-    }
-
-    /// Blocks for some milliseconds.
-    pub(super) fn commit(mut self) -> io::Result<()> {
-        self.mark(NFNL_MSG_BATCH_END);
-        let mut outcome = Ok(());
-        ask(&self.0, |kind, body| {
-            // nlmsgerr begins with the negated errno, or 0.
-            if let (NLMSG_ERROR, Some(code)) = (kind, body.first_chunk()) {
-                let errno = i32::from_ne_bytes(*code).saturating_neg();
-                if errno != 0 && outcome.is_ok() {
-                    outcome = Err(io::Error::from_raw_os_error(errno));
-                }
-            }
-            false
-        })?;
-        outcome
+    /// The line of a script that deletes the table.
+    pub(super) fn deletion(&self) -> String {
+        format!("delete table {} {}\n", self.family.1, self.name)
     }
 }
 
-/// How many rules the two tables of this name have.
-pub(super) async fn count_rules(table: &str) -> io::Result<usize> {
-    let mut rules = 0;
-    for family in [NFPROTO_NETDEV, NFPROTO_INET] {
-        let mut name = Vec::new();
-        attribute(&mut name, NFTA_RULE_TABLE, &text(table));
-        rules += list(NFT_MSG_GETRULE, NFT_MSG_NEWRULE, family, &name).await?.len();
+fn number(family: Family) -> u8 {
+    match family {
+        Family::V4 => NFPROTO_IPV4,
+        Family::V6 => NFPROTO_IPV6,
     }
-    Ok(rules)
 }
 
-/// The names of all tables of this host.
-pub(super) async fn tables() -> io::Result<BTreeSet<String>> {
-    let tables = list(NFT_MSG_GETTABLE, NFT_MSG_NEWTABLE, NFPROTO_UNSPEC, &[]).await?;
-    let names = tables.iter().flat_map(|table| values(table, NFTA_TABLE_NAME));
-    let names = names.filter_map(|name| name.strip_suffix(&[0]));
-    Ok(names.map(|name| String::from_utf8_lossy(name).into_owned()).collect())
+pub(super) async fn tables() -> io::Result<BTreeSet<Table>> {
+    ask(|netlink| {
+        let mut tables = BTreeSet::new();
+        for family in TABLE_FAMILIES {
+            netlink.dump(NFT_MSG_GETTABLE, family.0, &[], |table| {
+                let name = value(table, &[NFTA_TABLE_NAME]).and_then(|name| name.strip_suffix(&[0]));
+                tables.extend(
+                    name.map(|name| Table { family, name: String::from_utf8_lossy(name).into_owned() }),
+                );
+            })?;
+        }
+        Ok(tables)
+    })
+    .await
 }
 
-/// Sends the request `what`, and returns the attributes of each answer of the type `item`.
-pub(super) async fn list(what: u16, item: u16, family: u8, attributes: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-    let mut request = Vec::new();
-    message(&mut request, what, NLM_F_REQUEST | NLM_F_DUMP, [family, 0, 0, 0], attributes);
-    let read = move || {
-        let mut items = Vec::new();
-        ask(&request, |kind, body| {
-            if kind == item {
-                items.push(body.get(FAMILY..).unwrap_or_default().to_vec());
-            }
-            kind == NLMSG_DONE
-        })?;
-        Ok(items)
+/// The rules of the tables of this name, as the kernel encodes them. Any change of a rule changes the result.
+pub(super) async fn rules(table: &str) -> io::Result<Vec<u8>> {
+    let name = text_attribute(NFTA_RULE_TABLE, table);
+    ask(move |netlink| {
+        let mut rules = Vec::new();
+        netlink.dump(NFT_MSG_GETRULE, NFPROTO_UNSPEC, &name, |rule| rules.extend(rule))?;
+        Ok(rules)
+    })
+    .await
+}
+
+pub(super) async fn has_nat_chain() -> io::Result<bool> {
+    ask(|netlink| {
+        let mut found = false;
+        let is_nat = |chain: &[u8]| value(chain, &[NFTA_CHAIN_TYPE]) == Some(b"nat\0");
+        netlink.dump(NFT_MSG_GETCHAIN, NFPROTO_UNSPEC, &[], |chain| found |= is_nat(chain))?;
+        Ok(found)
+    })
+    .await
+}
+
+/// Runs `read` on a thread of its own. Closing the socket waits for nftables' commit lock (`nft_rcv_nl_event`), and on a
+/// busy host that can take longer than a lease.
+pub(super) async fn ask<T: Send + 'static>(
+    read: impl FnOnce(&Netlink) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let open_and_read = move || {
+        fault!("relay.netfilter");
+        let mut socket = Socket::new(NETLINK_NETFILTER)?;
+        socket.bind_auto()?;
+        socket.set_non_blocking(true)?;
+        read(&Netlink(socket))
     };
-    tokio::task::spawn_blocking(read).await?
+    tokio::task::spawn_blocking(open_and_read).await?
+}
+
+pub(super) struct Netlink(Socket);
+
+impl Netlink {
+    /// The key and the remaining lifetime of each element of a set. A set that does not exist has none.
+    pub(super) fn elements(
+        &self,
+        family: Family,
+        table: &str,
+        set: &str,
+    ) -> io::Result<Vec<(Vec<u8>, Duration)>> {
+        let set =
+            [text_attribute(NFTA_SET_ELEM_LIST_TABLE, table), text_attribute(NFTA_SET_ELEM_LIST_SET, set)];
+        let read = |element: &[u8]| {
+            let key = value(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE])?;
+            let ms = value(element, &[NFTA_SET_ELEM_EXPIRATION])?.try_into().ok()?;
+            Some((key.to_vec(), Duration::from_millis(u64::from_be_bytes(ms))))
+        };
+        let mut elements = Vec::new();
+        self.dump(NFT_MSG_GETSETELEM, number(family), &set.concat(), |part| {
+            let list = value(part, &[NFTA_SET_ELEM_LIST_ELEMENTS]).unwrap_or_default();
+            elements.extend(values(list, NFTA_LIST_ELEM).filter_map(read));
+        })?;
+        Ok(elements)
+    }
+
+    /// Sends the request `what`, and passes the attributes of each answer on. The kernel prepares each part of a dump
+    /// while the one before is read, so no read has to wait.
+    pub(super) fn dump(
+        &self,
+        what: u16,
+        family: u8,
+        attributes: &[u8],
+        mut each: impl FnMut(&[u8]),
+    ) -> io::Result<()> {
+        let length = ((HEADER + FAMILY + attributes.len()) as u32).to_ne_bytes();
+        let flags = (NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes();
+        let request = [&length[..], &what.to_ne_bytes(), &flags, &[0; 8], &[family, 0, 0, 0], attributes];
+        self.0.send_to(&request.concat(), &SocketAddr::new(0, 0), 0)?;
+        loop {
+            let bytes = match self.0.recv_from_full() {
+                Ok((bytes, _)) => bytes,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(error),
+            };
+            let mut rest = bytes.as_slice();
+            while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
+                // The end of the dump, or an error such as "no such set".
+                if u16::from_ne_bytes([e, f]) < NLMSG_MIN_TYPE {
+                    return Ok(());
+                }
+                let length = u32::from_ne_bytes([a, b, c, d]) as usize;
+                each(rest.get(HEADER + FAMILY..length).unwrap_or_default());
+                rest = rest.get(length.next_multiple_of(4).max(HEADER)..).unwrap_or_default();
+            }
+        }
+    }
+}
+
+/// The value at the end of a path of nested attributes.
+pub(super) fn value<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
+    path.iter().try_fold(attributes, |attributes, kind| values(attributes, *kind).next())
 }
 
 /// The value of each attribute of this kind.
-pub(super) fn values(mut attributes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
+fn values(mut attributes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
     let next = move || {
         let [a, b, c, d] = *attributes.first_chunk()?;
         let length = usize::from(u16::from_ne_bytes([a, b]));
@@ -131,62 +202,18 @@ pub(super) fn values(mut attributes: &[u8], kind: u16) -> impl Iterator<Item = &
     std::iter::from_fn(next).filter(move |(found, _)| *found == kind).map(|(_, value)| value)
 }
 
-/// A text as the kernel takes it.
-pub(super) fn text(text: &str) -> Vec<u8> {
-    [text.as_bytes(), &[0]].concat()
+/// An attribute with a text that ends in a zero byte, padded to four bytes.
+fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
+    let length = (4 + text.len() + 1) as u16;
+    let mut attribute = [&length.to_ne_bytes(), &kind.to_ne_bytes(), text.as_bytes(), &[0]].concat();
+    attribute.resize(attribute.len().next_multiple_of(4), 0);
+    attribute
 }
 
-/// Sends a request and passes the type and the body of each answer on, until `each` says that it was the last one or
-/// there is no more: the kernel has answered when the request is sent.
-///
-/// It must not run on the main thread, even for a read. Closing the socket waits for nftables' commit lock
-/// (`nft_rcv_nl_event`), and on a busy host that can take longer than a lease.
-fn ask(request: &[u8], mut each: impl FnMut(u16, &[u8]) -> bool) -> io::Result<()> {
-    fault!("relay.netfilter");
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
-    socket.bind_auto()?;
-    socket.set_non_blocking(true)?;
-    socket.send_to(request, &SocketAddr::new(0, 0), 0)?;
-    loop {
-        let bytes = match socket.recv_from_full() {
-            Ok((bytes, _)) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        let mut rest = bytes.as_slice();
-        while let Some((header, body)) = rest.split_first_chunk::<HEADER>() {
-            let [a, b, c, d, e, f, ..] = *header;
-            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-            if each(u16::from_ne_bytes([e, f]), body.get(..length.saturating_sub(HEADER)).unwrap_or(body)) {
-                return Ok(());
-            }
-            rest = rest.get(length.next_multiple_of(4).max(HEADER)..).unwrap_or_default();
-        }
-    }
-}
-
-/// Appends a message: nlmsghdr, nfgenmsg and attributes.
-fn message(to: &mut Vec<u8>, kind: u16, flags: u16, nfgenmsg: [u8; 4], attributes: &[u8]) {
-    let length = HEADER + nfgenmsg.len() + attributes.len();
-    to.extend((length as u32).to_ne_bytes());
-    to.extend(kind.to_ne_bytes());
-    to.extend(flags.to_ne_bytes());
-    to.extend([0; 8]);
-    to.extend(nfgenmsg);
-    to.extend(attributes);
-}
-
-/// Appends an attribute, and aligns what follows.
-pub(super) fn attribute(to: &mut Vec<u8>, kind: u16, value: &[u8]) {
-    to.extend((4 + value.len() as u16).to_ne_bytes());
-    to.extend(kind.to_ne_bytes());
-    to.extend(value);
-    to.resize(to.len().next_multiple_of(4), 0);
-}
-
-/// Appends an attribute that holds others.
-pub(super) fn nested(to: &mut Vec<u8>, kind: u16, attributes: &[u8]) {
-    attribute(to, kind | NLA_F_NESTED, attributes);
+/// An IP address in network byte order.
+pub(super) fn address(bytes: &[u8]) -> Option<std::net::IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(Into::into);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(Into::into)).ok()
 }
 
 /// A socket that gets a message for each change of any rule or set.

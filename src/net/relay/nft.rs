@@ -48,10 +48,16 @@ fn refusal(message: &str) -> RelayError {
     let has = |words| message.contains(words);
     if has("Operation not permitted") {
         RelayError::NotPermitted
+    } else if has("No such file") && has("socket wildcard") {
+        RelayError::NoModule("nft_socket")
+    } else if has("No such file") && has("dup to") {
+        RelayError::NoModule("nft_dup_ipv4 nft_dup_ipv6")
+    } else if has("No such file") && has("fib ") {
+        RelayError::NoModule("nft_fib_ipv4 nft_fib_ipv6")
+    } else if (has("syntax error") || has("Operation not supported")) && has("socket wildcard") {
+        RelayError::TooOld
     } else if has("Protocol not supported") || has("Operation not supported") {
         RelayError::NoModule("nf_tables")
-    } else if has("No such file") && has("fwd to") {
-        RelayError::NoModule("nft_fwd_netdev")
     } else {
         let first = message.lines().find(|line| !line.trim().is_empty()).unwrap_or("it gave no reason");
         RelayError::Refused(crate::model::truncate(first))
@@ -74,9 +80,16 @@ mod tests {
                 "no module nf_tables",
             ),
             (
-                "/dev/stdin:9:1-50: Error: Could not process rule: No such file or directory\n        ether daddr set \
-                 02:00:00:00:00:0a fwd to \"vipd7400\"\n",
-                "no module nft_fwd_netdev",
+                "/dev/stdin:9:1-50: Error: Could not process rule: No such file or directory\ndup to 240.28.232.1\n",
+                "no module nft_dup_ipv4",
+            ),
+            (
+                "/dev/stdin:9:1-50: Error: Could not process rule: No such file or directory\nsocket wildcard 0 accept\n",
+                "no module nft_socket",
+            ),
+            (
+                "/dev/stdin:9:1-50: Error: Could not process rule: Operation not supported\nsocket wildcard 0 accept\n",
+                "Linux 5.10",
             ),
             ("\n/dev/stdin:1:1-3: Error: syntax error\nfoo\n^^^\n", "Error: syntax error"),
             ("", "it gave no reason"),

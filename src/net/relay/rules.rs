@@ -1,43 +1,84 @@
-//! The text of the nftables rules.
+//! The text of the nftables rules. They change only with the members and the host's interfaces.
 //!
-//! The table of the family `netdev` sees a packet before anything else on the host does. Packets for a VIP, in this
-//! order:
+//! A *gate* is a set whose one element expires. Each other member has three, which [`message`](super::message)s open and
+//! close: `new` if the member takes new connections, `holds` if it may have open ones, and `last` if it is the last stop.
 //!
-//! - A SYN deletes its flow, since its client uses the port again, and stays on this host.
-//! - A packet of a flow in the set of a former owner gets that member's MAC address and goes out by the relay's device,
-//!   if the member has a gate, which is a set with a VIP that expires.
-//! - All others stay on this host.
+//! A packet that finds no socket on the host where it enters visits:
 //!
-//! From the relay's device only TCP to a VIP comes in, and no SYN. Its packets have this member's MAC address, which is
-//! not the device's, so the rules tell the kernel that they are for this host. Without the rules it drops them. A
-//! [probe](super::probe) goes back to its sender. The table of the family `inet` lets only members send to the device,
-//! and nothing else from there leaves this host again.
+//! 1. the member that takes new connections, which has most sockets;
+//! 2. the other members that may have connections, in the order of their names;
+//! 3. the last stop, whose kernel accepts the packet or resets the connection.
 //!
-//! No text comes from a user: members' names are letters, digits and hyphens, and [`quotable`] drops other interfaces.
+//! The packet's TTL says which [`Leg`] it is on. Each hop leads to a later leg or to a later name, so a packet cannot
+//! circle, whatever the members believe.
+//!
+//! The rules refer to interfaces only by `iifname` and `oifname`, which need not exist. So a saved ruleset loads at boot.
+//! No text comes from a user: members' names are letters, digits and hyphens, and [`quotable`] filters the interfaces.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::net::IpAddr;
 use std::time::Duration;
 
-use super::device::Segments;
-use super::probe::{ANSWER, ANSWER_LASTS_S, PROBE};
-use super::{Peer, device};
-use crate::model::{Name, Vip};
+use super::device::{self, Mac, Segments};
+use super::message::{self, Answer};
+use super::{Family, HOLDER_GATE_LIFETIME, NEW_GATE_LIFETIME, OWNER_PRECEDENCE, Peer, TRAFFIC_LIFETIME};
+use crate::model::Vip;
 
-/// For each former owner and IP version. They take the kernel 100 MB.
-pub(super) const MAX_FLOWS: usize = 1 << 20;
+/// The set with the answers to this member's probes, and how long the kernel keeps one.
+pub(super) const ANSWERS: &str = "answers";
+pub(super) const ANSWER_LIFETIME: Duration = Duration::from_secs(3);
 
-/// What the rules are made from.
-pub(super) struct Rules<'a> {
-    pub(super) own: &'a Peer,
-    pub(super) vips: &'a [Vip],
-    pub(super) others: &'a BTreeSet<Peer>,
+/// The set that shows that clients' packets enter at this host.
+pub(super) const ENTERED: &str = "entered";
+
+/// How long a connection counts as this host's after its SYN. `socket` does not match it during the handshake.
+const YOUNG_LIFETIME: Duration = Duration::from_secs(5);
+
+/// How long after its last packet a connection is known to be another member's.
+const FOREIGN_LIFETIME: Duration = Duration::from_secs(30);
+
+/// How long new rules let no reset pass, because their gates are closed until the next directions.
+const SETTLING_TIME: Duration = Duration::from_secs(1);
+
+/// The most connections in each of these two sets. They then take the kernel about 100 MB.
+const FLOWS_MAX: usize = 1 << 20;
+
+/// Before the host's `raw` rules (-300), which therefore cannot drop a message.
+const BEFORE_FIREWALL: i32 = -350;
+
+/// After connection tracking (-200), and before NAT (-100).
+const AFTER_TRACKING: i32 = -190;
+
+/// After NAT (100) has given a response the VIP as its source again.
+const AFTER_NAT: i32 = 300;
+
+/// Fields of the tunnelled Ethernet frame, in bits from the outer UDP header.
+const INNER_DESTINATION: &str = "@th,128,48";
+const INNER_TYPE: &str = "@th,224,16";
+
+/// The part of its path that a tunnelled packet is on. The value is its TTL on arrival, which is high because NAT may
+/// still route the packet to a container. Any other TTL means `Last`, as in packets from version 0.2.
+#[derive(Clone, Copy)]
+enum Leg {
+    Last = 200,
+    Search = 201,
+    First = 202,
 }
 
-/// The families of VIPs: the suffix of their sets, nftables' word, and the type of an address.
-const FAMILIES: [(char, &str, &str); 2] = [('4', "ip", "ipv4_addr"), ('6', "ip6", "ipv6_addr")];
-
-fn family(vip: Vip) -> char {
-    if vip.ip().is_ipv4() { '4' } else { '6' }
+/// What the rules are made from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Rules {
+    pub(super) own: Peer,
+    pub(super) vips: Vec<Vip>,
+    pub(super) others: BTreeSet<Peer>,
+    /// The interfaces on which packets from the VPC arrive.
+    pub(super) outside: Vec<String>,
+    /// The device's MAC address, which marks the packets that came through the tunnel.
+    pub(super) mac: Mac,
+    pub(super) segments: Segments,
+    /// Whether the host translates destination addresses, so that `socket` misses some of its connections.
+    pub(super) has_nat: bool,
 }
 
 /// Whether nftables can name the interface. The kernel allows quotes in a name, and nobody uses them.
@@ -45,19 +86,7 @@ pub(super) fn quotable(interface: &str) -> bool {
     interface.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c))
 }
 
-/// The set with the MAC addresses of the members that have answered the last probe.
-pub(super) const ANSWERS: &str = "answers";
-
-/// The sets with the VIPs whose resets are held back.
-pub(super) const HELD_V4: &str = "held4";
-pub(super) const HELD_V6: &str = "held6";
-
-/// The set with the flows of a former owner to this VIP.
-pub(super) fn flows_set(vip: Vip, former: &Name) -> String {
-    format!("flows{}-{former}", family(vip))
-}
-
-/// The name of both tables.
+/// The name of the tables.
 pub(super) fn table(port: u16) -> String {
     format!("vipd_{port}")
 }
@@ -67,167 +96,331 @@ pub(super) fn port(table: &str) -> Option<u16> {
     table.strip_prefix("vipd_")?.parse().ok()
 }
 
-impl Rules<'_> {
-    fn table(&self) -> String {
-        table(self.own.address.port())
+impl Rules {
+    /// The IP versions that need a table: those of the VIPs, and that of the tunnel.
+    pub(super) fn families(&self) -> BTreeSet<Family> {
+        self.vips.iter().map(|vip| vip.ip()).chain([self.own.address.ip()]).map(Family::of).collect()
     }
 
-    /// Puts both tables in the place of those that are there, without any flow.
-    pub(super) fn install(
-        &self,
-        outside: &[String],
-        segments: Segments,
-        gates: &[(Name, Duration)],
-        resets_held: Duration,
-    ) -> String {
-        let mut text = remove(self.own.address.port());
-        self.netdev(&mut text, outside);
-        self.inet(&mut text, segments);
-        text + &self.forward(gates) + &self.expiring("inet", |n| format!("held{n}"), resets_held)
+    /// Replaces the rules in one transaction. The sets keep their elements, so forwarding goes on meanwhile.
+    pub(super) fn script(&self) -> String {
+        self.families().into_iter().map(|family| Table::new(self, family).script()).collect()
+    }
+}
+
+/// The table of one IP version, with the phrases that its rules share.
+struct Table<'a> {
+    rules: &'a Rules,
+    family: Family,
+    port: u16,
+    /// nftables' words for the protocol, the TTL and the ICMP error "too big".
+    ip: &'static str,
+    ttl: &'static str,
+    too_big: &'static str,
+    /// The VIPs as a set; `None` if only the tunnel uses this IP version.
+    vips: Option<String>,
+    outside: String,
+    /// The key of a connection in a client's packet.
+    flow: String,
+}
+
+impl<'a> Table<'a> {
+    fn new(rules: &'a Rules, family: Family) -> Self {
+        let (ip, ttl, too_big) = match family {
+            Family::V4 => ("ip", "ip ttl", "icmp type destination-unreachable icmp code 4"),
+            Family::V6 => ("ip6", "ip6 hoplimit", "icmpv6 type packet-too-big"),
+        };
+        let vips: Vec<IpAddr> =
+            rules.vips.iter().map(|vip| vip.ip()).filter(|ip| Family::of(*ip) == family).collect();
+        let port = rules.own.address.port();
+        // A set cannot be empty.
+        let outside = if rules.outside.is_empty() { &[device::name(port)][..] } else { &rules.outside };
+        Self {
+            rules,
+            family,
+            port,
+            ip,
+            ttl,
+            too_big,
+            vips: (!vips.is_empty()).then(|| any_of(vips)),
+            outside: any_of(outside.iter().map(|name| format!("\"{name}\""))),
+            flow: format!("{ip} saddr . tcp sport . {ip} daddr . tcp dport"),
+        }
     }
 
-    fn netdev(&self, text: &mut String, outside: &[String]) {
-        let device = device::name(self.own.address.port());
-        let me = device::mac_text(&self.own.name);
-        text.push_str(&format!("table netdev {} {{\n", self.table()));
-        self.vip_sets(text);
-        let (mut new, mut vip) = (String::new(), String::new());
-        let probes = self.others.iter().map(|other| {
-            let other = device::mac_text(&other.name);
+    fn script(&self) -> String {
+        let mut parts = vec![self.sets(), self.hooks(), self.tunnel_port()];
+        if let Some(vips) = &self.vips {
+            parts.extend([self.sorting(vips), self.hops(), self.responses(vips), self.messages()]);
+        }
+        let name = format!("{} {}", self.ip, table(self.port));
+        let (parts, protocol) = (parts.concat(), self.family.ether_type());
+        format!(
+            "add table {name}\nflush table {name}\ntable {name} {{\n{parts}}}\nadd element {name} settling {{ {protocol:#x} }}\n"
+        )
+    }
+
+    fn sets(&self) -> String {
+        let address = if self.family == Family::V4 { "ipv4_addr" } else { "ipv6_addr" };
+        let set = |name: &str, key: &str, lifetime: Duration, size: usize| {
+            let ms = lifetime.as_millis();
+            format!("set {name} {{ type {key}; flags dynamic, timeout; timeout {ms}ms; size {size}; }}\n")
+        };
+        // An element that was deleted counts towards the size for up to a second.
+        let gate = |name: &str, lifetime| set(name, "ether_type", lifetime, 256);
+        let flow = format!("{address} . inet_service . {address} . inet_service");
+        let members = self.each_member(|name, _| {
+            gate(&format!("new-{name}"), NEW_GATE_LIFETIME)
+                + &gate(&format!("holds-{name}"), HOLDER_GATE_LIFETIME)
+                + &gate(&format!("last-{name}"), HOLDER_GATE_LIFETIME)
+        });
+        [
+            set("young", &flow, YOUNG_LIFETIME, FLOWS_MAX),
+            set("foreign", &flow, FOREIGN_LIFETIME, FLOWS_MAX),
+            set(ANSWERS, &format!("{address} . inet_service"), ANSWER_LIFETIME, 256),
+            gate(ENTERED, TRAFFIC_LIFETIME),
+            gate("directed", OWNER_PRECEDENCE),
+            gate("settling", SETTLING_TIME),
+            // Open while any other gate may be open. Otherwise packets skip the lookups.
+            gate("active", HOLDER_GATE_LIFETIME),
+            members,
+        ]
+        .concat()
+    }
+
+    /// The rules that every packet of the host passes, so there are few.
+    fn hooks(&self) -> String {
+        let Self { ip, ttl, port, .. } = self;
+        let mut arriving = format!("udp dport {port} goto tunnel_port\n");
+        let ports = any_of(self.rules.others.iter().map(|other| other.address.port()).chain([*port]));
+        let mut leaving = format!("udp dport {ports} goto own_messages\n");
+        let mut tracked = String::new();
+        if let Some(vips) = &self.vips {
+            let mut sort = format!("{ip} daddr {vips} goto vip\nether daddr {} drop\n", self.rules.mac);
+            if self.family == Family::V4 {
+                sort += &format!("ip saddr {vips} goto for_local_client\n");
+            }
+            if self.rules.has_nat {
+                tracked = hook("tracked", "prerouting", AFTER_TRACKING, &sort);
+            } else {
+                arriving += &sort;
+            }
+            // Without the device, the kernel would send a packet that is passed on back into the VPC, and so in a circle.
+            let (legs, device) = (format!("{}-{}", Leg::Last as u8, Leg::First as u8), device::name(*port));
+            leaving += &format!(
+                "{ttl} {legs} {ip} daddr {vips} oifname != \"{device}\" drop\n\
+                 tcp flags & (syn | rst) != 0 goto response\n"
+            );
+        }
+        hook("arriving", "prerouting", BEFORE_FIREWALL, &arriving)
+            + &tracked
+            + &hook("leaving", "postrouting", AFTER_NAT, &leaving)
+    }
+
+    /// Only the members' kernels and their vipds may use the tunnel. A member's frame gets the device's MAC address, and
+    /// the device discards all others.
+    fn tunnel_port(&self) -> String {
+        let Self { ip, rules, .. } = self;
+        let (mut arriving, mut leaving) = (String::new(), String::new());
+        if let Some(vips) = &self.vips {
+            arriving += &format!("ether daddr {} goto message\n{ip} daddr {vips} drop\n", rules.mac);
+        }
+        if self.family == Family::of(rules.own.address.ip()) {
+            let others = rules.others.iter().map(|other| other.address.ip());
+            let members = any_of(others.chain([message::own_host(&rules.own).ip()]));
+            let types = any_of(rules.vips.iter().map(|vip| Family::of(vip.ip()).ether_type()));
+            let for_me = format!("{ip} saddr {members} {INNER_DESTINATION} {:#x}", Mac::of(&rules.own.name));
+            arriving += &format!(
+                "{for_me} {INNER_TYPE} {types} {INNER_DESTINATION} set {:#x} accept\n\
+                 {for_me} {INNER_TYPE} {:#x} update @{ANSWERS} {{ {ip} saddr . udp dport }}\n\
+                 {for_me} accept\n\
+                 fib daddr type local drop\n",
+                rules.mac,
+                message::ANSWER_OF_0_2,
+            );
+            let senders = any_of([0, rustix::process::geteuid().as_raw()]);
+            leaving = format!("{ip} daddr {members} meta skuid != {senders} drop\n");
+        }
+        chain("tunnel_port", &arriving) + &chain("own_messages", &leaving)
+    }
+
+    /// Decides whether a packet for a VIP stays on this host.
+    fn sorting(&self, vips: &str) -> String {
+        let Self { ip, ttl, too_big, outside, flow, .. } = self;
+        let (mac, first, search) = (self.rules.mac, Leg::First as u8, Leg::Search as u8);
+        // If `socket` matches a SYN that leaves, it would match the rest of the connection too.
+        let hand_over = self.each_member(|name, _| {
             format!(
-                "ether saddr {other} ether type set {ANSWER:#x} ether daddr set {other} ether saddr set {me} fwd to \"{device}\"\n"
+                "meta protocol @new-{name} delete @young {{ {flow} }} socket wildcard 0 update @foreign {{ {flow} }}\n"
             )
         });
-        let probes: String = probes.collect();
-        let mut accepted = String::new();
-        for (n, ip, kind) in FAMILIES {
-            let key = format!("{ip} saddr . tcp sport . {ip} daddr . tcp dport");
-            for Peer { name, .. } in self.others {
-                text.push_str(&format!(
-                    "set gate{n}-{name} {{ type {kind}; flags timeout; }}\n\
-                     set flows{n}-{name} {{ typeof {key}; flags dynamic, timeout; size {MAX_FLOWS}; }}\n"
-                ));
-                new.push_str(&format!("delete @flows{n}-{name} {{ {key} }}\n"));
-            }
-            vip.push_str(&format!("{ip} daddr @vips{n} goto vip\n"));
-            accepted.push_str(&format!(
-                "{ip} daddr @vips{n} tcp flags & (syn | ack) != syn meta pkttype set host accept\n"
-            ));
-        }
-        text.push_str(&format!(
-            "set {ANSWERS} {{ type ether_addr; flags dynamic, timeout; size 256; }}\n\
-             chain forward {{ }}\n\
-             chain probes {{\n{probes}}}\n\
-             chain new {{\n{new}}}\n\
-             chain vip {{\n\
-             meta l4proto != tcp accept\n\
-             tcp flags & (syn | ack) == syn goto new\n\
-             goto forward\n}}\n\
-             chain inside {{\ntype filter hook ingress device \"{device}\" priority -500; policy drop;\n\
-             ether type {PROBE:#x} goto probes\n\
-             ether type {ANSWER:#x} update @{ANSWERS} {{ ether saddr timeout {ANSWER_LASTS_S}s }}\n\
-             {accepted}}}\n"
-        ));
-        if !outside.is_empty() {
-            let outside = outside.join("\", \"");
-            text.push_str(&format!(
-                "chain outside {{\ntype filter hook ingress devices = {{ \"{outside}\" }} priority -500; policy accept;\n{vip}}}\n"
-            ));
-        }
-        text.push_str("}\n");
+        let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };
+        [
+            chain("vip", "tcp flags & (syn | ack) == syn goto opening\nmeta protocol @active goto sort\n"),
+            chain(
+                "opening",
+                &format!(
+                    "iifname {outside} ether daddr != {mac} jump opening_enters\n\
+                     delete @foreign {{ {flow} }} update @young {{ {flow} }}\n"
+                ),
+            ),
+            chain(
+                "opening_enters",
+                &format!(
+                    "update @{ENTERED} {{ meta protocol }}\nmeta protocol != @active return\n{hand_over}goto to_owner\n"
+                ),
+            ),
+            // A program on this host may have a connection to a former owner. If it uses the VIP as its own address, or
+            // is in a container, no other member could answer it.
+            chain(
+                "sort",
+                &format!(
+                    "ether daddr {mac} goto from_tunnel\n\
+                     iifname {outside} update @{ENTERED} {{ meta protocol }} goto enters\n\
+                     iifname \"lo\" {ip} saddr != {vips} meta l4proto tcp goto enters\n"
+                ),
+            ),
+            chain("enters", "meta l4proto tcp jump keep_own\njump to_owner\ngoto search\n"),
+            chain(
+                "from_tunnel",
+                &format!(
+                    "{ttl} != {{ {first}, {search} }} goto stay\n\
+                     meta l4proto tcp jump keep_own\n\
+                     {ttl} {first} goto search\n\
+                     goto later_holders\n"
+                ),
+            ),
+            // `socket wildcard 0` also matches a listener that is bound to the VIP. The chain `response` corrects that.
+            chain(
+                "keep_own",
+                &format!(
+                    "{flow} @foreign update @foreign {{ {flow} }} return\n\
+                     socket wildcard 0 accept\n\
+                     {flow} @young accept\n\
+                     {translated}"
+                ),
+            ),
+            chain("search", &format!("meta l4proto tcp goto holders\n{too_big} goto holders\n")),
+            chain("stay", &format!("update @young {{ {flow} }}\naccept\n")),
+        ]
+        .concat()
     }
 
-    fn inet(&self, text: &mut String, segments: Segments) {
-        let port = self.own.address.port();
-        let device = device::name(port);
-        let (outer, kind) =
-            if self.own.address.is_ipv4() { ("ip", "ipv4_addr") } else { ("ip6", "ipv6_addr") };
-        let members: BTreeSet<String> = self.others.iter().map(|o| o.address.ip().to_string()).collect();
-        text.push_str(&format!("table inet {} {{\n", self.table()));
-        self.vip_sets(text);
-        text.push_str(&set("members", kind, members));
-        let mut output = String::new();
-        // The kernel answers a SYN to a closed port by RST and ACK. So a refused connection is refused at once.
-        for (n, ip, kind) in FAMILIES {
-            text.push_str(&format!("set held{n} {{ type {kind}; flags timeout; }}\n"));
-            let largest = if n == '4' { segments.v4 } else { segments.v6 };
-            output.push_str(&format!(
-                "{ip} saddr @held{n} tcp flags & (rst | ack) == rst drop\n\
-                 {ip} saddr @vips{n} tcp flags & (syn | ack) == (syn | ack) tcp option maxseg size set {largest}\n"
-            ));
-        }
-        text.push_str(&format!(
-            "chain input {{\ntype filter hook input priority raw; policy accept;\n\
-             udp dport {port} {outer} saddr != @members drop\n}}\n\
-             chain forward {{\ntype filter hook forward priority raw; policy accept;\niifname \"{device}\" drop\n}}\n\
-             chain output {{\ntype filter hook output priority raw; policy accept;\n{output}}}\n}}\n"
-        ));
+    /// The three legs. The error "too big" stays and also travels on, because any member may have its connection.
+    fn hops(&self) -> String {
+        let Self { ttl, too_big, .. } = self;
+        // `dup` decrements the TTL.
+        let hop = |gate: &str, leg: Leg, name: &str| {
+            format!("meta protocol @{gate}-{name} {ttl} set {} goto to-{name}\n", leg as u8 + 1)
+        };
+        let holders = |are_later: bool| {
+            let is_meant = |name: &str| (name > self.rules.own.name.as_str()) == are_later;
+            self.each_member(
+                |name, _| if is_meant(name) { hop("holds", Leg::Search, name) } else { String::new() },
+            )
+        };
+        let last = self.each_member(|name, _| hop("last", Leg::Last, name));
+        let exits = self.each_member(|name, gateway| {
+            chain(&format!("to-{name}"), &format!("dup to {gateway}\n{too_big} accept\ndrop\n"))
+        });
+        chain("to_owner", &self.each_member(|name, _| hop("new", Leg::First, name)))
+            + &chain("holders", &format!("{}goto later_holders\n", holders(false)))
+            + &chain("later_holders", &format!("{}{last}goto stay\n", holders(true)))
+            + &exits
     }
 
-    fn vip_sets(&self, text: &mut String) {
-        for (n, _, kind) in FAMILIES {
-            let vips = self.vips.iter().filter(|vip| family(**vip) == n).map(|vip| vip.ip().to_string());
-            text.push_str(&set(&format!("vips{n}"), kind, vips));
-        }
+    /// What the VIP sends.
+    fn responses(&self, vips: &str) -> String {
+        let Self { ip, outside, .. } = self;
+        let Segments { v4, v6 } = self.rules.segments;
+        let segment = if self.family == Family::V4 { v4 } else { v6 };
+        let flow = format!("{ip} daddr . tcp dport . {ip} saddr . tcp sport");
+        // Clients have to leave room for the tunnel's headers. A reset proves that `keep_own` has kept a packet of
+        // another member, so the client's retransmission is passed on. Any other reset gets a window, by which
+        // `filters::guard_resets` knows that the rules have seen it.
+        let response = format!(
+            "{ip} saddr != {vips} accept\n\
+             tcp flags & (syn | ack) == (syn | ack) tcp option maxseg size set {segment}\n\
+             tcp flags == rst meta protocol @active {flow} != @young {flow} != @foreign update @foreign {{ {flow} }} drop\n\
+             tcp flags == rst meta protocol @settling drop\n\
+             tcp flags == rst tcp window set 1\n"
+        );
+        // IPv4 drops a packet from outside whose source is one of the host's own addresses. By the loopback interface, a
+        // former owner's responses still reach a program on this host.
+        let local = format!(
+            "meta protocol @active iifname {outside} tcp flags & syn == 0 fib saddr type local fib daddr type local \
+             dup to 127.0.0.1 drop\n"
+        );
+        let local = if self.family == Family::V4 { chain("for_local_client", &local) } else { String::new() };
+        chain("response", &response) + &local
     }
 
-    /// Opens the gates of these former owners, in this order, and closes all others.
-    pub(super) fn forward(&self, gates: &[(Name, Duration)]) -> String {
-        let table = self.table();
-        let device = device::name(self.own.address.port());
-        let mut text = format!("flush chain netdev {table} forward\n");
-        for Peer { name, .. } in self.others {
-            for (n, ..) in FAMILIES {
-                text.push_str(&format!("flush set netdev {table} gate{n}-{name}\n"));
-            }
-        }
-        // Rules for all others, so that the number of rules does not depend on the gates.
-        let closed = self.others.iter().map(|other| &other.name);
-        let closed = closed.filter(|name| gates.iter().all(|(open, _)| open != *name));
-        for name in gates.iter().map(|(name, _)| name).chain(closed) {
-            let mac = device::mac_text(name);
-            for (n, ip, _) in FAMILIES {
-                text.push_str(&format!(
-                    "add rule netdev {table} forward {ip} daddr @gate{n}-{name} \
-                     {ip} saddr . tcp sport . {ip} daddr . tcp dport @flows{n}-{name} \
-                     ether daddr set {mac} fwd to \"{device}\"\n"
-                ));
-            }
-        }
-        for (name, lifetime) in gates {
-            text.push_str(&self.expiring("netdev", |n| format!("gate{n}-{name}"), *lifetime));
-        }
-        text
+    /// Answers probes, notes answers, and follows directions.
+    fn messages(&self) -> String {
+        let ip = self.ip;
+        let subject = |Peer { name, .. }: &Peer| format!("ether saddr {} goto about-{name}\n", Mac::of(name));
+        let subjects: String = self.rules.others.iter().map(subject).collect();
+        let (probe, directions, by_owner) = (message::PROBE, message::DIRECTIONS, message::BY_OWNER);
+        let message = format!(
+            "udp sport {probe} goto probe\n\
+             udp sport < {directions} update @{ANSWERS} {{ {ip} saddr . udp sport }} drop\n\
+             udp sport & {by_owner} != 0 update @directed {{ meta protocol }}\n\
+             udp sport & {by_owner} == 0 meta protocol @directed drop\n\
+             {subjects}drop\n"
+        );
+        let gates = [("holds", message::HOLDS), ("last", message::LAST), ("new", message::NEW)];
+        let about = self.each_member(|name, _| {
+            let set = gates.map(|(gate, bit)| {
+                format!(
+                    "udp sport & {bit} != 0 update @{gate}-{name} {{ meta protocol }} update @active {{ meta protocol }}\n\
+                     udp sport & {bit} == 0 delete @{gate}-{name} {{ meta protocol }}\n"
+                )
+            });
+            chain(&format!("about-{name}"), &format!("{}drop\n", set.concat()))
+        });
+        let back = |(other, gateway): (&Peer, IpAddr)| {
+            format!(
+                "ether saddr {} udp dport set {} dup to {gateway}\n",
+                Mac::of(&other.name),
+                other.address.port()
+            )
+        };
+        let back: String =
+            self.rules.others.iter().zip(device::gateways(self.port, self.family)).map(back).collect();
+        let answer = format!(
+            "udp sport set {}\n\
+             fib daddr type local udp sport set {}\n\
+             meta protocol @{ENTERED} udp sport set {}\n\
+             meta protocol @{ENTERED} fib daddr type local udp sport set {}\n\
+             {back}drop\n",
+            Answer::Idle as u16,
+            Answer::Address as u16,
+            Answer::Traffic as u16,
+            Answer::AddressAndTraffic as u16,
+        );
+        chain("message", &message) + &about + &chain("probe", &answer)
     }
 
-    /// Adds the VIPs to an empty set for each family.
-    fn expiring(&self, table_family: &str, set: impl Fn(char) -> String, lifetime: Duration) -> String {
-        let ms = lifetime.as_millis();
-        let mut text = String::new();
-        for vip in self.vips.iter().filter(|_| ms > 0) {
-            let (table, set, ip) = (self.table(), set(family(*vip)), vip.ip());
-            text.push_str(&format!("add element {table_family} {table} {set} {{ {ip} timeout {ms}ms }}\n"));
-        }
-        text
-    }
-
-    pub(super) fn forget(&self, former: &Name) -> String {
-        let flush = |n, set| format!("flush set netdev {} {set}{n}-{former}\n", self.table());
-        FAMILIES.map(|(n, ..)| flush(n, "gate") + &flush(n, "flows")).concat()
+    /// Joins a text for each other member, from its name and its gateway, in the order of the names.
+    fn each_member(&self, text: impl Fn(&str, IpAddr) -> String) -> String {
+        let members = self.rules.others.iter().zip(device::gateways(self.port, self.family));
+        members.map(|(other, gateway)| text(other.name.as_str(), gateway)).collect()
     }
 }
 
-/// Deletes both tables, whether they are there or not.
-pub(super) fn remove(port: u16) -> String {
-    let table = table(port);
-    let each = |family| format!("add table {family} {table}\ndelete table {family} {table}\n");
-    each("netdev") + &each("inet")
+fn chain(name: &str, rules: &str) -> String {
+    format!("chain {name} {{\n{rules}}}\n")
 }
 
-fn set(name: &str, kind: &str, elements: impl IntoIterator<Item = String>) -> String {
-    let elements: Vec<String> = elements.into_iter().collect();
-    if elements.is_empty() {
-        return format!("set {name} {{ type {kind}; }}\n");
+fn hook(name: &str, hook: &str, priority: i32, rules: &str) -> String {
+    chain(name, &format!("type filter hook {hook} priority {priority}; policy accept;\n{rules}"))
+}
+
+/// An anonymous set, or the value itself if there is only one. That is compared without a lookup.
+fn any_of<T: Ord + Display>(values: impl IntoIterator<Item = T>) -> String {
+    let values: Vec<String> = BTreeSet::from_iter(values).iter().map(ToString::to_string).collect();
+    match &values[..] {
+        [one] => one.clone(),
+        all => format!("{{ {} }}", all.join(", ")),
     }
-    format!("set {name} {{ type {kind}; elements = {{ {} }}; }}\n", elements.join(", "))
 }

@@ -2,6 +2,7 @@
 //! VIP from moving, and the next step.
 
 use super::clients::{JudgedRoute, Target, Verdict, judge};
+use super::relay::forwards_to;
 use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy};
 use crate::config::OnQuorumLoss;
 use crate::model::{Name, RouteKey, cut, truncate};
@@ -32,8 +33,10 @@ impl View<'_> {
         let may_be_swapped = !route.in_sync && self.engine.read_error().is_some() && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state != "unknown";
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
+        // If the last routed member forwards to the owner, it does not matter whether a swap has succeeded since.
+        let forwarder = named(ledger.last_routed()).filter(|entry| forwards_to(entry).is_some());
         let member = if is_read && may_be_swapped {
-            None
+            forwarder
         } else if is_read && route.state != "active" {
             return Target::Nothing;
         } else if is_read {
@@ -42,11 +45,12 @@ impl View<'_> {
             named(ledger.owner())
         } else if has_swap_failed {
             let move_before = ledger.moves.iter().rev().nth(1);
-            named(move_before.filter(|before| before.in_sync).map(|before| &before.to))
+            named(move_before.filter(|before| before.in_sync).map(|before| &before.to)).or(forwarder)
         } else {
-            None
+            forwarder
         };
-        match member {
+        // Clients get what the member gives them to which the host forwards their packets.
+        match members.iter().find(|m| Some(m.name.as_str()) == member.and_then(forwards_to)).or(member) {
             Some(member) if self.reports(&member.name) => Target::Reporting(member),
             Some(member) => Target::Silent(member),
             None => Target::Unknown,

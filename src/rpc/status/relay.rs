@@ -1,7 +1,7 @@
-//! What `status` says of open connections: who still serves those from before a move, and whether the next planned move
-//! would keep them.
+//! What `status` says of the relay: where traffic enters, who still serves connections from before a move, and whether the
+//! next planned move would keep them.
 
-use super::View;
+use super::{View, millis};
 use crate::model::{Name, truncate};
 use crate::proto;
 
@@ -9,34 +9,37 @@ impl View<'_> {
     /// What this member tells the others of its own part.
     pub(super) fn relay(&self) -> Option<proto::RelayState> {
         let report = self.engine.relay_report(self.now)?;
-        Some(self.with_remaining(
-            &self.config.member,
-            proto::RelayState { problem: report.problem.unwrap_or_default(), ..Default::default() },
-        ))
+        let state = proto::RelayState {
+            problem: report.problem.unwrap_or_default(),
+            can_forward: report.forwards,
+            route_lag_ms: self.engine.route_lag().map(millis),
+            ..Default::default()
+        };
+        Some(self.with_own_knowledge(&self.config.member, state))
     }
 
-    /// Another member's part. The owner knows more than the report says, because it may be old.
+    /// Another member's part. Its kernel answers this member's probes even if its vipd does not report.
     pub(super) fn relay_of(
         &self,
         name: &Name,
         reported: Option<proto::RelayState>,
     ) -> Option<proto::RelayState> {
-        if !self.engine.is_owner() {
+        if self.engine.relay_report(self.now).is_none() {
             return reported;
         }
-        let is_remaining = self.engine.remaining(self.now).iter().any(|one| one.member == *name);
-        match reported {
-            Some(state) => Some(self.with_remaining(name, state)),
-            None => is_remaining.then(|| self.with_remaining(name, proto::RelayState::default())),
-        }
+        let last_report = self.engine.peers().get(name).and_then(|peer| peer.relay.as_ref());
+        let remembered = last_report
+            .map(|report| proto::RelayState { can_forward: report.forwards, ..Default::default() });
+        reported.or(remembered).map(|state| self.with_own_knowledge(name, state))
     }
 
-    fn with_remaining(&self, name: &Name, state: proto::RelayState) -> proto::RelayState {
-        let remaining = self.engine.remaining(self.now);
-        let one = remaining.iter().find(|one| one.member == *name);
+    fn with_own_knowledge(&self, name: &Name, state: proto::RelayState) -> proto::RelayState {
+        let status = self.engine.relay_status(self.now, name);
         proto::RelayState {
-            connections: one.map_or(0, |one| one.connections),
-            ends_in_s: one.map(|one| one.until.since(self.now).as_secs()),
+            connections: status.remaining.map_or(0, |(connections, _)| connections),
+            ends_in_s: status.remaining.map(|(_, until)| until.since(self.now).as_secs()),
+            has_traffic: status.has_traffic,
+            forwards_to: status.forwards_to.as_ref().map(Name::to_string),
             ..state
         }
     }
@@ -52,6 +55,16 @@ impl View<'_> {
 pub fn targets(members: &[proto::Member]) -> impl Iterator<Item = (&proto::Member, &str)> {
     let targets = members.iter().filter(|m| m.reachable && m.voter && !m.witness);
     targets.filter_map(|m| Some((m, m.resets_connections.as_deref()?)))
+}
+
+/// The member to which `member`'s host is forwarding clients' packets; `None` if none enter there, or it serves them.
+pub fn forwarding(member: &proto::Member) -> Option<&str> {
+    forwards_to(member).filter(|_| member.relay.as_ref().is_some_and(|relay| relay.has_traffic))
+}
+
+/// The same, whether or not packets enter there at present.
+pub(super) fn forwards_to(member: &proto::Member) -> Option<&str> {
+    member.relay.as_ref()?.forwards_to.as_deref()
 }
 
 /// Whether `relay.limit_s` lets that member keep open connections when it hands over.

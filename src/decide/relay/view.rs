@@ -1,0 +1,99 @@
+//! What the relay's task and the other members tell of the relay.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::model::{Name, Time};
+
+/// After this time without an answer, which is three probes, the tunnel to a member counts as broken.
+const SILENCE_LIMIT: Duration = Duration::from_millis(2_500);
+
+/// The same for a member that has never answered. It may still be starting.
+const FIRST_SILENCE_LIMIT: Duration = Duration::from_secs(5);
+
+/// What the relay's task has found.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RelayView {
+    /// Whether the first attempt to set the relay up has ended.
+    pub has_started: bool,
+    /// Why this member cannot take part; `None` if it can.
+    pub problem: Option<String>,
+    /// When the newest count of this host's connections to the VIPs began, and its result.
+    pub connections: Option<(Time, usize)>,
+    pub probed: BTreeMap<Name, Probed>,
+    /// When a client's packet last entered at this host.
+    pub entered: Option<Time>,
+    /// Whether that was within the last few seconds.
+    pub has_traffic: bool,
+}
+
+/// What the probes of one member have shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Probed {
+    /// When the newest probe was sent.
+    pub asked: Time,
+    /// When the newest answer arrived. Without any answer, when the first probe was sent.
+    pub heard: Time,
+    /// What the newest answer says.
+    pub state: Option<HostState>,
+}
+
+/// What a member's kernel says of its host.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct HostState {
+    pub has_address: bool,
+    /// Clients' packets have entered there within the last few seconds.
+    pub has_traffic: bool,
+    /// The kernel has the rules of version 0.2. It keeps them for a moment after a newer vipd has started.
+    pub has_older_rules: bool,
+}
+
+/// What a member reports of its part in the relay.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RelayReport {
+    /// Why it cannot take part; `None` if it can.
+    pub problem: Option<String>,
+    /// How many connections it still serves as a former owner.
+    pub open: u64,
+    /// Whether its version forwards new connections.
+    pub forwards: bool,
+}
+
+impl RelayView {
+    /// Whether packets are known to get through the tunnel to `name` and back.
+    pub(super) fn answers(&self, name: &Name) -> bool {
+        self.state_of(name).is_some()
+    }
+
+    /// Whether a member has not answered yet, and may still be starting.
+    pub fn expects_first_answer(&self) -> bool {
+        self.probed.values().any(|probed| probed.state.is_none() && !probed.is_silent())
+    }
+
+    /// `None` unless `name` answers.
+    pub(super) fn state_of(&self, name: &Name) -> Option<HostState> {
+        self.probed.get(name).filter(|probed| !probed.is_silent())?.state
+    }
+}
+
+impl Probed {
+    pub(super) fn silence(&self) -> Duration {
+        self.asked.since(self.heard)
+    }
+
+    /// Whether the member's host is gone, or UDP is blocked on the path.
+    pub(super) fn is_silent(&self) -> bool {
+        self.silence() >= if self.state.is_some() { SILENCE_LIMIT } else { FIRST_SILENCE_LIMIT }
+    }
+}
+
+impl HostState {
+    /// Joins the answers of both IP versions.
+    pub fn or(self, other: Self) -> Self {
+        Self {
+            has_address: self.has_address || other.has_address,
+            has_traffic: self.has_traffic || other.has_traffic,
+            has_older_rules: self.has_older_rules || other.has_older_rules,
+        }
+    }
+}

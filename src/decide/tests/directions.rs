@@ -1,0 +1,219 @@
+//! Where the kernels send the packets that they cannot serve, and moves that rely on it.
+
+use super::relay::{LIMIT, owner, silent, takes_part};
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::Kind;
+use crate::model::route::{CloudError, Outcome};
+use crate::model::*;
+
+impl World {
+    fn holders(&self) -> Vec<String> {
+        self.plan().directions.holders.iter().map(Name::to_string).collect()
+    }
+
+    fn takes_new(&self) -> Option<String> {
+        self.plan().directions.new.as_ref().map(Name::to_string)
+    }
+
+    fn directs(&self) -> Vec<String> {
+        self.plan().directed.iter().map(Name::to_string).collect()
+    }
+}
+
+/// a owns the VIP; b and c have owned it before.
+fn third_owner() -> World {
+    let mut w = owner();
+    w.moves_to_b();
+    w.hand_over("b", "c", 3);
+    w.claimed_by("c", 4, &[]);
+    w.hand_over("c", "a", 4);
+    w.lead(5);
+    w.acknowledge();
+    w.apply_all();
+    assert_eq!(w.holders(), ["a", "b", "c"], "some kernels may not follow a yet");
+    w.run(secs(1));
+    w.finds(|_| {});
+    w
+}
+
+/// a has taken over from b, whose vipd has fallen silent. b's kernel has answered the last probe before that.
+fn failed_over() -> World {
+    let mut w = World::with(|s| s.relay_limit = LIMIT);
+    w.peer("c", takes_part);
+    w.peer("b", |p| {
+        takes_part(p);
+        p.reachable = false;
+    });
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    w.finds(|_| {});
+    w.pass(ms(300));
+    w.lead(2);
+    w.acknowledge();
+    w.apply_all();
+    assert_eq!(w.claim().kind, Kind::Failover);
+    w
+}
+
+#[test]
+fn the_owner_directs_every_host_that_answers_while_it_has_a_permit() {
+    let mut w = third_owner();
+    assert_eq!((w.takes_new().as_deref(), w.plan().directions.last), (Some("a"), Some(name("a"))));
+    assert_eq!(w.directs(), ["b", "c"]);
+    w.finds(silent("b", secs(3)));
+    assert_eq!(w.directs(), ["c"]);
+    w.pass(secs(5));
+    assert_eq!((w.plan().claim, w.directs().len(), w.takes_new()), (None, 0, None));
+}
+
+#[test]
+fn an_owner_takes_no_new_connection_that_it_could_not_answer() {
+    let mut w = failed_over();
+    assert!(w.present.is_empty() && w.open());
+    assert_eq!((w.plan().claim, w.directs().len()), (None, 0));
+    w.try_addresses();
+    assert_eq!((w.takes_new().as_deref(), w.directs()), (Some("a"), vec!["b".to_owned(), "c".to_owned()]));
+    w.order(9, Directive::Pause, WhilePaused::Refuse);
+    w.apply_all();
+    w.unhealthy();
+    assert_eq!(w.takes_new(), None);
+}
+
+#[test]
+fn former_owners_hold_connections_until_the_limit() {
+    let mut w = third_owner();
+    w.peer("b", |p| p.relay = Some(RelayReport { problem: None, open: 3, forwards: true }));
+    assert_eq!(w.holders(), ["b", "c"]);
+    assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining.map(|(open, _)| open), Some(3));
+    w.run_by(LIMIT + secs(1), ms(100));
+    assert!(w.holders().is_empty());
+    assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining, None);
+}
+
+#[test]
+fn a_former_owner_whose_clients_get_no_answer_is_no_holder() {
+    let cases: [fn(&mut World); 4] = [
+        |w| w.finds(silent("b", secs(3))),
+        |w| w.finds(|view| view.probed.get_mut(&name("b")).unwrap().state = Some(HostState::default())),
+        |w| {
+            drop(w.peer("b", |p| {
+                (p.ineligible, p.reachable) = (Some("its interface is detached".into()), false)
+            }))
+        },
+        |w| drop(w.peer("b", |p| p.relay = None)),
+    ];
+    for change in cases {
+        let mut w = third_owner();
+        w.run(secs(5));
+        change(&mut w);
+        assert_eq!(w.holders(), ["c"]);
+        w.peer("b", |p| {
+            takes_part(p);
+            p.reachable = false;
+        });
+        w.finds(|_| {});
+        assert_eq!(w.holders(), ["b", "c"], "its HAProxy serves without vipd");
+    }
+}
+
+#[test]
+fn a_lost_owner_holds_connections_only_if_its_kernel_answers_at_once() {
+    let mut w = failed_over();
+    assert_eq!(w.holders(), ["a", "b"]);
+    w.run(ms(100));
+    w.finds(silent("b", ms(401)));
+    assert_eq!(w.holders(), ["a", "b"], "one probe may get lost");
+    w.run(ms(200));
+    w.finds(silent("b", ms(602)));
+    assert_eq!(w.holders(), ["a"]);
+    w.finds(|_| {});
+    assert_eq!(w.holders(), ["a", "b"]);
+}
+
+#[test]
+fn a_former_owner_of_version_0_2_is_the_last_stop() {
+    let mut w = third_owner();
+    w.peer("b", |p| p.relay = Some(RelayReport::default()));
+    assert_eq!(
+        (w.holders(), w.plan().directions.last),
+        (vec!["a".to_owned(), "c".to_owned()], Some(name("b")))
+    );
+    assert_eq!((w.directs(), w.plan().older), (vec!["c".to_owned()], [name("b")].into()));
+
+    w.peer("b", takes_part);
+    w.finds(|view| view.probed.get_mut(&name("b")).unwrap().state.as_mut().unwrap().has_older_rules = true);
+    assert_eq!(w.plan().directions.last, Some(name("b")), "its new vipd has not replaced the rules yet");
+}
+
+#[test]
+fn a_follower_passes_new_connections_only_to_an_owner_that_serves() {
+    assert_eq!(World::former().takes_new().as_deref(), Some("b"));
+    let cases: [fn(&mut World); 4] = [
+        |w| w.finds(silent("b", secs(3))),
+        |w| drop(w.peer("b", |p| p.relay = Some(RelayReport::default()))),
+        |w| {
+            w.peer("b", |p| {
+                takes_part(p);
+                p.health = Health::Unhealthy("down".into());
+            });
+        },
+        |w| {
+            w.peer("b", |p| {
+                takes_part(p);
+                p.reachable = false;
+            });
+        },
+    ];
+    for change in cases {
+        let mut w = World::former();
+        change(&mut w);
+        assert_eq!((w.takes_new(), w.directs().len()), (None, 0));
+    }
+}
+
+#[test]
+fn a_follower_that_cannot_serve_relies_on_a_silent_owners_haproxy() {
+    let mut w = World::former();
+    w.peer("b", |p| {
+        takes_part(p);
+        p.reachable = false;
+    });
+    w.unhealthy();
+    assert_eq!(w.takes_new().as_deref(), Some("b"));
+}
+
+#[test]
+fn an_owner_that_serves_nobody_hands_over_without_ec2_if_it_can_forward() {
+    for (silence, hands_over) in [(ms(0), true), (secs(3), false)] {
+        let mut w = owner();
+        w.peer("c", |p| p.reachable = false);
+        w.peer("b", |p| {
+            takes_part(p);
+            p.cut_off = Some("timed out".into());
+        });
+        w.finds(silent("b", silence));
+        assert!(w.engine.unfit(&name("b")).is_some() && !w.engine.is_handing_over());
+        w.unhealthy();
+        w.apply_all();
+        assert_eq!(w.transfers() == [B], hands_over);
+    }
+}
+
+/// Another move would change no route, and would start `relay.limit_s` for the connections that are served here.
+#[test]
+fn an_owner_that_is_forwarded_to_gives_no_turn_while_ec2_does_not_answer() {
+    for (is_forwarded, hands_over) in [(true, false), (false, true)] {
+        let mut w = failed_over();
+        (w.hands.swap, w.hands.look) = (false, false);
+        w.try_addresses();
+        w.finds(silent("b", if is_forwarded { ms(0) } else { secs(3) }));
+        let silence = CloudError::Timeout { action: "ReplaceRoute", ms: 1_000 };
+        for _ in 0..8 {
+            w.finish(&Outcome::Unknown(silence.clone()));
+            w.looks_fail(secs(1), &silence);
+        }
+        assert_eq!(!w.transfers().is_empty(), hands_over);
+    }
+}

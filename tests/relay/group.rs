@@ -1,0 +1,114 @@
+//! Members with a prepared relay, and directions for their kernels.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use vipd::decide::{Directions, Permit};
+use vipd::model::{Epoch, Name, Term, Time};
+use vipd::net::relay::{KernelRelay, Probes, Relay as _, RelayError};
+
+use crate::network::{Host, Network, eventually};
+
+pub fn prepare(host: &Host, relay: &KernelRelay, others: &[&Host], v6: bool) -> Result<(), RelayError> {
+    let (relay, others) = (relay.clone(), others.iter().map(|other| other.peer(v6)).collect());
+    host.run(async move { relay.prepare(others).await })
+}
+
+pub fn name(text: &str) -> Name {
+    text.parse().unwrap()
+}
+
+/// The directions of an owner, with the former owners that have connections.
+pub fn owned_by(owner: &str, former_owners: &[&str]) -> Directions {
+    let holders = former_owners.iter().copied().map(name).collect();
+    Directions { new: Some(name(owner)), holders, last: Some(name(owner)) }
+}
+
+pub struct Group {
+    pub network: Network,
+    pub relays: Vec<KernelRelay>,
+}
+
+impl Group {
+    /// Members a, b and c. The routes lead to a.
+    pub fn new() -> Self {
+        Self::on(Network::new(&["a", "b", "c"]), false)
+    }
+
+    /// `v6`: whether the tunnel uses IPv6.
+    pub fn on(network: Network, v6: bool) -> Self {
+        let prepared = |member: &Host| {
+            let others: Vec<_> = network.members.iter().filter(|other| other.name != member.name).collect();
+            let relay = member.relay(v6);
+            prepare(member, &relay, &others, v6).unwrap();
+            relay
+        };
+        let relays = network.members.iter().map(prepared).collect();
+        network.route_to(&network.members[0]);
+        Self { network, relays }
+    }
+
+    pub fn host(&self, name: &str) -> &Host {
+        self.network.members.iter().find(|member| member.name == name).unwrap()
+    }
+
+    pub fn relay(&self, name: &str) -> KernelRelay {
+        self.relays[self.network.members.iter().position(|member| member.name == name).unwrap()].clone()
+    }
+
+    pub fn route_to(&self, name: &str) {
+        self.network.route_to(self.host(name));
+    }
+
+    /// `owner` directs every kernel. Returns when the messages have arrived: a probe takes the same path after them.
+    pub fn move_to(&self, owner: &str, former_owners: &[&str]) {
+        self.direct(owner, &owned_by(owner, former_owners));
+        eventually("the probes are answered", || self.probe(owner).answers.values().all(Option::is_some));
+    }
+
+    pub fn direct(&self, sender: &str, directions: &Directions) {
+        let permit = Permit::for_tests(Term(1), Epoch(1), Time::MAX);
+        for host in &self.network.members {
+            self.relay(sender).direct(&name(host.name), directions, &permit);
+        }
+    }
+
+    pub fn probe(&self, sender: &str) -> Probes {
+        let relay = self.relay(sender);
+        self.host(sender).run(async move { relay.probe().await }).unwrap()
+    }
+
+    pub fn count(&self, name: &str) -> usize {
+        let relay = self.relay(name);
+        self.host(name).run(async move { relay.count_connections().await }).unwrap()
+    }
+
+    /// A connection to each VIP, which `server` has answered.
+    pub fn connect(&self, server: &str) -> Vec<TcpStream> {
+        let streams = crate::network::vips().map(|vip| self.network.client.connect(vip.ip(), 0).unwrap());
+        self.answered(streams.into(), server)
+    }
+
+    /// Each connection carries a small request and a large one, and `server` answers them.
+    pub fn answered(&self, streams: Vec<TcpStream>, server: &str) -> Vec<TcpStream> {
+        let ask = |stream, bytes| {
+            let (stream, answer) = self.network.client.exchange(stream, bytes);
+            assert_eq!(answer.map_err(|error| error.kind()).as_deref(), Ok(server), "{stream:?}");
+            stream
+        };
+        streams.into_iter().map(|stream| ask(ask(stream, 1), 300_000)).collect()
+    }
+
+    pub fn are_reset(&self, streams: Vec<TcpStream>) {
+        for stream in streams {
+            let (stream, answer) = self.network.client.exchange_within(Duration::from_secs(5), stream, 1);
+            assert_eq!(answer.map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset), "{stream:?}");
+        }
+    }
+
+    /// A counter of the host's network stack, by its name in nstat(8).
+    pub fn counter(host: &Host, name: &str) -> u64 {
+        host.sh(&format!("nstat -asz {name}")).split_whitespace().nth(2).unwrap().parse().unwrap()
+    }
+}

@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # Installs what the lab and the tests need, and says so. As a program:
-#   ./cluster/setup.sh haproxy iproute2 nftables python3-venv moto promtool cargo-deb cargo-deny cargo-fuzz released
+#   ./cluster/setup.sh haproxy iproute2 nftables python3-venv moto promtool firewalls cargo-deb cargo-deny cargo-fuzz released
 # Sourced: setup NAME...
 #
-# Names are Debian packages, except for seven. These go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
+# Names are Debian packages, except for eight. These go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
 #   moto       a virtual environment with moto's EC2, against which the lab's own is checked
 #   awscli     another one with the AWS CLI, for the commands of docs/AWS.md; keepalived calls it in the failover benchmark
 #   promtool   Prometheus's checks, from Debian's package prometheus, whose server must not run here
+#   firewalls  firewalld and ufw, unpacked from Debian's packages, because they must not filter this machine's packets;
+#              only their libraries and the program dbus-daemon are installed
 #   cargo-deb  makes the Debian package; it is built from source, which takes a few minutes
 #   cargo-deny checks the dependencies against deny.toml; it is built from source too
 #   cargo-fuzz runs the fuzz targets; it is built from source too
@@ -98,19 +100,53 @@ setup_tools_dir() {
     echo "${XDG_CACHE_HOME:-$HOME/.cache}/vipd/tools"
 }
 
+# setup_unpack DIRECTORY PACKAGE...: unpacks Debian's packages there, and runs none of their scripts.
+setup_unpack() {
+    if ! apt-cache show "$2" >/dev/null 2>&1; then
+        if [ "$(id -u)" = 0 ]; then apt-get update -qq >&2; else sudo apt-get update -qq >&2; fi
+    fi
+    (
+        cd "$1"
+        # This runs as the present user, because apt's own cannot write there.
+        apt-get download -qq -o APT::Sandbox::User=root "${@:2}" >&2
+        for package in *.deb; do dpkg-deb -x "$package" .; done
+        rm ./*.deb
+    )
+}
+
 setup_promtool() {
     local bin dir
     bin="$(setup_tools_dir)/bin"
     if command -v promtool >/dev/null || [[ -x "$bin/promtool" ]]; then return 0; fi
     echo "setup: taking promtool out of Debian's package prometheus, into $bin" >&2
     dir="$(mktemp -d)"
-    if ! apt-cache show prometheus >/dev/null 2>&1; then
-        if [ "$(id -u)" = 0 ]; then apt-get update -qq >&2; else sudo apt-get update -qq >&2; fi
-    fi
-    # This runs as the present user, because apt's own cannot write there.
-    (cd "$dir" && apt-get download -qq -o APT::Sandbox::User=root prometheus >&2 && dpkg-deb -x prometheus_*.deb .)
+    setup_unpack "$dir" prometheus
     install -D -m 755 "$dir/usr/bin/promtool" "$bin/promtool"
     rm -rf "$dir"
+}
+
+# tests/e2e/firewalls.rs lays the result over /usr and /etc in a private mount namespace.
+setup_firewalls() {
+    local dir name
+    dir="$(setup_tools_dir)/firewalls"
+    setup_packages dbus-daemon python3-dbus python3-gi gir1.2-glib-2.0 libnftables1 libxtables12 netbase procps
+    if [[ -d "$dir" ]]; then return 0; fi
+    echo "setup: unpacking Debian's packages of firewalld and ufw into $dir" >&2
+    rm -rf "$dir.part"
+    mkdir -p "$dir.part"
+    setup_unpack "$dir.part" firewalld python3-firewall python3-nftables ufw iptables
+    (
+        cd "$dir.part"
+        # Debian 12 still ships files in /lib, which is a link to /usr/lib.
+        if [[ -d lib ]]; then cp -a lib usr/ && rm -r lib; fi
+        # What the packages' scripts would do.
+        cp usr/share/ufw/ufw.conf usr/share/ufw/iptables/*.rules etc/ufw/
+        for name in ip{,6}tables{,-restore,-save}; do ln -s xtables-nft-multi "usr/sbin/$name"; done
+        /usr/bin/python3 -m compileall -q usr/lib/python3 >&2
+        # Kernel modules belong to the whole machine, so the firewalls may neither load nor remove one.
+        for name in modprobe rmmod; do ln -s /bin/true "usr/sbin/$name"; done
+    )
+    mv "$dir.part" "$dir"
 }
 
 # setup_cargo NAME VERSION: builds a cargo subcommand of that version, unless it exists.
@@ -196,7 +232,7 @@ setup() {
     local packages=() own=() name
     for name in "$@"; do
         case "$name" in
-        moto | awscli | promtool | cargo-deb | cargo-deny | cargo-fuzz | released) own+=("$name") ;;
+        moto | awscli | promtool | firewalls | cargo-deb | cargo-deny | cargo-fuzz | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac
     done

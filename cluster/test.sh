@@ -29,7 +29,7 @@ if [ "$mode" = all ]; then
     fi
     say "what the tests need"
     setup haproxy iproute2 nftables ca-certificates util-linux python3-venv moto awscli \
-        systemd systemd-container dpkg-dev rpm promtool cargo-deb cargo-deny cargo-fuzz
+        systemd systemd-container dpkg-dev rpm promtool firewalls cargo-deb cargo-deny cargo-fuzz
 fi
 
 # beside NAME COMMAND...: runs it meanwhile, into the log NAME.log. `set -m` makes it a process group of its own, so that

@@ -40,6 +40,7 @@ mod disk;
 mod doctor;
 mod ec2;
 mod failover;
+mod firewalls;
 mod flap;
 mod follow;
 mod forming;

@@ -530,3 +530,18 @@ tests:
             exp_annotations:
               summary: 'az-a drops lines of its log'
               description: 'vipd keeps working, but its log has gaps. The journal does not read, or the disk of the log is full: systemctl status systemd-journald.'
+
+  - name: forwarding counts if it lasts, and not while the routes of a move take effect
+    interval: 10s
+    input_series:
+      - {series: 'vipd_traffic_forwarded{job="vipd-edge",instance="az-c",member="az-a"}', values: '0x6 1x60'}
+      - {series: 'vipd_traffic_forwarded{job="vipd-edge",instance="az-c",member="az-b"}', values: '0x6 1x6 0x54'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: VipdForwardingLasts}
+      - eval_time: 6m
+        alertname: VipdForwardingLasts
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', member: 'az-a', severity: 'warning'}
+            exp_annotations:
+              summary: 'The traffic of vipd-edge still enters at az-a, which forwards it to the owner'
+              description: 'Clients are served, but they depend on both hosts. Do not stop that one. vipctl routes shows which route has not moved, and why.'

@@ -93,6 +93,13 @@ groups:
         annotations:
           summary: "A planned move of {{ $labels.job }} to {{ $labels.member }} would reset open connections"
           description: "Often UDP is closed between the members. vipctl status says why."
+      - alert: VipdForwardingLasts
+        expr: max by (job, member) (max_over_time(vipd_traffic_forwarded[30s])) == 1
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "The traffic of {{ $labels.job }} still enters at {{ $labels.member }}, which forwards it to the owner"
+          description: "Clients are served, but they depend on both hosts. Do not stop that one. vipctl routes shows which route has not moved, and why."
       - alert: VipdMayNotOwn
         expr: vipd_may_own == 0 unless vipd_is_witness == 1
         for: 15m

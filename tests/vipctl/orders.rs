@@ -1,5 +1,6 @@
 //! drain, undrain, pause, resume, and `--force`.
 
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use vipd::proto::order_request::Order;
 use vipd::proto::{Move, StandingOrders};
 
@@ -53,6 +54,24 @@ async fn a_drain_until_idle_does_not_end_because_of_one_members_view() {
     let mut draining = command(&[&endpoint], &["drain", "az-c", "--until-idle"]).spawn().unwrap();
     follow::until_asked(&fake, 3).await;
     assert!(draining.try_wait().unwrap().is_none(), "it waits for the leader");
+    fake.script(|s| s.group = Answer::Is(steady()));
+    let status = tokio::time::timeout(BOUND, draining.wait()).await.expect("it ends in time").unwrap();
+    assert_eq!(code(status), 0);
+}
+
+/// A host that cannot forward serves the clients of a late route itself.
+#[tokio::test]
+async fn a_drain_until_idle_waits_while_packets_enter_at_the_member() {
+    let fake = Fake::new();
+    let mut entered = steady();
+    entered.members[2].relay = Some(vipd::proto::RelayState { has_traffic: true, ..Default::default() });
+    fake.script(|s| s.group = Answer::Is(entered));
+    let endpoint = fake.on_tcp().await;
+    let mut drain = command(&[&endpoint], &["drain", "az-c", "--until-idle"]);
+    let mut draining = drain.stderr(std::process::Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(draining.stderr.take().unwrap()).lines();
+    assert_eq!(progress.next_line().await.unwrap().as_deref(), Some("clients' packets still enter at az-c"));
+    assert!(draining.try_wait().unwrap().is_none(), "clients still depend on the host");
     fake.script(|s| s.group = Answer::Is(steady()));
     let status = tokio::time::timeout(BOUND, draining.wait()).await.expect("it ends in time").unwrap();
     assert_eq!(code(status), 0);

@@ -23,8 +23,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// themselves.
 const NEAR_THE_LIMIT_S: u64 = 2;
 
-/// Returns when `member` neither serves a connection nor forwards traffic any more. The result says what became of those that did not end by
-/// themselves; it is empty if all did.
+/// Returns when `member` serves no connection, and no client's packet enters at its host. The result says what became of
+/// the connections that did not end by themselves; it is empty if all did.
 pub async fn wait(client: &Client, member: &str) -> Result<String, Error> {
     let mut progress = Progress { is_terminal: render::errors_on_a_terminal(), told: None };
     let ended = watch(client, member, &mut progress).await;
@@ -58,9 +58,11 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
                 if state.connections > 0 {
                     progress.tell(&still_serves(member, &state));
                     (last, known) = (state, answered);
-                } else if let Some(to) = forwarding(found) {
+                } else if state.has_traffic {
+                    let onward = forwarding(found).map(|to| format!(", and are forwarded to {to}"));
                     progress.tell(&format!(
-                        "clients' packets still enter at {member}, and are forwarded to {to}"
+                        "clients' packets still enter at {member}{}",
+                        onward.unwrap_or_default()
                     ));
                 } else if known == answered || known.elapsed() > PATIENCE {
                     return Ok(lost(&last, found));

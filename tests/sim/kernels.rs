@@ -112,12 +112,6 @@ impl Kernels {
         self.lock().kernels[seat] = Kernel::default();
     }
 
-    /// Whether the daemon of `seat` may believe that clients' packets enter there. It asks its kernel once a second.
-    pub fn seems_to_have_traffic(&self, seat: usize) -> bool {
-        let known_for = TRAFFIC_LIFETIME + Duration::from_millis(1_500);
-        self.lock().kernels[seat].entered.is_some_and(|at| true_now() < at + known_for)
-    }
-
     /// A client's packet enters at `entry`. Returns the host whose TCP gets it; `None` if it is lost in the tunnel.
     pub fn deliver(&self, entry: usize, packet: Packet) -> Option<usize> {
         self.lock().kernels[entry].entered = Some(true_now());

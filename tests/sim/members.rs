@@ -114,21 +114,24 @@ impl World {
         self.seat_of(&members[place].name).ok_or_else(|| "nobody's name".to_owned())
     }
 
-    /// One that was removed knows that it is to let go, once packets no longer follow the old routes to it. Whose directory was emptied knows of no group: an address that
+    /// One that was removed knows that it is to let go. Whose directory was emptied knows of no group: an address that
     /// it had before stays until it is taken in.
     fn stranger_with_address(&self, members: &[Member]) -> Option<&String> {
         let views: BTreeMap<usize, RaftView> = self.around.referee.views().into_iter().collect();
         let knows = |seat: usize| views.get(&seat).is_some_and(|view| !view.nodes.is_empty());
         let strangers =
             self.seats.iter().filter(|s| members.iter().all(|m| m.name != self.around.names[s.index]));
-        let must_let_go = |seat: usize| knows(seat) && !self.around.kernels.seems_to_have_traffic(seat);
-        let mut holders = strangers.filter(|s| !s.interface.present().is_empty() && must_let_go(s.index));
+        let mut holders = strangers.filter(|s| !s.interface.present().is_empty() && knows(s.index));
         holders.next().map(|s| &self.around.names[s.index])
     }
 
     pub async fn until_healed(&mut self, bound: Duration) -> Result<usize, String> {
-        let end = true_now() + bound;
+        let mut end = true_now() + bound;
         loop {
+            // A removed member serves the packets that still follow the old routes. Its time to let go begins after them.
+            if self.has_newcomers() && self.stranger_with_address(&self.members()).is_some() {
+                end = end.max(self.around.ec2.settles_at() + bound);
+            }
             match self.healed() {
                 Ok(owner) => return Ok(owner),
                 Err(why) if true_now() >= end => return Err(format!("not within {bound:?}: {why}")),

@@ -49,7 +49,7 @@ const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayPlan {
     pub directions: Directions,
-    /// The claim under which this member directs kernels. `None` without a permit, or if it would not serve.
+    /// The claim under which this member directs the kernels. `None` unless it has a permit and can serve.
     pub claim: Option<Epoch>,
     /// The other members whose kernels it directs: those that answer its probes.
     pub directed: BTreeSet<Name>,
@@ -116,8 +116,13 @@ impl Relay {
         // Until a new owner has the address, the kernels go on following the one before.
         let claim = s.claim.filter(|_| s.serves);
         let may_direct = claim.is_some() && !mutant::on(Mutant::DirectOthers);
-        let directed =
-            s.peers.keys().filter(|name| may_direct && self.reaches(s.peers, name)).cloned().collect();
+        let directed = self
+            .view
+            .probed
+            .keys()
+            .filter(|name| may_direct && self.reaches(s.peers, name))
+            .cloned()
+            .collect();
         let has_just_left =
             self.former_owners.get(s.me).is_some_and(|me| s.now.since(me.since) < ROUTE_LAG_MAX);
         RelayPlan {
@@ -181,8 +186,10 @@ impl Relay {
         if mutant::on(Mutant::ForwardToTheDead) {
             return true;
         }
-        // EC2 drops the responses of a member that is not eligible. A drained one does not report that here.
-        if s.peers.get(name).is_some_and(|peer| peer.ineligible.is_some() || peer.relay.is_none()) {
+        // EC2 drops the responses of a member that is not eligible. A drain does not make it ineligible.
+        let cannot_serve =
+            |peer: &Peer| peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none());
+        if s.peers.get(name).is_some_and(cannot_serve) {
             return false;
         }
         let Some(probed) = self.view.probed.get(name) else { return true };
@@ -198,10 +205,12 @@ impl Relay {
             return Sockets::Ignore;
         }
         let are_useless = !s.has_address || self.has_haproxy_failed(s.now);
+        let has_owned_lately =
+            self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
         match self.connections(s.me) {
             _ if !are_useless => Sockets::Count,
             // Another program may have the VIP on another interface, as keepalived does during a migration.
-            _ if self.former_owners.get(s.me).is_none() => Sockets::Ignore,
+            _ if !has_owned_lately => Sockets::Ignore,
             Some(0) => Sockets::Ignore,
             Some(_) | None => Sockets::Close,
         }
@@ -209,9 +218,15 @@ impl Relay {
 
     /// Whether packets can be forwarded between this host and `name`'s.
     fn reaches(&self, peers: &BTreeMap<Name, Peer>, name: &Name) -> bool {
-        let report = peers.get(name).and_then(|peer| peer.relay.as_ref());
-        let takes_part = report.is_some_and(|report| report.forwards && report.problem.is_none());
-        takes_part && self.view.problem.is_none() && self.view.answers(name)
+        let Some(state) = self.view.state_of(name).filter(|_| self.view.problem.is_none()) else {
+            return false;
+        };
+        match peers.get(name) {
+            Some(Peer { relay: Some(report), .. }) => report.forwards && report.problem.is_none(),
+            Some(Peer { reachable: true, .. }) => false,
+            // Its vipd has been silent since this one started, so only its kernel can tell.
+            _ => !state.has_older_rules,
+        }
     }
 
     /// How many connections are open here; `None` if they were not counted since this member lost the VIP.

@@ -111,7 +111,7 @@ impl Engine {
             Target::Here | Target::Outside => false,
         };
         let is_partial = served > 0 || stranded.iter().any(is_forwarded);
-        // EC2 is probably down for everybody. A member that proves to reach it gets the VIP by the first rule.
+        // EC2 is probably down for everybody. A member that does reach it gets the VIP by `advantage_of`.
         if self.cut_off().is_some() || self.reach.is_uncertain() {
             stranded.retain(|stranded| !is_forwarded(stranded));
         }
@@ -141,7 +141,9 @@ impl Engine {
     /// that we have worse than we do.
     fn prospect(&self, name: &Name, peer: &Peer, outage: &Outage) -> Option<Prospect> {
         let service = self.peer_capability(peer).service;
-        if outage.is_partial && service > self.own_capability().service {
+        // If we can change no route, the stranded clients are worth the risk of a member whose health is unknown.
+        let tolerated = if self.cut_off().is_some() { Service::Unknown } else { Service::AllVips };
+        if outage.is_partial && service > self.own_capability().service.max(tolerated) {
             return None;
         }
         let would_answer = |stranded: &&Stranded| {

@@ -67,6 +67,7 @@ pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
     all.extend(ways(config, seen));
     all.push(interface(config, seen));
     all.extend(way_back(seen));
+    all.extend(forwarded_way_in(config, seen));
     all.push(clock(seen));
     all
 }
@@ -369,6 +370,21 @@ fn way_back(seen: &Seen) -> Option<Finding> {
             "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"
         ),
     ))
+}
+
+/// Forwarded packets arrive on the interface of the default route, unless `vip.interface` names another one.
+fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
+    let (name, _) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
+    let eni = seen.eni.as_ref().filter(|_| !config.relay_limit.is_zero())?;
+    [name, "lo"].contains(&config.vip.interface.as_str()).then(|| {
+        Finding::new(
+            Level::Warn,
+            "relay",
+            format!("forwarded packets arrive on {name}, but the routes lead to another interface ({eni})"),
+            "a firewall rule by interface or a strict rp_filter can drop them, and clients get no answer during a move",
+            format!("set vip.interface to the name of {eni} on this host, and restart vipd"),
+        )
+    })
 }
 
 /// EC2 refuses a request whose time is five minutes off.

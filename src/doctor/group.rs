@@ -50,8 +50,8 @@ fn relay(status: &proto::Status) -> Option<Finding> {
         check,
         format!("planned moves reset the open connections, to {}", lost.join("; to ")),
         "clients have to connect again after a switchover, and wait until EC2 has changed the routes",
-        "do what is named for each member, and open the peer port for UDP between the members; relay.limit_s = 0 in every file \
-         switches this off",
+        "do what is named for each member, and open the peer port for UDP between the members; an outbound firewall also has \
+         to allow the interface vipdPORT; relay.limit_s = 0 in every file switches this off",
     ))
 }
 

@@ -51,6 +51,18 @@ fn moves_keep_connections_of_a_listener_on_the_vip() {
 }
 
 #[test]
+fn a_listener_on_an_absent_vip_keeps_no_packet() {
+    isolated("forwarding::a_listener_on_an_absent_vip_keeps_no_packet", || {
+        let group = Group::on(Network::listening_on(&vips().map(|vip| vip.ip()), &["a", "b"]), false);
+        group.host("b").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
+        let held = group.connect("a");
+        group.move_to("a", &[]);
+        group.route_to("b");
+        group.answered(held, "a");
+    });
+}
+
+#[test]
 fn a_host_without_the_address_forwards_tcp_and_udp() {
     isolated("forwarding::a_host_without_the_address_forwards_tcp_and_udp", || {
         let group = Group::new();

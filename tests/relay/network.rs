@@ -115,7 +115,7 @@ impl Host {
 
     /// The relay of this cluster's vipd.
     pub fn relay_of(&self, cluster: &str, v6: bool) -> KernelRelay {
-        KernelRelay::new(cluster.parse().unwrap(), self.peer(v6), vips().to_vec())
+        KernelRelay::new(cluster.parse().unwrap(), self.peer(v6), vips().to_vec(), "lo".to_owned())
     }
 
     /// A connection to `ip` by a port of the kernel's choice, or by `port`.

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use vipd::decide::HostState;
-use vipd::net::relay::remove_all;
+use vipd::net::relay::{KernelRelay, remove_all};
 
-use crate::group::{Group, name};
-use crate::network::{eventually, isolated};
+use crate::group::{Group, name, prepare};
+use crate::network::{Network, eventually, isolated, vips};
 
 fn answering(group: &Group) -> BTreeSet<String> {
     let answers = group.probe("a").answers;
@@ -51,5 +51,22 @@ fn an_answer_says_whether_the_host_has_the_address_and_traffic() {
         assert_eq!(group.probe("b").traffic_age, None, "its packets have entered elsewhere");
         group.host("a").sh("ip addr del 192.168.77.10 dev lo; ip addr del fd00:77::10 dev lo");
         shows(false, false);
+    });
+}
+
+/// As while a VIP is added to one member's file after another.
+#[test]
+fn a_host_tells_of_its_own_vip_if_the_sender_has_another() {
+    isolated("probes::a_host_tells_of_its_own_vip_if_the_sender_has_another", || {
+        let mut group = Group::on(Network::new(&["a", "b"]), false);
+        group.relays.pop();
+        let [a, b] = &group.network.members[..] else { panic!("two members") };
+        let more = vec!["192.168.77.5/32".parse().unwrap(), vips()[0]];
+        let relay = KernelRelay::new(name("edge"), b.peer(false), more, "lo".to_owned());
+        prepare(b, &relay, &[a], false).unwrap();
+        group.relays.push(relay);
+        eventually("a has its address", || {
+            group.probe("b").answers[&name("a")].is_some_and(|(_, state)| state.has_address)
+        });
     });
 }

@@ -84,7 +84,7 @@ fn what_the_same_cluster_left_for_another_port_is_removed() {
         let [a, b] = &network.members[..] else { panic!("two members") };
         let at = |port: u16, cluster: &str| {
             let own = Peer { address: (a.address(false), port).into(), ..a.peer(false) };
-            KernelRelay::new(cluster.parse().unwrap(), own, vips().to_vec())
+            KernelRelay::new(cluster.parse().unwrap(), own, vips().to_vec(), "lo".to_owned())
         };
         for (port, cluster) in [(7410, "blue"), (7399, "edge"), (7400, "edge")] {
             prepare(a, &at(port, cluster), &[b]).unwrap();
@@ -150,7 +150,8 @@ fn refusal() -> RelayError {
         name: name.parse().unwrap(),
         address: format!("{ip}:{PEER_PORT}").parse().unwrap(),
     };
-    let relay = KernelRelay::new("edge".parse().unwrap(), peer("a", "127.0.0.1"), vips().to_vec());
+    let relay =
+        KernelRelay::new("edge".parse().unwrap(), peer("a", "127.0.0.1"), vips().to_vec(), "lo".to_owned());
     let error = runtime.block_on(relay.prepare([peer("b", "127.0.0.2")].into())).unwrap_err();
     let devices = std::fs::read_to_string("/proc/self/net/dev").unwrap();
     assert!(!devices.contains("vipd"), "{devices}");

@@ -39,8 +39,8 @@ pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> Started {
     let rest = Rest { kernel: Arc::default(), plan: planned.clone() };
     let own = config.own();
     let (name, listen, vips) = (own.name.clone(), config.peer_listen, config.vip.addresses.clone());
-    let cluster = config.cluster.clone();
-    let kernel = move |address| KernelRelay::new(cluster, Peer { name, address }, vips);
+    let (cluster, interface) = (config.cluster.clone(), config.vip.interface.clone());
+    let kernel = move |address| KernelRelay::new(cluster, Peer { name, address }, vips, interface);
     if own.witness || config.relay_limit.is_zero() {
         let _ = rest.kernel.set(kernel(listen));
         let old = rest.clone();

@@ -50,17 +50,17 @@ impl FormerOwners {
             let age =
                 Duration::from_millis(if is_earlier { now.wall.0.saturating_sub(moved.at.0) } else { 0 });
             let was_planned = moved.kind == Kind::Switchover;
-            let mut left = limit.saturating_sub(age);
+            let mut limit = limit;
             if mutant::on(Mutant::RelayLimit) {
-                left = Duration::from_secs(1_000_000);
+                limit = Duration::from_secs(1_000_000);
             } else if mutant::on(Mutant::LostOwnerServes) && !was_planned {
-                left = Duration::ZERO;
+                limit = Duration::ZERO;
             }
             let former = FormerOwner {
                 epoch: moved.epoch,
                 was_planned,
                 since: now.time.before(age),
-                until: now.time + left,
+                until: (now.time + limit).before(age),
             };
             self.members.insert(from.clone(), former);
         }

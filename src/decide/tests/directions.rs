@@ -217,3 +217,40 @@ fn an_owner_that_is_forwarded_to_gives_no_turn_while_ec2_does_not_answer() {
         assert_eq!(!w.transfers().is_empty(), hands_over);
     }
 }
+
+#[test]
+fn a_host_whose_vipd_has_never_reported_is_directed_if_its_kernel_answers() {
+    let mut w = failed_over();
+    w.peer("b", |p| p.reachable = false);
+    w.try_addresses();
+    w.finds(|_| {});
+    assert_eq!(
+        (w.directs(), w.holders().contains(&"b".to_owned())),
+        (vec!["b".to_owned(), "c".to_owned()], true)
+    );
+    let older = HostState { has_address: true, has_traffic: false, has_older_rules: true };
+    w.finds(|view| view.probed.get_mut(&name("b")).unwrap().state = Some(older));
+    assert_eq!(w.directs(), ["c"]);
+}
+
+/// One route has moved. The clients of the other wait for a member that reaches EC2.
+#[test]
+fn an_owner_without_ec2_gives_a_turn_to_a_member_of_unknown_health() {
+    let mut w = failed_over();
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| {
+        takes_part(p);
+        p.health = Health::Unknown("its socket cannot be read".into());
+    });
+    (w.hands.swap, w.hands.look) = (false, false);
+    w.try_addresses();
+    w.finds(silent("b", secs(3)));
+    let silence = CloudError::Timeout { action: "ReplaceRoute", ms: 1_000 };
+    let (swap, permit) = w.air.remove(0);
+    w.finish_one(swap, permit, done());
+    for _ in 0..20 {
+        w.finish(&Outcome::Unknown(silence.clone()));
+        w.looks_fail(secs(1), &silence);
+    }
+    assert_eq!(w.transfers().first(), Some(&C));
+}

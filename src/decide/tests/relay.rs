@@ -224,6 +224,15 @@ fn a_frozen_haproxys_connections_are_closed_while_routes_still_lead_here() {
 }
 
 #[test]
+fn a_member_that_has_owned_the_vip_long_ago_closes_no_connection() {
+    let mut w = World::former();
+    w.run(LIMIT);
+    assert_eq!(w.plan().sockets, Sockets::Close);
+    w.run(secs(120));
+    assert_eq!(w.plan().sockets, Sockets::Ignore);
+}
+
+#[test]
 fn a_member_that_has_never_owned_the_vip_closes_no_connection() {
     let mut w = World::with(|s| s.relay_limit = LIMIT);
     w.claimed_by("b", 1, &[]);

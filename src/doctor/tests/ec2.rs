@@ -159,13 +159,24 @@ fn the_interface_by_which_answers_leave_is_checked_too() {
     let by = |eni: &str, source_dest_check| {
         let eni = InstanceEni { eni: eni.parse().expect("an ENI"), mac: "02:0a".into(), source_dest_check };
         let seen = Seen { answers_by: Some(("ens5".into(), eni)), ..seen(two()) };
-        judge(&config(TWO), &seen)
+        let mut config = config(TWO);
+        config.vip.interface = "ens6".into();
+        judge(&config, &seen)
     };
     assert!(bad(&by("eni-0a", true)).is_empty(), "its own check is judged by the newest answer");
     assert!(bad(&by("eni-0b", false)).is_empty());
     let found = by("eni-0b", true);
     assert_eq!(one(&found).level, Level::Fail);
     assert!(one(&found).finding.contains("eni-0b is on, and this host answers by it (ens5)"), "{found:?}");
+}
+
+#[test]
+fn forwarded_packets_on_another_interface_than_the_routes_are_a_warning() {
+    let eni = InstanceEni { eni: "eni-0b".parse().unwrap(), mac: "02:0a".into(), source_dest_check: false };
+    let seen = Seen { answers_by: Some(("ens5".into(), eni)), ..seen(two()) };
+    let found = judge(&config(TWO), &seen);
+    assert!(one(&found).finding.starts_with("forwarded packets arrive on ens5"), "{found:?}");
+    assert!(bad(&judge(&config(&format!("{TWO}\n[relay]\nlimit_s = 0")), &seen)).is_empty());
 }
 
 #[test]

@@ -30,9 +30,9 @@ pub struct KernelRelay {
 }
 
 impl KernelRelay {
-    /// `own` is this member with its own peer address. The kernel is not touched yet.
-    pub fn new(cluster: Name, own: Peer, vips: Vec<Vip>) -> Self {
-        let upkeep = Arc::new(Upkeep::new(cluster, own.clone(), vips.clone()));
+    /// `own` is this member with its own peer address. `interface` carries the VIPs. The kernel is not touched yet.
+    pub fn new(cluster: Name, own: Peer, vips: Vec<Vip>, interface: String) -> Self {
+        let upkeep = Arc::new(Upkeep::new(cluster, own.clone(), vips.clone(), interface));
         Self { own, vips, upkeep, messenger: Arc::default() }
     }
 
@@ -68,7 +68,7 @@ impl Relay for KernelRelay {
         if let Some(other) = others.iter().find(|other| Family::of(other.address.ip()) != family) {
             return Err(RelayError::OtherFamily(other.name.clone()));
         }
-        // A former owner has to count its connections. Other errors than a missing module may pass.
+        // A former owner has to count its connections. Only a missing module rules that out for good.
         if self.messenger().is_none()
             && let Err(error @ RelayError::NoModule(_)) = self.count_connections().await
         {

@@ -1,7 +1,7 @@
 //! Messages from vipd to a member's kernel: probes and directions. The [`rules`](super::rules) process them, so they work
 //! while that member's vipd is dead or frozen.
 //!
-//! A message travels through the tunnel as a client's packet does, so it gets lost when that would. It is an empty UDP
+//! A message travels through the tunnel as a client's packet does, but ends before the host's firewall. It is an empty UDP
 //! datagram to a VIP. Its source port says what it means, and its source MAC address which member it is about.
 
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ pub(super) const LAST: u16 = 0x1;
 const PROBE_OF_0_2: u16 = 0x88b5;
 pub(super) const ANSWER_OF_0_2: u16 = 0x88b6;
 
-/// An answer then has a TTL that the rules let leave only by the tunnel.
+/// A probe comes back with one less. That is a leg's TTL, with which the rules let a packet leave only by the tunnel.
 const TTL: u8 = 201;
 
 /// The IP protocol number of UDP, and the length of its header.

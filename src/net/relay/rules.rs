@@ -44,6 +44,9 @@ const SETTLING_TIME: Duration = Duration::from_secs(1);
 /// The most connections in each of these two sets. They then take the kernel about 100 MB.
 const FLOWS_MAX: usize = 1 << 20;
 
+/// The size of the other sets. They have a few elements, but a deleted one counts until the kernel has collected it.
+const SMALL_SET_SIZE: usize = 4096;
+
 /// Before the host's `raw` rules (-300), which therefore cannot drop a message.
 const BEFORE_FIREWALL: i32 = -350;
 
@@ -74,6 +77,8 @@ pub(super) struct Rules {
     pub(super) others: BTreeSet<Peer>,
     /// The interfaces on which packets from the VPC arrive.
     pub(super) outside: Vec<String>,
+    /// The one of them on which forwarded packets are delivered.
+    pub(super) entry: Option<String>,
     /// The device's MAC address, which marks the packets that came through the tunnel.
     pub(super) mac: Mac,
     pub(super) segments: Segments,
@@ -166,8 +171,7 @@ impl<'a> Table<'a> {
             let ms = lifetime.as_millis();
             format!("set {name} {{ type {key}; flags dynamic, timeout; timeout {ms}ms; size {size}; }}\n")
         };
-        // An element that was deleted counts towards the size for up to a second.
-        let gate = |name: &str, lifetime| set(name, "ether_type", lifetime, 256);
+        let gate = |name: &str, lifetime| set(name, "ether_type", lifetime, SMALL_SET_SIZE);
         let flow = format!("{address} . inet_service . {address} . inet_service");
         let members = self.each_member(|name, _| {
             gate(&format!("new-{name}"), NEW_GATE_LIFETIME)
@@ -177,7 +181,7 @@ impl<'a> Table<'a> {
         [
             set("young", &flow, YOUNG_LIFETIME, FLOWS_MAX),
             set("foreign", &flow, FOREIGN_LIFETIME, FLOWS_MAX),
-            set(ANSWERS, &format!("{address} . inet_service"), ANSWER_LIFETIME, 256),
+            set(ANSWERS, &format!("{address} . inet_service"), ANSWER_LIFETIME, SMALL_SET_SIZE),
             gate(ENTERED, TRAFFIC_LIFETIME),
             gate("directed", OWNER_PRECEDENCE),
             gate("settling", SETTLING_TIME),
@@ -248,7 +252,8 @@ impl<'a> Table<'a> {
     fn sorting(&self, vips: &str) -> String {
         let Self { ip, ttl, too_big, outside, flow, .. } = self;
         let (mac, first, search) = (self.rules.mac, Leg::First as u8, Leg::Search as u8);
-        // If `socket` matches a SYN that leaves, it would match the rest of the connection too.
+        // A listener on the VIP, or an old socket with the same ports, matches the SYN that is passed on. It would also
+        // match the rest of that connection, so the connection is noted as foreign.
         let hand_over = self.each_member(|name, _| {
             format!(
                 "meta protocol @new-{name} delete @young {{ {flow} }} socket wildcard 0 update @foreign {{ {flow} }}\n"
@@ -270,8 +275,8 @@ impl<'a> Table<'a> {
                     "update @{ENTERED} {{ meta protocol }}\nmeta protocol != @active return\n{hand_over}goto to_owner\n"
                 ),
             ),
-            // A program on this host may have a connection to a former owner. If it uses the VIP as its own address, or
-            // is in a container, no other member could answer it.
+            // The last rule is for a local program that is connected to a former owner. It leaves out packets from the VIP
+            // itself, and no rule takes those from containers: another member could not answer either.
             chain(
                 "sort",
                 &format!(
@@ -290,12 +295,13 @@ impl<'a> Table<'a> {
                      goto later_holders\n"
                 ),
             ),
-            // `socket wildcard 0` also matches a listener that is bound to the VIP. The chain `response` corrects that.
+            // `socket wildcard 0` also matches a listener that is bound to the VIP. If the host has the address, that
+            // listener sends a reset, from which the chain `response` learns. If it does not, the packet has to travel on.
             chain(
                 "keep_own",
                 &format!(
                     "{flow} @foreign update @foreign {{ {flow} }} return\n\
-                     socket wildcard 0 accept\n\
+                     socket wildcard 0 fib daddr type local accept\n\
                      {flow} @young accept\n\
                      {translated}"
                 ),
@@ -335,9 +341,11 @@ impl<'a> Table<'a> {
         let Segments { v4, v6 } = self.rules.segments;
         let segment = if self.family == Family::V4 { v4 } else { v6 };
         let flow = format!("{ip} daddr . tcp dport . {ip} saddr . tcp sport");
-        // Clients have to leave room for the tunnel's headers. A reset proves that `keep_own` has kept a packet of
-        // another member, so the client's retransmission is passed on. Any other reset gets a window, by which
-        // `filters::guard_resets` knows that the rules have seen it.
+        // 1. A SYN-ACK tells the client to leave room for the tunnel's headers.
+        // 2. A reset of an unknown connection means that `keep_own` may have kept another member's packet. It is dropped,
+        //    and the client's retransmission is forwarded.
+        // 3. New rules drop every reset until their directions have arrived.
+        // 4. Any other reset is approved by a window of 1, and so passes `filters::guard_resets`.
         let response = format!(
             "{ip} saddr != {vips} accept\n\
              tcp flags & (syn | ack) == (syn | ack) tcp option maxseg size set {segment}\n\
@@ -387,8 +395,11 @@ impl<'a> Table<'a> {
         };
         let back: String =
             self.rules.others.iter().zip(device::gateways(self.port, self.family)).map(back).collect();
+        // While a VIP is being added or removed, the sender may ask for one that this member does not have.
+        let own_vip = self.rules.vips.iter().map(|vip| vip.ip()).find(|vip| Family::of(*vip) == self.family);
+        let own_vip = own_vip.map_or(String::new(), |vip| format!("{ip} daddr set {vip}"));
         let answer = format!(
-            "udp sport set {}\n\
+            "{own_vip} udp sport set {}\n\
              fib daddr type local udp sport set {}\n\
              meta protocol @{ENTERED} udp sport set {}\n\
              meta protocol @{ENTERED} fib daddr type local udp sport set {}\n\

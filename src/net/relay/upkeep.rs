@@ -25,6 +25,8 @@ pub(super) struct Upkeep {
     cluster: Name,
     own: Peer,
     vips: Vec<Vip>,
+    /// `vip.interface`. Forwarded packets arrive on it if it leads outside, and otherwise on that of the default route.
+    interface: String,
     state: Mutex<State>,
     /// The gates may have been lost or replaced.
     pub(super) reloaded: Notify,
@@ -48,8 +50,8 @@ struct Installed {
 }
 
 impl Upkeep {
-    pub(super) fn new(cluster: Name, own: Peer, vips: Vec<Vip>) -> Self {
-        Self { cluster, own, vips, state: Mutex::default(), reloaded: Notify::new() }
+    pub(super) fn new(cluster: Name, own: Peer, vips: Vec<Vip>, interface: String) -> Self {
+        Self { cluster, own, vips, interface, state: Mutex::default(), reloaded: Notify::new() }
     }
 
     /// Installs everything for these members, and keeps it installed.
@@ -86,11 +88,13 @@ impl Upkeep {
         let device = device::adopt_or_create(&self.cluster, &self.own).await?;
         let nat = conntrack::nat().await.map_err(RelayError::of_rules)?;
         let outside = outside().await?;
+        let entry = outside.iter().find(|name| **name == self.interface).or(outside.first()).cloned();
         let rules = Rules {
             own: self.own.clone(),
-            vips: self.usable_vips(outside.first()),
+            vips: self.usable_vips(entry.as_ref()),
             others: state.others.clone(),
             outside,
+            entry,
             mac: device.mac,
             segments: device::segments(&self.own, &state.others),
             has_nat: nat == Nat::InUse,
@@ -126,8 +130,10 @@ impl Upkeep {
         self.reloaded.notify_one();
         let listing = self.listing().await?;
         device.connect(&rules.others, &rules.vips.iter().map(|vip| Family::of(vip.ip())).collect()).await?;
-        if let Some(interface) = rules.outside.first() {
-            filters::deliver_on(interface, device).await?;
+        if let Some(entry) = &rules.entry {
+            filters::deliver_on(entry, device).await?;
+        }
+        for interface in BTreeSet::from_iter(rules.entry.iter().chain(rules.outside.first())) {
             // Forwarding works without it. The interface may have a queueing discipline that allows no such filter.
             if let Err(error) = filters::guard_resets(interface, device, &rules.vips).await {
                 debug!(%error, "a flush of the nftables ruleset may reset forwarded connections");
@@ -180,7 +186,7 @@ async fn own_tables(port: u16) -> Vec<Table> {
     tables.into_iter().filter(|table| rules::port(&table.name) == Some(port)).collect()
 }
 
-/// The interfaces on which clients' packets may arrive. The first is the one by which the responses leave.
+/// The interfaces on which clients' packets may arrive. The first is that of the default route.
 async fn outside() -> Result<Vec<String>, RelayError> {
     let mut found = outside_interfaces().await?;
     found.retain(|name| rules::quotable(name));

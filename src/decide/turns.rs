@@ -105,9 +105,7 @@ impl Engine {
         }
         let is_forwarded = |stranded: &Stranded| match &stranded.target {
             Target::Member(entry) => self.forwarding_target(entry).is_some(),
-            Target::EarlierOwner => {
-                self.ledger.last_routed().is_some_and(|entry| self.forwarding_target(entry).is_some())
-            }
+            Target::EarlierOwner => self.do_earlier_owners_forward(),
             Target::Here | Target::Outside => false,
         };
         let is_partial = served > 0 || stranded.iter().any(is_forwarded);
@@ -116,6 +114,14 @@ impl Engine {
             stranded.retain(|stranded| !is_forwarded(stranded));
         }
         Outage { stranded, is_partial }
+    }
+
+    /// An unread route leads to the last owner that had every route, or to any owner since. So all of them have to forward.
+    fn do_earlier_owners_forward(&self) -> bool {
+        let Some(last) = self.ledger.moves.iter().rposition(|moved| moved.in_sync) else { return false };
+        let owners = self.ledger.moves.iter().skip(last).map(|moved| &moved.to);
+        let mut others = owners.filter(|owner| **owner != self.settings.me).peekable();
+        others.peek().is_some() && others.all(|owner| self.forwarding_target(owner).is_some())
     }
 
     /// The member with the best prospect, and then with the fewest failed turns.

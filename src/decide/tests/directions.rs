@@ -254,3 +254,32 @@ fn an_owner_without_ec2_gives_a_turn_to_a_member_of_unknown_health() {
     }
     assert_eq!(w.transfers().first(), Some(&C));
 }
+
+/// b has had every route, and forwards. c may have moved some before its host was lost.
+#[test]
+fn an_owner_without_ec2_gives_a_turn_if_routes_may_lead_to_a_lost_host() {
+    let mut w = World::with(|s| s.relay_limit = LIMIT);
+    w.peer("b", |p| {
+        takes_part(p);
+        (p.has_addresses, p.applied) = (false, u64::MAX);
+        p.health = Health::Unknown("its socket cannot be read".into());
+    });
+    w.peer("c", |p| p.reachable = false);
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.claimed_by("c", 2, &[]);
+    w.moved(false);
+    w.follow(2, Some(C));
+    (w.hands.swap, w.hands.look) = (false, false);
+    w.lead(3);
+    w.acknowledge();
+    w.apply_all();
+    w.try_addresses();
+    w.finds(silent("c", secs(3)));
+    let silence = CloudError::Timeout { action: "ReplaceRoute", ms: 1_000 };
+    for _ in 0..20 {
+        w.finish(&Outcome::Unknown(silence.clone()));
+        w.looks_fail(secs(1), &silence);
+    }
+    assert_eq!(w.transfers().first(), Some(&B));
+}

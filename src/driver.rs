@@ -102,6 +102,8 @@ pub struct Driver<C, N> {
     /// The members that do not answer, by name.
     silent: BTreeMap<String, Lasting>,
     lease_low: LeaseLow,
+    /// The move onto this member whose phases are not in the metrics yet.
+    unmeasured: Option<crate::model::Epoch>,
 }
 
 enum Waiting {
@@ -204,6 +206,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             waits_for: None,
             without_majority: Lasting::default(),
             silent: BTreeMap::new(),
+            unmeasured: None,
             lease_low: LeaseLow::default(),
         }
     }
@@ -340,6 +343,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             config: &self.adapters.config.config,
             refused: self.adapters.config.refused.as_deref(),
             restart: &self.adapters.config.restart,
+            start_problem: self.adapters.config.start_problem.as_deref(),
             local_host: &self.adapters.local_host,
             engine: &self.engine,
             heard: &self.heard,

@@ -11,7 +11,7 @@ use prometheus::{
 /// The media type of [`Metrics::text`].
 pub const MEDIA_TYPE: &str = TEXT_FORMAT;
 
-/// What vipd calls, and the outcomes of which one alone raises an alert.
+/// What vipd calls, and the outcomes that raise an alert.
 const OPERATIONS: [&str; 5] = [
     "DescribeRouteTables",
     "DescribeNetworkInterfaces",
@@ -19,7 +19,7 @@ const OPERATIONS: [&str; 5] = [
     "CreateRoute",
     "ModifyNetworkInterfaceAttribute",
 ];
-const REFUSALS: [&str; 4] = ["unauthorized", "credentials", "clock", "not-found"];
+const REFUSALS: [&str; 5] = ["unauthorized", "credentials", "clock", "not-found", "throttled"];
 
 /// The phases of a move, in their order.
 const PHASES: [&str; 6] = ["detect", "elect", "claim", "address", "route", "verify"];
@@ -48,6 +48,7 @@ pub struct Metrics {
     pub is_witness: IntGauge,
     pub paused: IntGauge,
     pub config_refused: IntGauge,
+    pub cannot_restart: IntGauge,
     pub learner_for: IntGauge,
     pub repairs: IntCounter,
     pub address_repairs: IntCounter,
@@ -58,6 +59,8 @@ pub struct Metrics {
     disk_problem: IntGaugeVec,
     certificate: GaugeVec,
     certificate_lifetime: GaugeVec,
+    ca: GaugeVec,
+    ca_lifetime: GaugeVec,
     peer_lag: IntGaugeVec,
     relayed: IntGaugeVec,
     relay_left: IntGaugeVec,
@@ -94,6 +97,7 @@ impl Metrics {
         let gauges = |name: &str, help: &str, labels: &[&str]| {
             add(&r, IntGaugeVec::new(Opts::new(name, help), labels))
         };
+        let optional = |name: &str, help: &str| add(&r, GaugeVec::new(Opts::new(name, help), &[]));
         let counters = |name: &str, help: &str, labels: &[&str]| {
             add(&r, IntCounterVec::new(Opts::new(name, help), labels))
         };
@@ -147,6 +151,10 @@ impl Metrics {
                 "vipd_config_refused",
                 "1 where the file was refused when it was read again: the one before is in force",
             )?,
+            cannot_restart: gauge(
+                "vipd_cannot_restart",
+                "1 if vipd would not start with the configuration and the TLS files that are on the disk now",
+            )?,
             learner_for: gauge(
                 "vipd_learner_for_seconds",
                 "How long a member has been a learner that no change under way makes a voter; 0 where none is, and on all but the leader",
@@ -184,25 +192,21 @@ impl Metrics {
                 "1 for the worst problem of the data directory's disk: stalled, full or slow",
                 &["problem"],
             )?,
-            certificate: add(
-                &r,
-                GaugeVec::new(
-                    Opts::new(
-                        "vipd_certificate_expiry_seconds",
-                        "Until this member's certificate ends, less than 0 if it has expired; absent without TLS",
-                    ),
-                    &[],
-                ),
+            certificate: optional(
+                "vipd_certificate_expiry_seconds",
+                "Until this member's certificate ends, less than 0 if it has expired; absent without TLS",
             )?,
-            certificate_lifetime: add(
-                &r,
-                GaugeVec::new(
-                    Opts::new(
-                        "vipd_certificate_lifetime_seconds",
-                        "How long this member's certificate is valid in all; absent without TLS",
-                    ),
-                    &[],
-                ),
+            certificate_lifetime: optional(
+                "vipd_certificate_lifetime_seconds",
+                "How long this member's certificate is valid in all; absent without TLS",
+            )?,
+            ca: optional(
+                "vipd_ca_expiry_seconds",
+                "Until the CA of this member's certificate ends; absent without TLS",
+            )?,
+            ca_lifetime: optional(
+                "vipd_ca_lifetime_seconds",
+                "How long that CA is valid in all; absent without TLS",
             )?,
             peer_lag: gauges(
                 "vipd_peer_lag_entries",
@@ -303,6 +307,12 @@ impl Metrics {
     pub fn certificate(&self, whole: f64, left: f64) {
         self.certificate_lifetime.with_label_values::<&str>(&[]).set(whole);
         self.certificate.with_label_values::<&str>(&[]).set(left);
+    }
+
+    /// The same for the CA that has issued it.
+    pub fn ca(&self, whole: f64, left: f64) {
+        self.ca_lifetime.with_label_values::<&str>(&[]).set(whole);
+        self.ca.with_label_values::<&str>(&[]).set(left);
     }
 
     /// Whether this member serves. Before it belongs to a group these gauges are absent, so that no alert takes it for one

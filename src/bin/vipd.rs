@@ -1,5 +1,7 @@
 //! The daemon: `vipd --config FILE`.
 
+#[path = "vipd/files.rs"]
+mod files;
 #[path = "vipd/log.rs"]
 mod log;
 #[path = "vipd/relay.rs"]
@@ -376,6 +378,7 @@ async fn run(
         tokio::spawn(warm::keep(in_force_rx.clone(), Arc::clone(&cloud), stamp_rx));
     }
     let credentials = transport.credentials().cloned();
+    tokio::spawn(files::watch(path.clone(), credentials.clone(), in_force.clone()));
     let reloader =
         reload::Reloader { path, in_force, cloud: Arc::clone(&cloud), credentials: credentials.clone(), log };
     tokio::spawn(reloader.run(hangup, is_hung_up, service.clone()));

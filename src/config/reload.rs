@@ -12,11 +12,13 @@ pub struct InForce {
     pub refused: Option<String>,
     /// Keys whose new value takes effect only after a restart. `config` has the old value.
     pub restart: Vec<&'static str>,
+    /// Why vipd would not start with the files that are on the disk now.
+    pub start_problem: Option<String>,
 }
 
 impl InForce {
     pub fn new(config: Arc<Config>) -> Self {
-        Self { config, refused: None, restart: Vec::new() }
+        Self { config, refused: None, restart: Vec::new(), start_problem: None }
     }
 
     /// The newest file is refused, and everything stays.
@@ -27,7 +29,7 @@ impl InForce {
     /// Takes over what a running member can change, and lists the other keys that have changed.
     pub fn reload(&self, newer: Config) -> Self {
         let (config, restart) = merge(&self.config, newer);
-        Self { config: Arc::new(config), refused: None, restart }
+        Self { config: Arc::new(config), refused: None, restart, start_problem: self.start_problem.clone() }
     }
 }
 

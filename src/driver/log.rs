@@ -149,7 +149,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Notice::Contended { route, times } => {
                 tracing::error!(table = %route.table, vip = %route.vip, times, "the route was changed by someone else again and again within a minute: vipd now corrects it less often");
             }
-            Notice::MoveEnded { kind, phases } => self.move_ended(kind, phases),
+            Notice::MoveEnded { kind, .. } => self.move_ended(kind),
             Notice::AddressLost { vip } => {
                 self.adapters.metrics.address_repairs.inc();
                 tracing::warn!(%vip, "someone else took the address away: it is put back");
@@ -162,15 +162,27 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    fn move_ended(&self, kind: Kind, phases: Phases) {
-        if kind == Kind::Renewal {
-            return;
-        }
-        if let Some(last) = self.engine.ledger().last_move() {
+    fn move_ended(&mut self, kind: Kind) {
+        if let Some(last) = self.engine.ledger().last_move().filter(|_| kind != Kind::Renewal) {
             tracing::info!(kind = kind.label(), reason = %last.reason, "the move has ended");
             self.adapters.metrics.moved(kind.label(), cause::label(last));
+            self.unmeasured = Some(last.epoch);
         }
-        let Phases { detect, elect, claim, address, route, verify } = phases;
+        self.measure_move();
+    }
+
+    /// A move counts as ended after some seconds, whatever EC2 does. Its phases go on until the routes are right, or until
+    /// the next move.
+    pub(super) fn measure_move(&mut self) {
+        let mut moves = self.engine.ledger().moves.iter().rev().enumerate();
+        let Some((later_moves, moved)) = moves.find(|(_, moved)| Some(moved.epoch) == self.unmeasured) else {
+            return;
+        };
+        if !moved.in_sync && later_moves == 0 {
+            return;
+        }
+        self.unmeasured = None;
+        let Phases { detect, elect, claim, address, route, verify } = moved.phases;
         let named = [
             ("detect", detect),
             ("elect", elect),

@@ -10,6 +10,7 @@ use crate::net::Interface;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::clients::Clients;
 use crate::rpc::status::relay::{forwarding, has_relay, targets};
+use crate::tls::Lifetime;
 use crate::vpc::Cloud;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -38,6 +39,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         m.is_witness.set(i64::from(self.adapters.config.config.is_witness()));
         m.paused.set(i64::from(d.ledger().paused.is_some()));
         m.config_refused.set(i64::from(self.adapters.config.refused.is_some()));
+        m.cannot_restart.set(i64::from(self.adapters.config.start_problem.is_some()));
         let left = d.open_permit().map_or(Duration::ZERO, |p| p.deadline().since(clock::now()));
         m.lease_remaining.set(left.as_secs_f64());
         m.lease_lowest.set(self.lease_low.lowest().unwrap_or_default().as_secs_f64());
@@ -53,15 +55,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
         self.status_published = now;
         self.log_waiting_move(now);
-        if let Some(credentials) = &self.adapters.credentials {
-            let lifetime = credentials.lifetime();
-            let (whole, left) = (lifetime.seconds(), lifetime.seconds_left(clock::wall()));
-            #[allow(
-                clippy::cast_precision_loss,
-                reason = "a certificate is valid for less than 2^52 seconds"
-            )]
-            self.adapters.metrics.certificate(whole as f64, left as f64);
-        }
+        self.measure_move();
+        self.publish_certificates();
         let status = self.view().status();
         self.log_silence(&status.members);
         // No scrape can come in between: the same thread serves /metrics, and nothing is awaited here.
@@ -93,6 +88,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             for route in &vip.routes {
                 self.adapters.metrics.route_in_sync(&vip.address, &route.route_table, route.in_sync);
             }
+        }
+    }
+
+    #[allow(clippy::cast_precision_loss, reason = "a certificate is valid for less than 2^52 seconds")]
+    fn publish_certificates(&self) {
+        let Some(credentials) = &self.adapters.credentials else { return };
+        let seconds = |of: Lifetime| (of.seconds() as f64, of.seconds_left(clock::wall()) as f64);
+        let (whole, left) = seconds(credentials.lifetime());
+        self.adapters.metrics.certificate(whole, left);
+        if let Some((whole, left)) = credentials.ca_lifetime().map(seconds) {
+            self.adapters.metrics.ca(whole, left);
         }
     }
 

@@ -43,6 +43,8 @@ pub struct View<'a> {
     pub refused: Option<&'a str>,
     /// Keys of the newest file that take effect only after a restart.
     pub restart: &'a [&'static str],
+    /// Why vipd would not start again.
+    pub start_problem: Option<&'a str>,
     pub local_host: &'a LocalHost,
     pub engine: &'a Engine,
     pub heard: &'a Heard,
@@ -359,7 +361,8 @@ impl View<'_> {
 
     /// Why the next host must wait before it is replaced or upgraded; `None` once this member is in service.
     pub fn not_in_service(&self) -> Option<String> {
-        self.engine.not_in_service(self.has_quorum(), self.quarantined)
+        let cannot_start = || Some(format!("it would not start again: {}", self.start_problem?));
+        self.engine.not_in_service(self.has_quorum(), self.quarantined).or_else(cannot_start)
     }
 
     fn is_drained(&self, name: &Name) -> bool {

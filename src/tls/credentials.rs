@@ -18,8 +18,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::error::{ConnectError, LoadError};
+use super::expiry::Lifetime;
 use super::identity::{Identity, Port, Principal, Role};
-use super::material::{Files, Material};
+use super::material::{Files, Material, Version};
 use super::verify::{Clients, ExpectedPeer, Server, provider};
 use super::wire::Wire;
 use crate::clock;
@@ -59,6 +60,8 @@ enum Wanted {
 
 #[derive(Debug)]
 struct Ready {
+    /// The files' version before they were read.
+    version: Version,
     material: Material,
     peer: Arc<ServerConfig>,
     operators: Arc<ServerConfig>,
@@ -88,6 +91,11 @@ impl Credentials {
         Ok(())
     }
 
+    /// Whether a file has changed since it was read.
+    pub fn are_outdated(&self) -> bool {
+        self.files.version() != self.ready().version
+    }
+
     fn ready(&self) -> Arc<Ready> {
         Arc::clone(&self.ready.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -101,6 +109,10 @@ impl Credentials {
     pub fn validity(&self) -> (WallMs, WallMs) {
         let ready = self.ready();
         (ready.material.from, ready.material.until)
+    }
+
+    pub fn ca_lifetime(&self) -> Option<Lifetime> {
+        self.ready().material.ca
     }
 
     /// When the first of the revocation lists should be replaced. `None` if no list says so.
@@ -165,6 +177,7 @@ impl Credentials {
 
 impl Ready {
     fn read(files: &Files, wanted: &Wanted) -> Result<Self, LoadError> {
+        let version = files.version();
         let material = Material::read(files, clock::wall())?;
         let found = &material.identity;
         let other =
@@ -182,7 +195,7 @@ impl Ready {
             Wanted::Person => {}
         }
         let (peer, operators) = (server(&material, Port::Peer)?, server(&material, Port::Operators)?);
-        Ok(Self { peer, operators, material })
+        Ok(Self { version, peer, operators, material })
     }
 }
 

@@ -113,6 +113,7 @@ pub(super) fn span(d: Duration) -> String {
     match d.as_secs() {
         s if s >= 2 * 86_400 => format!("{} days", s / 86_400),
         s if s >= 2 * 3600 => format!("{} hours", s / 3600),
+        60..120 => "1 minute".to_owned(),
         s => format!("{} minutes", s / 60),
     }
 }

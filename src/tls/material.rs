@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use x509_parser::prelude::FromDer as _;
 
 use super::chain::{Flaw, flaw, own_key_flaw};
 use super::error::{LoadError, Refusal, refusal};
+use super::expiry::Lifetime;
 use super::identity::{Identity, IdentityError};
 use super::pem::{self, PemError, Wanted};
 use super::shown::next_list;
@@ -35,6 +36,10 @@ pub struct Files {
     pub crl: Option<PathBuf>,
 }
 
+/// Inode, length and time of the last change, for each file that exists.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Version(Vec<Option<(u64, u64, i64, i64)>>);
+
 impl Files {
     /// `None` if the configuration says `insecure`.
     pub fn of(tls: &Tls) -> Option<Self> {
@@ -45,6 +50,15 @@ impl Files {
             crl: tls.crl.clone(),
         })
     }
+
+    /// A value that changes when one of the files is written or replaced.
+    pub(super) fn version(&self) -> Version {
+        let of_file = |path: &PathBuf| {
+            let file = std::fs::metadata(path).ok()?;
+            Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+        };
+        Version([&self.ca, &self.cert, &self.key].into_iter().chain(&self.crl).map(of_file).collect())
+    }
 }
 
 /// A certificate, its key and its CA, which fit together.
@@ -54,6 +68,8 @@ pub struct Material {
     /// All certificates of the chain are valid from this time until `until`.
     pub from: WallMs,
     pub until: WallMs,
+    /// The lifetime of the CA in `tls.ca` that has issued the chain.
+    pub ca: Option<Lifetime>,
     /// When the first of the revocation lists should be replaced.
     pub next_list: Option<WallMs>,
     pub(super) issued: Issued,
@@ -96,7 +112,8 @@ impl Material {
         issued
             .check(identity.role, &key.cert, at)
             .map_err(|error| unfit(files, &error, flaw(identity.role, &key.cert, &cas)))?;
-        Ok(Self { identity, from, until, next_list, issued, key: Arc::new(key) })
+        let ca = issuer_lifetime(&key.cert, &cas);
+        Ok(Self { identity, from, until, ca, next_list, issued, key: Arc::new(key) })
     }
 }
 
@@ -238,6 +255,20 @@ fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityEr
         until = until.min(wall(certificate.validity().not_after.timestamp()));
     }
     Ok((from, until))
+}
+
+/// A CA that was renewed may be there twice. Then the later end counts.
+fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<Lifetime> {
+    let issuers: Vec<Vec<u8>> = chain
+        .iter()
+        .filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1.issuer().as_raw().to_vec()))
+        .collect();
+    let is_issuer = |der: &&CertificateDer<'_>| {
+        X509Certificate::from_der(der)
+            .is_ok_and(|(_, ca)| issuers.iter().any(|name| name == ca.subject().as_raw()))
+    };
+    let lifetimes = cas.iter().filter(is_issuer).filter_map(|ca| validity(std::slice::from_ref(ca)).ok());
+    lifetimes.map(|(from, until)| Lifetime { from, until }).max_by_key(|lifetime| lifetime.until)
 }
 
 pub(super) fn wall(unix_s: i64) -> WallMs {

@@ -64,14 +64,14 @@ fn fault_64_operators_move_viewers_look_and_members_do_neither() {
     // How long the certificates last, by status and by metrics.
     let (_, status) = ask(&lab, "pki/operator-lab", &["status"]);
     for member in status["members"].as_array().unwrap() {
-        assert_eq!(member["certificate_days"], 89, "{member}");
+        assert_eq!(member["certificate_days"], 3649, "{member}");
     }
     for member in MEMBERS {
         until("the metric", BOUND, || {
             let (_, metrics) = lab.get(member, "127.0.0.1:9407", "/metrics")?;
             let value = metrics.lines().find_map(|l| l.strip_prefix("vipd_certificate_expiry_seconds "));
             let seconds: f64 = value.ok_or("it is missing")?.parse().map_err(|e| format!("{e}"))?;
-            holds((89.0 * 86_400.0..90.0 * 86_400.0).contains(&seconds), || format!("{seconds}"))
+            holds((3649.0 * 86_400.0..3650.0 * 86_400.0).contains(&seconds), || format!("{seconds}"))
         });
     }
 }
@@ -135,7 +135,6 @@ fn fault_64_who_is_revoked_is_refused_after_a_reload() {
         .output()
         .unwrap();
     assert!(revoked.status.success(), "{}", text(&revoked.stderr));
-    assert_eq!(ask(&lab, "pki/viewer-lab", &["status"]).0, 0, "the list is read by a reload");
     for member in MEMBERS {
         lab.reload(member);
         let (code, error) = ask_at(&lab, member, "pki/viewer-lab", &["status"]);
@@ -144,4 +143,31 @@ fn fault_64_who_is_revoked_is_refused_after_a_reload() {
         assert_eq!(ask_at(&lab, member, "pki/operator-lab", &["status"]).0, 0, "{member}: others are let in");
     }
     assert_eq!(lab.steady(), owner);
+}
+
+#[test]
+fn replaced_files_are_taken_without_a_reload_and_a_member_that_could_not_start_is_not_in_service() {
+    let lab = Lab::up("replace");
+    let owner = lab.steady();
+    let (member, dir, new) = (others(&owner)[0], lab.dir.join(others(&owner)[0]), lab.dir.join("new"));
+    let mut issue = std::process::Command::new(env!("CARGO_BIN_EXE_vipctl"));
+    issue.args(["certs", "issue", "member", member, "--days", "8", "--dir"]).arg(lab.dir.join("pki"));
+    assert!(issue.arg("--out").arg(&new).output().unwrap().status.success());
+    let put = |file: String| std::fs::copy(new.join(&file), dir.join(&file)).unwrap();
+    let gate = |wanted: i32, words: &str| {
+        until(words, BOUND * 2, || {
+            let (code, page) = lab.vipctl_json(&owner, &["in-service", "--all"]);
+            holds(code == wanted && page.to_string().contains(words), || page.to_string())
+        });
+    };
+    put(format!("{member}.pem"));
+    gate(4, &format!("{member}: it would not start again"));
+    lab.gauge_is(member, "vipd_cannot_restart", Some("1"));
+    assert_eq!(lab.vipctl_json(member, &["in-service", "--votes"]).0, 0);
+    put(format!("{member}.key"));
+    gate(0, "in_service");
+    lab.says(&owner, "the new certificate", |status| status.member(member).certificate_days == Some(7));
+
+    std::fs::write(dir.join("vipd.toml"), "cluster = ").unwrap();
+    gate(4, "vipd.toml");
 }

@@ -38,7 +38,7 @@ async fn a_ca_and_certificates_that_vipd_takes() {
 
     let issued = made(dir, &["issue", "member", "az-a"]).await;
     assert_eq!(issued["identity"], "spiffe://edge/member/az-a", "{issued}");
-    assert_eq!((&issued["role"], &issued["days"]), (&"member".into(), &89.into()), "{issued}");
+    assert_eq!((&issued["role"], &issued["days"]), (&"member".into(), &3649.into()), "{issued}");
     assert_eq!((mode(&dir.join("az-a.key")), mode(&dir.join("az-a.pem"))), (0o600, 0o644));
     let (edge, az_a) = ("edge".parse().unwrap(), "az-a".parse().unwrap());
     assert!(Credentials::of_member(files(dir, "az-a"), &edge, &az_a).is_ok());
@@ -48,6 +48,7 @@ async fn a_ca_and_certificates_that_vipd_takes() {
         let person = Credentials::of_person(files(dir, &format!("{role}-alice"))).unwrap();
         assert_eq!(person.identity().to_string(), format!("spiffe://edge/{role}/alice"));
     }
+    assert_eq!(made(dir, &["issue", "operator", "bob"]).await["days"], 89);
     // No longer than the CA.
     let issued = made(dir, &["issue", "member", "az-b", "--days", "3650"]).await;
     assert_eq!(issued["days"], 3649, "{issued}");
@@ -62,12 +63,12 @@ async fn a_ca_and_certificates_that_vipd_takes() {
     );
     assert_eq!(
         (&all[1]["name"], &all[1]["role"], &all[1]["days"]),
-        (&"az-a".into(), &"member".into(), &89.into())
+        (&"az-a".into(), &"member".into(), &3649.into())
     );
     assert!(all[2]["issuer"].as_str().unwrap().starts_with("CN=vipd CA of edge (20"), "{all}");
     let output = vipctl(&[], &[&["certs", "show"], show.as_slice()].concat()).await;
     let words = text(&output.stdout);
-    for expected in ["the CA of edge", "spiffe://edge/member/az-a", "spiffe://edge/operator/alice", "89"] {
+    for expected in ["the CA of edge", "spiffe://edge/member/az-a", "spiffe://edge/operator/alice", "3649"] {
         assert!(words.contains(expected), "{expected} in {words}");
     }
 }

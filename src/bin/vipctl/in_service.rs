@@ -13,7 +13,7 @@ use crate::error::{Error, Kind};
 use crate::render::{self, clean};
 use crate::{Output, duration};
 
-/// Succeed once the asked member votes, has caught up and can serve the VIP
+/// Succeed once the asked member votes, has caught up, can serve the VIP and could start again
 ///
 /// Run it on a host that was replaced or upgraded, before the next host goes: until then the group may not lose another
 /// member. Otherwise it says what is lacking and exits 4. /in-service on the metrics port answers the same.
@@ -27,6 +27,9 @@ pub struct Arguments {
     /// Every member of the group
     #[arg(long)]
     all: bool,
+    /// Ask only whether the member votes, even if it cannot serve
+    #[arg(long)]
+    votes: bool,
     /// How long to wait for it, also for vipd to start: 500ms, 30s, 5m
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     wait: Option<Duration>,
@@ -42,7 +45,7 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
     let until = Instant::now() + arguments.wait.unwrap_or_default();
     let in_service = loop {
-        match ask(client, arguments.all).await {
+        match ask(client, arguments).await {
             Ok(names) => break names,
             Err(error) if Instant::now() + ASK_EVERY > until => return Err(error),
             Err(_) => sleep(ASK_EVERY).await,
@@ -56,12 +59,14 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
 }
 
 /// The names of those that were asked about, if all of them are in service.
-async fn ask(client: &Client, all: bool) -> Result<Vec<String>, Error> {
+async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Error> {
+    let all = arguments.all;
     let deadline = client.deadline();
     let mut session = client.connect_to_first(deadline).await?;
     let status = if all { session.status(deadline).await? } else { own_view(&mut session, deadline).await? };
     let asked = |m: &&Member| all || m.name == status.seen_by;
     let members: Vec<&Member> = status.members.iter().filter(asked).collect();
+    let lacks = |member| if arguments.votes { lacks_a_vote(member, &status) } else { lacks(member) };
     let lacking: Vec<String> =
         members.iter().filter_map(|m| Some(format!("{}: {}", m.name, lacks(m)?))).collect();
     if members.is_empty() || !lacking.is_empty() {
@@ -93,6 +98,11 @@ fn lacks(member: &Member) -> Option<String> {
         Some(why) => Some(why.clone()).filter(|why| !why.is_empty()),
         None => lacks_by_its_report(member),
     }
+}
+
+fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
+    let votes = member.reachable && member.voter && !member.quarantined && status.state != "no-quorum";
+    (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
 }
 
 /// Of a member whose vipd is older than this question.

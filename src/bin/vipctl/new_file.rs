@@ -1,8 +1,8 @@
-//! Writes files that are not there yet. Nothing is ever written over.
+//! Writes files whole or not at all.
 
-use std::fs::OpenOptions;
+use std::fs::{OpenOptions, Permissions};
 use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use crate::error::{Error, Kind};
@@ -13,7 +13,7 @@ pub fn exists(path: &Path) -> Error {
     Error::new(Kind::Refused, cause, "move it away, or name another place")
 }
 
-/// Writes a new file, whole or not at all.
+/// Writes a file that is not there yet.
 pub fn create(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
     let failed = |error: std::io::Error| match error.kind() {
         ErrorKind::AlreadyExists => exists(path),
@@ -26,5 +26,22 @@ pub fn create(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|error| {
         let _ = std::fs::remove_file(path);
         failed(error)
+    })
+}
+
+/// Writes a file in the place of an old one, if there is one. If that fails, the old one stays whole.
+pub fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Result<(), Error> {
+    let write = || {
+        let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+        std::os::unix::fs::fchown(file.as_file(), None, group)?;
+        file.as_file().set_permissions(Permissions::from_mode(mode))?;
+        file.write_all(bytes)?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        std::io::Result::Ok(())
+    };
+    write().map_err(|error| {
+        let cause = format!("{} cannot be written: {error}", path.display());
+        Error::new(Kind::Failed, cause, "make room on its disk, and the folder yours to write")
     })
 }

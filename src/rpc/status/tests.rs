@@ -161,6 +161,7 @@ impl Scene {
         View {
             config: &self.config,
             refused: None,
+            start_problem: None,
             restart: &[],
             local_host: &self.local_host,
             engine: &self.engine,

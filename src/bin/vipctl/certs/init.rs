@@ -1,6 +1,6 @@
 //! `vipctl certs init`
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
@@ -13,6 +13,8 @@ use crate::Output;
 use crate::error::Error;
 use crate::render;
 
+pub const CA_DAYS: u32 = 3650;
+
 /// Make a CA for one cluster: ca.pem for every member and operator, and ca.key, which no member may have
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl certs init --cluster edge --dir pki")]
@@ -24,7 +26,7 @@ pub struct Arguments {
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// How many days the CA is valid
-    #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    #[arg(long, default_value_t = CA_DAYS, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
 }
 
@@ -37,7 +39,8 @@ struct Made {
     days: i64,
 }
 
-pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+/// Writes a new CA into `dir`, and returns when it ends.
+pub fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     // Two CAs of one cluster are in use together while certificates are exchanged, and a revocation list names its CA
@@ -45,19 +48,25 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let key = KeyPair::generate().map_err(|e| failed(&e))?;
     let today: String = vipd::clock::wall().rfc3339().chars().take(10).collect();
     let mark: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();
-    let name = format!("vipd CA of {} ({today}, {mark})", arguments.cluster);
+    let name = format!("vipd CA of {} ({today}, {mark})", cluster);
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     // `issue` reads the cluster from this URI. SPIFFE uses the same form for a signing certificate.
-    let uri = format!("spiffe://{}", arguments.cluster);
+    let uri = format!("spiffe://{}", cluster);
     params.subject_alt_names = vec![SanType::URI(uri.as_str().try_into().map_err(|e| failed(&e))?)];
-    let until = valid_for(&mut params, arguments.days, WallMs(u64::MAX));
+    let until = valid_for(&mut params, days, WallMs(u64::MAX));
     let certificate = params.self_signed(&key).map_err(|e| failed(&e))?;
 
-    make_dir(&arguments.dir)?;
-    let (ca, ca_key) = (arguments.dir.join(CA_CERT), arguments.dir.join(CA_KEY));
+    make_dir(dir)?;
+    let (ca, ca_key) = (dir.join(CA_CERT), dir.join(CA_KEY));
     write_pair((&ca_key, &key.serialize_pem()), (&ca, &certificate.pem()))?;
+    Ok(until)
+}
+
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+    let until = create(&arguments.dir, &arguments.cluster, arguments.days)?;
+    let (ca, ca_key) = (arguments.dir.join(CA_CERT), arguments.dir.join(CA_KEY));
     let made = Made {
         cluster: arguments.cluster.to_string(),
         expires: until.rfc3339(),

@@ -14,11 +14,14 @@ use crate::Output;
 use crate::error::{Error, Kind};
 use crate::render;
 
+/// The default lifetime of a person's certificate. Its end costs no failover, and people leave.
+const PERSON_DAYS: u32 = 90;
+
 /// Issue a certificate and its key
 ///
 /// The files are NAME.pem and NAME.key for a member, and operator-NAME.pem and operator-NAME.key for an operator. A
-/// viewer's are named likewise. To renew a certificate, issue it again into another folder (--out), put both files in
-/// the place of the old ones, and reload vipd.
+/// viewer's are named likewise. To renew a certificate, issue it again into another folder (--out), and put both files
+/// in the place of the old ones. vipd notices that within five seconds.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -38,9 +41,9 @@ pub struct Arguments {
     /// The folder for the two files; without it, that of --dir
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// How many days the certificate is valid, at most as long as the CA
-    #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u32).range(1..=3650))]
-    days: u32,
+    /// How many days the certificate is valid, at most as long as the CA [default: a member's as long as the CA, others 90]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: Option<u32>,
     /// The cluster, if ca.pem does not name it (certs init writes it there)
     #[arg(long, value_name = "NAME", value_parser = name)]
     cluster: Option<Name>,
@@ -83,22 +86,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let ca = Ca::read(&arguments.dir)?;
     let cluster = ca.cluster_of(&arguments.dir, arguments.cluster.as_ref())?;
     let identity = Identity { cluster, role, name: arguments.name.clone() };
-    let mut params = CertificateParams::default();
-    params.distinguished_name.remove(DnType::CommonName);
-    params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.label(), identity.name));
-    params.subject_alt_names =
-        vec![SanType::URI(identity.to_string().as_str().try_into().map_err(|e| failed(&e))?)];
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    // An operator's certificate is not for servers. Otherwise its holder could pass for a member towards other
-    // operators.
-    params.extended_key_usages = match role {
-        Role::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-        Role::Operator | Role::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],
-    };
-    params.use_authority_key_identifier_extension = true;
-    let until = valid_for(&mut params, arguments.days, ca.until);
-    let key = KeyPair::generate().map_err(|e| failed(&e))?;
-    let certificate = params.signed_by(&key, &ca.issuer).map_err(|e| failed(&e))?;
+    let pair = ca.issue(&identity, arguments.days)?;
 
     let stem = match role {
         Role::Member => identity.name.to_string(),
@@ -107,7 +95,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let out = arguments.out.as_ref().unwrap_or(&arguments.dir);
     make_dir(out)?;
     let (cert, key_file) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
-    write_pair((&key_file, &key.serialize_pem()), (&cert, &certificate.pem()))?;
+    write_pair((&key_file, &pair.key), (&cert, &pair.cert))?;
     let issued = Issued {
         identity: identity.to_string(),
         role: role.label(),
@@ -116,8 +104,8 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         cert,
         key: key_file,
         ca: arguments.dir.join(CA_CERT),
-        expires: until.rfc3339(),
-        days: days_left(until),
+        expires: pair.until.rfc3339(),
+        days: days_left(pair.until),
     };
     match output {
         Output::Json => render::print(&render::json(&issued)?)?,
@@ -139,7 +127,14 @@ pub struct Ca {
     pub cluster: Option<Name>,
     pub subject: String,
     pub issuer: Issuer<'static, KeyPair>,
-    until: WallMs,
+    pub until: WallMs,
+}
+
+/// A certificate and its key, in PEM.
+pub struct Pair {
+    pub cert: String,
+    pub key: String,
+    pub until: WallMs,
 }
 
 impl Ca {
@@ -177,8 +172,30 @@ impl Ca {
         Ok(Self { cluster, subject: described.subject.clone(), issuer, until: described.until })
     }
 
+    pub fn issue(&self, identity: &Identity, days: Option<u32>) -> Result<Pair, Error> {
+        let role = identity.role;
+        let days = days.unwrap_or(if role == Role::Member { u32::MAX } else { PERSON_DAYS });
+        let mut params = CertificateParams::default();
+        params.distinguished_name.remove(DnType::CommonName);
+        params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.label(), identity.name));
+        params.subject_alt_names =
+            vec![SanType::URI(identity.to_string().as_str().try_into().map_err(|e| failed(&e))?)];
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // An operator's certificate is not for servers. Otherwise its holder could pass for a member towards other
+        // operators.
+        params.extended_key_usages = match role {
+            Role::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+            Role::Operator | Role::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        };
+        params.use_authority_key_identifier_extension = true;
+        let until = valid_for(&mut params, days, self.until);
+        let key = KeyPair::generate().map_err(|e| failed(&e))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(|e| failed(&e))?;
+        Ok(Pair { cert: certificate.pem(), key: key.serialize_pem(), until })
+    }
+
     /// The cluster that certificates are issued for.
-    fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+    pub fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
         let file = dir.join(CA_CERT);
         match (&self.cluster, asked) {
             (Some(named), Some(asked)) if named != asked => {

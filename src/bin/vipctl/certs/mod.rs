@@ -1,9 +1,9 @@
 //! `vipctl certs`: a CA and certificates for groups without a PKI. These verbs ask no member.
 
-mod files;
-mod init;
-mod issue;
-mod revoke;
+pub mod files;
+pub mod init;
+pub mod issue;
+pub mod revoke;
 mod show;
 
 use std::process::ExitCode;

@@ -1,8 +1,6 @@
 //! `vipctl certs revoke`
 
-use std::fs::OpenOptions;
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -16,7 +14,7 @@ use super::files::{CRL, DAY_MS, failed, moment};
 use super::issue::Ca;
 use crate::Output;
 use crate::error::{Error, Kind};
-use crate::render;
+use crate::{new_file, render};
 
 /// When a list says that it should be replaced. vipd still uses an older one.
 const NEXT_DAYS: u64 = 365;
@@ -76,25 +74,14 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         }
     }
     let certificates = all.len();
-    let list = CertificateRevocationListParams {
-        this_update: moment(now),
-        next_update: moment(WallMs(now.0.saturating_add(NEXT_DAYS * DAY_MS))),
-        // The number must only grow (RFC 5280, section 5.2.3).
-        crl_number: SerialNumber::from(now.0),
-        issuing_distribution_point: None,
-        revoked_certs: all.into_iter().map(entry).collect(),
-        key_identifier_method: KeyIdMethod::Sha256,
-    };
-    let list = list.signed_by(&ca.issuer).and_then(|list| list.pem()).map_err(|e| failed(&e))?;
-    replace(&path, &list)?;
+    write_list(&ca, &path, all, WallMs(now.0.saturating_add(NEXT_DAYS * DAY_MS)))?;
     let list = List { crl: path, cluster: ca.cluster.map(|c| c.to_string()), revoked: named, certificates };
     match output {
         Output::Json => render::print(&render::json(&list)?)?,
         Output::Table => {
             let file = list.crl.display();
             let taken = list.revoked.iter().map(|who| format!("{file}  takes back {who}\n"));
-            let all =
-                format!("{file}  {} in all: to tls.crl of every member, and reload\n", list.certificates);
+            let all = format!("{file}  {} in all: copy it to tls.crl of every member\n", list.certificates);
             render::print(&taken.chain([all]).collect::<String>())?;
         }
     }
@@ -122,21 +109,18 @@ fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
     }
 }
 
-/// Puts the new list in the place of the old one. If that fails, the old list stays whole.
-fn replace(path: &Path, text: &str) -> Result<(), Error> {
-    let beside = path.with_extension("pem.new");
-    let write = || {
-        match std::fs::remove_file(&beside) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            Ok(()) | Err(_) => {}
-        }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o644).open(&beside)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&beside, path)
+/// Signs a list that should be replaced at `until`, and puts it in the place of the old one.
+pub fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>, until: WallMs) -> Result<(), Error> {
+    let now = vipd::clock::wall();
+    let list = CertificateRevocationListParams {
+        this_update: moment(now),
+        next_update: moment(until),
+        // The number must only grow (RFC 5280, section 5.2.3).
+        crl_number: SerialNumber::from(now.0),
+        issuing_distribution_point: None,
+        revoked_certs: all.into_iter().map(entry).collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
     };
-    write().map_err(|error| {
-        let cause = format!("{} cannot be written: {error}", path.display());
-        Error::new(Kind::Failed, cause, "make room on its disk, and the folder yours to write")
-    })
+    let list = list.signed_by(&ca.issuer).and_then(|list| list.pem()).map_err(|e| failed(&e))?;
+    new_file::replace(path, list.as_bytes(), 0o644, None)
 }

@@ -1,0 +1,56 @@
+//! Watches the files that vipd starts with.
+//!
+//! A PKI that renews certificates sends no signal, so changed TLS files are taken at once. A changed `vipd.toml` still
+//! waits for a reload. But if the next start would fail, operators have to know before they restart the member.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use vipd::config::{Config, InForce};
+use vipd::tls::Credentials;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The most characters of a problem. It is part of the member's report, which has a size limit.
+const PROBLEM_MAX: usize = 400;
+
+/// Runs until the process ends.
+pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_force: watch::Sender<InForce>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let (path, credentials) = (path.clone(), credentials.clone());
+        // A file system that hangs must stop no heartbeat.
+        let look = tokio::task::spawn_blocking(move || {
+            if let Some(credentials) = &credentials {
+                take_changed(credentials);
+            }
+            start_problem(&path)
+        });
+        let Ok(problem) = look.await else { continue };
+        in_force.send_if_modified(|in_force| {
+            let has_changed = in_force.start_problem != problem;
+            if let (Some(why), None) = (&problem, &in_force.start_problem) {
+                tracing::warn!("vipd keeps running, but would not start again: {why}");
+            }
+            in_force.start_problem = problem;
+            has_changed
+        });
+    }
+}
+
+/// Files that do not fit together are left alone. The certificate may have been replaced, and its key not yet.
+fn take_changed(credentials: &Credentials) {
+    if credentials.are_outdated() && credentials.reload().is_ok() {
+        tracing::info!("the TLS files have changed, and are in use");
+    }
+}
+
+fn start_problem(path: &Path) -> Option<String> {
+    let problem = match Config::load(path) {
+        Ok(config) => super::transport(&config).err().map(|error| format!("{error}; {}", error.next())),
+        Err(error) => Some(error.to_string()),
+    };
+    problem.map(|why| why.chars().take(PROBLEM_MAX).collect())
+}

@@ -1,9 +1,10 @@
-//! CRC-32 as in zlib (ISO 3309), one bit at a time. The records are short, and a table would be longer than the code.
+//! CRC-32 as in zlib (ISO 3309).
 
 /// Continues from `crc`, the checksum of the bytes before; zero at the start.
 pub(super) fn crc32(crc: u32, bytes: &[u8]) -> u32 {
-    let step = |crc: u32, _| (crc >> 1) ^ (0xedb8_8320 & (crc & 1).wrapping_neg());
-    !bytes.iter().fold(!crc, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), step))
+    let mut hasher = crc32fast::Hasher::new_with_initial(crc);
+    hasher.update(bytes);
+    hasher.finalize()
 }
 
 /// `bytes` with their checksum in front.

@@ -6,7 +6,8 @@
 # Names are Debian packages, except for eight. These go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
 #   moto       a virtual environment with moto's EC2, against which the lab's own is checked
 #   awscli     another one with the AWS CLI, for the commands of docs/AWS.md; keepalived calls it in the failover benchmark
-#   promtool   Prometheus's checks, from Debian's package prometheus, whose server must not run here
+#   promtool   Prometheus, its checks and its blackbox exporter, unpacked from Debian's packages, whose services must
+#              not run here
 #   firewalls  firewalld and ufw, unpacked from Debian's packages, because they must not filter this machine's packets;
 #              only their libraries and the program dbus-daemon are installed
 #   cargo-deb  makes the Debian package; it is built from source, which takes a few minutes
@@ -117,11 +118,11 @@ setup_unpack() {
 setup_promtool() {
     local bin dir
     bin="$(setup_tools_dir)/bin"
-    if command -v promtool >/dev/null || [[ -x "$bin/promtool" ]]; then return 0; fi
-    echo "setup: taking promtool out of Debian's package prometheus, into $bin" >&2
+    if [[ -x "$bin/prometheus-blackbox-exporter" ]]; then return 0; fi
+    echo "setup: taking promtool, Prometheus and its blackbox exporter out of Debian's packages, into $bin" >&2
     dir="$(mktemp -d)"
-    setup_unpack "$dir" prometheus
-    install -D -m 755 "$dir/usr/bin/promtool" "$bin/promtool"
+    setup_unpack "$dir" prometheus prometheus-blackbox-exporter
+    install -D -m 755 -t "$bin" "$dir"/usr/bin/{promtool,prometheus,prometheus-blackbox-exporter}
     rm -rf "$dir"
 }
 

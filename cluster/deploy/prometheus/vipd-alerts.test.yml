@@ -160,6 +160,7 @@ tests:
   - name: 'nobody may own'
     interval: 10s
     input_series:
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '1x66'}
       - {series: 'vipd_is_leader{job="vipd-edge",instance="az-a"}', values: '1x60'}
       - {series: 'vipd_is_leader{job="vipd-edge",instance="az-b"}', values: '0x60'}
       - {series: 'vipd_is_leader{job="vipd-edge",instance="az-c"}', values: '0x60'}
@@ -330,12 +331,12 @@ tests:
             exp_annotations:
               summary: 'Somebody else keeps changing vipd-edge''s routes'
               description: 'vipd put routes right 60 times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/...'
-  - name: 'the VIP of one group flaps; another is moved by hand now and then'
+  - name: 'the VIP of one group flaps; another is moved by hand all the time'
     interval: 10s
     input_series:
       - {series: 'vipd_moves_total{job="vipd-edge",instance="az-a",kind="switchover",reason="health"}', values: '0+1x400'}
       - {series: 'vipd_moves_total{job="vipd-edge",instance="az-b",kind="first",reason="first-start"}', values: '0+1x400'}
-      - {series: 'vipd_moves_total{job="vipd-core",instance="az-a",kind="switchover",reason="operator"}', values: '0x90 1x90 2x90 3x130'}
+      - {series: 'vipd_moves_total{job="vipd-core",instance="az-a",kind="switchover",reason="operator"}', values: '0+1x400'}
     alert_rule_test:
       - {eval_time: 30s, alertname: VipdFlapping}
       - eval_time: 65m
@@ -390,13 +391,13 @@ tests:
   - name: 'a certificate that ends'
     interval: 1m
     input_series:
-      - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-a"}', values: '605400-60x30'}
-      - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-b"}', values: '7776000-60x30'}
-      # az-c's lives for a day and is fresh, and az-d's lives for a day and ends in less than two hours.
+      - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-a"}', values: '2592600-60x30'}
+      - {series: 'vipd_certificate_lifetime_seconds{job="vipd-edge",instance="az-a"}', values: '315360000x30'}
+      # az-b's lives for 90 days, and is about to be renewed by its PKI. az-c's lives for a day and is fresh.
+      - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-b"}', values: '2500000-60x30'}
+      - {series: 'vipd_certificate_lifetime_seconds{job="vipd-edge",instance="az-b"}', values: '7776000x30'}
       - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-c"}', values: '86000-60x30'}
       - {series: 'vipd_certificate_lifetime_seconds{job="vipd-edge",instance="az-c"}', values: '86400x30'}
-      - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-d"}', values: '7800-60x30'}
-      - {series: 'vipd_certificate_lifetime_seconds{job="vipd-edge",instance="az-d"}', values: '86400x30'}
     alert_rule_test:
       - {eval_time: 12m, alertname: VipdCertificateEnds}
       - eval_time: 25m
@@ -404,12 +405,106 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
-              summary: 'The certificate of az-a ends in 6d 23h 45m 0s'
-              description: 'Then the other members refuse it within the hour. vipctl certs issue makes a new one; put it in its place, reload.'
-          - exp_labels: {job: 'vipd-edge', instance: 'az-d', severity: 'warning'}
+              summary: 'The certificate of az-a ends in 29d 23h 45m 0s'
+              description: 'Then the other members refuse it within the hour. Renew it.'
+      - {eval_time: 25m, alertname: VipdCertificateEndsSoon}
+  - name: 'certificates that end soon, or have ended'
+    interval: 1m
+    input_series:
+      - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-a"}', values: '7800-60x30'}
+      - {series: 'vipd_certificate_lifetime_seconds{job="vipd-edge",instance="az-a"}', values: '86400x30'}
+      - {series: 'vipd_certificate_expiry_seconds{job="vipd-edge",instance="az-b"}', values: '600-60x30'}
+      - {series: 'vipd_certificate_lifetime_seconds{job="vipd-edge",instance="az-b"}', values: '7776000x30'}
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: VipdCertificateEndsSoon
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'critical'}
             exp_annotations:
-              summary: 'The certificate of az-d ends in 1h 45m 0s'
-              description: 'Then the other members refuse it within the hour. vipctl certs issue makes a new one; put it in its place, reload.'
+              summary: 'The certificate of az-a ends in 1h 45m 0s'
+              description: 'With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now.'
+          - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'critical'}
+            exp_annotations:
+              summary: 'The certificate of az-b has expired'
+              description: 'With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now.'
+  - name: 'a CA that ends'
+    interval: 1m
+    input_series:
+      - {series: 'vipd_ca_expiry_seconds{job="vipd-edge",instance="az-a"}', values: '2592600-60x30'}
+      - {series: 'vipd_ca_lifetime_seconds{job="vipd-edge",instance="az-a"}', values: '315360000x30'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: VipdCaEnds}
+      - {eval_time: 5m, alertname: VipdCaEndsSoon}
+      - eval_time: 25m
+        alertname: VipdCaEnds
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'warning'}
+            exp_annotations:
+              summary: 'The CA of vipd-edge ends in 29d 23h 45m 0s'
+              description: 'The members'' certificates end with it. Plan to replace the CA.'
+      - eval_time: 25m
+        alertname: VipdCaEndsSoon
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'critical'}
+            exp_annotations:
+              summary: 'The CA of vipd-edge ends in 29d 23h 45m 0s'
+              description: 'The members'' certificates end with it, and the group loses its failover. Replace the CA now.'
+  - name: 'a member that would not start again'
+    interval: 1m
+    input_series:
+      - {series: 'vipd_cannot_restart{job="vipd-edge",instance="az-a"}', values: '0 1x10'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: VipdCannotRestart}
+      - eval_time: 8m
+        alertname: VipdCannotRestart
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
+            exp_annotations:
+              summary: 'vipd on az-a would not start again'
+              description: 'Its configuration or its TLS files are no longer usable. vipd --check on that host says why.'
+  - name: 'the probe fails, and then its exporter'
+    interval: 10s
+    input_series:
+      - {series: 'probe_success{job="probe-vipd-edge",instance="vip"}', values: '1x6 0x12'}
+      - {series: 'up{job="probe-vipd-edge",instance="vip"}', values: '1x18 0x60'}
+    alert_rule_test:
+      - {eval_time: 80s, alertname: VipdProbeFails}
+      - eval_time: 2m
+        alertname: VipdProbeFails
+        exp_alerts:
+          - exp_labels: {job: 'probe-vipd-edge', instance: 'vip', severity: 'critical'}
+            exp_annotations:
+              summary: 'vip does not answer its probe'
+              description: 'Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the owner''s firewall.'
+      - {eval_time: 5m, alertname: VipdProbeDown}
+      - {eval_time: 10m, alertname: VipdAllDown}
+      - eval_time: 10m
+        alertname: VipdProbeDown
+        exp_alerts:
+          - exp_labels: {job: 'probe-vipd-edge', instance: 'vip', severity: 'warning'}
+            exp_annotations:
+              summary: 'Nobody probes vip'
+              description: 'Prometheus does not reach blackbox_exporter, so an outage that only clients see would raise no alert.'
+  - name: 'an owner hands over because its HAProxy has died'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_moves_total{job="vipd-edge",instance="az-b",kind="switchover",reason="health"}', values: '0x6 1x200'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: VipdFailedOver
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-b', reason: 'health', severity: 'info'}
+            exp_annotations:
+              summary: 'The VIP of vipd-edge failed over to az-b: health'
+              description: 'vipctl history shows the move and its phases.'
+  - name: 'a leader has lost its majority'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_is_leader{job="vipd-edge",instance="az-a"}', values: '1x20'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '0x20'}
+      - {series: 'vipd_is_owner{job="vipd-edge",instance="az-a"}', values: '0x20'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: VipdNoOwner}
   - name: 'a learner is forgotten by one leader, and told by the next as well; another is promoted in time'
     interval: 10s
     input_series:

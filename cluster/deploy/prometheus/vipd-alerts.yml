@@ -5,6 +5,14 @@ groups:
   - name: vipd
     rules:
       # The VIP is not served, or soon will not be.
+      - alert: VipdProbeFails
+        # The job of prometheus.yml that asks the VIP as a client does. The members cannot see this fault.
+        expr: probe_success{job=~"probe-vipd.*"} == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer its probe"
+          description: "Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the owner's firewall."
       - alert: VipdClientsNotServed
         expr: min by (job) (vipd_clients_served) == 0
         for: 30s
@@ -21,7 +29,7 @@ groups:
           description: "No majority acknowledges a leader. Traffic goes on to the last owner for as long as its HAProxy lives; nothing would move it. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (OPERATIONS.md)."
       - alert: VipdNoOwner
         # Only the leader owns. If the leader cannot be scraped, nobody knows.
-        expr: max by (job) (vipd_is_owner) == 0 and max by (job) (vipd_is_leader) == 1
+        expr: max by (job) (vipd_is_owner) == 0 and max by (job) (vipd_is_leader) == 1 and max by (job) (vipd_has_leader) == 1
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -48,6 +56,21 @@ groups:
         annotations:
           summary: "HAProxy is unhealthy on every member of {{ $labels.job }}"
           description: "The VIP stays where it is. Repair HAProxy, or what its health frontend depends on."
+      - alert: VipdCertificateEndsSoon
+        # Less than 7 days, and less than a twelfth of its lifetime.
+        expr: vipd_certificate_expiry_seconds < 7 * 86400 unless vipd_certificate_expiry_seconds >= vipd_certificate_lifetime_seconds / 12
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
+          description: "With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now."
+      - alert: VipdCaEndsSoon
+        expr: min by (job) (vipd_ca_expiry_seconds < 30 * 86400 unless vipd_ca_expiry_seconds >= vipd_ca_lifetime_seconds / 12)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The CA of {{ $labels.job }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
+          description: "The members' certificates end with it, and the group loses its failover. Replace the CA now."
       # Members that are down have no other series: the alerts above see nothing of them.
       - alert: VipdAllDown
         expr: max by (job) (up{job=~"vipd.*"}) == 0
@@ -121,6 +144,20 @@ groups:
         annotations:
           summary: "The configuration of {{ $labels.instance }} was refused"
           description: "It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload."
+      - alert: VipdCannotRestart
+        expr: vipd_cannot_restart == 1 unless vipd_config_refused == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "vipd on {{ $labels.instance }} would not start again"
+          description: "Its configuration or its TLS files are no longer usable. vipd --check on that host says why."
+      - alert: VipdProbeDown
+        expr: up{job=~"probe-vipd.*"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nobody probes {{ $labels.instance }}"
+          description: "Prometheus does not reach blackbox_exporter, so an outage that only clients see would raise no alert."
       - alert: VipdDiskSick
         expr: vipd_disk_problem == 1
         for: 1m
@@ -173,23 +210,32 @@ groups:
           summary: "Somebody else keeps changing {{ $labels.job }}'s routes"
           description: "vipd put routes right {{ $value | humanize }} times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/..."
       - alert: VipdFlapping
-        expr: sum by (job) (increase(vipd_moves_total{kind!="first"}[1h])) > 6
+        # The moves that operators make do not count.
+        expr: round(sum by (job) (increase(vipd_moves_total{kind!="first", reason!~"operator|drain|stop|membership"}[1h]))) > 6
         labels: {severity: warning}
         annotations:
           summary: "The VIP of {{ $labels.job }} moved {{ $value | humanize }} times within an hour"
           description: "vipctl history shows why each time."
       - alert: VipdCertificateEnds
-        # One that lives for less than 84 days: while less than a twelfth of its lifetime is left.
-        expr: vipd_certificate_expiry_seconds < 7 * 86400 unless vipd_certificate_expiry_seconds >= vipd_certificate_lifetime_seconds / 12
+        # Less than 30 days, and less than a quarter of its lifetime. Programs that renew certificates act at a third.
+        expr: vipd_certificate_expiry_seconds < 30 * 86400 unless vipd_certificate_expiry_seconds >= vipd_certificate_lifetime_seconds / 4
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "Then the other members refuse it within the hour. vipctl certs issue makes a new one; put it in its place, reload."
+          summary: "The certificate of {{ $labels.instance }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
+          description: "Then the other members refuse it within the hour. Renew it."
+      - alert: VipdCaEnds
+        expr: min by (job) (vipd_ca_expiry_seconds < 180 * 86400 unless vipd_ca_expiry_seconds >= vipd_ca_lifetime_seconds / 4)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The CA of {{ $labels.job }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
+          description: "The members' certificates end with it. Plan to replace the CA."
 
       # For the record.
       - alert: VipdFailedOver
-        expr: sum by (job, instance, reason) (increase(vipd_moves_total{kind="failover"}[15m])) > 0
+        # An owner whose HAProxy has died hands over by itself, which counts as a switchover.
+        expr: sum by (job, instance, reason) (increase(vipd_moves_total{kind!="first", reason!~"operator|drain|stop|membership|failback"}[15m])) > 0
         labels: {severity: info}
         annotations:
           summary: "The VIP of {{ $labels.job }} failed over to {{ $labels.instance }}: {{ $labels.reason }}"

@@ -1,0 +1,200 @@
+//! A real Prometheus with the shipped configuration, alerts and dashboard. Whenever clients get no answer, a critical alert
+//! fires and the dashboard does not say that they are served.
+//!
+//! Prometheus runs on the router, so that it sees the members whatever happens to the clients. The probe runs among the
+//! clients. Only the addresses and the intervals of the configuration are changed.
+
+use std::collections::BTreeSet;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::lab::{BOUND, Lab, holds, until};
+use crate::tool::tool;
+
+const CONFIGURATION: &str = include_str!("../../cluster/deploy/prometheus/prometheus.yml");
+const ALERTS: &str = include_str!("../../cluster/deploy/prometheus/vipd-alerts.yml");
+const DASHBOARD: &str = include_str!("../../cluster/deploy/grafana/vipd.json");
+
+const SERVED: &str = "Clients are served now";
+
+/// Critical alerts wait for 30 seconds.
+const ALERT_BOUND: Duration = Duration::from_secs(90);
+
+struct Monitor {
+    servers: Vec<Child>,
+    lab: Lab,
+}
+
+impl Monitor {
+    /// Returns when the dashboard is green. Without the probe, only the members' own metrics can raise an alert.
+    fn up(name: &str, has_probe: bool) -> Self {
+        let lab = Lab::up_with(name, &["--set", "metrics.listen=\"0.0.0.0:9407\""]);
+        lab.steady();
+        let configuration = CONFIGURATION.replace(": 10s", ": 3s").replace(":80", ":8080");
+        let end =
+            if has_probe { configuration.len() } else { configuration.find("  - job_name: probe").unwrap() };
+        std::fs::write(lab.dir.join("prometheus.yml"), &configuration[..end]).unwrap();
+        std::fs::write(lab.dir.join("vipd-alerts.yml"), ALERTS).unwrap();
+        std::fs::write(lab.dir.join("blackbox.yml"), "modules: {http_2xx: {prober: http}}").unwrap();
+        let start = |who: &str, program: &str, arguments: &[&str]| {
+            let log = std::fs::File::create(lab.dir.join(format!("{program}.log"))).unwrap();
+            let mut command = lab.command(&["ns", who, "--"]);
+            command.arg(tool(program)).args(arguments).current_dir(&lab.dir);
+            command.stdout(Stdio::null()).stderr(log).spawn().unwrap()
+        };
+        let options = [
+            "--config.file=prometheus.yml",
+            "--storage.tsdb.path=tsdb",
+            "--web.listen-address=127.0.0.1:9090",
+        ];
+        let servers = vec![
+            start("router", "prometheus", &options),
+            start("client", "prometheus-blackbox-exporter", &["--config.file=blackbox.yml"]),
+        ];
+        let monitor = Self { servers, lab };
+        until("every target is scraped", ALERT_BOUND, || {
+            let targets = monitor.query("up == 1")?.len();
+            let green = monitor.green_panels()?;
+            let is_well =
+                [SERVED, "Members that answer", "Routes in sync"].iter().all(|title| green.contains(*title));
+            holds(targets == 3 + usize::from(has_probe) && is_well, || {
+                format!("{targets} targets, {green:?}")
+            })
+        });
+        assert_eq!(monitor.alerts("alertname=~\".+\""), Ok(BTreeSet::new()));
+        monitor
+    }
+
+    fn query(&self, expression: &str) -> Result<Vec<Value>, String> {
+        let variables =
+            [("$job", "vipd-edge"), ("$__rate_interval", "1m"), ("$__interval", "30s"), ("$__range", "6h")];
+        let expression =
+            variables.iter().fold(expression.to_owned(), |text, (name, value)| text.replace(name, value));
+        let encoded: String = expression.bytes().map(|byte| format!("%{byte:02X}")).collect();
+        let (_, body) =
+            self.lab.get("router", "127.0.0.1:9090", &format!("/api/v1/query?query={encoded}"))?;
+        let answer: Value = serde_json::from_str(&body).map_err(|_| body.clone())?;
+        answer["data"]["result"].as_array().cloned().ok_or(format!("{expression}: {body}"))
+    }
+
+    fn values(&self, target: &Value) -> Result<Vec<f64>, String> {
+        let series = self.query(target["expr"].as_str().unwrap())?;
+        Ok(series.iter().map(|one| one["value"][1].as_str().unwrap().parse().unwrap()).collect())
+    }
+
+    /// The stat panels that show something in green. It also runs every other query of the dashboard.
+    fn green_panels(&self) -> Result<BTreeSet<String>, String> {
+        let mut green = BTreeSet::new();
+        for panel in panels() {
+            for target in panel["targets"].as_array().unwrap() {
+                let values = self.values(target)?;
+                if panel["type"] != "stat" {
+                    continue;
+                }
+                assert_eq!(target["instant"], true, "{} would show old values", panel["title"]);
+                // Without data, Grafana takes the first step's colour.
+                let values = if values.is_empty() { vec![f64::NEG_INFINITY] } else { values };
+                if values.into_iter().any(|value| colour(&panel, value) == "green") {
+                    green.insert(panel["title"].as_str().unwrap().to_owned());
+                }
+            }
+        }
+        Ok(green)
+    }
+
+    fn panel(&self, title: &str) -> Result<Vec<f64>, String> {
+        self.values(&panels().into_iter().find(|panel| panel["title"] == title).unwrap()["targets"][0])
+    }
+
+    fn alerts(&self, selector: &str) -> Result<BTreeSet<String>, String> {
+        let firing = self.query(&format!("ALERTS{{alertstate=\"firing\", {selector}}}"))?;
+        Ok(firing.iter().map(|alert| alert["metric"]["alertname"].as_str().unwrap().to_owned()).collect())
+    }
+
+    /// Returns the panels that are still green.
+    fn shows_outage(&self, alert: &str) -> BTreeSet<String> {
+        until(alert, ALERT_BOUND, || {
+            std::thread::sleep(Duration::from_millis(500));
+            let firing = self.alerts("severity=\"critical\"")?;
+            holds(firing.contains(alert), || format!("{firing:?}"))
+        });
+        assert!(self.lab.get("client", "192.168.77.10:8080", "/").is_err(), "there is no outage");
+        let green = self.green_panels().unwrap();
+        assert!(!green.contains(SERVED), "{green:?}");
+        green
+    }
+}
+
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        for server in &mut self.servers {
+            let _ = server.kill();
+            let _ = server.wait();
+        }
+    }
+}
+
+fn panels() -> Vec<Value> {
+    serde_json::from_str::<Value>(DASHBOARD).unwrap()["panels"].as_array().unwrap().clone()
+}
+
+fn colour(panel: &Value, value: f64) -> &Value {
+    let mut steps = panel["fieldConfig"]["defaults"]["thresholds"]["steps"].as_array().unwrap().iter();
+    &steps.rfind(|step| step["value"].as_f64().is_none_or(|from| value >= from)).unwrap()["color"]
+}
+
+#[test]
+fn a_dead_haproxy_raises_an_alert_whether_the_vip_moves_or_is_held() {
+    let monitor = Monitor::up("monheld", false);
+    let lab = &monitor.lab;
+    let first = lab.steady();
+    lab.ok(&["kill", &first, "--only", "haproxy"]);
+    let second = lab.taken_over_from(&first);
+    until("the move is noticed", ALERT_BOUND, || {
+        let firing = monitor.alerts("severity=\"info\"")?;
+        holds(firing.contains("VipdFailedOver") && monitor.panel("Owner")? == [1.0], || format!("{firing:?}"))
+    });
+    assert_eq!(lab.vipctl_json(&second, &["pause"]).0, 0);
+    lab.ok(&["kill", &second, "--only", "haproxy"]);
+    monitor.shows_outage("VipdClientsNotServed");
+}
+
+#[test]
+fn the_probe_sees_an_owner_that_only_clients_cannot_reach() {
+    let monitor = Monitor::up("monprobe", true);
+    let rule = "table inet cut { chain in { type filter hook input priority 0; ip daddr 192.168.77.10 tcp dport 8080 drop; }; }";
+    monitor.lab.inside(&monitor.lab.steady(), &["nft", rule]);
+    monitor.shows_outage("VipdProbeFails");
+}
+
+#[test]
+fn no_panel_is_green_when_every_member_is_dead() {
+    let monitor = Monitor::up("mondead", false);
+    monitor.lab.ok(&["kill", "all"]);
+    assert_eq!(monitor.shows_outage("VipdAllDown"), BTreeSet::new());
+    assert_eq!(monitor.panel("Owner"), Ok(Vec::new()));
+}
+
+/// The group counts such a move as ended long before the routes have changed.
+#[test]
+fn the_phases_of_a_move_include_the_wait_for_ec2() {
+    const WAIT: Duration = Duration::from_secs(12);
+    let lab = Lab::up("monphases");
+    let first = lab.relay_is_ready();
+    lab.ok(&["ec2", "error", "InternalError", "--action", "ReplaceRoute"]);
+    // The third member gets no turn, so there is one move.
+    assert_eq!(lab.vipctl_json(&first, &["drain", crate::status::others(&first)[1]]).0, 0);
+    lab.ok(&["kill", &first]);
+    let second = crate::status::others(&first)[0];
+    lab.gauge_is(second, "vipd_is_owner", Some("1"));
+    std::thread::sleep(WAIT);
+    lab.ok(&["ec2", "clear"]);
+    until("the wait is measured", BOUND * 3, || {
+        let (_, metrics) = lab.get(second, "127.0.0.1:9407", "/metrics")?;
+        let sums = metrics.lines().filter(|line| line.starts_with("vipd_move_phase_seconds_sum"));
+        let total: f64 = sums.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum();
+        holds(total >= WAIT.as_secs_f64(), || format!("{total} s"))
+    });
+}

@@ -62,9 +62,9 @@ data "aws_iam_policy_document" "instances" {
   }
 }
 
-# Of the hosts that Auto Scaling does not replace; the others each have a role of their own (auto_scaling.tf).
+# For the hosts without the boot script. The others each have a role of their own (boot.tf).
 resource "aws_iam_role" "vipd" {
-  count = length(local.kept) > 0 ? 1 : 0
+  count = length(local.bare) > 0 ? 1 : 0
   # IAM takes 38 characters.
   name_prefix        = "${substr("vipd-${var.cluster}", 0, 37)}-"
   assume_role_policy = data.aws_iam_policy_document.instances.json
@@ -72,14 +72,14 @@ resource "aws_iam_role" "vipd" {
 }
 
 resource "aws_iam_role_policy" "routes" {
-  count  = length(local.kept) > 0 ? 1 : 0
+  count  = length(local.bare) > 0 ? 1 : 0
   name   = "routes"
   role   = aws_iam_role.vipd[0].id
   policy = data.aws_iam_policy_document.routes.json
 }
 
 resource "aws_iam_instance_profile" "vipd" {
-  count       = length(local.kept) > 0 ? 1 : 0
+  count       = length(local.bare) > 0 ? 1 : 0
   name_prefix = "vipd-${var.cluster}-"
   role        = aws_iam_role.vipd[0].name
   tags        = var.tags

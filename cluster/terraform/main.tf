@@ -6,11 +6,30 @@ locals {
   kept     = { for name, member in var.members : name => member if !member.auto_scaling }
   replaced = { for name, member in var.members : name => member if member.auto_scaling }
 
+  # Hosts that start vipd by boot.sh.tftpl, each with a role of its own (boot.tf). The others share one role.
+  booted = { for name, member in var.members : name => member if member.auto_scaling || member.start_vipd }
+  bare   = { for name, member in var.members : name => member if !contains(keys(local.booted), name) }
+
   # By keys that are known before the tables are made.
   tables = merge({ for id in var.route_table_ids : id => id }, var.route_tables)
 
   # Owns the VIP until the members have elected somebody.
   first_owner = [for name in sort(keys(var.members)) : name if !var.members[name].witness][0]
+}
+
+# Only a warning, because members are added and removed one at a time.
+check "odd_number_of_members" {
+  assert {
+    condition     = length(var.members) % 2 == 1
+    error_message = "An even number of members adds no safety: four tolerate one loss, as three do. Add or remove one more."
+  }
+}
+
+check "hosts_start_vipd" {
+  assert {
+    condition     = length(local.bare) == 0 || var.user_data != null
+    error_message = "No vipd is started on ${join(", ", keys(local.bare))}. Set start_vipd, or user_data. If you use vipctl install, user_data = \"\" ends this warning."
+  }
 }
 
 resource "aws_network_interface" "member" {
@@ -29,8 +48,10 @@ resource "aws_instance" "member" {
   ami                  = var.ami_id
   instance_type        = var.instance_type
   key_name             = var.key_name
-  user_data            = var.user_data
-  iam_instance_profile = aws_iam_instance_profile.vipd[0].name
+  user_data            = lookup(local.boot_scripts, each.key, var.user_data)
+  iam_instance_profile = try(aws_iam_instance_profile.member[each.key].name, aws_iam_instance_profile.vipd[0].name)
+  # Provider 6 proposes primary_network_interface for this block. Do not take it: with it, an apply can switch the
+  # source/dest check on again, on all hosts at once.
   network_interface {
     device_index         = 0
     network_interface_id = aws_network_interface.member[each.key].id
@@ -40,10 +61,19 @@ resource "aws_instance" "member" {
     # 2: a container is one hop away.
     http_put_response_hop_limit = 2
   }
-  tags = merge(var.tags, { Name = "vipd-${var.cluster}-${each.key}" })
+  # It holds the member's key.
+  root_block_device {
+    encrypted = true
+  }
+  tags        = merge(var.tags, { Name = "vipd-${var.cluster}-${each.key}" })
+  volume_tags = var.tags
   lifecycle {
-    # Each of these would stop or replace all instances in one apply. Replace them by hand, one after the other.
-    ignore_changes = [ami, instance_type, key_name, user_data]
+    # Most of these would stop or replace all instances in one apply. Replace them by hand, one after the other.
+    ignore_changes = [ami, instance_type, key_name, user_data, root_block_device, volume_tags]
+    precondition {
+      condition     = !contains(keys(local.booted), each.key) || (var.ca_pem != null && each.value.secret_arn != null)
+      error_message = "Set ca_pem, and secret_arn of ${each.key}: start_vipd gets the certificates by them."
+    }
   }
 }
 

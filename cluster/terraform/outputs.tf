@@ -4,14 +4,14 @@ output "network_interfaces" {
 }
 
 output "role_arn" {
-  description = "Of the hosts that Auto Scaling does not replace; null where there are none."
+  description = "Of the hosts without the boot script; null where there are none."
   value       = one(aws_iam_role.vipd[*].arn)
 }
 
 output "role_arns" {
   description = "Each member's role."
   value = merge(
-    { for name, member in local.kept : name => one(aws_iam_role.vipd[*].arn) },
+    { for name, member in local.bare : name => one(aws_iam_role.vipd[*].arn) },
     { for name, role in aws_iam_role.member : name => role.arn },
   )
 }

@@ -20,6 +20,7 @@ resource "aws_vpc_security_group_ingress_rule" "service" {
   ip_protocol       = "tcp"
   from_port         = each.value[1]
   to_port           = each.value[1]
+  tags              = var.tags
 }
 
 # Members among themselves: addresses of the VPC, so that a reference to the group does match.
@@ -30,15 +31,17 @@ resource "aws_vpc_security_group_ingress_rule" "peer" {
   ip_protocol                  = "tcp"
   from_port                    = 7400
   to_port                      = 7400
+  tags                         = var.tags
 }
 
 resource "aws_vpc_security_group_ingress_rule" "relay" {
   security_group_id            = aws_security_group.vipd.id
-  description                  = "Open connections after a planned move"
+  description                  = "Forwarded packets"
   referenced_security_group_id = aws_security_group.vipd.id
   ip_protocol                  = "udp"
   from_port                    = 7400
   to_port                      = 7400
+  tags                         = var.tags
 }
 
 # admin.listen: vipctl from elsewhere than the members, by certificate.
@@ -51,6 +54,7 @@ resource "aws_vpc_security_group_ingress_rule" "operators" {
   ip_protocol       = "tcp"
   from_port         = 7401
   to_port           = 7401
+  tags              = var.tags
 }
 
 resource "aws_vpc_security_group_ingress_rule" "metrics" {
@@ -62,6 +66,7 @@ resource "aws_vpc_security_group_ingress_rule" "metrics" {
   ip_protocol       = "tcp"
   from_port         = 9407
   to_port           = 9407
+  tags              = var.tags
 }
 
 # Servers, EC2's endpoint, packages.
@@ -69,10 +74,12 @@ resource "aws_vpc_security_group_egress_rule" "all" {
   security_group_id = aws_security_group.vipd.id
   cidr_ipv4         = "0.0.0.0/0"
   ip_protocol       = "-1"
+  tags              = var.tags
 }
 
 resource "aws_vpc_security_group_egress_rule" "all_v6" {
   security_group_id = aws_security_group.vipd.id
   cidr_ipv6         = "::/0"
   ip_protocol       = "-1"
+  tags              = var.tags
 }

@@ -9,17 +9,18 @@ variable "vpc_id" {
 }
 
 variable "members" {
-  description = "One member a zone. Three survive the loss of one. The private address has to stay: it is in every vipd.toml. witness: it votes, and never owns the VIP. auto_scaling: an Auto Scaling group replaces its host, and secret_arn names the secret (Secrets Manager) or the parameter (Parameter Store) with the member's certificate and key, one after the other in PEM."
+  description = "One member a zone. Three survive the loss of one. The private address has to stay: it is in every vipd.toml. witness: it votes, and never owns the VIP. secret_arn: the secret (Secrets Manager) or the parameter (Parameter Store) with the member's certificate and key, one after the other in PEM. start_vipd: the host configures and starts vipd when it boots, which needs secret_arn. auto_scaling: the same, and an Auto Scaling group replaces the host."
   type = map(object({
     subnet_id    = string
     private_ip   = string
     witness      = optional(bool, false)
     auto_scaling = optional(bool, false)
+    start_vipd   = optional(bool, false)
     secret_arn   = optional(string)
   }))
   validation {
-    condition     = length(var.members) >= 3 && length(var.members) % 2 == 1
-    error_message = "Take an odd number of members, three or more: an even one survives no more losses than one fewer."
+    condition     = length(var.members) >= 3
+    error_message = "Take three members or more: two survive no loss."
   }
   validation {
     condition     = length([for member in values(var.members) : member if !member.witness]) >= 2
@@ -88,7 +89,7 @@ variable "additional_security_group_ids" {
 }
 
 variable "ami_id" {
-  description = "Debian 12 or newer, amd64 or arm64, with a vipd of that architecture. Where Auto Scaling replaces hosts, the image has HAProxy with its configuration, vipd and the AWS CLI installed, and no data directory of vipd."
+  description = "Debian 12 or newer, amd64 or arm64, with a vipd of that architecture. With start_vipd or auto_scaling, the image has HAProxy with its configuration, vipd and the AWS CLI installed, and no data directory of vipd."
   type        = string
 }
 
@@ -98,13 +99,19 @@ variable "instance_type" {
   default     = "c7i.large"
 }
 
+variable "root_device_name" {
+  description = "The image's root device, such as /dev/xvda. With it, the hosts of Auto Scaling get an encrypted root volume, which holds the member's key. Other hosts always get one."
+  type        = string
+  default     = null
+}
+
 variable "key_name" {
   type    = string
   default = null
 }
 
 variable "user_data" {
-  description = "Of hosts that Auto Scaling does not replace: installs HAProxy and the package of vipd, and writes /etc/vipd/vipd.toml."
+  description = "For hosts without start_vipd and auto_scaling."
   type        = string
   default     = null
 }
@@ -128,19 +135,19 @@ variable "create_missing" {
 }
 
 variable "ca_pem" {
-  description = "Where Auto Scaling replaces hosts: the CA's certificate (ca.pem, never ca.key)."
+  description = "With start_vipd or auto_scaling: the CA's certificate (ca.pem, never ca.key)."
   type        = string
   default     = null
 }
 
 variable "crl_pem" {
-  description = "Where Auto Scaling replaces hosts: the list of revoked certificates (crl.pem), if there is one. With a vipd_toml of your own, set tls.crl = \"/etc/vipd/crl.pem\" there."
+  description = "With start_vipd or auto_scaling: the list of revoked certificates (crl.pem), if there is one. With a vipd_toml of your own, set tls.crl = \"/etc/vipd/crl.pem\" there."
   type        = string
   default     = null
 }
 
 variable "vipd_toml" {
-  description = "Where Auto Scaling replaces hosts: vipd.toml without the line member = ..., the same for all. Default: the output vipd_toml."
+  description = "With start_vipd or auto_scaling: vipd.toml without the line member = ..., the same for all. Default: the output vipd_toml."
   type        = string
   default     = null
 }

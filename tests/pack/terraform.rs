@@ -1,87 +1,16 @@
-//! The Terraform module, by its words: no provider is to be had where the tests run.
+//! The Terraform module, without Terraform. `./cluster/scripts/terraform.sh` applies it.
 
-use std::collections::BTreeMap;
+use std::process::Command;
 
 use vipd::config::Config;
 
-use crate::tools::read;
-
-const FILES: [&str; 5] = ["main.tf", "iam.tf", "security.tf", "auto_scaling.tf", "outputs.tf"];
-
-/// What every resource and data source takes.
-const OF_TERRAFORM: [&str; 4] = ["for_each", "count", "depends_on", "lifecycle"];
-
-/// Resource or block, and the arguments and blocks in it.
-fn provider() -> BTreeMap<&'static str, Vec<&'static str>> {
-    let lines = include_str!("aws-provider.txt").lines().filter(|line| !line.starts_with('#'));
-    let split = |line: &'static str| line.split_once(": ").unwrap_or((line.trim_end_matches(':'), ""));
-    lines.map(split).map(|(block, names)| (block, names.split(' ').collect())).collect()
-}
-
-/// How many brackets a line leaves open.
-fn opened(line: &str) -> i32 {
-    let of = |c: char| i32::try_from(line.matches(c).count()).unwrap();
-    of('{') + of('[') + of('(') - of('}') - of(']') - of(')')
-}
-
-/// Every argument and block of resources and data sources, with the block that it is in: `aws_route`, `route_table_id`.
-fn arguments(text: &str) -> Vec<(String, String)> {
-    let (mut found, mut within, mut expression) = (Vec::new(), Vec::<String>::new(), 0);
-    let code = text.lines().map(|line| line.split('#').next().unwrap().trim());
-    for line in code.filter(|line| !line.is_empty() && !line.ends_with("{}")) {
-        if expression > 0 || within.last().is_some_and(|block| block == "lifecycle") {
-            expression += opened(line);
-            if expression < 0 {
-                (expression, _) = (0, within.pop());
-            }
-            continue;
-        }
-        let words: Vec<&str> = line.split(' ').collect();
-        let name = |at: usize| words[at].trim_matches('"').to_owned();
-        match words[0] {
-            "}" => drop(within.pop()),
-            "resource" => within.push(name(1)),
-            "data" => within.push(format!("data.{}", name(1))),
-            "locals" | "output" => within.push(String::new()),
-            // What `dynamic` repeats stands in `content`.
-            "content" => within.push(String::new()),
-            "lifecycle" => within.push("lifecycle".to_owned()),
-            _ if within.is_empty() => panic!("{line}"),
-            first => {
-                let path: Vec<&str> =
-                    within.iter().map(String::as_str).filter(|name| !name.is_empty()).collect();
-                let is_dynamic = first == "dynamic";
-                let argument = if is_dynamic { name(1) } else { first.to_owned() };
-                found.push((path.join("."), argument.clone()));
-                if is_dynamic || words[1] == "{" {
-                    within.push(argument);
-                } else {
-                    expression = opened(line);
-                }
-            }
-        }
-    }
-    assert!(within.is_empty(), "{within:?}");
-    found
-}
+use crate::tools::{ROOT, ok, read};
 
 #[test]
-fn terraform_names_only_what_both_versions_of_the_provider_have() {
-    let provider = provider();
-    let mut checked = 0;
-    for file in FILES {
-        for (block, argument) in arguments(&read(&format!("cluster/terraform/{file}"))) {
-            // Locals and outputs are in no block.
-            if block.is_empty() || OF_TERRAFORM.contains(&argument.as_str()) {
-                continue;
-            }
-            let known =
-                provider.get(block.as_str()).unwrap_or_else(|| panic!("{file}: {block} is not known"));
-            assert!(known.contains(&argument.as_str()), "{file}: {block} has no {argument}");
-            checked += 1;
-        }
-    }
-    assert!(checked > 120, "{checked}");
+fn the_module_was_applied_since_its_last_change() {
+    let sum = "cat cluster/terraform/*.tf cluster/terraform/*.tftpl | sha256sum";
+    let sum = ok(Command::new("sh").args(["-c", sum]).env("LC_ALL", "C").current_dir(ROOT));
+    assert_eq!(sum, read("tests/terraform/applied"), "run ./cluster/scripts/terraform.sh");
 }
 
 #[test]
@@ -102,7 +31,7 @@ fn terraform_leaves_the_routes_to_vipd() {
     assert!(instance.contains("http_put_response_hop_limit = 2"), "{instance}");
     // A change of one of these would stop or replace all hosts in one apply.
     let ignored = instance.split_once("ignore_changes = [").unwrap().1.split_once(']').unwrap().0;
-    assert_eq!(ignored, "ami, instance_type, key_name, user_data");
+    assert_eq!(ignored, "ami, instance_type, key_name, user_data, root_block_device, volume_tags");
     let security = read("cluster/terraform/security.tf");
     let service = security.split_once("\"service\" {").unwrap().1.split_once("\n}\n").unwrap().0;
     assert!(service.contains("cidr_ipv4") && !service.contains("referenced_security_group_id"), "{service}");
@@ -117,16 +46,6 @@ fn terraform_leaves_the_routes_to_vipd() {
         assert!(variable.contains("default     = []"), "{variable}");
     }
     assert!(eni.contains("var.additional_security_group_ids)"), "{eni}");
-    for file in FILES {
-        let text = read(&format!("cluster/terraform/{file}"));
-        for after in text.split("var.").skip(1) {
-            let name: String = after.chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').collect();
-            assert!(
-                variables.contains(&format!("variable \"{name}\" {{")),
-                "{file}: var.{name} is not declared"
-            );
-        }
-    }
 }
 
 /// What Terraform puts into `vipd.toml.tftpl`: with every argument of the module, or with those alone that have no default.
@@ -184,7 +103,7 @@ fn vipd_takes_the_file_that_terraform_writes() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("vipd.toml");
     for all in [true, false] {
-        // As cluster/terraform/auto_scaling.tf joins them.
+        // As cluster/terraform/boot.tf joins them.
         let text = format!("member = \"az-a\"\n{}", vipd_toml(all));
         std::fs::write(&file, &text).unwrap();
         let config = Config::load_for_another_host(&file).unwrap_or_else(|error| panic!("{error}\n{text}"));

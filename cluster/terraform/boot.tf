@@ -1,0 +1,79 @@
+# What a host needs to start vipd by itself: its configuration, the boot script, and a role that may read its key.
+
+locals {
+  vipd_toml = {
+    for name, member in var.members : name => join("\n", [
+      "member = \"${name}\"",
+      var.vipd_toml != null ? var.vipd_toml : templatefile("${path.module}/vipd.toml.tftpl", {
+        cluster         = var.cluster
+        members         = var.members
+        vips            = var.vips
+        route_tables    = distinct(concat(var.route_table_ids, values(var.route_tables)))
+        route_table_tag = var.route_table_tag
+        assume_role_arn = var.assume_role_arn
+        create_missing  = var.create_missing
+        operators       = length(var.operator_cidrs) > 0
+        monitoring      = length(var.monitoring_cidrs) > 0
+        crl             = var.crl_pem == null ? false : trimspace(var.crl_pem) != ""
+      }),
+    ])
+  }
+  boot_scripts = {
+    for name, member in local.booted : name => templatefile("${path.module}/boot.sh.tftpl", {
+      vipd_toml  = local.vipd_toml[name]
+      ca_pem     = coalesce(var.ca_pem, "none")
+      crl_pem    = var.crl_pem == null ? "" : trimspace(var.crl_pem)
+      secret_arn = coalesce(member.secret_arn, "none")
+      group      = lookup(local.group_names, name, "")
+    })
+  }
+}
+
+# A role for each: a host can read its own member's key only.
+resource "aws_iam_role" "member" {
+  for_each           = local.booted
+  name_prefix        = "${substr("vipd-${var.cluster}-${each.key}", 0, 37)}-"
+  assume_role_policy = data.aws_iam_policy_document.instances.json
+  tags               = var.tags
+}
+
+data "aws_iam_policy_document" "boot" {
+  for_each = local.booted
+  statement {
+    sid       = "Key"
+    actions   = ["secretsmanager:GetSecretValue", "ssm:GetParameter"]
+    resources = [coalesce(each.value.secret_arn, "none")]
+  }
+  dynamic "statement" {
+    for_each = each.value.auto_scaling ? [1] : []
+    content {
+      sid     = "InService"
+      actions = ["autoscaling:CompleteLifecycleAction"]
+      resources = [
+        "arn:${data.aws_partition.here.partition}:autoscaling:${local.where}:autoScalingGroup:*:autoScalingGroupName/${local.group_names[each.key]}",
+      ]
+    }
+  }
+}
+
+resource "aws_iam_role_policy" "boot" {
+  for_each = local.booted
+  name     = "boot"
+  role     = aws_iam_role.member[each.key].id
+  policy   = data.aws_iam_policy_document.boot[each.key].json
+}
+
+# A witness changes no route.
+resource "aws_iam_role_policy" "member_routes" {
+  for_each = { for name, member in local.booted : name => member if !member.witness }
+  name     = "routes"
+  role     = aws_iam_role.member[each.key].id
+  policy   = data.aws_iam_policy_document.routes.json
+}
+
+resource "aws_iam_instance_profile" "member" {
+  for_each    = local.booted
+  name_prefix = "${substr("vipd-${var.cluster}-${each.key}", 0, 99)}-"
+  role        = aws_iam_role.member[each.key].name
+  tags        = var.tags
+}

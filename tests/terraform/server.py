@@ -1,0 +1,38 @@
+"""moto's server on loopback, with three corrections where it differs from AWS."""
+
+from typing import Any
+
+from moto.ec2.models.elastic_block_store import EBSBackend
+from moto.ec2.models.instances import Instance
+from moto.ec2.models.launch_templates import LaunchTemplateBackend
+from moto.ec2.responses.instances import InstanceResponse
+from moto.server import main
+
+terminate, create_volume = Instance.terminate, EBSBackend.create_volume
+create_template = LaunchTemplateBackend.create_launch_template
+
+
+def terminate_and_free(instance: Instance) -> Any:
+    """The interfaces of a terminated instance become free."""
+    state = terminate(instance)
+    for interface in instance.nics.values():
+        interface.instance = interface.attachment_id = interface.device_index = None
+        interface.status = "available"
+    return state
+
+
+def create_volume_of_image(backend: EBSBackend, size: int | None, *arguments: Any, **options: Any) -> Any:
+    """A root volume needs no size, because the image has one."""
+    return create_volume(backend, size or 8, *arguments, **options)
+
+
+def create_template_as_given(backend: LaunchTemplateBackend, name: str, description: str, data: Any, tags: Any) -> Any:
+    """A template's own tags are no part of its data."""
+    data["TagSpecifications"] = [one for one in data["TagSpecifications"] if one["ResourceType"] != "launch-template"]
+    return create_template(backend, name, description, data, tags)
+
+
+LaunchTemplateBackend.create_launch_template = create_template_as_given
+Instance.terminate, EBSBackend.create_volume = terminate_and_free, create_volume_of_image
+InstanceResponse._validate_block_device_mapping = staticmethod(lambda mapping: None)
+main(["-H", "127.0.0.1", "-p", "5000"])

@@ -28,7 +28,7 @@ if [ "$mode" = all ]; then
         exit 2
     fi
     say "what the tests need"
-    setup haproxy iproute2 nftables ca-certificates util-linux python3-venv moto awscli \
+    setup haproxy iproute2 nftables ca-certificates util-linux curl python3-venv moto awscli \
         systemd systemd-container dpkg-dev rpm promtool firewalls cargo-deb cargo-deny cargo-fuzz
 fi
 

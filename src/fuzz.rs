@@ -4,6 +4,7 @@
 //! A target takes bytes as they would come from outside. It panics where vipd would, and if a value that was accepted
 //! cannot be passed on.
 
+use crate::bundle::{self, Bundle};
 use crate::config::Config;
 use crate::health;
 use crate::ledger::Ledger;
@@ -24,6 +25,7 @@ pub const TARGETS: &[Target] = &[
     ("snapshot", snapshot),
     ("stored", stored),
     ("config", config),
+    ("bundle", bundle),
     ("haproxy", haproxy),
     ("netlink", netlink),
     ("certificate", certificate),
@@ -72,6 +74,22 @@ pub fn config(data: &[u8]) {
             assert!(!line.is_empty());
             drop(format!("{:?}", miette::Report::new(error)));
         }
+    }
+}
+
+/// A bundle of `vipctl init`, as it is and with a correct checksum. One that is accepted yields a configuration with its
+/// own values and no others.
+pub fn bundle(data: &[u8]) {
+    let sealed = bundle::seal(&String::from_utf8_lossy(data));
+    for read in [data, sealed.as_bytes()].into_iter().filter_map(|bytes| Bundle::read(bytes).ok()) {
+        assert!(
+            read.write().is_ok_and(|text| Bundle::read(text.as_bytes()).is_ok_and(|again| again == read))
+        );
+        let Bundle { group, member, .. } = &read;
+        assert!(group.check(member).is_ok_and(|config| {
+            let values = (config.member, config.members.len(), config.vip.addresses.len());
+            values == (member.clone(), group.hosts.len(), group.vips.len()) && config.health.checks.is_empty()
+        }));
     }
 }
 

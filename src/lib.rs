@@ -3,6 +3,7 @@
 #[macro_use]
 pub mod fault;
 
+pub mod bundle;
 pub mod clock;
 pub mod config;
 pub mod conn;

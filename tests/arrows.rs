@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("ledger", &["model", "mutant"]),
     ("decide", &["model", "ledger", "mutant"]),
     ("config", &["model"]),
+    ("bundle", &["model", "config"]),
     ("metrics", &[]),
     ("service", &[]),
     ("net", &["model", "decide"]),
@@ -62,7 +63,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("doctor", &["model", "clock", "config", "decide", "net", "proto", "rpc", "tls", "vpc"]),
-    ("fuzz", &["config", "ledger", "health", "net", "raft", "rpc", "tls", "vpc"]),
+    ("fuzz", &["bundle", "config", "ledger", "health", "net", "raft", "rpc", "tls", "vpc"]),
     (
         "driver",
         &[
@@ -319,7 +320,8 @@ fn docs_fencing_names_what_is_in_the_source() {
     assert_eq!(named_in(after(text, "### Guards taken out"), 0), guards, "the guards that are taken out");
 
     let mut rows = named_in(after(text, "| property | source |"), 2);
-    rows.remove("stories.rs");
+    // These properties are checked where they arise.
+    rows.retain(|file| !["stories.rs", "kernels.rs"].contains(&file.as_str()));
     assert_eq!(rows, modules, "the properties' files");
 
     let listed = after(include_str!("sim/chaos.rs"), "pub const KINDS: &[&str] = &[");

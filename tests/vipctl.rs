@@ -26,6 +26,8 @@ mod follow;
 mod import;
 #[path = "vipctl/in_service.rs"]
 mod in_service;
+#[path = "vipctl/init.rs"]
+mod init;
 #[path = "vipctl/members.rs"]
 mod members;
 #[path = "vipctl/mistakes.rs"]
@@ -541,6 +543,7 @@ async fn every_verb_has_an_example_and_says_what_its_arguments_are() {
         "pause",
         "resume",
         "history",
+        "drill",
         "doctor",
         "iam-policy",
         "in-service",
@@ -556,11 +559,14 @@ async fn every_verb_has_an_example_and_says_what_its_arguments_are() {
         "check",
         "follow",
         "import",
+        "init",
+        "install",
         "completion",
     ];
     // What reaches a member is tested against one that does not answer, verb by verb.
     let alone = |verb: &&&str| {
-        verb.starts_with("certs") || ["check", "follow", "import", "completion"].contains(verb)
+        verb.starts_with("certs")
+            || ["check", "follow", "import", "init", "install", "completion"].contains(verb)
     };
     let to_a_member: Vec<&str> = verbs.iter().filter(|verb| !alone(verb)).copied().collect();
     let tested = TO_A_MEMBER.map(|words| words[..if words[0] == "member" { 2 } else { 1 }].join(" "));

@@ -177,6 +177,11 @@ impl Config {
         Self::parse_for(text, origin, environment, Host::This)
     }
 
+    /// Like [`parse`](Self::parse), for a text that is meant for another host, which has the TLS files.
+    pub fn parse_for_another_host(text: &[u8], origin: &str) -> Result<Self, ConfigError> {
+        Self::parse_for(text, origin, Environment::default(), Host::Another)
+    }
+
     fn parse_for(
         text: &[u8],
         origin: &str,

@@ -15,6 +15,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use self::config::Bind;
+pub use self::config::sockets;
 use super::finding::{Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
 use crate::model::Vip;

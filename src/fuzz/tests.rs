@@ -81,6 +81,13 @@ fn seeds() -> Vec<Seed> {
     seeds.extend(net::fuzz::seeds().into_iter().map(named));
     #[cfg(feature = "aws")]
     seeds.extend(crate::vpc::fuzz::seeds().into_iter().map(named));
+    let body = bundle::tests::BODY;
+    let bundles = [
+        ("body", body.to_owned()),
+        ("sealed", bundle::seal(body)),
+        ("ipv6", body.replace("192.168.77.10/32", "fd00::1/128")),
+    ];
+    seeds.extend(bundles.map(|(name, text)| named(("bundle", name, text.into_bytes()))));
     // Beside it: certificates, which no two runs make alike.
     seeds.push(("certificate", "uri".to_owned(), b"spiffe://edge/member/az-a".to_vec()));
     seeds

@@ -1,7 +1,7 @@
 //! Every verb of vipctl's that asks a member, with arguments that a living group refuses or that leave it as it is: what
 //! is still in a socket when a frozen member goes on harms nothing.
 
-pub const TO_A_MEMBER: [&[&str]; 16] = [
+pub const TO_A_MEMBER: [&[&str]; 17] = [
     &["status"],
     &["routes"],
     &["transfer-leader"],
@@ -10,6 +10,7 @@ pub const TO_A_MEMBER: [&[&str]; 16] = [
     &["pause"],
     &["resume"],
     &["history"],
+    &["drill"],
     &["doctor"],
     &["iam-policy"],
     &["in-service"],

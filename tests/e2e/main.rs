@@ -9,7 +9,8 @@
 //! ```
 //!
 //! Timings are slow and only order and outcome are asserted, under one bound: what is measured is printed. It needs what
-//! the lab needs (root, ip, nft, haproxy), `./cluster/setup.sh moto awscli` for moto.rs and pilot.rs,
+//! the lab needs (root, ip, nft, haproxy), `./cluster/setup.sh moto awscli` for moto.rs, init.rs and pilot.rs,
+//! `./cluster/setup.sh promtool` for metrics.rs and monitoring.rs,
 //! `./cluster/setup.sh firewalls` for firewalls.rs, and for fault points vipd-faults (`fault.rs`). Each test has its own lab:
 //! `cargo test --workspace --test e2e -- --test-threads=4`.
 
@@ -38,6 +39,7 @@ mod checks;
 mod crash_loop;
 mod disk;
 mod doctor;
+mod drill;
 mod ec2;
 mod failover;
 mod firewalls;
@@ -50,6 +52,7 @@ mod gray;
 mod haproxy;
 mod held;
 mod hosts;
+mod init;
 mod input;
 mod interrupted;
 mod ipv6;
@@ -58,6 +61,7 @@ mod late;
 mod lifeline;
 mod membership;
 mod metrics;
+mod monitoring;
 mod moto;
 mod orders;
 mod outage;

@@ -10,16 +10,16 @@ use crate::status::others;
 
 /// On the router's loopback, beside the lab's own EC2 and reached from every zone as that is.
 const PORT: &str = "5555";
-const ENDPOINT: &str = "http://10.0.0.2:5555";
+pub const ENDPOINT: &str = "http://10.0.0.2:5555";
 
-struct Moto<'a> {
+pub struct Moto<'a> {
     lab: &'a Lab,
     server: Child,
     python: PathBuf,
 }
 
 impl<'a> Moto<'a> {
-    fn start(lab: &'a Lab) -> Self {
+    pub fn start(lab: &'a Lab) -> Self {
         let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
         let cache = cache.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache"))).unwrap();
         let bin = cache.join("vipd/moto/bin");
@@ -35,12 +35,16 @@ impl<'a> Moto<'a> {
         moto
     }
 
-    /// tests/e2e/moto.py, inside the router.
     fn python(&self, arguments: &[&str]) -> Value {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/moto.py");
+        self.script("moto.py", arguments)
+    }
+
+    /// Runs a script of tests/e2e inside the router.
+    pub fn script(&self, name: &str, arguments: &[&str]) -> Value {
+        let script = format!("{}/tests/e2e/{name}", env!("CARGO_MANIFEST_DIR"));
         let mut command = self.lab.command(&["ns", "router", "--"]);
-        let output = command.arg(&self.python).args([script, ENDPOINT]).args(arguments).output().unwrap();
-        assert!(output.status.success(), "moto.py {arguments:?}: {}", text(&output.stderr));
+        let output = command.arg(&self.python).args([&script, ENDPOINT]).args(arguments).output().unwrap();
+        assert!(output.status.success(), "{name} {arguments:?}: {}", text(&output.stderr));
         serde_json::from_slice(&output.stdout).unwrap()
     }
 

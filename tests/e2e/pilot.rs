@@ -19,7 +19,7 @@ fn commands() -> Vec<String> {
 }
 
 /// The CLI knows nothing but the lab: no file of this machine's user, and made-up credentials.
-fn environment(lab: &Lab) -> Vec<String> {
+pub fn environment(lab: &Lab) -> Vec<String> {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
     let bin = cache.join("vipd/awscli/bin");

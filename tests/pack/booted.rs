@@ -67,6 +67,11 @@ impl Booted {
         booted
     }
 
+    /// The id of its systemd, out here.
+    pub fn init(&self) -> u32 {
+        self.init
+    }
+
     fn console(&self) -> String {
         std::fs::read_to_string(self.dir.path().with_extension("log")).unwrap_or_default()
     }

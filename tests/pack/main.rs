@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   files     examples, alerts, HAProxy's file, the IAM policy: each by the program that reads it
-//!   terraform the module's arguments, and what it must not do
+//!   terraform that the module was applied as it is, and what it must not do
 //!   unit      the systemd unit by systemd-analyze
 //!   notify    vipd against a socket that plays systemd
 //!   group     the unit's socket and its users, on a booted systemd (booted)
@@ -13,11 +13,12 @@
 //!   check     the unit that runs an external health check
 //!   programs  what the programs need of their system
 //!   walk      three such hosts in the lab's VPC, by the steps of docs/OPERATIONS.md alone
+//!   setup     the same by the README's lines: vipctl init and vipctl install
 //!   boot      another in the place of a lost one, by the script that Auto Scaling's hosts boot with
 //! ```
 //!
 //! It needs root, and `./cluster/setup.sh haproxy iproute2 util-linux systemd systemd-container python3-venv dpkg-dev
-//! rpm promtool cargo-deb`; where one of these is missing, a test fails. Everything that is started lives in network
+//! rpm promtool cargo-deb awscli curl`; where one of these is missing, a test fails. Everything that is started lives in network
 //! namespaces of its own.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
@@ -33,6 +34,7 @@ mod notify;
 mod others;
 mod package;
 mod programs;
+mod setup;
 mod stall;
 mod terraform;
 #[path = "../common/tool.rs"]

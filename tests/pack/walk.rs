@@ -1,4 +1,4 @@
-//! From the README to a group that serves, by the steps of docs/OPERATIONS.md (Installing, Certificates) alone: three hosts,
+//! To a group that serves, by the steps of docs/OPERATIONS.md (Installing by hand, Certificates) alone: three hosts,
 //! each a booted systemd with the package's own unit and example, in the lab's VPC.
 //!
 //! What is not real: the hosts share this machine's kernel, and boot without a firmware or a network setup of their own. EC2 and
@@ -24,30 +24,30 @@ use crate::booted::Booted;
 use crate::package::package;
 use crate::tools::{BOUND, holds, ok, run, text, until};
 
-const MEMBERS: [&str; 3] = ["az-a", "az-b", "az-c"];
+pub const MEMBERS: [&str; 3] = ["az-a", "az-b", "az-c"];
 const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
 /// What clients know of it.
 const SERVICE: &str = "192.168.77.10:80";
 /// Where the application runs: no member.
-const APPLICATION: &str = "10.0.9.10:8080";
+pub const APPLICATION: &str = "10.0.9.10:8080";
 
 fn letter(member: &str) -> char {
     member.chars().last().unwrap()
 }
 
-fn ip(member: &str) -> String {
+pub fn ip(member: &str) -> String {
     format!("10.0.{}.10", 1 + u32::from(letter(member)) - u32::from('a'))
 }
 
 /// The VPC: subnets, route tables, EC2, IMDS; taken down whatever happens.
-struct Vpc {
+pub struct Vpc {
     name: String,
-    dir: PathBuf,
+    pub dir: PathBuf,
 }
 
 impl Vpc {
-    fn up() -> Self {
-        let name = format!("walk{}", std::process::id() % 100_000);
+    pub fn up(name: &str) -> Self {
+        let name = format!("{name}{}", std::process::id() % 100_000);
         let dir = std::env::temp_dir().join(format!("vipd-{name}"));
         let vpc = Self { name, dir };
         vpc.ok(&["up", "--no-vipd", "--initial-route", "none"]);
@@ -56,12 +56,12 @@ impl Vpc {
         vpc
     }
 
-    fn run(&self, verb: &[&str]) -> Output {
+    pub fn run(&self, verb: &[&str]) -> Output {
         let program = Path::new(env!("CARGO_BIN_EXE_vipd")).with_file_name("vip-lab");
         run(Command::new(program).args(["--name", &self.name, "--dir"]).arg(&self.dir).args(verb))
     }
 
-    fn ok(&self, verb: &[&str]) -> String {
+    pub fn ok(&self, verb: &[&str]) -> String {
         let output = self.run(verb);
         assert!(output.status.success(), "vip-lab {verb:?}: {}", text(&output.stderr));
         text(&output.stdout)
@@ -72,7 +72,7 @@ impl Vpc {
     }
 
     /// On a thread of its own on the host `client`, which is no member.
-    fn on_client<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub fn on_client<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let ns = format!("/run/netns/{}-client", self.name);
         std::thread::scope(|scope| {
             let inside = scope.spawn(move || {
@@ -84,7 +84,7 @@ impl Vpc {
         })
     }
 
-    fn host(&self, member: &str) -> Booted {
+    pub fn host(&self, member: &str) -> Booted {
         Booted::up_in(&format!("{}-{}", self.name, letter(member)), member)
     }
 
@@ -107,7 +107,7 @@ impl Drop for Vpc {
 }
 
 /// The service behind HAProxy: it answers with the address that asked, which is the HAProxy's that passed it on.
-fn application(listener: &TcpListener, over: &AtomicBool) {
+pub fn application(listener: &TcpListener, over: &AtomicBool) {
     while !over.load(Ordering::Relaxed) {
         let Ok((mut stream, from)) = listener.accept() else {
             std::thread::sleep(Duration::from_millis(2));
@@ -207,7 +207,7 @@ impl<'a> Admin<'a> {
 }
 
 /// HAProxy of the package's example, with the user's application.
-fn install_haproxy(host: &Booted) {
+pub fn install_haproxy(host: &Booted) {
     let script = format!(
         "sed -e 's|10.0.[123].20:8080|{APPLICATION}|' -e 's|maxconn 20000|maxconn 200|' \
          /usr/share/doc/vipd/examples/haproxy.cfg >/etc/haproxy/haproxy.cfg"
@@ -325,7 +325,7 @@ fn served_by(member: &str) {
 
 #[test]
 fn a_new_user_comes_to_a_group_of_three_that_serves() {
-    let vpc = Vpc::up();
+    let vpc = Vpc::up("walk");
     prepare_aws(&vpc);
     let mut hosts: Vec<_> = std::thread::scope(|scope| {
         let vpc = &vpc;
@@ -389,7 +389,7 @@ fn a_new_user_comes_to_a_group_of_three_that_serves() {
 }
 
 /// Both flags are up when this goes, so that a test that failed does not wait for its own threads.
-struct Ends<'a>([&'a AtomicBool; 2]);
+pub struct Ends<'a>(pub [&'a AtomicBool; 2]);
 
 impl Drop for Ends<'_> {
     fn drop(&mut self) {

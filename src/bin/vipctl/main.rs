@@ -11,6 +11,7 @@ mod client;
 mod completion;
 mod doctor;
 mod drain;
+mod drill;
 mod duration;
 mod error;
 mod follow;
@@ -19,6 +20,8 @@ mod iam_policy;
 mod idle;
 mod import;
 mod in_service;
+mod init;
+mod install;
 mod manual;
 mod member;
 mod new_file;
@@ -128,6 +131,9 @@ enum Verb {
     Pause(pause::Arguments),
     Resume(resume::Arguments),
     History(history::Arguments),
+    Drill(drill::Arguments),
+    Init(init::Arguments),
+    Install(install::Arguments),
     Certs(certs::Arguments),
     Doctor(doctor::Arguments),
     IamPolicy(iam_policy::Arguments),
@@ -179,6 +185,9 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
         Verb::Pause(_) => pause::run(&client()?, output).await,
         Verb::Resume(_) => resume::run(&client()?, output).await,
         Verb::History(arguments) => history::run(&client()?, output, &arguments).await,
+        Verb::Drill(arguments) => drill::run(&client()?, output, arguments).await,
+        Verb::Init(arguments) => init::run(&arguments, output),
+        Verb::Install(arguments) => install::run(&arguments, output).await,
         Verb::Certs(arguments) => certs::run(&arguments, output),
         Verb::Doctor(_) => doctor::run(&client()?, output).await,
         Verb::IamPolicy(arguments) => iam_policy::run(&cli.global, arguments).await,

@@ -1,4 +1,4 @@
-//! Reads the `bind` lines for clients from HAProxy's configuration.
+//! Reads the `bind` lines for clients, and the runtime sockets, from HAProxy's configuration.
 //!
 //! This is no full parser. It resolves no names and evaluates no conditions, because the kernel's sockets show what
 //! HAProxy has made of them.
@@ -39,6 +39,15 @@ impl Bind {
 
 /// The TCP addresses of all frontends that are not disabled.
 pub(super) fn binds(root: &Root) -> Vec<Bind> {
+    parse(root).finished
+}
+
+/// The paths of the runtime sockets.
+pub fn sockets(root: &Root) -> Vec<String> {
+    parse(root).sockets
+}
+
+fn parse(root: &Root) -> Parser {
     let Launch { files, variables } = launch::find(root);
     let mut parser = Parser { variables, ..Parser::default() };
     for file in files {
@@ -49,7 +58,7 @@ pub(super) fn binds(root: &Root) -> Vec<Bind> {
         }
     }
     parser.end_section();
-    parser.finished
+    parser
 }
 
 #[derive(Default)]
@@ -66,6 +75,7 @@ struct Parser {
     latest_defaults: State,
     named_defaults: BTreeMap<String, State>,
     finished: Vec<Bind>,
+    sockets: Vec<String>,
 }
 
 #[derive(Default)]
@@ -113,6 +123,11 @@ impl Parser {
                 let value =
                     if self.depth > 0 { format!("${{{name}}}") } else { expand(value, &self.variables) };
                 self.variables.insert((*name).to_owned(), value);
+            }
+            ["stats", "socket", address, ..] => {
+                let address = expand(address, &self.variables);
+                let path = address.strip_prefix("unix@").unwrap_or(&address);
+                self.sockets.extend(path.starts_with('/').then(|| path.to_owned()));
             }
             // A socket in another network namespace never sees this host's VIP.
             ["bind", addresses, options @ ..] if !options.contains(&"namespace") => {

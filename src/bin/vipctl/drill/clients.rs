@@ -1,0 +1,200 @@
+//! The clients of a drill. One opens new connections all the time, and the others hold theirs.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::http::uri::PathAndQuery;
+use hyper::{Request, header};
+use hyper_util::rt::TokioIo;
+use rustix::net::sockopt;
+use serde::Serialize;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, timeout};
+
+const NEW_INTERVAL: Duration = Duration::from_millis(20);
+
+const HELD: usize = 10;
+const HELD_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a client waits. A lost SYN is sent again after a second, which shows as a slow connection.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Without HTTP, keepalives find out whether a held connection still exists. This is their shortest interval.
+const KEEPALIVE: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub struct Service {
+    pub address: SocketAddr,
+    /// What to GET. `None`: only connect.
+    pub path: Option<PathAndQuery>,
+}
+
+#[derive(Default, Serialize)]
+pub struct Seen {
+    pub new_answered: u64,
+    pub new_failed: u64,
+    /// The longest time from a SYN to the answer.
+    pub slowest_ms: f64,
+    pub held_kept: u64,
+    /// Closed in good order by the service, as after a timeout of its own.
+    pub held_closed: u64,
+    pub held_broken: u64,
+    pub first_failure: Option<String>,
+}
+
+/// Why a connection has failed.
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+enum Outcome {
+    New(Result<Duration, Failure>),
+    Held(Result<Fate, Failure>),
+}
+
+enum Fate {
+    Kept,
+    Closed,
+}
+
+pub struct Clients {
+    stop: watch::Sender<()>,
+    tasks: JoinSet<Vec<Outcome>>,
+}
+
+impl Clients {
+    pub fn start(service: &Service) -> Self {
+        let (stop, stopped) = watch::channel(());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(service.clone().open_connections(stopped.clone()));
+        for _ in 0..HELD {
+            let (service, stopped) = (service.clone(), stopped.clone());
+            tasks.spawn(async move { vec![Outcome::Held(service.hold(stopped).await)] });
+        }
+        Self { stop, tasks }
+    }
+
+    /// Waits for the connections that are under way.
+    pub async fn finish(self) -> Seen {
+        drop(self.stop);
+        let mut seen = Seen::default();
+        self.tasks.join_all().await.into_iter().flatten().for_each(|outcome| seen.count(outcome));
+        seen
+    }
+}
+
+impl Seen {
+    fn count(&mut self, outcome: Outcome) {
+        if let Outcome::New(Err(why)) | Outcome::Held(Err(why)) = &outcome {
+            self.first_failure.get_or_insert_with(|| why.to_string());
+        }
+        match outcome {
+            Outcome::New(Ok(took)) => {
+                self.new_answered += 1;
+                self.slowest_ms = self.slowest_ms.max(took.as_secs_f64() * 1e3);
+            }
+            Outcome::New(Err(_)) => self.new_failed += 1,
+            Outcome::Held(Ok(Fate::Kept)) => self.held_kept += 1,
+            Outcome::Held(Ok(Fate::Closed)) => self.held_closed += 1,
+            Outcome::Held(Err(_)) => self.held_broken += 1,
+        }
+    }
+}
+
+impl Service {
+    /// Opens a connection, and returns how long its answer took.
+    pub async fn try_once(&self) -> Result<Duration, Failure> {
+        let began = Instant::now();
+        let attempt = async {
+            let stream = TcpStream::connect(self.address).await?;
+            if let Some(path) = &self.path {
+                let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+                tokio::spawn(connection);
+                self.get(&mut sender, path).await?;
+            }
+            Ok(began.elapsed())
+        };
+        patiently(attempt).await
+    }
+
+    async fn open_connections(self, mut stopped: watch::Receiver<()>) -> Vec<Outcome> {
+        let (mut attempts, mut pace) = (JoinSet::new(), tokio::time::interval(NEW_INTERVAL));
+        pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            tokio::select! {
+                _ = stopped.changed() => return attempts.join_all().await,
+                _ = pace.tick() => {}
+            }
+            let service = self.clone();
+            attempts.spawn(async move { Outcome::New(service.try_once().await) });
+        }
+    }
+
+    async fn hold(&self, stopped: watch::Receiver<()>) -> Result<Fate, Failure> {
+        let stream = patiently(async { Ok(TcpStream::connect(self.address).await?) }).await?;
+        match &self.path {
+            Some(path) => self.hold_by_requests(stream, path, stopped).await,
+            None => hold_by_keepalives(stream, stopped).await,
+        }
+    }
+
+    async fn hold_by_requests(
+        &self,
+        stream: TcpStream,
+        path: &PathAndQuery,
+        mut stopped: watch::Receiver<()>,
+    ) -> Result<Fate, Failure> {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let connection = tokio::spawn(connection);
+        let mut is_last = false;
+        // The sender is not ready if the connection has ended between two requests.
+        while sender.ready().await.is_ok() {
+            patiently(self.get(&mut sender, path)).await?;
+            if is_last {
+                return Ok(Fate::Kept);
+            }
+            is_last = timeout(HELD_INTERVAL, stopped.changed()).await.is_ok();
+        }
+        connection.await??;
+        Ok(Fate::Closed)
+    }
+
+    async fn get(&self, sender: &mut SendRequest<Empty<Bytes>>, path: &PathAndQuery) -> Result<(), Failure> {
+        let request = Request::get(path.as_str()).header(header::HOST, self.address.to_string());
+        let response = sender
+            .send_request(request.header(header::USER_AGENT, "vipctl-drill").body(Empty::new())?)
+            .await?;
+        if response.status().is_server_error() {
+            return Err(format!("the answer is {}", response.status()).into());
+        }
+        let mut body = response.into_body();
+        while body.frame().await.transpose()?.is_some() {}
+        Ok(())
+    }
+}
+
+async fn hold_by_keepalives(
+    mut stream: TcpStream,
+    mut stopped: watch::Receiver<()>,
+) -> Result<Fate, Failure> {
+    sockopt::set_socket_keepalive(&stream, true)?;
+    sockopt::set_tcp_keepidle(&stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepintvl(&stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepcnt(&stream, 2)?;
+    let last_keepalives = async {
+        let _ = stopped.changed().await;
+        tokio::time::sleep(KEEPALIVE + PATIENCE).await;
+    };
+    let mut greeting = tokio::io::sink();
+    tokio::select! {
+        ended = tokio::io::copy(&mut stream, &mut greeting) => Ok(ended.map(|_| Fate::Closed)?),
+        () = last_keepalives => Ok(Fate::Kept),
+    }
+}
+
+async fn patiently<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    timeout(PATIENCE, work).await.map_err(|_| format!("no answer within {} s", PATIENCE.as_secs()))?
+}

@@ -1,0 +1,111 @@
+//! The files that an installation writes: all of them, or none.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use crate::error::{Error, Kind};
+use crate::new_file::replace;
+
+pub struct Change {
+    pub path: PathBuf,
+    bytes: Vec<u8>,
+    mode: u32,
+    group: Option<u32>,
+}
+
+impl Change {
+    pub fn public(path: impl Into<PathBuf>, text: &str) -> Self {
+        Self { path: path.into(), bytes: text.into(), mode: 0o644, group: None }
+    }
+
+    pub fn key(path: impl Into<PathBuf>, text: &str, group: u32) -> Self {
+        Self { mode: 0o640, group: Some(group), ..Self::public(path, text) }
+    }
+
+    pub fn is_done(&self) -> bool {
+        std::fs::read(&self.path).is_ok_and(|bytes| bytes == self.bytes)
+    }
+
+    pub fn overwrites(&self) -> bool {
+        !is_blank(&self.path)
+    }
+
+    /// The change that brings back the file as it is now. `None` if there is no file.
+    fn undoing(&self) -> Option<Self> {
+        let (bytes, file) = (std::fs::read(&self.path).ok()?, std::fs::metadata(&self.path).ok()?);
+        Some(Self { path: self.path.clone(), bytes, mode: file.mode() & 0o7777, group: Some(file.gid()) })
+    }
+
+    fn write(&self) -> Result<(), Error> {
+        // If this fails, so does the next step, which says why.
+        let _ = self.path.parent().map(std::fs::create_dir_all);
+        replace(&self.path, &self.bytes, self.mode, self.group)
+    }
+}
+
+/// Whether the file is missing, or has nothing but comments.
+pub fn is_blank(path: &Path) -> bool {
+    match std::fs::read_to_string(path) {
+        Ok(text) => text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+/// Writes the files and calls `then`. If anything fails, it puts the old files back.
+pub fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+    let undoings: Vec<Option<Change>> = changes.iter().map(Change::undoing).collect();
+    let Err(mut error) = changes.iter().try_for_each(Change::write).and_then(|()| then()) else {
+        return Ok(());
+    };
+    for (change, undoing) in changes.iter().zip(undoings) {
+        let is_undone = match undoing {
+            Some(old) => old.is_done() || old.write().is_ok(),
+            None => std::fs::remove_file(&change.path).is_ok() || !change.path.exists(),
+        };
+        if !is_undone {
+            error.cause += &format!("; {} could not be put back", change.path.display());
+        }
+    }
+    Err(error)
+}
+
+/// Copies of the new files in a private directory, so that they can be checked before anything changes.
+pub struct Stage {
+    /// Each file's real path, and that of its copy.
+    paths: Vec<(PathBuf, PathBuf)>,
+    _dir: TempDir,
+}
+
+impl Stage {
+    pub fn new(changes: &[Change]) -> Result<Self, Error> {
+        let dir = tempfile::tempdir().map_err(|error| {
+            Error::new(
+                Kind::Failed,
+                format!("no temporary directory can be made: {error}"),
+                "make room in /tmp, or set TMPDIR",
+            )
+        })?;
+        let mut paths = Vec::new();
+        for (number, change) in changes.iter().enumerate() {
+            let copy = dir.path().join(number.to_string());
+            replace(&copy, &change.bytes, 0o600, None)?;
+            paths.push((change.path.clone(), copy));
+        }
+        Ok(Self { paths, _dir: dir })
+    }
+
+    /// The copy of `path`, or the file itself if it does not change.
+    pub fn of(&self, path: PathBuf) -> PathBuf {
+        self.paths.iter().find(|(real, _)| *real == path).map_or(path, |(_, copy)| copy.clone())
+    }
+
+    /// `message` with the real paths in place of the copies'.
+    pub fn unstaged(&self, message: &str) -> String {
+        let rename = |message: String, (real, copy): &(PathBuf, PathBuf)| {
+            message.replace(&*copy.to_string_lossy(), &format!("the new {}", real.display()))
+        };
+        self.paths.iter().fold(message.to_owned(), rename)
+    }
+}

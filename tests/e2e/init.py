@@ -1,0 +1,66 @@
+"""Three hosts in moto, and what the script of vipctl init has made of them.
+
+usage: init.py ENDPOINT make|show
+
+make: az-a has a role and a security group of its own. The two others share a group and have no role.
+"""
+
+import json
+import sys
+from typing import Any
+
+import boto3
+
+endpoint, verb = sys.argv[1:]
+session = boto3.Session("test", "test", region_name="eu-west-1")
+ec2 = session.client("ec2", endpoint_url=endpoint)
+iam = session.client("iam", endpoint_url=endpoint)
+
+
+def make() -> dict[str, Any]:
+    vpc = ec2.create_vpc(CidrBlock="10.0.0.0/16")["Vpc"]["VpcId"]
+    image = ec2.describe_images()["Images"][0]["ImageId"]
+    own, shared = (ec2.create_security_group(GroupName=name, Description=name, VpcId=vpc)["GroupId"] for name in "xy")
+    iam.create_role(RoleName="proxy", AssumeRolePolicyDocument="{}")
+    iam.create_instance_profile(InstanceProfileName="proxy")
+    iam.add_role_to_instance_profile(InstanceProfileName="proxy", RoleName="proxy")
+    for number, (letter, group) in enumerate(zip("abc", [own, shared, shared]), start=1):
+        made = ec2.create_subnet(VpcId=vpc, CidrBlock=f"10.0.{number}.0/24", AvailabilityZone=f"eu-west-1{letter}")
+        subnet = made["Subnet"]["SubnetId"]
+        profile = {"IamInstanceProfile": {"Name": "proxy"}} if letter == "a" else {}
+        place = {"SubnetId": subnet, "PrivateIpAddress": f"10.0.{number}.10", "SecurityGroupIds": [group]}
+        ec2.run_instances(ImageId=image, MinCount=1, MaxCount=1, **place, **profile)
+    used = ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"]
+    ec2.associate_route_table(RouteTableId=used, SubnetId=subnet)
+    unused = ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"]
+    return {"vpc": vpc, "used": used, "unused": unused}
+
+
+def rules(group: dict[str, Any]) -> list[str]:
+    names = {one["GroupId"]: one["GroupName"] for one in ec2.describe_security_groups()["SecurityGroups"]}
+    return sorted(
+        f"{rule['IpProtocol']} {rule['FromPort']} {source.get('CidrIp') or names[source['GroupId']]}"
+        for rule in group["IpPermissions"]
+        for source in rule["IpRanges"] + rule["UserIdGroupPairs"]
+    )
+
+
+def policies(role: str) -> dict[str, Any]:
+    names = iam.list_role_policies(RoleName=role)["PolicyNames"]
+    return {name: iam.get_role_policy(RoleName=role, PolicyName=name)["PolicyDocument"] for name in names}
+
+
+def show() -> dict[str, Any]:
+    tables = ec2.describe_route_tables()["RouteTables"]
+    instances = [one for some in ec2.describe_instances()["Reservations"] for one in some["Instances"]]
+    roles = [role["RoleName"] for role in iam.list_roles()["Roles"]]
+    return {
+        "routed": [t["RouteTableId"] for t in tables if any(r.get("NetworkInterfaceId") for r in t["Routes"])],
+        "checks": [eni["SourceDestCheck"] for eni in ec2.describe_network_interfaces()["NetworkInterfaces"]],
+        "profiles": [one["IamInstanceProfile"]["Arn"].split("/")[-1] for one in instances],
+        "rules": {group["GroupName"]: rules(group) for group in ec2.describe_security_groups()["SecurityGroups"]},
+        "policies": {role: policies(role) for role in roles},
+    }
+
+
+print(json.dumps({"make": make, "show": show}[verb]()))

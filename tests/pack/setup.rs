@@ -1,0 +1,197 @@
+//! From three hosts with HAProxy and the package to a VIP that answers, by exactly the README's lines.
+//!
+//! The hosts are those of `walk`. `ssh` enters one of them as root. The AWS CLI is the real one, against the lab's EC2,
+//! which has no security groups and no IAM: tests/e2e/init.rs tries those calls against moto.
+
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Output;
+use std::sync::atomic::AtomicBool;
+
+use crate::booted::Booted;
+use crate::package::package;
+use crate::tool::cache;
+use crate::tools::{BOUND, holds, read, text, until};
+use crate::walk::{APPLICATION, Ends, MEMBERS, Vpc, application, install_haproxy, ip};
+
+const AWS: &str = r#"#!/bin/sh
+case $2 in
+describe-route-tables | describe-network-interfaces | create-route | modify-network-interface-attribute) exec "$REAL_AWS" "$@" ;;
+*) echo stand-in ;;
+esac
+"#;
+
+/// Makes vipd call the lab's EC2.
+const LAB_EC2: (&str, &str) = (
+    "/etc/systemd/system/vipd.service.d/lab.conf",
+    "[Service]\nEnvironment=AWS_ENDPOINT_URL_EC2=http://10.0.0.2:5000\n",
+);
+
+fn readme_lines() -> Vec<String> {
+    let readme = read("README.md");
+    let section = readme.split_once("\n## Set up a group\n").unwrap().1;
+    let block = section.split_once("```console\n").unwrap().1.split_once("```").unwrap().0;
+    block.lines().map(|line| line.strip_prefix("$ ").unwrap().to_owned()).collect()
+}
+
+fn with_package(host: Booted) -> Booted {
+    host.put("/root/vipd.deb", &std::fs::read(package()).unwrap());
+    host.ok(&["dpkg", "--install", "/root/vipd.deb"]);
+    host.put(LAB_EC2.0, LAB_EC2.1.as_bytes());
+    host
+}
+
+/// The operator's machine, which is a client too.
+struct Operator<'a> {
+    vpc: &'a Vpc,
+    home: PathBuf,
+}
+
+impl<'a> Operator<'a> {
+    fn new(vpc: &'a Vpc, hosts: &[Booted]) -> Self {
+        let home = vpc.dir.join("operator");
+        std::fs::create_dir(&home).unwrap();
+        let entry = |(host, member): (&Booted, &str)| format!("{}) pid={} ;;\n", ip(member), host.init());
+        let entries: String = hosts.iter().zip(MEMBERS).map(entry).collect();
+        let enter = "exec nsenter --target $pid --mount --uts --ipc --net --pid --root --wd env -i PATH=/usr/sbin:/usr/bin";
+        let ssh = format!(
+            "#!/bin/sh\ncase $1 in\n{entries}esac\n[ $2 = sudo ] && shift 2 && {enter} sh -c \"$*\"\n"
+        );
+        for (name, script) in [("ssh", ssh.as_str()), ("aws", AWS)] {
+            std::fs::write(home.join(name), script).unwrap();
+            std::fs::set_permissions(home.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_vipctl"), home.join("vipctl")).unwrap();
+        Self { vpc, home }
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let home = self.home.display();
+        let (path, aws) = (format!("PATH={home}:/usr/bin"), cache().join("awscli/bin/aws"));
+        let (own, aws) = (format!("HOME={home}"), format!("REAL_AWS={}", aws.display()));
+        let lab = [
+            "AWS_ENDPOINT_URL=http://10.0.0.2:5000",
+            "AWS_ACCESS_KEY_ID=AKIDLAB",
+            "AWS_SECRET_ACCESS_KEY=lab-secret",
+            "AWS_DEFAULT_REGION=eu-west-1",
+            "AWS_EC2_METADATA_DISABLED=true",
+        ];
+        let script = format!("cd; {line}");
+        self.vpc.run(
+            &[&["ns", "client", "--", "env", "-i", &path, &own, &aws], &lab[..], &["sh", "-ec", &script]]
+                .concat(),
+        )
+    }
+
+    fn ok(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {}{}", text(&output.stdout), text(&output.stderr));
+        text(&output.stdout)
+    }
+
+    /// Checks that the line fails with these words, and changes no file on `host`.
+    fn is_refused(&self, host: &Booted, line: &str, words: &str) {
+        let files = || host.ok(&["sh", "-c", "cd /etc/vipd; stat -c '%n %a %G' *; cksum *; ls -A"]);
+        let (before, output) = (files(), self.run(line));
+        assert!(
+            !output.status.success() && text(&output.stderr).contains(words),
+            "{line}: {}",
+            text(&output.stderr)
+        );
+        assert_eq!(files(), before, "{line}");
+    }
+}
+
+const INSTALL: &str = "ssh 10.0.1.10 sudo vipctl install";
+
+fn unfit_hosts_and_bundles_change_nothing(operator: &Operator<'_>, host: &Booted) {
+    let install = format!("{INSTALL} - < edge/az-a.bundle");
+    operator.is_refused(host, &format!("{INSTALL} - < edge/az-b.bundle"), "take az-a.bundle");
+    operator.is_refused(host, &format!("head -c 900 edge/az-a.bundle | {INSTALL} -"), "damaged");
+    operator.is_refused(host, &format!("{INSTALL} /dev/zero"), "larger than");
+    host.ok(&["chmod", "g-w", "/run/haproxy/admin.sock"]);
+    operator.is_refused(host, &install, "closed to the group haproxy");
+    host.ok(&["chmod", "g+w", "/run/haproxy/admin.sock"]);
+    let failing = "/etc/systemd/system/vipd.service.d/failing.conf";
+    host.put(failing, b"[Service]\nExecStartPre=/bin/false\n");
+    operator.is_refused(host, &install, "the files are put back");
+    assert_eq!(host.show("vipd", "UnitFileState"), "disabled");
+    host.ok(&["rm", failing]);
+}
+
+fn the_same_commands_renew(operator: &Operator<'_>, host: &Booted) {
+    let (pid, old) = (host.show("vipd", "MainPID"), host.ok(&["cat", "/etc/vipd/member.pem"]));
+    host.ok(&["sh", "-c", "echo '# ours' >>/etc/vipd/vipd.toml"]);
+    operator.ok("vipctl init && cp edge/az-a.bundle older.bundle");
+    operator.ok("vipctl certs issue viewer eve --dir edge && vipctl certs revoke edge/viewer-eve.pem --dir edge && vipctl init");
+    operator.is_refused(host, &format!("{INSTALL} - < edge/az-a.bundle"), "--replace");
+    operator.ok(&format!("{INSTALL} --replace - < edge/az-a.bundle"));
+    assert_ne!(host.ok(&["cat", "/etc/vipd/member.pem"]), old);
+    assert!(host.ok(&["cat", "/etc/vipd/vipd.toml"]).ends_with("# ours\n"));
+    assert_eq!(host.ok(&["stat", "-c", "%a %G", "/etc/vipd/member.key"]), "640 vipd-tls\n");
+
+    operator.ok(&format!("{INSTALL} --replace - < older.bundle"));
+    assert_eq!(host.ok(&["cat", "/etc/vipd/crl.pem"]), operator.ok("cat edge/crl.pem"), "eve stays revoked");
+    operator.ok("vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --dir other");
+    operator.is_refused(host, &format!("{INSTALL} --replace - < other/az-a.bundle"), "cannot be used here");
+    operator.ok("ssh 10.0.1.10 sudo vipctl in-service --all --wait 1m");
+    assert_eq!(host.show("vipd", "MainPID"), pid);
+
+    operator.ok("vipctl init x=10.0.1.10 10.0.2.10 10.0.3.10 --dir third");
+    operator.is_refused(host, &format!("{INSTALL} --replace-all - < third/x.bundle"), "this host is az-a");
+    operator
+        .ok(&format!("vipctl init --operators 10.0.9.0/24 && {INSTALL} --replace-all - < edge/az-a.bundle"));
+    let keys = "--ca edge/ca.pem --cert edge/operator.pem --key edge/operator.key";
+    operator.ok(&format!("vipctl --endpoint https://10.0.1.10:7401 {keys} in-service --all --wait 1m"));
+}
+
+#[test]
+fn the_readmes_lines_lead_to_a_vip_that_answers() {
+    let vpc = Vpc::up("setup");
+    let hosts: Vec<_> = std::thread::scope(|scope| {
+        let vpc = &vpc;
+        let boot = |member| {
+            vpc.ok(&["ec2", "eni", member, "--source-dest-check", "on"]);
+            scope.spawn(move || with_package(vpc.host(member)))
+        };
+        MEMBERS.map(boot).into_iter().map(|host| host.join().unwrap()).collect()
+    });
+    let (operator, over) = (Operator::new(&vpc, &hosts), AtomicBool::new(false));
+    let listener = vpc.on_client(|| TcpListener::bind(APPLICATION).unwrap());
+    listener.set_nonblocking(true).unwrap();
+    std::thread::scope(|scope| {
+        let _ends = Ends([&over, &over]);
+        scope.spawn(|| application(&listener, &over));
+        hosts.iter().for_each(install_haproxy);
+        let lines = readme_lines();
+        assert!(lines.len() <= 12, "{lines:?}");
+        operator.ok(&lines[0]);
+        unfit_hosts_and_bundles_change_nothing(&operator, &hosts[0]);
+        let answer = lines[1..].iter().map(|line| operator.ok(line)).collect::<Vec<_>>().pop().unwrap();
+        assert!(
+            MEMBERS.map(ip).contains(&answer),
+            "the application names the member that asked it: {answer}"
+        );
+        until("doctor finds nothing that fails", BOUND * 3, || {
+            let doctor = hosts[1].run(&["vipctl", "doctor"]);
+            holds(doctor.status.success(), || text(&doctor.stdout))
+        });
+        the_same_commands_renew(&operator, &hosts[0]);
+    });
+}
+
+#[test]
+fn a_witness_is_installed_without_haproxy() {
+    let host = with_package(Booted::up());
+    let script = "userdel haproxy; ! getent group haproxy || groupdel haproxy
+        ip link add eth0 type veth peer name other; ip address add 10.0.3.10/24 dev eth0
+        ip link set eth0 up; ip link set other up; ip route add default via 10.0.3.1
+        cd /root; vipctl init 10.0.1.10 10.0.2.10 --witness 10.0.3.10 --offline --vip 192.168.77.10 --route-table rtb-0a
+        vipctl install edge/host-3.bundle";
+    host.ok(&["sh", "-ec", script]);
+    assert_eq!(
+        (host.show("vipd", "ActiveState"), host.show("vipd", "UnitFileState")),
+        ("active".into(), "enabled".into())
+    );
+}

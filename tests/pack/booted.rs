@@ -17,8 +17,11 @@ const BOOT: &str = r#"
 set -e
 mount -t tmpfs tmpfs "$0"
 mkdir "$0/up" "$0/work" "$0/root"
+# A whiteout hides this machine's /run. Deleting its files would race with other hosts that boot.
+mknod "$0/up/run" c 0 0
 mount -t overlay overlay -o "lowerdir=/,upperdir=$0/up,workdir=$0/work" "$0/root"
-rm -rf "$0"/root/etc/systemd/system/*.wants "$0"/root/run/*
+mkdir -m 755 "$0/root/run"
+rm -rf "$0"/root/etc/systemd/system/*.wants
 printf '[Unit]\nDescription=Nothing by itself\n' >"$0/root/etc/systemd/system/nothing.target"
 exec systemd-nspawn --quiet --directory="$0/root" "$@" --register=no --keep-unit --boot systemd.unit=nothing.target
 "#;

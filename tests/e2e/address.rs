@@ -189,7 +189,8 @@ fn fault_75_a_member_without_its_interface_is_no_target_and_says_so() {
 /// One packet for an absent VIP is seen once, and without the rule until its TTL ends.
 #[test]
 fn fault_77_a_packet_for_the_absent_vip_goes_no_rounds() {
-    let lab = Lab::up("loop");
+    // A host that forwards would take the packet into the tunnel before it meets the rule.
+    let lab = Lab::up_with("loop", &["--set", "relay.limit_s=0"]);
     let owner = lab.steady();
     let standby = others(&owner)[0];
     lab.inside(standby, &["sysctl", "-qw", "net.ipv4.ip_forward=1"]);

@@ -19,6 +19,8 @@ fn fault_10_after_a_restart_of_all_the_vip_stays_where_it_is() {
             lab.says("az-a", "a steady group of a higher term", |s| s.state == "steady" && s.term > term);
         assert_eq!(status.owner.as_deref(), Some(to));
         lab.client_reaches(to);
+        // The first owner may have been killed while it still had the address for late packets.
+        lab.address_goes(&owner);
         assert_eq!(lab.with_address(), [to]);
         let swaps = lab.swaps_since(killed_ns);
         assert!(swaps.is_empty(), "the routes were right: {swaps:?}");

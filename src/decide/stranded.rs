@@ -90,16 +90,10 @@ impl Engine {
         }
     }
 
-    /// The route leads to the last owner that had every route, or to any owner since. So the worst of them counts.
+    /// The route may lead to any of several owners, so the worst of them counts.
     fn worst_earlier_service(&self, vip: &Vip) -> Service {
-        let mut worst = Service::AllVips;
-        for moved in self.ledger.moves.iter().rev() {
-            worst = worst.max(self.service_of(&moved.to, vip));
-            if moved.in_sync {
-                return worst;
-            }
-        }
-        Service::Nothing
+        let owners = self.ledger.possibly_routed();
+        owners.map(|owner| self.service_of(owner, vip)).max().unwrap_or(Service::Nothing)
     }
 
     /// What clients of `vip` get from `name` now. A member that does not report may be dead, so we assume that it

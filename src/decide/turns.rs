@@ -116,10 +116,9 @@ impl Engine {
         Outage { stranded, is_partial }
     }
 
-    /// An unread route leads to the last owner that had every route, or to any owner since. So all of them have to forward.
+    /// An unread route may lead to any of several owners, so all of them have to forward.
     fn do_earlier_owners_forward(&self) -> bool {
-        let Some(last) = self.ledger.moves.iter().rposition(|moved| moved.in_sync) else { return false };
-        let owners = self.ledger.moves.iter().skip(last).map(|moved| &moved.to);
+        let owners = self.ledger.possibly_routed();
         let mut others = owners.filter(|owner| **owner != self.settings.me).peekable();
         others.peek().is_some() && others.all(|owner| self.forwarding_target(owner).is_some())
     }

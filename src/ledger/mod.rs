@@ -262,6 +262,13 @@ impl Ledger {
         self.moves.iter().rev().find(|moved| moved.in_sync).map(|moved| &moved.to)
     }
 
+    /// The members to which a route may lead: the last owner that had every route, and all owners since. Empty if no
+    /// owner has had them all.
+    pub fn possibly_routed(&self) -> impl Iterator<Item = &Name> {
+        let last = self.moves.iter().rposition(|moved| moved.in_sync).unwrap_or(self.moves.len());
+        self.moves.iter().skip(last).map(|moved| &moved.to)
+    }
+
     pub fn last_move(&self) -> Option<&Move> {
         self.moves.back()
     }

@@ -77,7 +77,7 @@ pub fn config(data: &[u8]) {
     }
 }
 
-/// A bundle of `vipctl init`, as it is and with a correct checksum. One that is accepted yields a configuration with its
+/// A bundle of `vipctl init`, as it is and with a correct checksum. An accepted bundle yields a configuration with its
 /// own values and no others.
 pub fn bundle(data: &[u8]) {
     let sealed = bundle::seal(&String::from_utf8_lossy(data));

@@ -336,7 +336,7 @@ impl Section {
     }
 }
 
-/// What is measured for one section.
+/// The measurements of one section.
 pub struct Plan {
     pub section: Section,
     /// Whether the cost of the rules and of forwarding is measured.

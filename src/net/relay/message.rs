@@ -99,7 +99,7 @@ impl Messenger {
         self.others.iter().map(|other| &other.name)
     }
 
-    /// Who has sent an answer with this source, and what it says. Version 0.2 says nothing about its address.
+    /// The member that has sent an answer from `source`, and its host's state. Version 0.2 says nothing about its address.
     pub(super) fn read_answer(&self, source: SocketAddr) -> Option<(&Name, HostState)> {
         let mut members = self.others.iter().zip(device::gateways(self.port(), Family::of(source.ip())));
         let (other, gateway) =

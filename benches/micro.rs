@@ -48,7 +48,7 @@ fn tables(count: usize) -> Vec<RouteTableId> {
 
 fn routes(count: usize) -> Vec<RouteKey> {
     let vip = parsed("192.168.77.10/32");
-    tables(count).into_iter().map(|table| RouteKey { table, vip }).collect()
+    tables(count).into_iter().map(|table| RouteKey::Overlay { table, vip }).collect()
 }
 
 fn claim(member: &str, term: Term, count: usize) -> Command {
@@ -69,6 +69,10 @@ impl Member {
     fn follower(count: usize) -> Self {
         let names = ["az-a", "az-b", "az-c"];
         let settings = Settings {
+            elastic_ips: Vec::new(),
+            routing: Default::default(),
+            table_zones: BTreeMap::new(),
+            zone_id: None,
             me: parsed("az-a"),
             my_incarnation: ME,
             own: member("az-a"),
@@ -97,26 +101,7 @@ impl Member {
         let mut this = Self { engine, ledger: Ledger::default(), index: 0, now, cloud };
         this.event(Event::Raft(this.view(Role::Follower, Term(1), Some(OTHERS[0]))));
         for name in names.into_iter().skip(1) {
-            let peer = Peer {
-                reachable: true,
-                health: Health::Healthy,
-                applied: 0,
-                quarantined: false,
-                ineligible: None,
-                eni: None,
-                has_addresses: false,
-                serves_some: false,
-                proxies_down: None,
-                refused: Default::default(),
-                reached: None,
-                cut_off: None,
-                allowed: BTreeMap::new(),
-                denied: BTreeMap::new(),
-                says: None,
-                relay: None,
-                disk: None,
-                healthy_peers: Default::default(),
-            };
+            let peer = Peer { reachable: true, health: Health::Healthy, ..Peer::default() };
             this.event(Event::Peer(parsed::<Name>(name), peer));
         }
         this.apply(Term(1), &claim("az-b", Term(1), 0));
@@ -191,6 +176,7 @@ impl Member {
                 | Effect::RenewAddress(_)
                 | Effect::LimitAddress(..)
                 | Effect::Relay(_)
+                | Effect::ReadZones
                 | Effect::Preconnect(_)
                 | Effect::DryRun(_)
                 | Effect::Transfer(_)

@@ -123,6 +123,8 @@ struct Stopping {
 pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
     Tunable {
         own: own(config, local_host),
+        routing: config.vip.routing,
+        table_zones: config.aws.table_zones.clone(),
         tables: config.aws.route_tables.clone(),
         create_missing: config.aws.create_missing,
         reconcile: config.aws.reconcile,
@@ -135,8 +137,17 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
 /// The engine's settings.
 pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Settings {
     let lifetime = config.vip.lifetime_s;
-    let Tunable { own, tables, create_missing, reconcile, on_quorum_loss, failback, min_hold } =
-        tunable(config, local_host);
+    let Tunable {
+        own,
+        routing,
+        table_zones,
+        tables,
+        create_missing,
+        reconcile,
+        on_quorum_loss,
+        failback,
+        min_hold,
+    } = tunable(config, local_host);
     // With a third of the lifetime, two refreshes may come late before the kernel removes the address.
     let third = Duration::from_millis(u64::from(lifetime) * 1000 / 3);
     Settings {
@@ -144,6 +155,10 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
         my_incarnation: me,
         own,
         vips: config.vip.addresses.clone(),
+        elastic_ips: config.vip.elastic_ips.clone(),
+        routing,
+        table_zones,
+        zone_id: local_host.zone_id.clone(),
         tables,
         eni: local_host.eni.clone(),
         create_missing,
@@ -376,6 +391,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 });
             }
             Effect::ReadRoutes => self.read_routes(),
+            Effect::ReadZones => self.read_zones(),
             Effect::Preconnect(swaps) => self.adapters.cloud.preconnect(swaps),
             Effect::Swap(swap, permit) => self.swap(swap, permit),
             Effect::DryRun(swap) => self.dry_run(swap),
@@ -479,6 +495,18 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         });
     }
 
+    fn read_zones(&self) {
+        let (cloud, events, stamp) =
+            (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
+        runtime::spawn(async move {
+            let result = cloud.read_zones(stamp).await;
+            if let Err(error) = &result {
+                tracing::warn!(%error, "the zones of the route tables could not be read");
+            }
+            let _ = events.send(Event::ZonesRead(result)).await;
+        });
+    }
+
     fn swap(&self, swap: Swap, permit: Permit) {
         let (cloud, gate) = (Arc::clone(&self.adapters.cloud), Arc::clone(&self.adapters.gate));
         let (events, metrics) = (self.adapters.events.clone(), self.adapters.metrics.clone());
@@ -495,19 +523,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     Outcome::Unknown(CloudError::Dropped { action: swap.verb.action() })
                 }
             };
-            match &outcome {
-                Outcome::Done { request_id } => {
-                    let request_id = request_id.as_deref().unwrap_or("");
-                    tracing::info!(table = %swap.route.table, vip = %swap.route.vip, eni = %swap.eni, request_id, "route swapped");
-                }
-                Outcome::Refused(error) | Outcome::Unknown(error) => {
-                    tracing::warn!(table = %swap.route.table, vip = %swap.route.vip, %error, "route not swapped");
-                }
-                Outcome::Fenced(why) => {
-                    metrics.fenced(why.label());
-                    tracing::warn!(table = %swap.route.table, vip = %swap.route.vip, %why, "call stopped by the fence");
-                }
+            if let Outcome::Fenced(why) = &outcome {
+                metrics.fenced(why.label());
             }
+            log::swap_ended(&swap, &outcome);
             fault!(wait "loop.swapped");
             let _ = events.send(Event::Swapped { swap, epoch, outcome }).await;
         });
@@ -520,7 +539,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             fault!(wait "loop.rehearse");
             let result = cloud.dry_run(swap.clone(), stamp).await;
             if let Err(error) = &result {
-                tracing::debug!(table = %swap.route.table, %error, "EC2 did not confirm a permission by DryRun");
+                tracing::debug!(table = %swap.route.id(), %error, "EC2 did not confirm a permission by DryRun");
             }
             let _ = events.send(Event::DryRunEnded { swap, result }).await;
         });
@@ -592,6 +611,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         tracing::info!("stopping");
         fault!("loop.stop");
         self.stopping = Some(Stopping { by: clock::now() + STOP_DEADLINE, handed_over: false, again: None });
+        self.handle(Event::Stopping);
         self.ask_to_hand_over()
     }
 
@@ -606,7 +626,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let mine = self.engine.ledger().owner() == Some(&self.adapters.config.config.member);
         let released =
             mine || self.engine.addresses().is_empty() || self.engine.may_end_with_address(clock::now());
-        stopping.handed_over && released
+        stopping.handed_over && released && (mine || !self.engine.awaits_substitute())
     }
 
     /// When the process ends, even if something is unfinished. If every route has moved by then, the address still gets
@@ -619,7 +639,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// Whether this member has handed over, and every route leads to the new owner.
     fn has_moved_away(&self) -> bool {
         let handed_over = self.stopping.as_ref().is_some_and(|stopping| stopping.handed_over);
-        handed_over && !self.engine.ledger().is_out_of_sync()
+        handed_over && !self.engine.ledger().is_out_of_sync() && !self.engine.awaits_substitute()
     }
 }
 

@@ -12,8 +12,11 @@ use prometheus::{
 pub const MEDIA_TYPE: &str = TEXT_FORMAT;
 
 /// What vipd calls, and the outcomes that raise an alert.
-const OPERATIONS: [&str; 5] = [
+const OPERATIONS: [&str; 8] = [
     "DescribeRouteTables",
+    "DescribeSubnets",
+    "DescribeAddresses",
+    "AssociateAddress",
     "DescribeNetworkInterfaces",
     "ReplaceRoute",
     "CreateRoute",
@@ -36,6 +39,11 @@ pub struct Metrics {
     pub term: IntGauge,
     pub is_leader: IntGauge,
     pub is_owner: IntGauge,
+    pub is_server: IntGauge,
+    pub is_zonal: IntGauge,
+    pub reassignments: IntCounter,
+    route_server: IntGaugeVec,
+    served_abroad: IntGaugeVec,
     pub has_leader: IntGauge,
     pub lifelines: IntGauge,
     pub lease_remaining: Gauge,
@@ -107,6 +115,28 @@ impl Metrics {
             term: gauge("vipd_term", "Raft's term")?,
             is_leader: gauge("vipd_is_leader", "1 on the leader")?,
             is_owner: gauge("vipd_is_owner", "1 on the owner of the VIP")?,
+            is_server: gauge(
+                "vipd_is_server",
+                "1 on a member to which a route table or an Elastic IP is assigned",
+            )?,
+            is_zonal: gauge("vipd_zonal_routing", "1 while zonal routing is in force")?,
+            reassignments: add(
+                &r,
+                IntCounter::new(
+                    "vipd_reassignments_total",
+                    "Times that this member, as the owner, gave one member's routes to another",
+                ),
+            )?,
+            route_server: gauges(
+                "vipd_route_server",
+                "1 for the member to which a route table or an Elastic IP is assigned, by the owner",
+                &["route_table", "zone", "server"],
+            )?,
+            served_abroad: gauges(
+                "vipd_served_from_other_zone",
+                "1 if a route table of that zone is assigned to a member in another zone, by the owner",
+                &["route_table", "zone"],
+            )?,
             lifelines: gauge(
                 "vipd_lifelines",
                 "Lifelines with an end here: on a follower its own to the leader, on the leader one of each other member",
@@ -250,7 +280,7 @@ impl Metrics {
             )?,
             route_in_sync: gauges(
                 "vipd_route_in_sync",
-                "1 where the route points at the owner",
+                "1 where the route or the Elastic IP points at the member to which it is assigned",
                 &["vip", "route_table"],
             )?,
             requests: counters(
@@ -364,6 +394,14 @@ impl Metrics {
         self.route_in_sync.with_label_values(&[vip, route_table]).set(i64::from(in_sync));
     }
 
+    pub fn route_server(&self, route_table: &str, zone: &str, server: &str) {
+        self.route_server.with_label_values(&[route_table, zone, server]).set(1);
+    }
+
+    pub fn served_abroad(&self, route_table: &str, zone: &str, is_abroad: bool) {
+        self.served_abroad.with_label_values(&[route_table, zone]).set(i64::from(is_abroad));
+    }
+
     /// Removes the values of members that have left, and of route tables that are no longer managed. The others are set
     /// again.
     pub fn clear_status(&self) {
@@ -376,6 +414,8 @@ impl Metrics {
         self.traffic_forwarded.reset();
         self.route_lag.reset();
         self.route_in_sync.reset();
+        self.route_server.reset();
+        self.served_abroad.reset();
     }
 
     pub fn request(&self, operation: &str, outcome: &str, took: Duration) {

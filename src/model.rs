@@ -13,10 +13,12 @@ mod checkup;
 pub mod disk;
 mod member;
 pub mod route;
+mod route_key;
 
 pub use checkup::{Checkup, ProxiesDown, SERVER_SPREAD};
 pub use disk::{Disk, DiskProblem};
 pub use member::{Member, USUAL_PRIORITY};
+pub use route_key::{Resource, RouteKey};
 
 /// A point on `CLOCK_BOOTTIME`, which goes on while the machine is suspended (clock_gettime(2)). Only `clock.rs` reads
 /// it from the kernel. Points of two machines, or of two boots, cannot be compared.
@@ -139,6 +141,8 @@ pub enum ParseError {
     RouteTable(String),
     #[error("\"{0}\" is not a network interface's id: it looks like eni-0a1b2c3d")]
     Eni(String),
+    #[error("\"{0}\" is not an Elastic IP's allocation id: it looks like eipalloc-0a1b2c3d")]
+    Allocation(String),
     #[error("\"{0}\" is not an overlay address: it looks like 192.168.77.10/32 or fd00:77::10/128")]
     Vip(String),
     #[error("{0} has host bits: an overlay address is one address, /32 (IPv4) or /128 (IPv6)")]
@@ -212,6 +216,10 @@ text_type!(
 text_type!(
     /// The id of a network interface, such as `eni-0a1b2c3d`.
     EniId, |t| is_id(t, "eni-"), Eni
+);
+text_type!(
+    /// The allocation id of an Elastic IP, such as `eipalloc-0a1b2c3d`.
+    AllocationId, |t| is_id(t, "eipalloc-"), Allocation
 );
 
 /// An overlay address. It is a unicast address that EC2 does not reserve for itself.
@@ -298,25 +306,18 @@ impl FromStr for Vip {
     }
 }
 
-/// One entry of one route table, which a swap changes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct RouteKey {
-    pub table: RouteTableId,
-    pub vip: Vip,
-}
-
-/// One entry, as a read of the route tables showed it.
+/// One route, as a read showed it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Observed {
     /// EC2 calls the entry active. `None` if its target is not a network interface.
     Active(Option<EniId>),
     /// The entry exists, but its target is gone.
     Blackhole(Option<EniId>),
-    /// The table exists, but has no such entry.
+    /// The table has no such entry, or the Elastic IP is not associated.
     Missing,
 }
 
-/// The entries of all managed route tables, as one read showed them.
+/// All managed routes, as one read showed them.
 pub type RouteMap = BTreeMap<RouteKey, Observed>;
 
 /// The result of HAProxy's checks.
@@ -343,6 +344,30 @@ impl Health {
     /// Whether the checks have no verdict.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Health::Unknown(_) | Health::Absent(_))
+    }
+}
+
+/// Which members serve clients (`vip.routing`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum Routing {
+    /// Every route leads to the owner.
+    #[default]
+    Single,
+    /// Each route table leads to a member in its own zone, and the Elastic IPs are spread over the members.
+    Zonal,
+}
+
+impl Routing {
+    /// As the configuration file spells it.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Single => "single",
+            Self::Zonal => "zonal",
+        }
+    }
+
+    pub fn of_word(word: &str) -> Option<Self> {
+        [Self::Single, Self::Zonal].into_iter().find(|routing| routing.word() == word)
     }
 }
 

@@ -164,6 +164,18 @@ pub enum Mutant {
     GiveBack,
     /// Without a quorum, the last owner does not add its address again after a restart of its host.
     RestoreAddress,
+    /// A leader that was frozen takes its followers for lost, and moves their tables.
+    SilenceWithoutLease,
+    /// A new owner swaps the tables that are assigned to other members, although they are right.
+    SwapRightRoutes,
+    /// A kernel has no member for the connections that find no listener.
+    Spare,
+    /// When zonal routing ends, the other members give up their connections.
+    ServeAfterZonal,
+    /// An Elastic IP is associated again because a read lags.
+    AssociateAgain,
+    /// An Elastic IP is associated with an address that has a foreign one.
+    DisplaceForeignIp,
 }
 
 impl Mutant {
@@ -247,6 +259,12 @@ impl Mutant {
         Mutant::FailbackBackoff,
         Mutant::GiveBack,
         Mutant::RestoreAddress,
+        Mutant::SilenceWithoutLease,
+        Mutant::SwapRightRoutes,
+        Mutant::Spare,
+        Mutant::ServeAfterZonal,
+        Mutant::AssociateAgain,
+        Mutant::DisplaceForeignIp,
     ];
 }
 

@@ -4,6 +4,8 @@
 mod files;
 #[path = "vipd/log.rs"]
 mod log;
+#[path = "vipd/private_ips.rs"]
+mod private_ips;
 #[path = "vipd/relay.rs"]
 mod relay;
 #[path = "vipd/reload.rs"]
@@ -50,7 +52,7 @@ use vipd::vpc::{Stamp, imds, own_interface, unmanaged, warm};
 #[command(
     version,
     after_help = "VIPD_LOG sets the log's filter (info, vipd=debug, ...); VIPD_MEMBER the member's name.\n\
-SIGHUP reads the file again: tables, health, policy and log, and what the files of [tls] hold; the rest takes a restart, \
+SIGHUP reads the file again: tables, routing, health, policy and log, and what the files of [tls] hold; the rest takes a restart, \
 and the log says so.\n\
 Exit codes: 0 stopped, 1 failed, 2 wrong configuration or data directory in use."
 )]
@@ -370,6 +372,14 @@ async fn run(
         let (config, cloud) = (in_force_rx.clone(), Arc::clone(&cloud));
         tokio::spawn(own_interface::watch(config, cloud, eni, events_tx.clone(), stamp_rx.clone()));
     }
+    if let Some(eni) =
+        local_host.eni.clone().filter(|_| !config.is_witness() && !config.vip.elastic_ips.is_empty())
+    {
+        let (config, cloud) = (in_force_rx.clone(), Arc::clone(&cloud));
+        private_ips::Keeper { config, cloud, eni, stamp: stamp_rx.clone(), events: events_tx.clone() }
+            .start()
+            .await;
+    }
     let (unmanaged_tx, unmanaged_rx) = watch::channel(Vec::new());
     if !config.is_witness() {
         let (tables, gate) = (Arc::clone(&cloud), Arc::clone(&gate));
@@ -477,17 +487,24 @@ async fn who_am_i(config: &Config) -> anyhow::Result<LocalHost> {
     let listed = config.members.iter().find(|m| m.name == config.member);
     let zone = listed.and_then(|m| m.zone.clone());
     let eni = config.aws.eni.clone();
+    let zone_id = zone_id(config).await;
     if config.is_witness() || (zone.is_some() && eni.is_some()) {
-        return Ok(LocalHost { zone: zone.unwrap_or_default(), eni });
+        return Ok(LocalHost { zone: zone.unwrap_or_default(), zone_id, eni });
     }
     let identity = match imds::identity(None).await {
         Ok(identity) => identity,
-        // The zone is only displayed.
-        Err(_) if eni.is_some() => return Ok(LocalHost { zone: String::new(), eni }),
+        // Without a zone the member still serves, if only as a substitute.
+        Err(_) if eni.is_some() => return Ok(LocalHost { zone: String::new(), zone_id, eni }),
         Err(error) => return Err(error).context("aws.eni is not in the file and IMDS does not tell it"),
     };
     outside(config, &identity.vpc_cidrs)?;
-    Ok(LocalHost { zone: zone.unwrap_or(identity.zone), eni: Some(eni.unwrap_or(identity.eni)) })
+    Ok(LocalHost { zone: zone.unwrap_or(identity.zone), zone_id, eni: Some(eni.unwrap_or(identity.eni)) })
+}
+
+/// The id of this member's zone, if the route tables belong to an account that may name the zones differently.
+async fn zone_id(config: &Config) -> Option<String> {
+    config.aws.assume_role_arn.as_ref().filter(|_| !config.is_witness())?;
+    tokio::time::timeout(OPTIONAL_IMDS_WAIT, imds::zone_id(None)).await.ok()?.ok()
 }
 
 fn outside<'a>(
@@ -521,15 +538,17 @@ async fn vips_are_outside(config: &Config, cloud: &Ec2) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How long a witness waits for IMDS to name the region. It votes without one.
-const REGION_OF_A_WITNESS: Duration = Duration::from_secs(1);
+/// How long the start waits for an answer of IMDS that it can do without.
+const OPTIONAL_IMDS_WAIT: Duration = Duration::from_secs(1);
 
 async fn connect(config: &Config, metrics: Metrics) -> anyhow::Result<Ec2> {
     let mut aws = config.aws.clone();
     if config.is_witness() && aws.region.is_none() {
-        let region = tokio::time::timeout(REGION_OF_A_WITNESS, imds::region(None)).await;
+        let region = tokio::time::timeout(OPTIONAL_IMDS_WAIT, imds::region(None)).await;
         aws.region = Some(region.ok().and_then(Result::ok).unwrap_or_else(|| "none".to_owned()));
     }
     let cloud = Ec2::connect(&aws, &config.cluster, &config.member, &config.vip.addresses).await?;
-    Ok(cloud.on_request(Arc::new(move |r: Request| metrics.request(r.operation, r.outcome, r.took))))
+    Ok(cloud
+        .with_elastic_ips(&config.vip.elastic_ips)
+        .on_request(Arc::new(move |r: Request| metrics.request(r.operation, r.outcome, r.took))))
 }

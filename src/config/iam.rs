@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Config, SourceDestCheck};
+use super::{Config, Routing, SourceDestCheck};
 use crate::model::EniId;
 
 /// Facts that the configuration may lack. Each `None` becomes a `*`, which allows more than necessary, but never too
@@ -61,41 +61,61 @@ struct Condition {
 const LANGUAGE: &str = "2012-10-17";
 
 impl Config {
-    /// The smallest policies for this file. They never allow DeleteRoute.
+    /// The smallest policies for this file. They never allow deleting a route, or disassociating or releasing an address.
     pub fn iam_policies(&self, at: &Whereabouts) -> Policies {
         let checks = self.aws.source_dest_check != SourceDestCheck::Ignore;
-        let own = checks.then_some("ec2:DescribeNetworkInterfaces");
-        let tables = "ec2:DescribeRouteTables";
+        let is_elastic = !self.vip.elastic_ips.is_empty();
+        let is_zonal = self.vip.routing == Routing::Zonal && !self.vip.addresses.is_empty();
+        let interfaces = (checks || is_elastic).then_some("ec2:DescribeNetworkInterfaces");
+        let addresses = is_elastic.then_some("ec2:DescribeAddresses");
+        // With Elastic IPs only, doctor still looks for the route to the internet gateway.
+        let tables =
+            || ["ec2:DescribeRouteTables"].into_iter().chain(is_zonal.then_some("ec2:DescribeSubnets"));
+        let own_changes = || self.fix(at).into_iter().chain(self.associate(at));
         let look = |action| statement("Look", action, vec!["*".to_owned()]);
         match &self.aws.assume_role_arn {
             None => {
-                let look = look(own.into_iter().chain([tables]).collect());
-                let rest = self.routes(at).into_iter().chain(self.fix(at));
+                let look = look(interfaces.into_iter().chain(tables()).chain(addresses).collect());
+                let rest = self.routes(at).into_iter().chain(own_changes());
                 Policies { instance: policy([look].into_iter().chain(rest).collect()), routes: None }
             }
-            // The member's own interface belongs to the instance's account, whoever owns the tables.
+            // The member's own interface and the Elastic IPs belong to the instance's account, whoever owns the tables.
             Some(role) => {
                 let assume = statement("AssumeRole", vec!["sts:AssumeRole"], vec![role.clone()]);
-                let own = own.map(|action| look(vec![action]));
-                let instance = [assume].into_iter().chain(own).chain(self.fix(at));
-                let routes = [look(vec![tables])].into_iter().chain(self.routes(at));
+                let own = interfaces.map(|action| look([action].into_iter().chain(addresses).collect()));
+                let instance = [assume].into_iter().chain(own).chain(own_changes());
+                let routes = [look(tables().collect())].into_iter().chain(self.routes(at));
                 Policies { instance: policy(instance.collect()), routes: Some(policy(routes.collect())) }
             }
         }
     }
 
     fn fix(&self, at: &Whereabouts) -> Option<Statement> {
-        if self.aws.source_dest_check != SourceDestCheck::Fix {
-            return None;
+        let action = vec!["ec2:ModifyNetworkInterfaceAttribute"];
+        let fixes = self.aws.source_dest_check == SourceDestCheck::Fix;
+        fixes.then(|| statement("FixSourceDestCheck", action, self.interfaces(at)))
+    }
+
+    /// The leader may associate an address with any member's interface.
+    fn associate(&self, at: &Whereabouts) -> Option<Statement> {
+        let addresses = self.vip.elastic_ips.iter().map(|id| self.own_arn(at, "elastic-ip", id.as_str()));
+        let resources = addresses.chain(self.interfaces(at)).collect();
+        (!self.vip.elastic_ips.is_empty())
+            .then(|| statement("MoveElasticIps", vec!["ec2:AssociateAddress"], resources))
+    }
+
+    fn interfaces(&self, at: &Whereabouts) -> Vec<String> {
+        let arn = |id: &str| self.own_arn(at, "network-interface", id);
+        if at.enis.is_empty() {
+            vec![arn("*")]
+        } else {
+            at.enis.iter().map(|eni| arn(eni.as_str())).collect()
         }
-        // If a role is assumed, the tables belong to another account than the instance.
-        let account = at.account.as_ref().filter(|_| self.aws.assume_role_arn.is_none());
-        let arn = |id: &str| self.arn(at, account, "network-interface", id);
-        let mut enis: Vec<_> = at.enis.iter().map(|eni| arn(eni.as_str())).collect();
-        if enis.is_empty() {
-            enis.push(arn("*"));
-        }
-        Some(statement("FixSourceDestCheck", vec!["ec2:ModifyNetworkInterfaceAttribute"], enis))
+    }
+
+    /// The ARN of something in the instance's account. If a role is assumed, the tables belong to another one.
+    fn own_arn(&self, at: &Whereabouts, kind: &str, id: &str) -> String {
+        self.arn(at, at.account.as_ref().filter(|_| self.aws.assume_role_arn.is_none()), kind, id)
     }
 
     /// The statements for changing routes: one for the listed tables, and one for those with the tag.

@@ -8,14 +8,15 @@
 //!
 //! `docs/CONFIGURATION.md` has every key.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::model::{EniId, Name, RouteTableId, USUAL_PRIORITY, Vip};
-pub use crate::model::{Member, OnQuorumLoss};
+use crate::model::{AllocationId, EniId, Name, RouteTableId, USUAL_PRIORITY, Vip};
+pub use crate::model::{Member, OnQuorumLoss, Routing};
 
 mod check;
 mod filter;
@@ -196,8 +197,10 @@ impl Config {
 
 #[derive(Clone, Debug)]
 pub struct VipConfig {
-    /// At least one.
+    /// The overlay addresses. There is at least one of these or of `elastic_ips`.
     pub addresses: Vec<Vip>,
+    pub elastic_ips: Vec<AllocationId>,
+    pub routing: Routing,
     pub interface: String,
     /// 0: no kernel lifetime.
     pub lifetime_s: u32,
@@ -209,7 +212,11 @@ pub struct AwsConfig {
     pub route_tables: Vec<RouteTableId>,
     /// `(key, value)` of `key=value`.
     pub route_table_tag: Option<(String, String)>,
+    /// `None` means that the table has no zone.
+    pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
     pub eni: Option<EniId>,
+    /// One for each Elastic IP, in their order. Empty: the interface's secondary addresses.
+    pub private_ips: Vec<Ipv4Addr>,
     pub endpoint_url: Option<String>,
     pub assume_role_arn: Option<String>,
     /// What the role's trust policy demands of whoever assumes it from another account.

@@ -66,17 +66,22 @@ pub(super) struct Member {
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct Vip {
     pub addresses: Words,
+    pub elastic_ips: Words,
+    pub routing: Word,
     pub interface: Word,
     pub lifetime_s: Number,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, expecting = "a table")]
 pub(super) struct Aws {
     pub region: Word,
     pub route_tables: Words,
     pub route_table_tag: Word,
+    #[serde(default)]
+    pub table_zones: BTreeMap<Spanned<String>, Spanned<String>>,
     pub eni: Word,
+    pub private_ips: Words,
     pub endpoint_url: Word,
     pub assume_role_arn: Word,
     pub assume_role_external_id: Word,

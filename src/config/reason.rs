@@ -152,6 +152,34 @@ pub enum Reason {
         "divide the VIPs or the tables among several groups (another cluster name, data directory and port each)"
     ))]
     TooManyRoutes { tables: usize, vips: usize, max: usize },
+    #[error("route tables are named, but vip.addresses has no address to route")]
+    #[diagnostic(help(
+        "add the overlay address to vip.addresses; a group with Elastic IPs only needs no route tables"
+    ))]
+    TablesWithoutVip,
+    #[error("aws.table_zones names {table}, which is not in aws.route_tables")]
+    #[diagnostic(help("correct the id, or add the table to aws.route_tables"))]
+    ZoneOfUnlistedTable { table: String },
+    #[error(
+        "policy.on_quorum_loss = \"release\" contradicts vip.routing = \"zonal\", where every member serves without a quorum"
+    )]
+    #[diagnostic(help(
+        "remove policy.on_quorum_loss; if only one HAProxy may ever serve, use routing = \"single\""
+    ))]
+    ZonalRelease,
+    #[error("vip.elastic_ips has more than {max} entries")]
+    #[diagnostic(help("divide the Elastic IPs among several groups"))]
+    TooManyElasticIps { max: usize },
+    #[error("aws.private_ips has {value:?}, which is not an IPv4 address")]
+    #[diagnostic(help(
+        "write a secondary address of this host's interface without a prefix length, for instance \"10.0.1.11\""
+    ))]
+    PrivateIp { value: String },
+    #[error("aws.private_ips has {private_ips} entries, and vip.elastic_ips has {elastic_ips}")]
+    #[diagnostic(help(
+        "name one secondary address for each Elastic IP, in the same order; or remove aws.private_ips, and vipd finds them"
+    ))]
+    PrivateIpCount { private_ips: usize, elastic_ips: usize },
 
     // The timings.
     #[error("raft.election_ms has {count} numbers, not two")]
@@ -196,6 +224,9 @@ fn after(error: &ParseError) -> String {
         ParseError::Name(_) => "use a short lower-case name, for instance \"az-a\"",
         ParseError::RouteTable(_) => "copy the id from `aws ec2 describe-route-tables`",
         ParseError::Eni(_) => "copy the id from `aws ec2 describe-network-interfaces`",
+        ParseError::Allocation(_) => {
+            "copy the AllocationId from `aws ec2 describe-addresses`, not the address"
+        }
         ParseError::Vip(text) => return as_vip(text),
         ParseError::HostBits(_) => "write one address, /32 or /128; list further ones beside it",
         ParseError::Reserved(..) => {

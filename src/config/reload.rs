@@ -50,7 +50,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
         admin_socket,
         admin_group,
         members,
-        vip: VipConfig { addresses, interface, lifetime_s },
+        vip: VipConfig { addresses, elastic_ips, routing, interface, lifetime_s },
         aws,
         timing,
         health,
@@ -69,6 +69,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     kept("admin.group", admin_group == old.admin_group);
     kept("members", same_but_for_display(&members, &old.members));
     kept("vip.addresses", addresses == old.vip.addresses);
+    kept("vip.elastic_ips", elastic_ips == old.vip.elastic_ips);
     kept("vip.interface", interface == old.vip.interface);
     kept("vip.lifetime_s", lifetime_s == old.vip.lifetime_s);
     kept("raft", timing == old.timing);
@@ -82,6 +83,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     kept("metrics.listen", metrics_listen == old.metrics_listen);
     let config = Config {
         members: displayed(&old.members, &members),
+        vip: VipConfig { routing, ..old.vip.clone() },
         aws: merge_aws(&old.aws, aws, &mut kept),
         health,
         policy,
@@ -98,7 +100,9 @@ fn merge_aws(old: &AwsConfig, newer: AwsConfig, kept: &mut impl FnMut(&'static s
         region,
         route_tables,
         route_table_tag,
+        table_zones,
         eni,
+        private_ips,
         endpoint_url,
         assume_role_arn,
         assume_role_external_id,
@@ -119,6 +123,8 @@ fn merge_aws(old: &AwsConfig, newer: AwsConfig, kept: &mut impl FnMut(&'static s
     AwsConfig {
         route_tables,
         route_table_tag,
+        table_zones,
+        private_ips,
         create_missing,
         source_dest_check,
         reconcile,

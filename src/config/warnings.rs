@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Config, region_of_zone};
+use super::{Config, Routing, region_of_zone};
 
 /// EC2's burst of mutating calls, per account, region and action (EC2 API throttling page).
 const EC2_BURST: usize = 50;
@@ -19,6 +19,10 @@ impl Config {
         }
         if self.tls.insecure {
             all.push("tls.insecure: whoever reaches the peer port can vote, and nothing is encrypted; set tls.ca, tls.cert and tls.key".to_owned());
+        }
+        if self.vip.routing == Routing::Zonal && self.relay_limit.is_zero() && !self.vip.addresses.is_empty()
+        {
+            all.push("relay.limit_s = 0 with zonal routing: a table that moves or returns resets its connections, and a zone with a dead HAProxy waits for EC2; remove relay.limit_s".to_owned());
         }
         // Without aws.endpoint_url this is refused. A private endpoint may name its regions as it likes.
         if let Some(zone) = &self.aws.region

@@ -3,12 +3,14 @@
 //! The route decides who gets the clients' packets. The address decides only whether they are answered, so it is not a
 //! fence. Taking it needs a permit, unless the last owner only restores it after a restart of its host. A member that
 //! does not own the VIP keeps the address while a route leads here. Nobody else answers the clients behind that route.
+//! With zonal routing every member has the address, whether or not there is a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::relay::ROUTE_LAG_MAX;
 use super::{Effect, Engine, Notice, Now, Stage};
-use crate::model::{Epoch, Health, Observed, OnQuorumLoss, Term, Time, Vip};
+use crate::model::{Epoch, Health, Observed, OnQuorumLoss, Routing, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 
 /// How long an attempt may stay unanswered before the next one. netlink answers within microseconds, and its adapter
@@ -112,6 +114,8 @@ enum Life {
 enum AddressGoal {
     /// All addresses must be present. Adding one needs a permit.
     Have,
+    /// All addresses must be present, and are added without a permit.
+    HaveZonal,
     /// Present addresses stay, and none is added.
     Keep,
     /// As `Keep`, but the missing addresses to which a route leads are added without a permit.
@@ -163,7 +167,8 @@ impl Addresses {
 
 impl Engine {
     pub(super) fn on_addresses(&mut self, now: Now, present: BTreeSet<Vip>, out: &mut Vec<Effect>) {
-        if self.address_goal(now) == AddressGoal::Have && self.had_address() {
+        let goal = self.address_goal(now);
+        if (goal == AddressGoal::Have && self.had_address()) || goal == AddressGoal::HaveZonal {
             let lost = self.addresses.present.difference(&present);
             out.extend(lost.map(|vip| Effect::Report(Notice::AddressLost { vip: *vip })));
         }
@@ -246,7 +251,7 @@ impl Engine {
     pub fn serves_some(&self) -> bool {
         self.shortfall().is_some()
             && !self.health().is_unhealthy()
-            && !self.settings.vips.iter().all(|vip| self.is_refused(vip))
+            && (self.settings.vips.is_empty() || !self.settings.vips.iter().all(|vip| self.is_refused(vip)))
             && !mutant::on(Mutant::AllOrNothing)
     }
 
@@ -301,7 +306,12 @@ impl Engine {
 
     pub(super) fn keep_address(&mut self, now: Now, out: &mut Vec<Effect>) {
         match self.address_goal(now) {
-            AddressGoal::Have => self.add_addresses(now, out),
+            AddressGoal::Have => {
+                if let Some(permit) = self.permit(now.time) {
+                    self.add_addresses(now, |vip| Effect::AddAddress(vip, permit), out);
+                }
+            }
+            AddressGoal::HaveZonal => self.add_addresses(now, Effect::RestoreAddress, out),
             AddressGoal::Keep => self.renew_addresses(now, out),
             AddressGoal::Restore => {
                 self.renew_addresses(now, out);
@@ -348,19 +358,18 @@ impl Engine {
         }
     }
 
-    fn add_addresses(&mut self, now: Now, out: &mut Vec<Effect>) {
+    fn add_addresses(&mut self, now: Now, add: impl Fn(Vip) -> Effect, out: &mut Vec<Effect>) {
         if self.without_interface.is_some() {
             // A renamed interface still has its addresses.
             return self.renew_addresses(now, out);
         }
-        let Some(permit) = self.permit(now.time) else { return };
         let refresh = self.is_refresh_due(now);
         for vip in self.settings.vips.clone() {
             // A present address may have a limit from when this member was a former owner.
             let must_add = !self.addresses.present.contains(&vip) || self.may_be_limited(&vip);
             if (must_add && self.addresses.may_try(now, vip)) || refresh {
                 self.addresses.begin(now, vip, Attempt::Add);
-                out.push(Effect::AddAddress(vip, permit));
+                out.push(add(vip));
             }
         }
     }
@@ -369,8 +378,11 @@ impl Engine {
     /// that leads here are served by this member or by nobody.
     fn restore_addresses(&mut self, now: Now, out: &mut Vec<Effect>) {
         let (Some(observed), None) = (self.observed(), &self.without_interface) else { return };
-        let routed =
-            observed.routes.iter().filter(|(_, target)| self.is_own(target)).map(|(route, _)| route.vip);
+        let routed = observed
+            .routes
+            .iter()
+            .filter(|(_, target)| self.is_own(target))
+            .filter_map(|(route, _)| route.vip());
         let missing: BTreeSet<Vip> = routed.filter(|vip| !self.addresses.present.contains(vip)).collect();
         for vip in missing {
             if self.addresses.may_try(now, vip) {
@@ -409,7 +421,28 @@ impl Engine {
         matches!(&self.stage, Stage::Owning(owning) if owning.had_address())
     }
 
+    /// Whether this member has the address although it may not own the VIP. Its file is reason enough: after a restart it
+    /// may not know the ledger yet, and before a change of the routing it has to be ready.
+    pub(super) fn has_zonal_address(&self) -> bool {
+        let is_wanted = self.settings.routing == Routing::Zonal && !self.is_stopping();
+        let may_serve = !self.settings.own.witness && self.raft.removed.is_none();
+        may_serve && (is_wanted || self.routing() == Routing::Zonal)
+    }
+
+    /// Whether this member stops, and no route leads here any more.
+    pub(super) fn has_left_zone(&self) -> bool {
+        let me = &self.settings.me;
+        let follows_other = self.ledger.owner() != Some(me) && !self.ledger.is_out_of_sync();
+        self.is_stopping() && follows_other && !self.ledger.assignment.may_lead_to(me)
+    }
+
     fn address_goal(&self, now: Now) -> AddressGoal {
+        if self.has_zonal_address() {
+            return match self.stopping_since.filter(|_| self.has_left_zone()) {
+                Some(since) => AddressGoal::Serve(since + self.settings.relay_limit.max(ROUTE_LAG_MAX)),
+                None => AddressGoal::HaveZonal,
+            };
+        }
         if let Some(departure) = &self.addresses.departure {
             let is_routed = departure.unrouted.is_none_or(|at| now.time < at + ANSWERS_FOR);
             let is_needed =
@@ -452,7 +485,7 @@ impl Engine {
     pub(super) fn note_departure(&mut self, now: Time) {
         let is_removed = self.raft.removed.is_some();
         let owns = self.ledger.owner().is_none_or(|owner| *owner == self.settings.me);
-        if owns && !is_removed {
+        if (owns && !is_removed) || self.has_zonal_address() {
             self.addresses.departure = None;
             return;
         }
@@ -481,7 +514,7 @@ impl Engine {
     /// this member's own last claim, so a claim that is older than this process's first term proves nothing.
     fn owner_has_every_route(&self) -> bool {
         let terms = self.ledger.claim.as_ref().zip(self.addresses.first_term);
-        terms.is_some_and(|(claim, first)| claim.term >= first) && !self.ledger.is_out_of_sync()
+        terms.is_some_and(|(claim, first)| claim.term >= first) && self.ledger.owner_has_every_route()
     }
 
     /// When this member, which does not own the VIP, learned that no route leads here any more.
@@ -493,7 +526,8 @@ impl Engine {
     /// read. A read that lags may show the routes from before this member's own swaps, so it takes a later one to prove
     /// that no route leads here.
     fn leads_here(&self, since: Time) -> Option<bool> {
-        if self.routes.observed_since(since)?.routes.values().any(|target| self.is_own(target)) {
+        let mut routes = self.routes.observed_since(since)?.routes.iter();
+        if routes.any(|(route, target)| !route.is_elastic() && self.is_own(target)) {
             return Some(true);
         }
         let is_proof = self.routes.observed_since(self.routes.own_swaps_show_from()).is_some();

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::reach::REPORT_AGE;
 use super::{Engine, Peer};
-use crate::model::{Health, Name, RouteTableId};
+use crate::model::{Health, Name, Resource};
 use crate::mutant::{self, Mutant};
 
 /// How a member answers the clients whose packets reach it. The best comes first.
@@ -177,7 +177,7 @@ impl Engine {
             Access::NoTable
         } else if denied_tables == 0 {
             Access::AllTables
-        } else if denied_tables < self.managed_tables().len() {
+        } else if denied_tables < self.managed_resources().len() {
             Access::SomeTables
         } else {
             Access::NoTable
@@ -191,7 +191,7 @@ impl Engine {
 
     /// Whether EC2 denies `name` a table that the local member may change.
     pub(super) fn is_denied_more(&self, name: &Name) -> bool {
-        let own: BTreeSet<&RouteTableId> = self.permissions.denied_tables().collect();
+        let own: BTreeSet<&Resource> = self.permissions.denied_tables().collect();
         self.peers.get(name).is_some_and(|peer| peer.denied.keys().any(|table| !own.contains(table)))
     }
 }

@@ -17,7 +17,7 @@ use crate::mutant::{self, Mutant};
 
 /// How long the leader of a group that has restarted waits for a report of the owner. The members report to each other
 /// once a second. Meanwhile the routes stay where they are.
-const OWNER_WAIT: Duration = Duration::from_secs(2);
+pub(super) const OWNER_WAIT: Duration = Duration::from_secs(2);
 
 /// How long a leader that would serve nobody waits for the previous owner, whose HAProxy may still serve clients: vipd
 /// restarts there within seconds. After that the owner's host counts as lost. This leader then claims the VIP all the

@@ -1,17 +1,18 @@
 //! The events that `step` takes, and the effects that it returns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::decide::Permit;
 use crate::decide::membership::{Change, MemberChange};
 use crate::decide::relay::{RelayPlan, RelayReport, RelayView};
-use crate::ledger::{Command, Kind, Ledger, Phases};
-use crate::model::route::{CloudError, ObservedRoutes, Outcome, Swap};
+use crate::ledger::{Command, Kind, Ledger, Phases, Reassignment};
+use crate::model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
 use crate::model::{
-    Checkup, Disk, DiskProblem, EniId, Epoch, Health, Incarnation, Member, Name, OnQuorumLoss, RouteKey,
-    RouteTableId, Term, Time, Vip, WallMs,
+    AllocationId, Checkup, Disk, DiskProblem, EniId, Epoch, Health, Incarnation, Member, Name, OnQuorumLoss,
+    Resource, RouteKey, RouteTableId, Routing, Term, Time, Vip, WallMs,
 };
 
 /// Settings from the configuration file and the host. Only those in [`Tunable`] change while vipd runs.
@@ -23,6 +24,13 @@ pub struct Settings {
     /// leader updates from the file.
     pub own: Member,
     pub vips: Vec<Vip>,
+    pub elastic_ips: Vec<AllocationId>,
+    /// The routing that this member's file asks for. The ledger has the one that is in force.
+    pub routing: Routing,
+    /// `aws.table_zones`. `None` means that the table has no zone.
+    pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
+    /// The id of this member's zone, which is the same in every account.
+    pub zone_id: Option<String>,
     /// The tables listed in the file. Each read adds those found by tag.
     pub tables: Vec<RouteTableId>,
     /// The network interface that the routes point at while this member owns the VIP. A witness may have none.
@@ -46,6 +54,8 @@ pub struct Settings {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tunable {
     pub own: Member,
+    pub routing: Routing,
+    pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
     pub tables: Vec<RouteTableId>,
     pub create_missing: bool,
     pub reconcile: Duration,
@@ -56,8 +66,20 @@ pub struct Tunable {
 
 impl Settings {
     pub(super) fn tune(&mut self, tunable: Tunable) {
-        let Tunable { own, tables, create_missing, reconcile, on_quorum_loss, failback, min_hold } = tunable;
+        let Tunable {
+            own,
+            routing,
+            table_zones,
+            tables,
+            create_missing,
+            reconcile,
+            on_quorum_loss,
+            failback,
+            min_hold,
+        } = tunable;
         self.own = own;
+        self.routing = routing;
+        self.table_zones = table_zones;
         self.tables = tables;
         self.create_missing = create_missing;
         self.reconcile = reconcile;
@@ -142,7 +164,7 @@ pub enum Role {
 }
 
 /// The last report of another member, and whether it still reports.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Peer {
     pub reachable: bool,
     pub health: Health,
@@ -165,10 +187,10 @@ pub struct Peer {
     pub reached: Option<Time>,
     /// Why it cannot reach EC2; `None` if it can.
     pub cut_off: Option<String>,
-    /// The tables whose routes it may change, and when EC2 allowed it, on this member's clock.
-    pub allowed: BTreeMap<RouteTableId, Time>,
-    /// The tables whose routes it may not change, and why.
-    pub denied: BTreeMap<RouteTableId, String>,
+    /// The resources that it may change, and when EC2 allowed it, on this member's clock.
+    pub allowed: BTreeMap<Resource, Time>,
+    /// The resources that it may not change, and why.
+    pub denied: BTreeMap<Resource, String>,
     /// Its incarnation, and how its own file describes it.
     pub says: Option<(Incarnation, Member)>,
     /// Its part in the relay; `None` if its version or its file has none.
@@ -177,6 +199,15 @@ pub struct Peer {
     pub disk: Option<DiskProblem>,
     /// The members that report to it, are healthy, and may own the VIP.
     pub healthy_peers: BTreeSet<Name>,
+    /// The routing that its file asks for; `None` if its version has neither zonal routing nor Elastic IPs.
+    pub routing: Option<Routing>,
+    pub zone_id: Option<String>,
+    /// The address on which it receives each Elastic IP.
+    pub private_ips: BTreeMap<AllocationId, Ipv4Addr>,
+    /// Its vipd has been told to stop.
+    pub is_stopping: bool,
+    /// Its check has failed too recently to tell whether the other members share the failure.
+    pub may_share_failure: bool,
 }
 
 impl Peer {
@@ -231,6 +262,11 @@ pub enum Event {
     Ineligible(Option<String>),
     /// Why the VIP cannot be put on its interface; `None` if it can.
     InterfaceGone(Option<String>),
+    /// This member's secondary addresses, one for each Elastic IP, or why it has too few.
+    PrivateIps(Result<Vec<Ipv4Addr>, String>),
+    /// This process has been told to stop.
+    Stopping,
+    ZonesRead(Result<SubnetZones, CloudError>),
     /// The configuration was reloaded.
     Configured(Tunable),
     RoutesRead {
@@ -332,14 +368,16 @@ pub enum Effect {
     /// Append an entry to the log. `Event::ProposalFailed` reports a failure; otherwise the ledger shows the entry.
     Propose(Command),
     ReadRoutes,
+    /// Read the zones of the subnets that use each route table.
+    ReadZones,
     /// Open connections to EC2 for this many swaps. It sends no request, so it needs no permit.
     Preconnect(usize),
     Swap(Swap, Permit),
     /// Ask EC2 whether this member may make the swap, without making it.
     DryRun(Swap),
     AddAddress(Vip, Permit),
-    /// Add the address of the last owner, to which the routes still lead. It takes no client from anybody, so it needs
-    /// no permit.
+    /// Add the address on the last owner, to which the routes still lead, or on any member with zonal routing. It takes no
+    /// client from anybody, so it needs no permit.
     RestoreAddress(Vip),
     RemoveAddress(Vip),
     /// Renew the kernel lifetime of an address that is present. It takes nothing, so it needs no permit.
@@ -437,6 +475,8 @@ pub enum Refusal {
     NotInSync(Name),
     #[error("{0} is drained, but it still owns the VIP: {1}")]
     StillOwns(Name, String),
+    #[error("{0} is drained, but routes still lead to it")]
+    StillServes(Name),
     #[error("the order was not committed in time, but may still take effect")]
     NotLogged,
     #[error("{0} is a member already")]
@@ -506,6 +546,7 @@ impl Refusal {
             | Refusal::NotInTime(..)
             | Refusal::Elsewhere(..)
             | Refusal::StillOwns(..)
+            | Refusal::StillServes(_)
             | Refusal::NotLogged
             | Refusal::Unchanged(_)
             | Refusal::NotInSync(_) => false,
@@ -545,6 +586,9 @@ impl Refusal {
             Refusal::TooMany(_) => "ask again in a moment",
             Refusal::StillOwns(..) => {
                 "it hands over as soon as another member may own; vipctl undrain NAME takes it back"
+            }
+            Refusal::StillServes(_) => {
+                "vipctl routes shows which have not moved, and why; vipctl undrain NAME takes the order back"
             }
             Refusal::NotLogged => "vipctl status shows whether it is in force; you may repeat it",
             Refusal::Lagging(..) => "wait until it has caught up; vipctl status shows the lag",
@@ -621,14 +665,18 @@ pub enum Notice {
     Repair {
         swap: Swap,
     },
-    /// `words` says how to create the route.
+    /// Only an operator can correct the route. `words` says how.
     RouteMissing {
         route: RouteKey,
         words: String,
     },
-    /// EC2 does not allow this member to change the routes of a table.
+    /// This owner's new assignment is in the ledger.
+    Reassigned(Reassignment),
+    /// The routing that is in force has changed.
+    Routing(Routing),
+    /// EC2 does not allow this member to change a resource.
     Denied {
-        table: RouteTableId,
+        resource: Resource,
         why: String,
     },
     /// Something else changed the route this many times within a minute.

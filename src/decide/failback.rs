@@ -18,6 +18,16 @@ const FAILBACK_RETRY: Duration = Duration::from_secs(2);
 /// The longest wait, unless `policy.min_hold_s` is longer.
 const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
 
+/// How long a member has to be fit before routes return to it: `policy.min_hold_s`, doubled for each return that has
+/// failed in a row.
+pub(super) fn return_wait(min_hold: Duration, failures: u32) -> Duration {
+    if mutant::on(Mutant::FailbackBackoff) {
+        return min_hold;
+    }
+    let backoff = Backoff { first: (min_hold * 2).max(FAILBACK_RETRY), longest: FAILBACK_RETRY_LONGEST };
+    backoff.after(failures).max(min_hold)
+}
+
 impl Engine {
     /// The member to which the VIP goes back now, and why. That member must have been fit for the whole wait, while
     /// this one owned the VIP.
@@ -45,15 +55,8 @@ impl Engine {
         Some(Waits { left: self.failback_wait(&to).saturating_sub(now.since(*since)), to, reason })
     }
 
-    /// `policy.min_hold_s`, doubled for each failback to `name` that has failed in a row.
     fn failback_wait(&self, name: &Name) -> Duration {
-        let min_hold = self.settings.min_hold;
-        let failures = self.past_owners.failed_failbacks(name);
-        if mutant::on(Mutant::FailbackBackoff) {
-            return min_hold;
-        }
-        let backoff = Backoff { first: (min_hold * 2).max(FAILBACK_RETRY), longest: FAILBACK_RETRY_LONGEST };
-        backoff.after(failures).max(min_hold)
+        return_wait(self.settings.min_hold, self.past_owners.failed_failbacks(name))
     }
 
     /// The best member with a higher priority than this one, if nothing is wrong with it.

@@ -81,7 +81,8 @@ impl Engine {
             return None;
         }
         let asks_again = self.doubted_denial().is_some() && !mutant::on(Mutant::DoubtOldDenial);
-        let tries_again = owning.routes_under_way().any(|route| self.permissions.is_denied(&route.table));
+        let tries_again =
+            owning.routes_under_way().any(|route| self.permissions.is_denied(&route.resource()));
         Some(TargetFilter::Better(Doubts { health: true, denial: asks_again || tries_again }))
     }
 

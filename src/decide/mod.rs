@@ -16,11 +16,14 @@
 //! [`Engine::step`] knows no clock, IO or randomness. The driver carries out its [`Effect`]s.
 
 mod address;
+mod assigning;
+mod assignment;
 mod backoff;
 mod candidates;
 mod capability;
 pub mod cause;
 mod claiming;
+mod elastic;
 mod elections;
 mod event;
 mod failback;
@@ -44,11 +47,13 @@ mod routes;
 mod service;
 mod shared_failure;
 mod silence;
+mod standing;
 mod stranded;
 #[cfg(test)]
 mod tests;
 mod turns;
 mod unconfirmed;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -71,10 +76,11 @@ pub use promise::{AppendVerdict, GIVE_UP, Promise};
 pub use relay::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayStatus, RelayView, Sockets};
 
 use crate::ledger::Ledger;
-use crate::model::{Checkup, Disk, Epoch, Health, Incarnation, Name, Term, Time, Vip};
+use crate::model::{Checkup, Disk, Epoch, Health, Incarnation, Name, Routing, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 use address::Addresses;
 use claiming::Claiming;
+use elastic::PrivateIps;
 use handover::{HandingOver, Transfers};
 use lease::Lease;
 use membership::Changing;
@@ -88,6 +94,8 @@ use relay::Relay;
 use routes::Routes;
 use shared_failure::Differences;
 use silence::Silence;
+use standing::Standings;
+use zones::Zones;
 
 /// Makes the decisions of one member.
 #[derive(Debug)]
@@ -127,6 +135,11 @@ pub struct Engine {
     moving: Option<Epoch>,
     past_owners: PastOwners,
     silence: Silence,
+    standings: Standings,
+    zones: Zones,
+    private_ips: PrivateIps,
+    /// When this process was told to stop.
+    stopping_since: Option<Time>,
 }
 
 #[allow(clippy::large_enum_variant, reason = "one is held, and it moves a few times a second")]
@@ -175,6 +188,10 @@ impl Engine {
             moving: None,
             past_owners: PastOwners::default(),
             silence: Silence::default(),
+            standings: Standings::default(),
+            zones: Zones::default(),
+            private_ips: PrivateIps::default(),
+            stopping_since: None,
         }
     }
 
@@ -182,8 +199,11 @@ impl Engine {
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
         let mut out = Vec::new();
         self.now = now.time;
+        // Learn: the event, then the judgements of members that all decisions below read.
         self.dispatch(now, event, &mut out);
         self.compare_checkups(now.time);
+        self.judge_standings(now.time);
+        // Lead. Orders come first, because a drain starts a handover that the stage continues in the same step.
         self.follow_orders(now, &mut out);
         match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Idle => self.stage = Stage::Idle,
@@ -197,11 +217,14 @@ impl Engine {
         self.maintain_members(now, &mut out);
         self.report_move_ended(&mut out);
         self.watch(now, &mut out);
+        // Serve. The relay needs to know whether routes still lead here, and the address stays while the relay needs it.
         self.lease_end = self.lease_deadline().or(self.lease_end);
         self.note_departure(now.time);
         self.follow_relay(now.time, &mut out);
         self.keep_address(now, &mut out);
+        // Ask EC2. This comes last, because every pass above may make a read due.
         self.schedule_read(now, &mut out);
+        self.schedule_zone_read(now.time, &mut out);
         self.schedule_dry_run(now, &mut out);
         // The gate comes first, because later effects depend on it.
         let permit = self.permit(now.time);
@@ -240,20 +263,7 @@ impl Engine {
                 }
                 self.lease.acknowledge(term, from, sent, granted);
             }
-            Event::Applied { ledger, index } => {
-                if (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused) {
-                    let (drained, paused) = (ledger.drained.clone(), ledger.paused.is_some());
-                    out.push(Effect::Report(Notice::Orders { drained, paused }));
-                }
-                self.raft.last_index = self.raft.last_index.max(index);
-                self.routes.on_applied(now.time, &self.ledger, &ledger);
-                self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
-                self.relay.on_applied(now, &ledger, self.settings.relay_limit);
-                if ledger.owner() != Some(&self.settings.me) {
-                    self.reach.lost_the_vip();
-                }
-                (self.ledger, self.applied) = (ledger, index);
-            }
+            Event::Applied { ledger, index } => self.on_applied(now, ledger, index, out),
             Event::ProposalFailed(command) => self.proposal_failed(now, &command),
             Event::Health(checkup) => self.checkup = checkup,
             Event::Disk(disk) => self.disk = disk,
@@ -269,6 +279,9 @@ impl Engine {
                 self.eni_problem = why;
             }
             Event::InterfaceGone(gone) => self.without_interface = gone,
+            Event::PrivateIps(found) => self.private_ips.on_found(found, &self.settings.elastic_ips),
+            Event::Stopping => self.stopping_since = self.stopping_since.or(Some(now.time)),
+            Event::ZonesRead(result) => self.zones.on_read(now.time, result),
             Event::Configured(tunable) => self.on_configured(now, tunable),
             Event::RoutesRead { asked, result } => self.on_routes_read(now, asked, result, out),
             Event::Swapped { swap, epoch, outcome } => self.on_swapped(now, swap, epoch, outcome),
@@ -276,6 +289,25 @@ impl Engine {
             Event::LeaderDied { term } => self.on_leader_died(term, out),
             Event::Requested(request) => self.on_requested(now, &request, out),
             Event::MembersChanged(outcome) => self.on_members_changed(now, outcome, out),
+        }
+    }
+
+    fn on_applied(&mut self, now: Now, ledger: Arc<Ledger>, index: u64, out: &mut Vec<Effect>) {
+        if (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused) {
+            let (drained, paused) = (ledger.drained.clone(), ledger.paused.is_some());
+            out.push(Effect::Report(Notice::Orders { drained, paused }));
+        }
+        self.raft.last_index = self.raft.last_index.max(index);
+        self.routes.on_applied(now.time, &self.ledger, &ledger);
+        self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
+        self.relay.on_applied(now, &ledger, self.settings.relay_limit);
+        if ledger.owner() != Some(&self.settings.me) {
+            self.reach.lost_the_vip();
+        }
+        let routing = self.routing();
+        (self.ledger, self.applied) = (ledger, index);
+        if self.routing() != routing {
+            out.push(Effect::Report(Notice::Routing(self.routing())));
         }
     }
 
@@ -329,6 +361,7 @@ impl Engine {
     fn on_configured(&mut self, now: Now, tunable: Tunable) {
         self.settings.tune(tunable);
         self.routes.restart_read(now.time);
+        self.zones.read_again();
     }
 
     /// The proof that this member may change routes now. `None` in every stage but `Owning`, and outside the lease.
@@ -380,6 +413,15 @@ impl Engine {
 
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
+    }
+
+    /// The routing that is in force.
+    pub fn routing(&self) -> Routing {
+        if self.ledger.assignment.is_zonal { Routing::Zonal } else { Routing::Single }
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.stopping_since.is_some()
     }
 
     pub fn applied(&self) -> u64 {
@@ -451,7 +493,7 @@ impl Engine {
             return Some("its network interface is not known".to_owned());
         }
         let here = self.eni_problem.clone().or_else(|| self.without_interface.clone());
-        here.or_else(|| self.reach.no_interface().map(str::to_owned))
+        here.or_else(|| self.reach.no_interface().map(str::to_owned)).or_else(|| self.private_ip_problem())
     }
 
     /// Why no member may own the VIP, so that the last claim stays in force. Only a leader knows.

@@ -75,6 +75,11 @@ impl Engine {
             Directive::Drain(name) if self.ledger.owner() == Some(name) => {
                 self.target(now, None, request.while_paused).map(drop)
             }
+            Directive::Drain(name) if self.ledger.assignment.has_server(name) => match request.while_paused {
+                WhilePaused::Refuse if self.ledger.paused.is_some() => Err(Refusal::Paused),
+                _ if !self.standings.has_substitute_for(name) => Err(Refusal::Nobody(self.why_nobody())),
+                WhilePaused::Refuse | WhilePaused::Move => Ok(()),
+            },
             // A member that has left the group may still be drained.
             Directive::Undrain(name) if !known(name) && !self.ledger.drained.contains(name) => {
                 Err(Refusal::Unknown(name.clone()))
@@ -90,6 +95,12 @@ impl Engine {
             if self.raft.role != Role::Leader {
                 // The operator may repeat the order to the next leader. If it is in force by then, it changes nothing.
                 out.push(Effect::Answer(id, Err(Refusal::NotLeader)));
+            } else if let Some(name) = self.still_serves(&pending.directive) {
+                if now.time >= pending.request.deadline {
+                    out.push(Effect::Answer(id, Err(Refusal::StillServes(name.clone()))));
+                } else {
+                    self.pending.push(pending);
+                }
             } else if pending.directive.is_in_force(&self.ledger) {
                 self.complete_order(now, &pending.request, &pending.directive, out);
             } else if now.time >= pending.request.deadline {
@@ -101,6 +112,13 @@ impl Engine {
                 self.pending.push(pending);
             }
         }
+    }
+
+    /// The follower that `directive` has drained, while routes may still lead to it.
+    fn still_serves<'a>(&self, directive: &'a Directive) -> Option<&'a Name> {
+        let Directive::Drain(name) = directive else { return None };
+        let is_drained = *name != self.settings.me && self.ledger.drained.contains(name);
+        (is_drained && self.ledger.assignment.may_lead_to(name)).then_some(name)
     }
 
     fn complete_order(&mut self, now: Now, request: &Request, directive: &Directive, out: &mut Vec<Effect>) {

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::assigning::Assigner;
 use super::backoff::Backoff;
 use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
 use super::unconfirmed::{Progress, Unconfirmed};
 use super::{Effect, Engine, Notice, Now, Stage};
 use crate::ledger::{Claim, Command, Kind, Phases, REQUEST_IDS_KEPT};
-use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, Verb, create_command};
-use crate::model::{EniId, Epoch, Name, Observed, RouteKey, Term, Time, WallMs};
+use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, create_command};
+use crate::model::{EniId, Epoch, Name, Resource, RouteKey, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
 
 /// How long the first swaps wait for the address. Adding it takes well under a millisecond, and 160 ms on a host that is
@@ -57,6 +58,13 @@ pub(super) struct Owning {
     in_flight: BTreeSet<RouteKey>,
     /// When the newest attempt on each route ended. A read that began before proves nothing about that route.
     ended: BTreeMap<RouteKey, Time>,
+    /// The newest call on each route that has or may have taken effect.
+    written: BTreeMap<RouteKey, Written>,
+    /// When each route was last written before it got another server.
+    reassigned_after_write: BTreeMap<RouteKey, Time>,
+    /// Routes that have another server, and have had no intent since. They do not wait for other swaps to end.
+    urgent: BTreeSet<RouteKey>,
+    pub(super) assigner: Assigner,
     pub(super) unconfirmed: Unconfirmed,
     /// Since when each stranded route has led to nobody who serves.
     pub(super) stranded_since: BTreeMap<RouteKey, Time>,
@@ -92,6 +100,13 @@ pub(super) struct Owning {
     /// The member to which the VIP is to go back, and since when it has been fit for it.
     pub(super) preferred: Option<(Name, Time)>,
     contention: Contention,
+}
+
+#[derive(Debug)]
+struct Written {
+    at: Time,
+    eni: EniId,
+    was_accepted: bool,
 }
 
 /// An intent that was proposed and is not applied yet.
@@ -162,6 +177,10 @@ impl Owning {
             to_swap: Vec::new(),
             in_flight: BTreeSet::new(),
             ended: BTreeMap::new(),
+            written: BTreeMap::new(),
+            reassigned_after_write: BTreeMap::new(),
+            urgent: BTreeSet::new(),
+            assigner: Assigner::begin(now.time, claim.epoch, claim.kind, &engine.ledger.assignment),
             unconfirmed: Unconfirmed::default(),
             stranded_since: BTreeMap::new(),
             advanced_at: None,
@@ -184,25 +203,57 @@ impl Owning {
             preferred: None,
             contention: Contention::default(),
         };
-        let unsettled = &engine.ledger.unsettled;
+        owning.plan_first_swaps(claim.kind, engine);
+        owning
+    }
+
+    /// Routes that followed another owner are swapped at once, without a read. The others are probably right already,
+    /// and a read decides.
+    fn plan_first_swaps(&mut self, kind: Kind, engine: &Engine) {
+        let ledger = &engine.ledger;
+        let has_moved = matches!(kind, Kind::Failover | Kind::Switchover);
         // The claim itself is the first intent. Its serial is 0.
-        let is_intended = |route: &RouteKey| unsettled.get(route) == Some(&0);
-        // If another member owned the VIP, the routes are swapped at once, without a read. Otherwise they are probably
-        // right already, and a read decides.
-        match claim.kind {
-            Kind::Failover | Kind::Switchover => {
-                let routes = engine.managed_routes();
-                let intended = routes.iter().filter(|route| is_intended(route));
-                owning.to_swap = intended.filter_map(|route| engine.first_swap(route)).collect();
-            }
-            Kind::First | Kind::Renewal => {
-                owning.settled.extend(unsettled.keys().filter(|route| is_intended(route)).cloned());
-                // If nobody has seen the routes right since the last move, they are swapped even if no read succeeds.
-                let routes = engine.managed_routes().into_iter().filter(|_| engine.ledger.is_out_of_sync());
-                routes.for_each(|route| owning.unconfirmed.on_not_accepted(route));
+        self.settled.extend(
+            ledger.unsettled.iter().filter(|(_, serial)| **serial == 0).map(|(route, _)| route.clone()),
+        );
+        for route in engine.managed_routes() {
+            let resource = route.resource();
+            let follows_owner =
+                !ledger.assignment.servers.contains_key(&resource) || mutant::on(Mutant::SwapRightRoutes);
+            let is_unconfirmed = (follows_owner && ledger.is_out_of_sync())
+                || ledger.assignment.unconfirmed.contains_key(&resource);
+            if has_moved && follows_owner && !route.is_elastic() {
+                if self.settled.remove(&route) {
+                    self.to_swap.extend(engine.swap_to_server(&route));
+                }
+            } else if is_unconfirmed {
+                // Nobody has seen the route right since it moved, so it is swapped even if no read succeeds.
+                if route.is_elastic() {
+                    self.urgent.insert(route.clone());
+                }
+                self.unconfirmed.on_not_accepted(route);
             }
         }
-        owning
+    }
+
+    /// Whether an intent for `route` may be proposed now.
+    fn may_propose(&self, route: &RouteKey) -> bool {
+        let is_under_way = || self.routes_under_way().any(|other| other == route);
+        !self.is_busy() || (self.urgent.contains(route) && self.proposed.is_none() && !is_under_way())
+    }
+
+    /// The last call on `route`, if reads may not show it yet.
+    fn recent_write(&self, route: &RouteKey, now: Time) -> Option<&Written> {
+        self.written.get(route).filter(|written| now.since(written.at) < READ_LAG)
+    }
+
+    /// Whether a read that calls for `swap` may only lag behind the same call. AWS may bill each association, so a right
+    /// one is not repeated.
+    fn may_be_associated(&self, swap: &Swap, now: Time) -> bool {
+        let is_same = |written: &Written| written.was_accepted && written.eni == swap.eni;
+        swap.route.is_elastic()
+            && self.recent_write(&swap.route, now).is_some_and(is_same)
+            && !mutant::on(Mutant::AssociateAgain)
     }
 
     /// The routes whose swap is in flight, or is about to be.
@@ -220,10 +271,11 @@ impl Owning {
         self.in_flight.contains(route) || self.ended.get(route).is_some_and(|ended| asked < *ended)
     }
 
-    /// Whether a read that shows `route` leading here may be from before the last move. If EC2 has accepted no swap of
-    /// ours, such a read is no proof. The former owner would give up its address while the route still leads to it.
+    /// Whether a read that shows `route` right may be from before the last move. If EC2 has accepted no swap of ours,
+    /// such a read is no proof. The former server would give up its address while the route still leads to it.
     fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
-        let may_be_old = self.follows_recent_move && now.since(self.since) < READ_LAG;
+        let may_be_old = (self.follows_recent_move && now.since(self.since) < READ_LAG)
+            || self.reassigned_after_write.get(route).is_some_and(|written| now.since(*written) < READ_LAG);
         may_be_old
             && self.unconfirmed.get(route) == Some(Progress::NotAccepted)
             && !mutant::on(Mutant::DistrustOldRead)
@@ -260,6 +312,7 @@ impl Owning {
         for proposal in [&mut self.moved, &mut self.outcome, &mut self.recall] {
             proposal.failed(now.time, command);
         }
+        self.assigner.proposal_failed(now.time, command);
     }
 
     /// Proposes to recall the handover that was announced at `at` in this term.
@@ -281,10 +334,8 @@ impl Owning {
 }
 
 impl Engine {
-    pub(super) fn first_swap(&self, route: &RouteKey) -> Option<Swap> {
-        let missing = self.observed().is_some_and(|s| s.routes.get(route) == Some(&Observed::Missing));
-        let verb = if missing && self.settings.create_missing { Verb::Create } else { Verb::Replace };
-        Some(Swap { route: route.clone(), eni: self.settings.eni.clone()?, verb })
+    fn swap_to_server(&self, route: &RouteKey) -> Option<Swap> {
+        self.swap_to(route, self.server_of(route))
     }
 
     pub(super) fn own(&mut self, now: Now, mut o: Box<Owning>, out: &mut Vec<Effect>) -> Stage {
@@ -292,6 +343,7 @@ impl Engine {
             o.marks.address = Some(now.time);
         }
         self.intent_applied(&mut o);
+        self.follow_assignment(now.time, &mut o, out);
         // A handover closes the gate in this step, and the fence would stop swaps of the same step. So the
         // handover is decided first.
         self.time_outage(now.time, &mut o);
@@ -299,17 +351,47 @@ impl Engine {
         if may_leave && let Some(departure) = self.departure(now.time, &mut o) {
             return self.begin_handover(now, o, departure, out);
         }
+        self.review_assignment(now, &mut o.assigner, out);
         self.repeat_failed_swaps(now, &mut o, out);
         self.swap(now, &mut o, out);
         self.record_what_ended(now, &mut o, out);
         Stage::Owning(o)
     }
 
+    /// Starts over with the routes that the ledger has assigned to another member.
+    fn follow_assignment(&mut self, now: Time, o: &mut Owning, out: &mut Vec<Effect>) {
+        let Some(changed) = o.assigner.follow(now, &self.ledger.assignment, &self.settings.me, out) else {
+            return;
+        };
+        let is_changed = |route: &RouteKey| changed.contains(&route.resource());
+        o.to_swap.retain(|swap| !is_changed(&swap.route));
+        o.proposed.take_if(|proposed| proposed.routes().any(is_changed));
+        for route in self.managed_routes().into_iter().filter(is_changed) {
+            if let Some(written) = o.written.get(&route) {
+                o.reassigned_after_write.insert(route.clone(), written.at);
+            }
+            o.unconfirmed.on_reassigned(route.clone());
+            o.was_in_sync.remove(&route);
+            o.backoff.forget(&route);
+            o.contention.expect_change(&route);
+            // A route that seems to be right already waits for a read.
+            let destination = self.destination(&route, self.server_of(&route));
+            let observed = self.routes.observed_from(o.since).zip(destination);
+            let is_right = observed.is_some_and(|(observed, to)| observed.leads_to(&route, &to));
+            if !is_right || o.distrusts_read_of(&route, now) || o.in_flight.contains(&route) {
+                o.urgent.insert(route.clone());
+            }
+            o.ended.insert(route, now);
+        }
+        (o.in_sync, o.has_to_correct) = (false, true);
+        self.routes.restart_read(now);
+    }
+
     /// Repeats the swaps that EC2 has not accepted, without waiting for a read. EC2 throttles reads and changes
     /// separately, and a swap is idempotent.
     fn repeat_failed_swaps(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         if o.unconfirmed.is_empty()
-            || o.is_busy()
+            || (o.is_busy() && o.urgent.is_empty())
             || !self.has_lease(now.time)
             || mutant::on(Mutant::RetryWithoutRead)
         {
@@ -317,10 +399,14 @@ impl Engine {
         }
         let is_due = |route: &&RouteKey| {
             let ended = o.ended.get(*route).unwrap_or(&o.since).max(&o.proposed_at);
-            now.time.since(*ended) >= READ_WAIT && o.backoff.allows(route, now.time)
+            // An Elastic IP always waits for the read, which shows whether it would displace another one.
+            let has_waited =
+                now.time.since(*ended) >= READ_WAIT || (o.urgent.contains(*route) && !route.is_elastic());
+            has_waited && o.backoff.allows(route, now.time) && o.may_propose(route)
         };
         let due = o.unconfirmed.not_accepted().filter(is_due);
-        let swaps = due.filter_map(|route| self.first_swap(route)).take(ROUTES_MAX).collect();
+        let due = due.filter(|_| !self.awaits_first_assignment(&o.assigner));
+        let swaps = due.filter_map(|route| self.swap_to_server(route)).take(ROUTES_MAX).collect();
         self.propose_swaps(now, o, swaps, out);
     }
 
@@ -330,6 +416,7 @@ impl Engine {
             return;
         }
         o.proposed_at = now.time;
+        o.urgent.retain(|route| swaps.iter().all(|swap| swap.route != *route));
         if mutant::on(Mutant::Intent) {
             return o.to_swap.extend(swaps);
         }
@@ -381,6 +468,7 @@ impl Engine {
         };
         self.record_move(now, claim, o, out);
         self.record_calls(now, claim, o, out);
+        self.record_reassigned(now, o, out);
         // If the ledger shows a handover of this term, this owner has called it off, or its entry was applied late.
         if let Some(h) = self.ledger.handover.as_ref().filter(|h| h.term == o.term)
             && o.recall.is_due(now.time)
@@ -395,7 +483,7 @@ impl Engine {
     }
 
     fn record_move(&self, now: Now, claim: &Claim, o: &mut Owning, out: &mut Vec<Effect>) {
-        let all_right = o.in_sync && !o.is_busy();
+        let all_right = o.in_sync && !o.is_busy() && !o.assigner.is_outdated();
         let has_ended = !claim.done && (all_right || now.time.since(o.since) >= MOVE_ENDS);
         // The ledger has recorded the end of the move, but not yet that every route is right. Until it does,
         // the previous owner keeps its address.
@@ -411,6 +499,17 @@ impl Engine {
             };
             out.push(o.moved.propose(now.time, moved));
         }
+    }
+
+    /// Records which resources a read has shown at their new servers. Their former servers wait for that before they stop.
+    fn record_reassigned(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
+        let unconfirmed = &self.ledger.assignment.unconfirmed;
+        let is_read = !unconfirmed.is_empty() && self.routes.observed_from(o.since).is_some();
+        let routes = if is_read { self.managed_routes() } else { Vec::new() };
+        let is_open = |route: &&RouteKey| o.unconfirmed.get(route).is_some();
+        let open: BTreeSet<Resource> = routes.iter().filter(is_open).map(RouteKey::resource).collect();
+        let confirmed = unconfirmed.keys().filter(|resource| is_read && !open.contains(resource));
+        o.assigner.confirm(now.time, confirmed.take(ROUTES_MAX).cloned().collect(), out);
     }
 
     /// Records which routes no call is in flight for any more.
@@ -440,6 +539,9 @@ impl Engine {
         if matches!(outcome, Outcome::Done { .. } | Outcome::Unknown(_)) {
             self.routes.on_swap_ended(now.time);
         }
+        let is_for_server =
+            self.destination(&swap.route, self.server_of(&swap.route)).is_none_or(|to| to.eni == swap.eni);
+        let is_for_me = self.settings.eni.as_ref() == Some(&swap.eni);
         let o = match &mut self.stage {
             Stage::Owning(o) => o,
             Stage::HandingOver(h) => &mut h.owning,
@@ -449,7 +551,15 @@ impl Engine {
             return;
         }
         o.ended.insert(swap.route.clone(), now.time);
-        if matches!(outcome, Outcome::Done { .. }) {
+        let was_accepted = matches!(outcome, Outcome::Done { .. });
+        if was_accepted || matches!(outcome, Outcome::Unknown(_)) {
+            o.written
+                .insert(swap.route.clone(), Written { at: now.time, eni: swap.eni.clone(), was_accepted });
+        }
+        if !is_for_server {
+            o.reassigned_after_write.insert(swap.route.clone(), now.time);
+        }
+        if was_accepted && is_for_server {
             o.unconfirmed.on_accepted(swap.route.clone());
             if !o.to_swap.is_empty() {
                 o.advanced_at = Some(now.time);
@@ -463,7 +573,7 @@ impl Engine {
                 // More ids would not be kept, and might not fit into the log.
                 let room = REQUEST_IDS_KEPT.saturating_sub(o.request_ids.len());
                 o.request_ids.extend(request_id.into_iter().take(room));
-                self.permissions.record_allowed(now.time, &swap.route.table);
+                self.permissions.record_allowed(now.time, &swap.route.resource());
                 self.routes.clear_error(&swap.route);
             }
             Outcome::Refused(error) => {
@@ -471,11 +581,13 @@ impl Engine {
                 match &error {
                     _ if error.is_wrong_verb() => o.backoff.refused_as_outdated(&swap.route),
                     CloudError::Throttled { .. } => o.backoff.throttled(&swap.route),
-                    CloudError::NotFound { code, .. } if code.starts_with("InvalidNetworkInterfaceID") => {
+                    CloudError::NotFound { code, .. }
+                        if is_for_me && code.starts_with("InvalidNetworkInterfaceID") =>
+                    {
                         self.reach.interface_gone(now.time, &swap.eni, code);
                     }
                     CloudError::Unauthorized { .. } => {
-                        self.permissions.record_denied(now.time, &swap.route.table, error.to_string());
+                        self.permissions.record_denied(now.time, &swap.route.resource(), error.to_string());
                     }
                     _ => {}
                 }
@@ -501,9 +613,24 @@ impl Engine {
         }
     }
 
-    fn how_to_create(&self, route: &RouteKey) -> String {
-        let eni = self.settings.eni.as_ref().map_or("ENI", EniId::as_str);
-        let command = create_command(route.table.as_str(), &route.vip.to_string(), eni);
+    /// Says what an operator has to do about a route that vipd cannot correct.
+    fn how_to_correct(&self, route: &RouteKey) -> String {
+        let (server, destination) = (self.server_of(route), self.destination(route, self.server_of(route)));
+        let RouteKey::Overlay { table, vip } = route else {
+            return match self
+                .observed()
+                .zip(destination)
+                .and_then(|(observed, to)| observed.foreign_ip_on(&to))
+            {
+                Some(foreign) => {
+                    format!("it would displace {foreign} on {server}; assign another secondary address there")
+                }
+                None => "the Elastic IP does not exist in this region and account; correct vip.elastic_ips"
+                    .to_owned(),
+            };
+        };
+        let eni = destination.as_ref().map_or("ENI", |to| to.eni.as_str());
+        let command = create_command(table.as_str(), &vip.to_string(), eni);
         let advertiser = self.observed().and_then(|observed| observed.advertised.get(route));
         let why = advertiser.map_or(String::new(), |by| {
             format!(": the VIP is only advertised there, by {by}, and EC2 does not replace such a route")
@@ -526,12 +653,13 @@ impl Engine {
         let doubtful: BTreeSet<RouteKey> =
             fixes.iter().map(|(route, _)| route).filter(|route| is_doubtful(route)).cloned().collect();
         let needs_swap = |(route, fix): &&(RouteKey, Fix)| match fix {
-            Fix::Swap(_) => true,
+            Fix::Swap(_) | Fix::Undecided => true,
             Fix::None => doubtful.contains(route),
             Fix::Missing => false,
         };
         let open: BTreeSet<&RouteKey> = fixes.iter().filter(needs_swap).map(|(route, _)| route).collect();
         o.unconfirmed.retain(|route| open.contains(route));
+        o.urgent.retain(|route| open.contains(route));
         o.has_to_correct = o.is_busy() || !open.is_empty();
         o.in_sync = all_right && !o.has_to_correct;
         if o.in_sync && o.marks.verified.is_none() {
@@ -543,33 +671,35 @@ impl Engine {
         for (route, fix) in fixes {
             match fix {
                 Fix::None if o.distrusts_read_of(&route, now.time) => {}
+                Fix::None if o.urgent.contains(&route) => {}
                 Fix::None => {
                     self.routes.clear_error(&route);
                     o.contention.right(&route);
                     o.was_in_sync.insert(route);
                 }
                 Fix::Missing => {
-                    let words = self.how_to_create(&route);
+                    let words = self.how_to_correct(&route);
                     if self.routes.set_error(route.clone(), words.clone()) {
                         out.push(Effect::Report(Notice::RouteMissing { route, words }));
                     }
                 }
                 Fix::Swap(swap) if may_repair && !o.is_outdated(&route, asked) => {
                     o.unconfirmed.on_read_wrong(&route);
-                    if o.backoff.allows(&route, now.time) {
+                    if o.may_be_associated(&swap, now.time) {
+                        continue;
+                    }
+                    if o.backoff.allows(&route, now.time) && o.may_propose(&route) {
                         swaps.push(swap);
                     }
                     if o.contention.wrong(&route, now.time) {
                         out.push(Effect::Report(Notice::Contended { route, times: Contention::MANY }));
                     }
                 }
-                Fix::Swap(_) => {}
+                Fix::Swap(_) | Fix::Undecided => {}
             }
         }
         self.routes.set_contended(o.contention.contended(now.time));
-        if !o.is_busy() {
-            self.repair(now, o, swaps, out);
-        }
+        self.repair(now, o, swaps, out);
     }
 
     /// Proposes the swaps that a read has called for. A swap of a route that was right before counts as a repair.

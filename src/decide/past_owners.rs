@@ -11,8 +11,8 @@ use super::cause::Cause;
 use crate::ledger::{Ledger, Move};
 use crate::model::{Name, Term, Time};
 
-/// A failback has failed if the member loses the VIP within this time, unless an operator took it away.
-const FAILBACK_PROBATION: Duration = Duration::from_secs(60);
+/// A return to a member has failed if the member loses its routes within this time, unless an operator took them away.
+pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
 /// The turns in which a member did not bring the routes to itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -85,7 +85,7 @@ impl PastOwners {
         }
         let was_wanted =
             matches!(cause, Some(Cause::Operator | Cause::Drain | Cause::Stop | Cause::Membership));
-        let was_on_probation = self.failback_at.is_some_and(|at| now.since(at) < FAILBACK_PROBATION);
+        let was_on_probation = self.failback_at.is_some_and(|at| now.since(at) < PROBATION);
         record.failed_failbacks =
             if was_on_probation && !was_wanted { record.failed_failbacks.saturating_add(1) } else { 0 };
         self.failback_at = (cause == Some(Cause::Failback)).then_some(now);

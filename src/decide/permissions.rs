@@ -1,6 +1,8 @@
 //! Whether EC2 lets this member change the routes. It learns that from the answers to its swaps, and from one DryRun a
 //! minute, one table after the other, never near a move. After a change of the policy it checks denied tables sooner.
 //!
+//! An Elastic IP counts as a table here, because EC2 grants the permission for each one too.
+//!
 //! A denial lowers a member's rank and does not exclude it (docs/decisions/0025). A member that may change two of three
 //! tables is a better owner than nobody.
 
@@ -10,7 +12,7 @@ use std::time::Duration;
 use super::reach::REPORT_AGE;
 use super::{Effect, Engine, Notice, Now, Peer, Stage};
 use crate::model::route::{CloudError, Swap};
-use crate::model::{RouteTableId, Time};
+use crate::model::{Resource, Time};
 use crate::mutant::{self, Mutant};
 
 /// How often a member sends a DryRun. It counts against the account's budget of changes, which a move needs.
@@ -43,11 +45,11 @@ pub struct Denied {
 
 #[derive(Debug)]
 pub(super) struct Permissions {
-    known: BTreeMap<RouteTableId, Permission>,
+    known: BTreeMap<Resource, Permission>,
     /// When a DryRun last found nothing to change in each table. Such a check counts as made, without a result.
-    not_found: BTreeMap<RouteTableId, Time>,
+    not_found: BTreeMap<Resource, Time>,
     /// When another member last began to report a denial of each table.
-    denial_reported: BTreeMap<RouteTableId, Time>,
+    denial_reported: BTreeMap<Resource, Time>,
     /// When this member last learned that EC2 allows a member a table that it had denied that member before.
     policy_corrected: Option<Time>,
     /// When the next DryRun is due.
@@ -81,7 +83,7 @@ impl Permissions {
         }
     }
 
-    pub(super) fn record_allowed(&mut self, now: Time, table: &RouteTableId) {
+    pub(super) fn record_allowed(&mut self, now: Time, table: &Resource) {
         if self.is_denied(table) {
             self.policy_corrected = Some(now);
         }
@@ -98,7 +100,7 @@ impl Permissions {
     }
 
     /// Notes a denial. Returns whether it is a new one.
-    pub(super) fn record_denied(&mut self, now: Time, table: &RouteTableId, why: String) -> bool {
+    pub(super) fn record_denied(&mut self, now: Time, table: &Resource, why: String) -> bool {
         let before = self.known.get(table).and_then(|right| right.denied.as_ref());
         let since = before.map_or(now, |denied| denied.since);
         let is_news = before.is_none();
@@ -107,7 +109,7 @@ impl Permissions {
     }
 
     /// Notes a check that found nothing to change. A denial of this table stays, as if EC2 had repeated it.
-    fn record_not_found(&mut self, now: Time, table: &RouteTableId) {
+    fn record_not_found(&mut self, now: Time, table: &Resource) {
         self.not_found.insert(table.clone(), now);
         if let Some(right) = self.known.get_mut(table).filter(|right| right.denied.is_some()) {
             right.at = now;
@@ -115,13 +117,13 @@ impl Permissions {
     }
 
     /// When EC2 last answered a check or a swap of this table.
-    fn checked_at(&self, table: &RouteTableId) -> Option<Time> {
+    fn checked_at(&self, table: &Resource) -> Option<Time> {
         self.known.get(table).map(|right| right.at).max(self.not_found.get(table).copied())
     }
 
     /// Whether a table that EC2 denies to the owner needs an extra check: at once if it was never checked, and once
     /// `POLICY_SPREADS` after the report. If EC2 does not answer the latter for a minute, the table waits for its turn.
-    fn needs_check(&self, now: Time, table: &RouteTableId) -> bool {
+    fn needs_check(&self, now: Time, table: &Resource) -> bool {
         let Some(checked) = self.checked_at(table) else { return !mutant::on(Mutant::CheckInTurn) };
         let Some(reported) = self.denial_reported.get(table) else { return false };
         let due = *reported + POLICY_SPREADS;
@@ -129,30 +131,30 @@ impl Permissions {
         is_due && !self.is_denied(table) && !mutant::on(Mutant::RecheckInTurn)
     }
 
-    pub(super) fn denied_tables(&self) -> impl Iterator<Item = &RouteTableId> {
+    pub(super) fn denied_tables(&self) -> impl Iterator<Item = &Resource> {
         self.denials().map(|(table, _)| table)
     }
 
-    pub(super) fn is_denied(&self, table: &RouteTableId) -> bool {
+    pub(super) fn is_denied(&self, table: &Resource) -> bool {
         self.known.get(table).is_some_and(|right| right.denied.is_some())
     }
 
     /// Whether EC2 has allowed `peer` every table that it denies us, and has done so after the denial.
     pub(super) fn are_granted_to(&self, peer: &Peer) -> bool {
-        let is_granted = |(table, denied): (&RouteTableId, &Denied)| {
+        let is_granted = |(table, denied): (&Resource, &Denied)| {
             peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_AGE)
         };
         self.denials().all(is_granted)
     }
 
-    fn denials(&self) -> impl Iterator<Item = (&RouteTableId, &Denied)> {
+    fn denials(&self) -> impl Iterator<Item = (&Resource, &Denied)> {
         self.known.iter().filter_map(|(table, right)| Some((table, right.denied.as_ref()?)))
     }
 }
 
 impl Engine {
     /// EC2's last answer about each table.
-    pub fn permissions(&self) -> &BTreeMap<RouteTableId, Permission> {
+    pub fn permissions(&self) -> &BTreeMap<Resource, Permission> {
         &self.permissions.known
     }
 
@@ -166,7 +168,7 @@ impl Engine {
 
     /// The denied table to check next, if the policy may have been corrected since EC2 last denied this member
     /// anything. An owner does that before it hands over. If EC2 repeats one denial, that is reason enough.
-    pub(super) fn doubted_denial(&self) -> Option<&RouteTableId> {
+    pub(super) fn doubted_denial(&self) -> Option<&Resource> {
         if self.permissions.ignored {
             return None;
         }
@@ -189,10 +191,10 @@ impl Engine {
 
     /// A table that EC2 denies to the owner, and that this member has not checked since. The owner looks for a member
     /// that may change it.
-    fn unchecked_denial(&self) -> Option<&RouteTableId> {
+    fn unchecked_denial(&self) -> Option<&Resource> {
         let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner))?;
         let mut unchecked = owner.denied.keys().filter(|table| self.permissions.needs_check(self.now, table));
-        unchecked.find(|table| self.managed_tables().contains(table))
+        unchecked.find(|table| self.managed_resources().contains(table))
     }
 
     pub(super) fn on_dry_run_ended(
@@ -204,21 +206,21 @@ impl Engine {
     ) {
         self.permissions.asked = None;
         match result {
-            Ok(()) => self.permissions.record_allowed(now.time, &swap.route.table),
+            Ok(()) => self.permissions.record_allowed(now.time, &swap.route.resource()),
             Err(error @ CloudError::Unauthorized { .. }) => {
-                let (table, why) = (swap.route.table.clone(), error.to_string());
+                let (table, why) = (swap.route.resource(), error.to_string());
                 if self.permissions.record_denied(now.time, &table, why.clone()) {
-                    out.push(Effect::Report(Notice::Denied { table, why }));
+                    out.push(Effect::Report(Notice::Denied { resource: table, why }));
                 }
             }
             Err(error @ CloudError::DryRunIgnored { .. }) => {
                 self.permissions.ignored = true;
-                let table = swap.route.table.clone();
-                out.push(Effect::Report(Notice::Denied { table, why: error.to_string() }));
+                let table = swap.route.resource();
+                out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
             }
             // There is nothing to change in this table, so EC2 cannot say whether it would allow that.
             Err(CloudError::NotFound { .. }) if !mutant::on(Mutant::NotFoundIsChecked) => {
-                self.permissions.record_not_found(now.time, &swap.route.table)
+                self.permissions.record_not_found(now.time, &swap.route.resource())
             }
             // Other errors say nothing about permissions.
             Err(_) => {}
@@ -244,8 +246,9 @@ impl Engine {
             return;
         }
         let again = out_of_turn
-            .and_then(|table| self.managed_routes().into_iter().find(|route| route.table == table));
-        let Some(swap) = again.and_then(|route| self.first_swap(&route)).or_else(|| self.next_dry_run())
+            .and_then(|table| self.managed_routes().into_iter().find(|route| route.resource() == table));
+        let Some(swap) =
+            again.and_then(|route| self.swap_to(&route, &self.settings.me)).or_else(|| self.next_dry_run())
         else {
             return;
         };
@@ -265,9 +268,9 @@ impl Engine {
     }
 
     /// Forgets what EC2 said about tables that the group no longer manages.
-    pub(super) fn forget_unmanaged_tables(&mut self) {
+    pub(super) fn forget_unmanaged_resources(&mut self) {
         let routes = self.managed_routes();
-        let is_managed = |table: &RouteTableId| routes.iter().any(|route| route.table == *table);
+        let is_managed = |table: &Resource| routes.iter().any(|route| route.resource() == *table);
         self.permissions.known.retain(|table, _| is_managed(table));
         self.permissions.not_found.retain(|table, _| is_managed(table));
         self.permissions.denial_reported.retain(|table, _| is_managed(table));
@@ -276,18 +279,19 @@ impl Engine {
     /// The next table to check: the one checked longest ago. Every second time, only tables denied to this member or to
     /// the owner are considered.
     fn next_dry_run(&mut self) -> Option<Swap> {
-        let routes = self.managed_routes();
+        let mut routes = self.managed_routes();
+        routes.retain(|route| self.swap_to(route, &self.settings.me).is_some());
         let owners = self.ledger.owner().and_then(|owner| self.peers.get(owner));
-        let urgent = |table: &RouteTableId| {
+        let urgent = |table: &Resource| {
             self.permissions.is_denied(table) || owners.is_some_and(|peer| peer.denied.contains_key(table))
         };
         // EC2 grants permissions by table, so one VIP is enough for each. Among equals, the first in the list is taken.
         let oldest = |hurry: bool| {
-            let fits = routes.iter().filter(|route| !hurry || urgent(&route.table));
-            fits.min_by_key(|route| self.permissions.checked_at(&route.table))
+            let fits = routes.iter().filter(|route| !hurry || urgent(&route.resource()));
+            fits.min_by_key(|route| self.permissions.checked_at(&route.resource()))
         };
         let hurry = !self.permissions.hurried && oldest(true).is_some();
-        let swap = oldest(hurry).and_then(|route| self.first_swap(route));
+        let swap = oldest(hurry).and_then(|route| self.swap_to(route, &self.settings.me));
         self.permissions.hurried = hurry;
         swap
     }

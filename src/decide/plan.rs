@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::model::route::{ObservedRoutes, Swap, Verb};
-use crate::model::{EniId, Observed, RouteKey, Time, Vip};
+use crate::model::route::{Destination, ObservedRoutes, Swap, Verb};
+use crate::model::{AllocationId, Observed, RouteKey, RouteTableId, Time, Vip};
 use crate::mutant::{self, Mutant};
 
 /// The action for one route.
@@ -14,28 +14,69 @@ pub enum Fix {
     None,
     /// One call corrects it.
     Swap(Swap),
-    /// The route is missing, and vipd may not create it.
+    /// Only an operator can correct it. Either it is missing and vipd may not create it, or its Elastic IP does not
+    /// exist or would displace a foreign one.
     Missing,
+    /// It is not known yet where the route is to lead.
+    Undecided,
 }
 
-/// The action for each VIP in every table of `observed`, so that its route points at `eni`. The order is that of the
-/// tables. A listed table that does not exist has no entry, because nothing can be done about it.
-pub fn plan(observed: &ObservedRoutes, vips: &[Vip], eni: &EniId, create: bool) -> Vec<(RouteKey, Fix)> {
-    let mut fixes = Vec::new();
-    for table in &observed.tables {
-        for vip in vips {
-            let key = RouteKey { table: table.clone(), vip: *vip };
-            let swap = |verb| Fix::Swap(Swap { route: key.clone(), eni: eni.clone(), verb });
-            let fix = match observed.routes.get(&key) {
-                Some(Observed::Active(Some(target))) if target == eni => Fix::None,
-                Some(Observed::Active(_) | Observed::Blackhole(_)) => swap(Verb::Replace),
-                Some(Observed::Missing) | None if create => swap(Verb::Create),
-                Some(Observed::Missing) | None => Fix::Missing,
-            };
-            fixes.push((key, fix));
+/// The action for each VIP in every table of `observed`, and then for each Elastic IP. A listed table that does not
+/// exist has no entry, because nothing can be done about it.
+pub fn plan(
+    observed: &ObservedRoutes,
+    vips: &[Vip],
+    elastic_ips: &[AllocationId],
+    create: bool,
+    destination: impl Fn(&RouteKey) -> Option<Destination>,
+) -> Vec<(RouteKey, Fix)> {
+    let fix = |route: &RouteKey| match destination(route) {
+        None => Fix::Undecided,
+        Some(destination) if observed.leads_to(route, &destination) => Fix::None,
+        Some(_) if !create && is_missing(observed, route) => Fix::Missing,
+        Some(destination) => swap(Some(observed), route, destination, create).map_or(Fix::Missing, Fix::Swap),
+    };
+    let with_fix = |route| {
+        let fix = fix(&route);
+        (route, fix)
+    };
+    routes(&observed.tables, vips, elastic_ips).map(with_fix).collect()
+}
+
+/// Every route, in the order in which they are swapped.
+pub(super) fn routes<'a>(
+    tables: &'a [RouteTableId],
+    vips: &'a [Vip],
+    elastic_ips: &'a [AllocationId],
+) -> impl Iterator<Item = RouteKey> + 'a {
+    let overlay =
+        tables.iter().flat_map(|t| vips.iter().map(|vip| RouteKey::Overlay { table: t.clone(), vip: *vip }));
+    overlay.chain(elastic_ips.iter().map(|ip| RouteKey::Elastic { allocation: ip.clone() }))
+}
+
+/// The call that points `route` at `destination`, by the newest read. An Elastic IP is associated only after a read has
+/// shown that this displaces no foreign one.
+pub(super) fn swap(
+    observed: Option<&ObservedRoutes>,
+    route: &RouteKey,
+    destination: Destination,
+    create: bool,
+) -> Option<Swap> {
+    let verb = match destination.private_ip {
+        Some(private_ip) => {
+            let is_free =
+                observed?.foreign_ip_on(&destination).is_none() || mutant::on(Mutant::DisplaceForeignIp);
+            (is_free && !observed?.is_absent(route)).then_some(Verb::Associate(private_ip))?
         }
-    }
-    fixes
+        None if create && observed.is_some_and(|observed| is_missing(observed, route)) => Verb::Create,
+        None => Verb::Replace,
+    };
+    Some(Swap { route: route.clone(), eni: destination.eni, verb })
+}
+
+/// Whether a table lacks this entry.
+pub(super) fn is_missing(observed: &ObservedRoutes, route: &RouteKey) -> bool {
+    !route.is_elastic() && observed.routes.get(route) == Some(&Observed::Missing)
 }
 
 /// Whether every route of `fixes` is right and no listed table is absent. If no table was found, nothing is right.
@@ -71,7 +112,7 @@ impl RewriteBackoff {
     pub fn throttled(&mut self, route: &RouteKey) {
         if let Some(step) = self.0.get_mut(route) {
             let of = |sum: u32, byte: u8| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-            let spread = route.table.as_str().bytes().fold(0x811c_9dc5, of) % 64;
+            let spread = route.id().bytes().fold(0x811c_9dc5, of) % 64;
             step.not_before = step.not_before + step.wait * spread / 128;
         }
     }
@@ -82,6 +123,11 @@ impl RewriteBackoff {
         if let Some(step) = self.0.get_mut(route).filter(|step| step.wait == Self::FIRST) {
             step.not_before = step.last;
         }
+    }
+
+    /// The route has another server now. Its first swap is no rewrite, and does not wait.
+    pub fn forget(&mut self, route: &RouteKey) {
+        self.0.remove(route);
     }
 
     /// Notes that `route` is being written at `now`.
@@ -114,6 +160,11 @@ impl Contention {
     /// A read showed `route` as it should be.
     pub fn right(&mut self, route: &RouteKey) {
         self.0.entry(route.clone()).or_default().is_right = true;
+    }
+
+    /// The route has another server now, so it is wrong by nobody's fault.
+    pub fn expect_change(&mut self, route: &RouteKey) {
+        self.0.entry(route.clone()).or_default().is_right = false;
     }
 
     /// A read showed `route` wrong. Only the first such read after a right one counts as a change. Returns

@@ -94,7 +94,7 @@ impl Reach {
         let live = Observed::Active(Some(eni.clone()));
         let is_led_to = observed.routes.values().any(|o| *o == live);
         if let Some((route, _)) = observed.routes.iter().find(|(_, o)| **o == dead) {
-            self.interface_gone(now, eni, &format!("the route in {} is a black hole", route.table));
+            self.interface_gone(now, eni, &format!("the route in {} is a black hole", route.id()));
         } else if is_led_to {
             self.no_interface = None;
         }

@@ -6,11 +6,12 @@
 //!
 //! [`Relay::plan`] computes what the kernels are to do. The owner directs every member's kernel, because a member's vipd
 //! may be dead or frozen. That takes clients from those hosts, so it needs a permit. Without such an owner, each member
-//! directs its own kernel by what it knows.
+//! directs its own kernel by what it knows. [`zonal`] has the plan for zonal routing.
 
 mod former_owners;
 mod status;
 mod view;
+mod zonal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +20,10 @@ use self::former_owners::{FormerOwner, FormerOwners};
 pub use self::status::RelayStatus;
 pub use self::view::{HostState, Probed, RelayReport, RelayView};
 use super::address::ANSWERS_FOR;
+use super::standing::Standings;
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Role};
 use crate::ledger::Ledger;
-use crate::model::{Epoch, Name, Time};
+use crate::model::{Epoch, Name, Routing, Time};
 use crate::mutant::{self, Mutant};
 
 /// How long a former owner keeps its connections after its HAProxy has stopped answering. A stall of half a second is
@@ -43,16 +45,17 @@ const DIRECTIONS_SPREAD: Duration = Duration::from_secs(1);
 const START_WAIT: Duration = Duration::from_secs(3);
 
 /// How long after a move packets may still follow the old route. AWS gives no bound.
-const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
+pub(super) const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
 
 /// What the relay's task is to do on this member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayPlan {
+    /// For this member's own kernel, while it does not direct it under a permit.
     pub directions: Directions,
     /// The claim under which this member directs the kernels. `None` unless it has a permit and can serve.
     pub claim: Option<Epoch>,
-    /// The other members whose kernels it directs: those that answer its probes.
-    pub directed: BTreeSet<Name>,
+    /// The kernels that it directs under that claim, in the order in which it does so.
+    pub directed: Vec<(Name, Directions)>,
     /// The members of version 0.2.
     pub older: BTreeSet<Name>,
     pub sockets: Sockets,
@@ -69,6 +72,8 @@ pub struct Directions {
     pub holders: BTreeSet<Name>,
     /// The member that gets a packet which no holder has taken. Its kernel accepts the packet, or resets the connection.
     pub last: Option<Name>,
+    /// The member that takes a new connection if no program listens for it on the host.
+    pub spare: Option<Name>,
 }
 
 /// What to do about this host's sockets of connections to the VIPs.
@@ -90,6 +95,8 @@ struct Situation<'a> {
     claim: Option<Epoch>,
     raft: &'a RaftView,
     peers: &'a BTreeMap<Name, Peer>,
+    ledger: &'a Ledger,
+    standings: &'a Standings,
     /// Whether any VIP is on the interface.
     has_address: bool,
     /// Whether this host would answer a new connection.
@@ -103,6 +110,10 @@ pub(super) struct Relay {
     view: RelayView,
     plan: RelayPlan,
     former_owners: FormerOwners,
+    /// With zonal routing: the hosts that pass new connections on, and the member that gets them.
+    substitutes: BTreeMap<Name, Name>,
+    /// With zonal routing: since when no route has been assigned to this member.
+    unassigned_since: Option<Time>,
     /// Since when HAProxy has been dead or frozen.
     haproxy_lost: Option<Time>,
     /// When the last packet of an old route entered here, and how long after EC2 had shown the new route that was.
@@ -115,24 +126,28 @@ impl Relay {
         let older = s.peers.keys().filter(|name| is_older(s.peers, name)).cloned().collect();
         // Until a new owner has the address, the kernels go on following the one before.
         let claim = s.claim.filter(|_| s.serves);
-        let may_direct = claim.is_some() && !mutant::on(Mutant::DirectOthers);
-        let directed = self
-            .view
-            .probed
-            .keys()
-            .filter(|name| may_direct && self.reaches(s.peers, name))
-            .cloned()
-            .collect();
+        let directions = self.directions(s);
+        // This host comes first: it has to know the former owners before the others pass packets to it.
+        let hosts = [s.me].into_iter().chain(self.directable(s)).filter(|_| claim.is_some());
+        let directed = hosts.map(|host| (host.clone(), directions.clone())).collect();
         let has_just_left =
             self.former_owners.get(s.me).is_some_and(|me| s.now.since(me.since) < ROUTE_LAG_MAX);
         RelayPlan {
-            directions: self.directions(s),
+            directions,
             claim,
             directed,
             older,
             sockets: self.sockets(s),
             outlasts_vipd: s.has_address || has_just_left || self.view.has_traffic,
         }
+    }
+
+    /// The other members whose kernels follow directions from here.
+    fn directable<'a>(&'a self, s: &'a Situation<'_>) -> impl Iterator<Item = &'a Name> {
+        self.view
+            .probed
+            .keys()
+            .filter(|name| self.reaches(s.peers, name) && !mutant::on(Mutant::DirectOthers))
     }
 
     fn directions(&self, s: &Situation<'_>) -> Directions {
@@ -159,6 +174,7 @@ impl Relay {
             new: self.takes_new_connections(s, owner).then(|| owner.clone()),
             holders: holders.into_iter().cloned().collect(),
             last: last.cloned(),
+            spare: None,
         }
     }
 
@@ -186,9 +202,6 @@ impl Relay {
         if mutant::on(Mutant::ForwardToTheDead) {
             return true;
         }
-        // EC2 drops the responses of a member that is not eligible. A drain does not make it ineligible.
-        let cannot_serve =
-            |peer: &Peer| peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none());
         if s.peers.get(name).is_some_and(cannot_serve) {
             return false;
         }
@@ -238,6 +251,11 @@ impl Relay {
     fn has_haproxy_failed(&self, now: Time) -> bool {
         self.haproxy_lost.is_some_and(|since| now.since(since) >= STALL_GRACE)
     }
+}
+
+/// EC2 drops the responses of a member that is not eligible. A drain does not make it ineligible.
+fn cannot_serve(peer: &Peer) -> bool {
+    peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
 }
 
 /// Whether `name` runs version 0.2, which forwards only the connections that it is told of, and no new ones.
@@ -294,8 +312,10 @@ impl Engine {
             self.checkup.is_haproxy_lost().then(|| self.relay.haproxy_lost.unwrap_or(now));
         let unrouted = self.unrouted_since();
         self.relay.measure_route_lag(&self.settings.me, unrouted);
-        let plan = self.relay.plan(&Situation {
+        let situation = Situation {
             now,
+            ledger: &self.ledger,
+            standings: &self.standings,
             me: &self.settings.me,
             owner: self.ledger.owner(),
             claim: self.permit(now).map(|permit| permit.epoch()),
@@ -303,7 +323,11 @@ impl Engine {
             peers: &self.peers,
             has_address: !self.addresses.is_empty(),
             serves: !self.serves_nobody() && self.has_other_vips(),
-        });
+        };
+        let plan = match self.routing() {
+            Routing::Single => self.relay.plan(&situation),
+            Routing::Zonal => self.relay.follow_zones(&situation),
+        };
         if plan != self.relay.plan {
             self.relay.plan = plan.clone();
             out.push(Effect::Relay(plan));
@@ -344,6 +368,9 @@ impl Engine {
     /// Whether the process may end although the address is here: no route leads here, and the kernel removes the address at
     /// the relay's limit.
     pub fn may_end_with_address(&self, now: Time) -> bool {
+        if self.has_zonal_address() {
+            return !self.has_left_zone() || self.has_limited_addresses();
+        }
         let is_counted = self.relay.connections(&self.settings.me).is_some();
         let is_unrouted = self.unrouted_since().is_some_and(|since| now >= since + ANSWERS_FOR);
         is_unrouted && is_counted && self.relays_until(now).is_some() && self.has_limited_addresses()
@@ -364,6 +391,9 @@ impl Engine {
     /// The member to which `host` passes new connections, as far as this member knows. A host whose vipd is silent does so
     /// only while there is a leader to direct it.
     pub fn forwarding_target(&self, host: &Name) -> Option<&Name> {
+        if self.routing() == Routing::Zonal {
+            return self.relay.substitutes.get(host);
+        }
         let target = self.relay.plan.directions.new.as_ref().filter(|target| *target != host)?;
         let is_directed = self.is_reachable(host) || self.raft.leader_name() == Some(target);
         (*host == self.settings.me || (is_directed && self.relay.reaches(&self.peers, host)))

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::owning::{READ_LAG, SIGNATURE_LIVES};
-use super::plan::{in_sync, plan};
+use super::plan::{self, in_sync, plan};
 use super::{Effect, Engine, Now, Stage};
 use crate::ledger::Ledger;
-use crate::model::route::{CloudError, ObservedRoutes, READ_DEADLINE, ROUTES_MAX};
-use crate::model::{RouteKey, RouteTableId, Time};
+use crate::model::route::{CloudError, Destination, ObservedRoutes, READ_DEADLINE, ROUTES_MAX, Swap};
+use crate::model::{Name, Resource, RouteKey, RouteTableId, Time};
 use crate::mutant::{self, Mutant};
 
 /// How often a member that does not own the VIP reads the routes. The read shows whether EC2 answers, renews the
@@ -83,11 +83,24 @@ impl Routes {
         self.observed.as_ref().filter(|(asked, _)| *asked > since).map(|(_, observed)| observed)
     }
 
+    /// The same for a read that began at `from` or later.
+    pub(super) fn observed_from(&self, from: Time) -> Option<&ObservedRoutes> {
+        self.observed.as_ref().filter(|(asked, _)| *asked >= from).map(|(_, observed)| observed)
+    }
+
     /// Notes whether the ledger says that routes have moved, which outdates the reads so far.
     pub(super) fn on_applied(&mut self, now: Time, before: &Ledger, after: &Ledger) {
         let progress = |ledger: &Ledger| (ledger.claim.as_ref().map(|c| c.epoch), ledger.is_in_sync());
-        if progress(before) != progress(after) {
+        let assigned = |ledger: &Ledger| (ledger.assignment.version, ledger.assignment.unconfirmed.len());
+        if progress(before) != progress(after) || assigned(before) != assigned(after) {
             self.moved = now;
+        }
+        // The owner may have pointed a route at this member, which reads show as late as this member's own swaps.
+        if assigned(before) != assigned(after) {
+            self.swapped = now;
+        }
+        if before.all_upgraded != after.all_upgraded {
+            self.read_again(now);
         }
     }
 
@@ -156,10 +169,12 @@ impl Engine {
 }
 
 impl Engine {
-    /// Every managed route table: those in the file, then those that the newest read found by tag.
-    pub(super) fn managed_tables(&self) -> Vec<RouteTableId> {
+    /// Every managed route table: those in the file, then those found by tag.
+    pub fn managed_tables(&self) -> Vec<RouteTableId> {
         let mut tables = self.settings.tables.clone();
-        for table in self.observed().into_iter().flat_map(|observed| &observed.tables) {
+        // Before the first read, only the ledger knows the tables that an earlier owner has found by tag.
+        let remembered = self.ledger.assignment.zones.keys().filter(|_| self.observed().is_none());
+        for table in self.observed().into_iter().flat_map(|observed| &observed.tables).chain(remembered) {
             if !tables.contains(table) {
                 tables.push(table.clone());
             }
@@ -167,12 +182,38 @@ impl Engine {
         tables
     }
 
-    /// Every route that must point at the owner, in the order in which they are swapped.
+    /// Every managed route, in the order in which they are swapped.
     pub(super) fn managed_routes(&self) -> Vec<RouteKey> {
-        let (tables, vips) = (self.managed_tables(), &self.settings.vips);
-        let all = tables.iter().flat_map(|t| vips.iter().map(|v| RouteKey { table: t.clone(), vip: *v }));
+        let (tables, elastic_ips) = (self.managed_tables(), self.elastic_ips());
         // Tags may add more routes than that. Reads find them, and later intents cover them.
-        all.take(ROUTES_MAX).collect()
+        let overlay = plan::routes(&tables, &self.settings.vips, &[]).take(ROUTES_MAX - elastic_ips.len());
+        overlay.chain(plan::routes(&[], &[], elastic_ips)).collect()
+    }
+
+    pub(super) fn managed_resources(&self) -> Vec<Resource> {
+        let mut resources: Vec<Resource> = self.managed_routes().iter().map(RouteKey::resource).collect();
+        resources.dedup();
+        resources
+    }
+
+    /// The member to which this owner points `route`.
+    pub(super) fn server_of(&self, route: &RouteKey) -> &Name {
+        self.ledger.assignment.servers.get(&route.resource()).unwrap_or(&self.settings.me)
+    }
+
+    /// Where `route` leads if `member` serves it; `None` if the member has not reported that.
+    pub(super) fn destination(&self, route: &RouteKey, member: &Name) -> Option<Destination> {
+        let eni = if *member == self.settings.me { &self.settings.eni } else { &self.peers.get(member)?.eni };
+        let private_ip = match route {
+            RouteKey::Overlay { .. } => None,
+            RouteKey::Elastic { allocation } => Some(self.private_ip(member, allocation)?),
+        };
+        Some(Destination { eni: eni.clone()?, private_ip })
+    }
+
+    /// The call that points `route` at `member`.
+    pub(super) fn swap_to(&self, route: &RouteKey, member: &Name) -> Option<Swap> {
+        plan::swap(self.observed(), route, self.destination(route, member)?, self.settings.create_missing)
     }
 
     pub(super) fn on_routes_read(
@@ -206,15 +247,20 @@ impl Engine {
             let owns = self.ledger.owner() == Some(&self.settings.me);
             self.reach.on_observed(now.time, eni, &observed, owns);
         }
-        let fixes = self
-            .settings
-            .eni
-            .as_ref()
-            .map(|eni| plan(&observed, &self.settings.vips, eni, self.settings.create_missing))
-            .unwrap_or_default();
+        let is_decided =
+            matches!(&self.stage, Stage::Owning(o) if !self.awaits_first_assignment(&o.assigner));
+        let destination =
+            |route: &RouteKey| self.destination(route, self.server_of(route)).filter(|_| is_decided);
+        let fixes = plan(
+            &observed,
+            &self.settings.vips,
+            self.elastic_ips(),
+            self.settings.create_missing,
+            destination,
+        );
         let all_right = in_sync(&fixes, &observed);
         self.routes.observed = Some((asked, observed));
-        self.forget_unmanaged_tables();
+        self.forget_unmanaged_resources();
         self.stage = match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Owning(mut o) => {
                 self.correct_routes(now, asked, &mut o, fixes, all_right, out);

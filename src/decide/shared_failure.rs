@@ -30,8 +30,8 @@ impl Engine {
         self.differences.more_proxies_down = self.has_more_proxies_down().then_some(since);
     }
 
-    /// Whether the owner's failing check is too new to tell if the other members share it.
-    pub(super) fn may_share_failure(&self, now: Time) -> bool {
+    /// Whether this member's failing check is too new to tell if the other members share it.
+    pub fn may_share_failure(&self, now: Time) -> bool {
         self.differences.failing.is_some_and(|(since, _)| now.since(since) < self.checkup.spread)
     }
 

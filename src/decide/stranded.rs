@@ -3,6 +3,7 @@
 use super::Engine;
 use super::capability::Service;
 use super::owning::Owning;
+use super::plan::is_missing;
 use super::unconfirmed::Progress;
 use crate::model::{EniId, Health, Name, Observed, RouteKey, Vip};
 
@@ -11,6 +12,8 @@ use crate::model::{EniId, Health, Name, Observed, RouteKey, Vip};
 pub(super) struct Stranded {
     pub(super) route: RouteKey,
     pub(super) target: Target,
+    /// Whether the target is the member to which the route is assigned, so that no swap would help.
+    pub(super) is_at_server: bool,
     /// What the clients find there: `Absent` or `Nothing`.
     pub(super) service: Service,
     /// Whether EC2 has accepted a swap of the route. The route may then be right already, and the reads lag.
@@ -24,8 +27,8 @@ pub(super) enum Target {
     Member(Name),
     /// No member: another interface, a black hole, or nothing at all.
     Outside,
-    /// One of the owners before this one. No read has shown the route under this claim.
-    EarlierOwner,
+    /// One of the members that served the route before. No read has shown the route under this claim.
+    EarlierServer,
 }
 
 impl Engine {
@@ -35,40 +38,44 @@ impl Engine {
         let (mut stranded, mut served) = (Vec::new(), 0);
         for route in self.managed_routes().into_iter().filter(|route| self.can_be_swapped(route)) {
             let target = self.target_of(&route, owning);
-            let service = self.service_at(&target, &route.vip);
+            let service = self.service_at(&target, &route);
             if service < Service::Absent {
                 served += 1;
                 continue;
             }
             let may_be_right = owning.unconfirmed.get(&route) == Some(Progress::Contradicted);
-            stranded.push(Stranded { route, target, service, may_be_right });
+            let is_at_server = target == self.target_named(self.server_of(&route));
+            stranded.push(Stranded { route, target, is_at_server, service, may_be_right });
         }
         (stranded, served)
     }
 
     /// Whether no route can be stranded. This is the usual state, and it is cheap to check.
     pub(super) fn serves_every_route(&self, owning: &Owning) -> bool {
-        owning.unconfirmed.is_empty()
-            && self.settings.vips.iter().all(|vip| self.own_service(vip) < Service::Absent)
+        let mut addresses = self.settings.vips.iter().copied().map(Some).chain([None]);
+        owning.unconfirmed.is_empty() && addresses.all(|vip| self.own_service(vip) < Service::Absent)
     }
 
     fn can_be_swapped(&self, route: &RouteKey) -> bool {
         let Some(observed) = self.observed() else { return true };
-        let is_missing = observed.routes.get(route) == Some(&Observed::Missing);
-        !observed.absent.contains(&route.table) && (!is_missing || self.settings.create_missing)
+        !observed.is_absent(route) && (!is_missing(observed, route) || self.settings.create_missing)
     }
 
-    /// A route counts as leading here until a swap of it has failed, or a read contradicts the swap. Before that, this
+    /// A route counts as leading to its server until a swap of it has failed, or a read contradicts the swap. Before that, this
     /// owner has not had its chance.
     fn target_of(&self, route: &RouteKey, owning: &Owning) -> Target {
         if matches!(owning.unconfirmed.get(route), None | Some(Progress::Accepted)) {
-            return Target::Here;
+            return self.target_named(self.server_of(route));
         }
         match self.routes.observed_since(owning.since).map(|observed| observed.routes.get(route)) {
             Some(Some(Observed::Active(Some(eni)))) => self.target_behind(eni),
             Some(_) => Target::Outside,
-            None => Target::EarlierOwner,
+            None => Target::EarlierServer,
         }
+    }
+
+    fn target_named(&self, name: &Name) -> Target {
+        if *name == self.settings.me { Target::Here } else { Target::Member(name.clone()) }
     }
 
     fn target_behind(&self, eni: &EniId) -> Target {
@@ -81,29 +88,35 @@ impl Engine {
         member.map_or(Target::Outside, |(name, _)| Target::Member(name.clone()))
     }
 
-    fn service_at(&self, target: &Target, vip: &Vip) -> Service {
+    fn service_at(&self, target: &Target, route: &RouteKey) -> Service {
         match target {
-            Target::Here => self.own_service(vip),
-            Target::Member(name) => self.service_of(name, vip),
+            Target::Here => self.own_service(route.vip()),
+            Target::Member(name) => self.service_of(name, route.vip()),
             Target::Outside => Service::Nothing,
-            Target::EarlierOwner => self.worst_earlier_service(vip),
+            // The route may lead to any of them, so the worst counts.
+            Target::EarlierServer => {
+                let services = self.earlier_servers(route).map(|name| self.service_of(name, route.vip()));
+                services.max().unwrap_or(Service::Nothing)
+            }
         }
     }
 
-    /// The route may lead to any of several owners, so the worst of them counts.
-    fn worst_earlier_service(&self, vip: &Vip) -> Service {
-        let owners = self.ledger.possibly_routed();
-        owners.map(|owner| self.service_of(owner, vip)).max().unwrap_or(Service::Nothing)
+    /// The members to which `route` may lead as long as no read has shown it.
+    pub(super) fn earlier_servers(&self, route: &RouteKey) -> impl Iterator<Item = &Name> {
+        let (assignment, resource) = (&self.ledger.assignment, route.resource());
+        let follows_owner = !assignment.servers.contains_key(&resource);
+        let owners = self.ledger.possibly_routed().filter(move |_| follows_owner);
+        owners.chain(assignment.unconfirmed.get(&resource).into_iter().flatten())
     }
 
-    /// What clients of `vip` get from `name` now. A member that does not report may be dead, so we assume that it
-    /// serves nobody.
-    fn service_of(&self, name: &Name, vip: &Vip) -> Service {
+    /// What clients of `vip` get from `name` now. `None` stands for an Elastic IP, whose address a member always has. A
+    /// member that does not report may be dead, so we assume that it serves nobody.
+    fn service_of(&self, name: &Name, vip: Option<Vip>) -> Service {
         if *name == self.settings.me {
             return self.own_service(vip);
         }
-        match self.peers.get(name) {
-            Some(peer) if peer.reachable && peer.has_addresses && !peer.refused.contains(vip) => {
+        match self.peers.get(name).filter(|peer| peer.reachable) {
+            Some(peer) if vip.is_none_or(|vip| peer.has_addresses && !peer.refused.contains(&vip)) => {
                 self.peer_capability(peer).service
             }
             Some(_) | None => Service::Nothing,
@@ -111,11 +124,10 @@ impl Engine {
     }
 
     /// Looks at the address itself, and not at the reasons for which it may be missing.
-    fn own_service(&self, vip: &Vip) -> Service {
+    fn own_service(&self, vip: Option<Vip>) -> Service {
+        let lacks_address = vip.is_some_and(|vip| !self.addresses.present().contains(&vip));
         match self.health() {
-            _ if !self.addresses.present().contains(vip) || self.ineligible_apart_from_drain().is_some() => {
-                Service::Nothing
-            }
+            _ if lacks_address || self.ineligible_apart_from_drain().is_some() => Service::Nothing,
             Health::Healthy | Health::NotChecked => Service::AllVips,
             Health::Unknown(_) => Service::Unknown,
             Health::Absent(_) => Service::Absent,

@@ -1,10 +1,12 @@
 //! Tests of the engine in virtual time, one for each rule. `invariants` checks every step of every test.
 
 mod address;
+mod assignment;
 mod claiming;
 mod configured;
 mod directions;
 mod doubting;
+mod elastic;
 mod failback;
 mod fence;
 mod invariants;
@@ -29,3 +31,4 @@ mod switchover;
 mod turns;
 mod words;
 mod world;
+mod zonal;

@@ -14,7 +14,7 @@ use super::leaving::Departure;
 use super::owning::{Owning, READ_LAG};
 use super::stranded::{Stranded, Target};
 use super::{Engine, Peer};
-use crate::model::{Name, RouteKey, Time};
+use crate::model::{Name, RouteKey, Routing, Time};
 use crate::mutant::{self, Mutant};
 
 /// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
@@ -53,7 +53,7 @@ impl Engine {
         }
         let is_advancing = owning.is_advancing(now, STRANDED_LIMIT);
         let stranded = self.outage(owning).stranded.into_iter();
-        let overdue = stranded.filter(|stranded| !is_advancing || stranded.target == Target::Here);
+        let overdue = stranded.filter(|stranded| !is_advancing || stranded.is_at_server);
         let since = |route: &RouteKey| owning.stranded_since.get(route).copied().unwrap_or(now);
         owning.stranded_since =
             overdue.map(|Stranded { route, .. }| (route.clone(), since(&route))).collect();
@@ -100,13 +100,19 @@ impl Engine {
     fn outage(&self, owning: &Owning) -> Outage {
         let (mut stranded, served) = self.stranded_routes(owning);
         if self.is_paused() {
-            let is_half_done = self.ledger.is_out_of_sync() && !mutant::on(Mutant::FinishInPause);
-            stranded.retain(|stranded| is_half_done && stranded.target != Target::Here);
+            let is_half_done = (self.ledger.is_out_of_sync()
+                || !self.ledger.assignment.unconfirmed.is_empty())
+                && !mutant::on(Mutant::FinishInPause);
+            stranded.retain(|stranded| is_half_done && !stranded.is_at_server);
         }
         let is_forwarded = |stranded: &Stranded| match &stranded.target {
+            _ if stranded.route.is_elastic() => false,
             Target::Member(entry) => self.forwarding_target(entry).is_some(),
-            Target::EarlierOwner => self.do_earlier_owners_forward(),
-            Target::Here | Target::Outside => false,
+            Target::EarlierServer => self.do_earlier_servers_forward(&stranded.route),
+            Target::Here => {
+                self.routing() == Routing::Zonal && self.forwarding_target(&self.settings.me).is_some()
+            }
+            Target::Outside => false,
         };
         let is_partial = served > 0 || stranded.iter().any(is_forwarded);
         // EC2 is probably down for everybody. A member that does reach it gets the VIP by `advantage_of`.
@@ -116,11 +122,10 @@ impl Engine {
         Outage { stranded, is_partial }
     }
 
-    /// An unread route may lead to any of several owners, so all of them have to forward.
-    fn do_earlier_owners_forward(&self) -> bool {
-        let owners = self.ledger.possibly_routed();
-        let mut others = owners.filter(|owner| **owner != self.settings.me).peekable();
-        others.peek().is_some() && others.all(|owner| self.forwarding_target(owner).is_some())
+    /// An unread route may lead to any of several members, so all of them have to forward.
+    fn do_earlier_servers_forward(&self, route: &RouteKey) -> bool {
+        let mut others = self.earlier_servers(route).filter(|name| *name != self.server_of(route)).peekable();
+        others.peek().is_some() && others.all(|name| self.forwarding_target(name).is_some())
     }
 
     /// The member with the best prospect, and then with the fewest failed turns.
@@ -152,7 +157,7 @@ impl Engine {
             return None;
         }
         let would_answer = |stranded: &&Stranded| {
-            let is_refused = peer.refused.contains(&stranded.route.vip);
+            let is_refused = stranded.route.vip().is_some_and(|vip| peer.refused.contains(&vip));
             // Unknown health proves nothing against a missing socket, whose path may only be wrong. Version 0.2 also
             // reports a missing socket as unknown.
             let is_doubtful = service == Service::Unknown && stranded.service == Service::Absent;
@@ -164,7 +169,7 @@ impl Engine {
 
     /// Whether `name` can get the packets of this route.
     fn prospect_for(&self, name: &Name, peer: &Peer, stranded: &Stranded) -> Option<Prospect> {
-        let table = &stranded.route.table;
+        let table = &stranded.route.resource();
         let leads_there = matches!(&stranded.target, Target::Member(member) if member == name);
         if leads_there && !mutant::on(Mutant::RepairByChange) {
             // The member's host has restarted, and only an owner adds the address.
@@ -198,7 +203,7 @@ impl Engine {
 
     /// The reason that the ledger keeps.
     fn why_stranded(&self, stranded: &Stranded, to: &Name) -> String {
-        let (me, table) = (&self.settings.me, &stranded.route.table);
+        let (me, table) = (&self.settings.me, &stranded.route.resource());
         if stranded.target == Target::Here {
             return self.why_not_serving();
         }
@@ -209,9 +214,14 @@ impl Engine {
         if let Some(why) = self.denial().filter(|_| self.permissions.is_denied(table)) {
             return Cause::Permission.words(me, &why);
         }
+        let route = if stranded.route.is_elastic() {
+            format!("the association of {table}")
+        } else {
+            format!("the route in {table}")
+        };
         let why = match self.route_error(&stranded.route) {
-            Some(error) => format!("the route in {table} could not be changed: {error}"),
-            None => format!("EC2 accepts the change of the route in {table}, but does not show it"),
+            Some(error) => format!("{route} could not be changed: {error}"),
+            None => format!("EC2 accepts the change of {route}, but does not show it"),
         };
         Cause::Unserved.words(me, &why)
     }

@@ -36,6 +36,11 @@ impl Unconfirmed {
         self.0.entry(route).or_insert(Progress::NotAccepted);
     }
 
+    /// The route has another server now, so earlier swaps no longer count.
+    pub(super) fn on_reassigned(&mut self, route: RouteKey) {
+        self.0.insert(route, Progress::NotAccepted);
+    }
+
     /// A swap that is accepted again does not lift an earlier contradiction. Only a read does.
     pub(super) fn on_accepted(&mut self, route: RouteKey) {
         let progress = self.0.entry(route).or_insert(Progress::Accepted);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::finding::{Finding, Level};
 use crate::config::{Config, SourceDestCheck};
 use crate::model::route::{ROUTES_MAX, UnmanagedRoute, create_command, remedy};
-use crate::model::{EniId, RouteTableId, Vip};
+use crate::model::{EniId, Resource, RouteTableId, Vip};
 use crate::proto;
 use crate::rpc::status::unmanaged;
 use crate::vpc::CloudError;
@@ -46,6 +46,10 @@ pub struct Seen {
 /// All findings except those about permissions.
 pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
     let mut all = Vec::new();
+    // Elastic IPs need no route table, and pass the source/dest check.
+    if config.vip.addresses.is_empty() {
+        return ways(config, seen).into_iter().chain([clock(seen)]).collect();
+    }
     match &seen.tables {
         Err(error) => all.push(Finding::new(
             Level::Fail,
@@ -142,14 +146,11 @@ fn advertised(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Findin
 fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
     let members: Vec<&str> = seen.members.iter().map(String::as_str).collect();
     let finding = |route: &UnmanagedRoute| {
-        let UnmanagedRoute { route: key, destination, target } = route;
+        let UnmanagedRoute { table, destination, target, .. } = route;
         Finding::new(
             Level::Warn,
             TABLES,
-            format!(
-                "{} has a route for {destination} to {target}, and vipd does not manage the table",
-                key.table
-            ),
+            format!("{table} has a route for {destination} to {target}, and vipd does not manage the table"),
             "the route stays when the VIP moves: clients in the subnets of that table reach no owner then",
             unmanaged::remedy(&[route], &members, &config.aws),
         )
@@ -471,29 +472,36 @@ pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> 
     }
 }
 
-/// The findings from the DryRuns. `rights` are the latest results for ReplaceRoute, and `create` those that this
-/// examination got for CreateRoute.
+/// The findings from the DryRuns, either of the route tables or of the Elastic IPs. `rights` are the latest results for
+/// ReplaceRoute and AssociateAddress, and `create` those that this examination got for CreateRoute.
 pub fn permissions(
-    tables: &[RouteTableId],
+    tables: &[Resource],
     rights: &[proto::Right],
     create: &[(RouteTableId, Result<(), CloudError>)],
 ) -> Vec<Finding> {
     let mut all = Vec::new();
-    let why = "a failover onto this member leaves that table's route where it was";
+    let (action, why) = match tables.first() {
+        Some(Resource::ElasticIp(_)) => {
+            ("AssociateAddress", "a failover onto this member leaves that Elastic IP where it was")
+        }
+        Some(Resource::Table(_)) | None => {
+            ("ReplaceRoute", "a failover onto this member leaves that table's route where it was")
+        }
+    };
     let mut allowed = Vec::new();
     let mut unknown = Vec::new();
     for id in tables {
         match rights.iter().find(|right| right.route_table == id.as_str()) {
             Some(right) if right.allowed => allowed.push(format!("{id} ({} s ago)", right.age_ms / 1000)),
             Some(right) => {
-                let finding = format!("ec2:ReplaceRoute is denied on {id}: {}", right.error);
+                let finding = format!("ec2:{action} is denied on {id}: {}", right.error);
                 all.push(Finding::new(Level::Fail, PERMISSION, finding, why, mend(&right.error)));
             }
             None => unknown.push(id.as_str()),
         }
     }
     if !allowed.is_empty() {
-        all.push(Finding::ok(PERMISSION, format!("ec2:ReplaceRoute is allowed on {}", allowed.join(", "))));
+        all.push(Finding::ok(PERMISSION, format!("ec2:{action} is allowed on {}", allowed.join(", "))));
     }
     if !unknown.is_empty() {
         all.push(Finding::new(

@@ -8,6 +8,7 @@ use crate::proto;
 use crate::rpc::config_drift::{Setting, differences};
 use crate::rpc::status::clients::Clients;
 use crate::rpc::status::relay as moves;
+use crate::rpc::status::routes::{in_words, is_zonal};
 
 /// All findings about the group. `answered` names the members that have examined themselves.
 pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding> {
@@ -290,31 +291,35 @@ fn standing(status: &proto::Status) -> Vec<Finding> {
     all
 }
 
-/// The routes that do not point at the owner, as the leader sees them.
+/// The routes that do not point at their member, as the leader sees them.
 fn routes(status: &proto::Status) -> Vec<Finding> {
     let check = "routes";
     let mut all = Vec::new();
     for vip in &status.vips {
         for route in vip.routes.iter().filter(|r| !r.in_sync) {
             let (table, address) = (&route.route_table, &vip.address);
-            let missing = route.state == "missing";
-            let eni = status
-                .members
-                .iter()
-                .find(|m| Some(&m.name) == status.owner.as_ref())
-                .map(|m| m.eni.as_str());
+            // An Elastic IP that is not associated needs no operator.
+            let missing = route.state == "missing" && vip.allocation.is_none();
+            let server = route.member.as_ref().or(status.owner.as_ref());
+            let eni = status.members.iter().find(|m| Some(&m.name) == server).map(|m| m.eni.as_str());
             let eni = eni.filter(|eni| !eni.is_empty()).unwrap_or("ENI");
             all.push(Finding::new(
                 if missing { Level::Fail } else { Level::Warn },
                 check,
                 format!(
-                    "{address} in {table} points at {} ({})",
+                    "{} points at {} ({})",
+                    in_words(vip, route),
                     route.target.as_deref().unwrap_or("nothing"),
                     route.state
                 ),
                 if missing {
                     "that table's subnets do not reach the VIP, and a failover does not change that"
                         .to_owned()
+                } else if route.error.is_empty() && (vip.allocation.is_some() || is_zonal(status)) {
+                    format!(
+                        "its clients reach another member than {}, or none",
+                        server.map_or("its server", String::as_str)
+                    )
                 } else if route.error.is_empty() {
                     "that table's subnets reach another member than the owner, or none".to_owned()
                 } else {
@@ -338,9 +343,43 @@ fn routes(status: &proto::Status) -> Vec<Finding> {
             "check aws.route_tables and aws.route_table_tag",
         ));
     } else if all.is_empty() {
-        all.push(Finding::ok(check, format!("all {n} point at the owner")));
+        let server = if is_zonal(status) { "the members to which they are assigned" } else { "the owner" };
+        all.push(Finding::ok(check, format!("all {n} point at {server}")));
     }
+    all.extend(crossings(status));
     all
+}
+
+/// With zonal routing, the tables whose clients cross zones. Every overlay address has the same tables.
+fn crossings(status: &proto::Status) -> Vec<Finding> {
+    let check = "zonal-routing";
+    let Some(vip) = status.vips.first().filter(|vip| vip.allocation.is_none() && is_zonal(status)) else {
+        return Vec::new();
+    };
+    let crossing = |route: &proto::Route| {
+        let (table, why, member) =
+            (&route.route_table, route.crosses_zones.as_ref()?, route.member.as_ref()?);
+        let mend = match &route.zone {
+            Some(zone) => format!("bring a member in {zone} into service; vipctl status shows what keeps it"),
+            None => {
+                format!("give each zone its own route table, or name the zone of {table} in aws.table_zones")
+            }
+        };
+        let finding = format!("{table} leads to {member}, so its clients cross zones: {why}");
+        Some(Finding::new(
+            Level::Warn,
+            check,
+            finding,
+            "that traffic is billed, and these clients depend on another zone",
+            mend,
+        ))
+    };
+    let all: Vec<Finding> = vip.routes.iter().filter_map(crossing).collect();
+    if all.is_empty() {
+        vec![Finding::ok(check, "every table with subnets leads to a member in its own zone")]
+    } else {
+        all
+    }
 }
 
 /// Settings that must be equal on all members (FAULTS 62).
@@ -349,7 +388,8 @@ fn agree(status: &proto::Status) -> Vec<Finding> {
         .into_iter()
         .map(|d| {
             let (level, why) = match d.what {
-                Setting::Vips | Setting::Tables => {
+                Setting::Routing => (Level::Warn, "the routing changes only when every member asks for it"),
+                Setting::Vips | Setting::ElasticIps | Setting::Tables => {
                     (Level::Fail, "after a move some VIP or table would be left where it was")
                 }
                 Setting::Timings => {

@@ -3,6 +3,7 @@
 //! ```text
 //!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root folder
 //!                          |                            --> ec2                     vpc::Ec2, with DryRuns
+//!                          |                            --> elastic                 vpc::Ec2
 //!                          |                            --> group                   the status of the whole group
 //!                          |                            --> service_ports           connections to the other members
 //!                          '--Forward--> every other member examines itself
@@ -15,6 +16,7 @@ pub mod agents;
 pub mod certificate;
 pub mod disk;
 pub mod ec2;
+pub mod elastic;
 pub mod finding;
 pub mod group;
 pub mod haproxy;
@@ -40,11 +42,11 @@ use crate::clock;
 use crate::config::iam::{Policies, Whereabouts};
 use crate::config::{Config, InForce, SourceDestCheck};
 use crate::decide::Event;
-use crate::model::{Checkup, EniId, RouteKey, RouteTableId, Time, Vip};
+use crate::model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Routing, Time, Vip};
 use crate::net::survey::{self, Network};
 use crate::proto;
 use crate::rpc::admin_handler::Examiner;
-use crate::rpc::status;
+use crate::rpc::status::{self, routes};
 use crate::vpc::ec2::Ec2;
 use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 
@@ -120,7 +122,15 @@ impl Doctor {
             None => Vec::new(),
         };
         // The tables of one group belong to one VPC, and so to one account.
-        let account = tables.into_iter().map(|t| t.owner).find(|owner| !owner.is_empty());
+        let mut account = tables.into_iter().map(|t| t.owner).find(|owner| !owner.is_empty());
+        if let Some(Place { cloud, eni: Some(eni) }) =
+            self.place.get().filter(|_| self.config().vip.addresses.is_empty())
+        {
+            let interface =
+                tokio::time::timeout(EC2_ANSWERS, cloud.interface_addresses(eni, self.stamp())).await;
+            account =
+                interface.ok().and_then(Result::ok).map(|found| found.account).filter(|id| !id.is_empty());
+        }
         let enis = status.members.iter().filter_map(|m| m.eni.parse().ok()).collect();
         let region = self.place.get().and_then(|place| place.cloud.region()).map(str::to_owned);
         self.config().iam_policies(&Whereabouts { region, account, enis })
@@ -130,10 +140,19 @@ impl Doctor {
     /// (FAULTS 47).
     pub async fn tell_of_ec2(&self) {
         let Some(place) = self.place.get() else { return };
-        for found in ec2::judge(&self.config(), &self.look(place, &[]).await) {
+        let (seen, of_elastic_ips) = tokio::join!(self.look(place, &[]), self.of_elastic_ips(place));
+        for found in ec2::judge(&self.config(), &seen).into_iter().chain(of_elastic_ips) {
             if found.level == Level::Fail {
                 tracing::error!(check = found.check, why = %found.why, mend = %found.mend, "{}", found.finding);
             }
+        }
+    }
+
+    async fn of_elastic_ips(&self, place: &Place) -> Vec<Finding> {
+        let config = self.config();
+        match place.eni.as_ref().filter(|_| !config.vip.elastic_ips.is_empty()) {
+            Some(eni) => elastic::judge(&config, &elastic::read(&place.cloud, eni, self.stamp()).await),
+            None => Vec::new(),
         }
     }
 
@@ -178,30 +197,20 @@ impl Doctor {
         place: &Place,
         status: &proto::Status,
         me: &mut proto::Member,
-        tables: &[RouteTableId],
+        resources: &[Resource],
     ) -> DryRunResults {
         let mut results = DryRunResults::default();
         let Some(eni) = place.eni.as_ref().filter(|_| self.may_dry_run(status)) else { return results };
         let config = self.config();
-        let Some(vip) = config.vip.addresses.first() else { return results };
-        let age = |id: &RouteTableId| {
+        let age = |id: &Resource| {
             let right = me.rights.iter().find(|r| r.route_table == id.as_str());
             right.map_or(u64::MAX, |r| if r.allowed { r.age_ms } else { u64::MAX - 1 })
         };
-        let mut order: Vec<_> = tables.to_vec();
+        let mut order: Vec<_> = resources.to_vec();
         order.sort_by_key(|id| std::cmp::Reverse(age(id)));
         order.truncate(DRY_RUNS_MAX);
-        let verbs = [Some(Verb::Replace), config.aws.create_missing.then_some(Verb::Create)];
-        let swap = |verb| {
-            let vip = *vip;
-            move |table: &RouteTableId| Swap {
-                route: RouteKey { table: table.clone(), vip },
-                eni: eni.clone(),
-                verb,
-            }
-        };
-        let swaps = verbs.into_iter().flatten().flat_map(|verb| order.iter().map(swap(verb)));
-        let asked = swaps.map(|swap| async move {
+        let swaps: Vec<Swap> = order.iter().flat_map(|resource| swaps(&config, me, eni, resource)).collect();
+        let asked = swaps.into_iter().map(|swap| async move {
             let result = place.cloud.dry_run(swap.clone(), self.stamp()).await;
             (swap, result)
         });
@@ -212,9 +221,9 @@ impl Doctor {
         let (asked, fix) = tokio::join!(join_all(asked), fix);
         results.fix = fix;
         for (swap, result) in asked {
-            let table = swap.route.table.clone();
-            if swap.verb == Verb::Create {
-                results.created.push((table, result));
+            let table = swap.route.resource();
+            if let (Verb::Create, Resource::Table(table)) = (swap.verb, &table) {
+                results.created.push((table.clone(), result));
                 continue;
             }
             if matches!(result, Err(CloudError::DryRunIgnored { .. })) {
@@ -258,10 +267,12 @@ impl Doctor {
         let name = config.member.as_str();
         let mut me = status.members.iter().find(|m| m.name == name).cloned().unwrap_or_default();
         let rules = self.loop_rules.borrow().clone();
-        let witness = me.witness;
+        let (witness, private_ips) = (me.witness, private_ips(&me));
         let of_host = async {
             let network = network(&config).await;
-            let mut all = of_the_host(self.root.clone(), network, Arc::clone(&config), witness, rules).await;
+            let mut all =
+                of_the_host(self.root.clone(), network, Arc::clone(&config), witness, rules, private_ips)
+                    .await;
             all.extend(self.metrics_problem.borrow().clone().map(own_ports::metrics));
             all
         };
@@ -297,12 +308,17 @@ impl Doctor {
         me: &mut proto::Member,
         all: &mut Vec<Finding>,
     ) {
-        let seen = self.look(place, &status.members).await;
+        let (seen, of_elastic_ips) =
+            tokio::join!(self.look(place, &status.members), self.of_elastic_ips(place));
         all.extend(ec2::judge(&self.config(), &seen));
+        all.extend(of_elastic_ips);
         if let Ok(tables) = &seen.tables {
-            let tables: Vec<_> = tables.iter().map(|t| t.id.clone()).collect();
-            let results = self.dry_run(place, status, me, &tables).await;
+            let tables: Vec<_> = tables.iter().map(|t| Resource::Table(t.id.clone())).collect();
+            let elastic_ips: Vec<_> =
+                self.config().vip.elastic_ips.iter().cloned().map(Resource::ElasticIp).collect();
+            let results = self.dry_run(place, status, me, &[&tables[..], &elastic_ips].concat()).await;
             all.extend(ec2::permissions(&tables, &me.rights, &results.created));
+            all.extend(ec2::permissions(&elastic_ips, &me.rights, &[]));
             all.extend(results.fix.and_then(|result| ec2::may_fix(&seen, &result)));
         }
     }
@@ -345,13 +361,14 @@ async fn of_the_host(
     config: Arc<Config>,
     witness: bool,
     rules: Vec<(Vip, String)>,
+    private_ips: Vec<Vip>,
 ) -> Vec<Finding> {
     let read = move || {
         let mut all = certificate::tls(&root, &config, clock::wall());
         all.extend([host::scheduling(&root), host::locked_memory(&root)]);
         all.push(own_ports::ephemeral(&root, &own_ports::addresses(&config)));
         if !witness {
-            all.extend(host_of_an_owner(&root, &network, &config, &rules));
+            all.extend(host_of_an_owner(&root, &network, &config, &rules, &private_ips));
         }
         all
     };
@@ -365,10 +382,13 @@ fn host_of_an_owner(
     network: &io::Result<Network>,
     config: &Config,
     rules: &[(Vip, String)],
+    private_ips: &[Vip],
 ) -> Vec<Finding> {
     let mut all = vec![host::interface(root, &config.vip.interface)];
     match network {
-        Ok(network) => all.extend(haproxy::bind(root, network, &config.vip.addresses)),
+        Ok(network) => {
+            all.extend(haproxy::bind(root, network, &[&config.vip.addresses, private_ips].concat()))
+        }
         Err(error) => all.push(haproxy::unlisted(error)),
     }
     all.extend(health::missing_socket(root, &config.health));
@@ -382,8 +402,31 @@ fn host_of_an_owner(
     all
 }
 
+/// The addresses on which `member` receives the Elastic IPs. HAProxy has to listen on them as on a VIP.
+fn private_ips(member: &proto::Member) -> Vec<Vip> {
+    member.private_ips.iter().filter_map(|ip| format!("{ip}/32").parse().ok()).collect()
+}
+
+/// The swaps by which `me` would take a resource.
+fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &Resource) -> Vec<Swap> {
+    let swap = |route, verb| Swap { route, eni: eni.clone(), verb };
+    match resource {
+        Resource::Table(table) => {
+            let verbs = [Some(Verb::Replace), config.aws.create_missing.then_some(Verb::Create)];
+            let route =
+                config.vip.addresses.first().map(|vip| RouteKey::Overlay { table: table.clone(), vip: *vip });
+            verbs.into_iter().filter_map(|verb| Some(swap(route.clone()?, verb?))).collect()
+        }
+        Resource::ElasticIp(allocation) => {
+            let own = config.vip.elastic_ips.iter().zip(&me.private_ips).filter(|(id, _)| *id == allocation);
+            let route = || RouteKey::Elastic { allocation: allocation.clone() };
+            own.filter_map(|(_, ip)| Some(swap(route(), Verb::Associate(ip.parse().ok()?)))).collect()
+        }
+    }
+}
+
 /// `None` if EC2's answer says nothing about permissions.
-fn right(table: &RouteTableId, result: &Result<(), CloudError>) -> Option<proto::Right> {
+fn right(table: &Resource, result: &Result<(), CloudError>) -> Option<proto::Right> {
     let denied = match result {
         Ok(()) => None,
         Err(error @ CloudError::Unauthorized { .. }) => Some(error.to_string()),
@@ -400,7 +443,19 @@ fn right(table: &RouteTableId, result: &Result<(), CloudError>) -> Option<proto:
 fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
     let owns = status.owner.as_ref() == Some(&me.name) && status.state != "moving";
     let check = "address";
+    let is_zonal = routes::is_zonal(status) || me.routing.as_deref() == Some(Routing::Zonal.word());
     match (owns, me.vip_local) {
+        _ if me.configured_vips.is_empty() && !me.configured_elastic_ips.is_empty() => None,
+        (_, true) if is_zonal => {
+            Some(Finding::ok(check, "this member has the VIP, as every member does with zonal routing"))
+        }
+        (_, false) if is_zonal => Some(Finding::new(
+            Level::Fail,
+            check,
+            "the VIP is not on this member's interface",
+            "this member cannot serve its zone",
+            "journalctl -u vipd; who takes it away? ip monitor address",
+        )),
         (true, true) => Some(Finding::ok(check, "the owner has the VIP")),
         (true, false) => Some(Finding::new(
             Level::Fail,

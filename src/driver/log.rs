@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use super::Driver;
 use crate::decide::{Notice, Waits, cause};
-use crate::ledger::{Kind, Phases};
-use crate::model::{Checkup, EniId, Health, Name, Observed};
+use crate::ledger::{Kind, Phases, Reassignment};
+use crate::model::route::{Outcome, Swap};
+use crate::model::{Checkup, EniId, Health, Name, Observed, Resource, RouteKey};
 use crate::net::Interface;
 use crate::proto;
 use crate::vpc::Cloud;
@@ -25,6 +26,25 @@ impl Lasting {
             return (self.0 == LASTS).then_some(true);
         }
         (std::mem::take(&mut self.0) >= LASTS).then_some(false)
+    }
+}
+
+/// The fields `table` and `vip` of a line about a route. An Elastic IP has its allocation id as `table`, and no `vip`.
+fn fields(route: &RouteKey) -> (impl tracing::Value, impl tracing::Value) {
+    (tracing::field::display(route.resource()), route.vip().map(tracing::field::display))
+}
+
+pub(super) fn swap_ended(swap: &Swap, outcome: &Outcome) {
+    let (table, vip) = fields(&swap.route);
+    match outcome {
+        Outcome::Done { request_id } => {
+            let request_id = request_id.as_deref().unwrap_or("");
+            tracing::info!(table, vip, eni = %swap.eni, request_id, "route swapped");
+        }
+        Outcome::Refused(error) | Outcome::Unknown(error) => {
+            tracing::warn!(table, vip, %error, "route not swapped")
+        }
+        Outcome::Fenced(why) => tracing::warn!(table, vip, %why, "call stopped by the fence"),
     }
 }
 
@@ -138,16 +158,33 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     }
                     Some(Observed::Missing) | None => "nothing",
                 };
-                tracing::warn!(table = %swap.route.table, vip = %swap.route.vip, target, "the route was changed by someone else: correcting it");
+                let (table, vip) = fields(&swap.route);
+                tracing::warn!(table, vip, target, "the route was changed by someone else: correcting it");
             }
             Notice::RouteMissing { route, words } => {
-                tracing::error!(table = %route.table, vip = %route.vip, "{words}");
+                let (table, vip) = fields(&route);
+                tracing::error!(table, vip, "{words}");
             }
-            Notice::Denied { table, why } => {
+            Notice::Denied { resource: Resource::Table(table), why } => {
                 tracing::error!(%table, %why, "EC2 does not let this member change the routes of a table");
             }
+            Notice::Denied { resource: Resource::ElasticIp(allocation), why } => {
+                tracing::error!(%allocation, %why, "EC2 does not let this member associate an Elastic IP");
+            }
+            Notice::Reassigned(Reassignment { from, to, resources, count, reason, .. }) => {
+                self.adapters.metrics.reassignments.inc();
+                let first: Vec<&str> = resources.iter().map(Resource::as_str).collect();
+                tracing::info!(%from, %to, count, ?first, %reason, "routes go to another member");
+            }
+            Notice::Routing(routing) => tracing::info!(routing = routing.word(), "the routing has changed"),
             Notice::Contended { route, times } => {
-                tracing::error!(table = %route.table, vip = %route.vip, times, "the route was changed by someone else again and again within a minute: vipd now corrects it less often");
+                let (table, vip) = fields(&route);
+                tracing::error!(
+                    table,
+                    vip,
+                    times,
+                    "the route was changed by someone else again and again within a minute: vipd now corrects it less often"
+                );
             }
             Notice::MoveEnded { kind, .. } => self.move_ended(kind),
             Notice::AddressLost { vip } => {

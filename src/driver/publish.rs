@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Driver;
 use crate::clock;
 use crate::decide::Role;
-use crate::model::DiskProblem;
+use crate::model::{DiskProblem, Routing};
 use crate::net::Interface;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::clients::Clients;
@@ -20,8 +20,12 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let d = &self.engine;
         let has_leader = self.view().has_quorum();
         let owns = d.owns(clock::now());
-        let readiness =
-            Readiness { ready: has_leader, owner: owns, not_in_service: self.view().not_in_service() };
+        let readiness = Readiness {
+            ready: has_leader,
+            owner: owns,
+            server: d.is_server(),
+            not_in_service: self.view().not_in_service(),
+        };
         self.readiness.send_if_modified(|old| {
             let is_new = *old != readiness;
             *old = readiness;
@@ -31,6 +35,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         m.term.set(i64::try_from(d.raft().term.0).unwrap_or(i64::MAX));
         m.is_leader.set(i64::from(d.raft().role == Role::Leader));
         m.is_owner.set(i64::from(owns));
+        m.is_server.set(i64::from(d.is_server()));
+        m.is_zonal.set(i64::from(d.routing() == Routing::Zonal));
         m.lifelines.set(i64::try_from(self.adapters.group.lifelines()).unwrap_or(i64::MAX));
         m.has_leader.set(i64::from(has_leader));
         m.serving(!d.health().is_unhealthy(), !d.health().is_unknown(), d.ineligible().is_none());
@@ -87,6 +93,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         for vip in &status.vips {
             for route in &vip.routes {
                 self.adapters.metrics.route_in_sync(&vip.address, &route.route_table, route.in_sync);
+                if let Some(member) = route.member.as_ref().filter(|_| self.engine.is_owner()) {
+                    let zone = route.zone.as_deref().unwrap_or_default();
+                    self.adapters.metrics.route_server(&route.route_table, zone, member);
+                    if route.zone.is_some() {
+                        self.adapters.metrics.served_abroad(
+                            &route.route_table,
+                            zone,
+                            route.crosses_zones.is_some(),
+                        );
+                    }
+                }
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Driver;
 use crate::clock;
 use crate::decide::{Event, Peer, RelayReport};
-use crate::model::{Name, RouteTableId};
+use crate::model::{Name, Resource, Routing};
 use crate::net::Interface;
 use crate::proto;
 use crate::raft::SILENT_AFTER;
@@ -49,6 +49,13 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 relay: member.relay.as_ref().map(read_relay),
                 disk: read_disk(member).and_then(|disk| disk.problem()),
                 healthy_peers: member.healthy_peers.iter().filter_map(|name| name.parse().ok()).collect(),
+                routing: member.routing.as_deref().and_then(Routing::of_word),
+                zone_id: Some(member.zone_id.clone()).filter(|id| !id.is_empty()),
+                private_ips: (member.configured_elastic_ips.iter().zip(&member.private_ips))
+                    .filter_map(|(allocation, ip)| Some((allocation.parse().ok()?, ip.parse().ok()?)))
+                    .collect(),
+                is_stopping: member.stopping,
+                may_share_failure: member.failure_may_be_shared,
             };
             if self.last_reports.get(name) != Some(&peer) {
                 self.last_reports.insert(name.clone(), peer.clone());
@@ -60,7 +67,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 }
 
 /// The permissions in a report, by table.
-fn rights(member: &proto::Member) -> impl Iterator<Item = (RouteTableId, &proto::Right)> {
+fn rights(member: &proto::Member) -> impl Iterator<Item = (Resource, &proto::Right)> {
     member.rights.iter().filter_map(|right| Some((right.route_table.parse().ok()?, right)))
 }
 

@@ -10,6 +10,10 @@
 //!   Moved      the move of E has ended: its phases and request ids
 //!   Calm       no call of an earlier claim can take effect any more
 //!
+//!   AllUpgraded   every member has version 0.3, so the next two commands and Elastic IPs may be used
+//!   Assign        the owner assigns route tables and Elastic IPs to members, or ends zonal routing
+//!   Confirm       a read shows that these lead to their new members
+//!
 //!   Drain, Undrain, Pause, Resume    operators' orders, in force until they are taken back, also after restarts
 //! ```
 
@@ -18,9 +22,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Epoch, Name, RouteKey, Term, WallMs};
+pub use self::assignment::{Assignment, Layout, Reassignment};
+use crate::model::{Epoch, Name, Resource, RouteKey, Term, WallMs};
 use crate::mutant::{self, Mutant};
 
+mod assignment;
 #[cfg(test)]
 mod tests;
 
@@ -96,6 +102,21 @@ pub enum Command {
         at: WallMs,
     },
     Resume,
+    AllUpgraded,
+    /// Replaces the assignment of `version`. Without a layout, zonal routing ends.
+    Assign {
+        epoch: Epoch,
+        version: u64,
+        at: WallMs,
+        layout: Option<Layout>,
+        /// Why each member that loses a resource does so.
+        reasons: BTreeMap<Name, String>,
+    },
+    /// A read shows that these resources lead where the assignment of `version` says.
+    Confirm {
+        version: u64,
+        resources: Vec<Resource>,
+    },
 }
 
 impl fmt::Display for Command {
@@ -118,6 +139,11 @@ impl fmt::Display for Command {
             Command::Undrain { member } => write!(f, "undrain({member})"),
             Command::Pause { .. } => write!(f, "pause"),
             Command::Resume => write!(f, "resume"),
+            Command::AllUpgraded => write!(f, "all-upgraded"),
+            Command::Assign { epoch, version, .. } => write!(f, "assign({epoch}, after {version})"),
+            Command::Confirm { version, resources } => {
+                write!(f, "confirm({version}, {} resources)", resources.len())
+            }
         }
     }
 }
@@ -149,6 +175,11 @@ pub struct Ledger {
     /// where a file still lists it. Snapshots of older versions lack this field.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<Name>,
+    /// Whether every member can follow zonal routing and Elastic IPs. It is set only in groups that use one of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all_upgraded: bool,
+    #[serde(default, skip_serializing_if = "Assignment::is_unused")]
+    pub assignment: Assignment,
 }
 
 /// A claim that was applied.
@@ -257,6 +288,16 @@ impl Ledger {
         self.claim.as_ref().map(|c| &c.member)
     }
 
+    /// The member to which the routes of `resource` are to lead.
+    pub fn server_of(&self, resource: &Resource) -> Option<&Name> {
+        self.assignment.servers.get(resource).or(self.owner())
+    }
+
+    /// Whether the owner has read back that every route leads to it.
+    pub fn owner_has_every_route(&self) -> bool {
+        !self.is_out_of_sync() && !self.assignment.is_zonal && self.assignment.unconfirmed.is_empty()
+    }
+
     /// The last owner that has read every route back as leading to it.
     pub fn last_routed(&self) -> Option<&Name> {
         self.moves.iter().rev().find(|moved| moved.in_sync).map(|moved| &moved.to)
@@ -347,6 +388,19 @@ impl Ledger {
                 self.paused.get_or_insert(*at);
             }
             Command::Resume => self.paused = None,
+            Command::AllUpgraded => self.all_upgraded = true,
+            Command::Assign { epoch, version, at, layout, reasons } => {
+                // A proposal may be repeated, or arrive after a newer one.
+                let is_next = *version == self.assignment.version;
+                if let Some(claim) = self.claim.as_ref().filter(|claim| claim.epoch == *epoch && is_next) {
+                    self.assignment.replace(index, claim, *at, layout.as_ref(), reasons);
+                }
+            }
+            Command::Confirm { version, resources } => {
+                if *version == self.assignment.version {
+                    self.assignment.unconfirmed.retain(|resource, _| !resources.contains(resource));
+                }
+            }
         }
     }
 

@@ -5,7 +5,10 @@ fn name(text: &str) -> Name {
 }
 
 fn route(table: &str) -> RouteKey {
-    RouteKey { table: table.parse().expect("a table"), vip: "192.168.77.10/32".parse().expect("a vip") }
+    RouteKey::Overlay {
+        table: table.parse().expect("a table"),
+        vip: "192.168.77.10/32".parse().expect("a vip"),
+    }
 }
 
 fn claim(member: &str, term: u64) -> Command {

@@ -1,17 +1,21 @@
 //! The types by which the engine and the cloud adapter speak about routes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::{EniId, Epoch, RouteKey, RouteMap, RouteTableId, Term};
+use super::{AllocationId, EniId, Epoch, Name, Observed, RouteKey, RouteMap, RouteTableId, Term, Vip};
 
 mod denial;
 pub use denial::remedy;
 
-/// The most routes (route tables times VIPs) that one group manages. A claim names every route that it is about to
+/// The most routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim names every route that it is about to
 /// change in one log entry, which has to fit into 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The longest takes 92
 /// bytes: an IPv6 VIP in a table whose id has 17 digits.
 pub const ROUTES_MAX: usize = 350;
+
+/// The most Elastic IPs of one group. Each needs a secondary address on every member, and a large interface has 15.
+pub const ELASTIC_IPS_MAX: usize = 16;
 
 /// The longest that one read of all route tables may take. The adapter then ends it with an error, so the engine waits
 /// for this long before it starts another one. Tables found by tag can fill many pages, which are read one after the
@@ -25,10 +29,10 @@ pub struct Stamp {
     pub epoch: Epoch,
 }
 
-/// The result of one read of the route tables.
+/// The result of one read of the route tables and the Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObservedRoutes {
-    /// Every VIP in every table that was found.
+    /// Every VIP in every table that was found, and each of the group's Elastic IPs that exists.
     pub routes: RouteMap,
     /// The tables in the order in which they are swapped: listed ones, then those found by tag.
     pub tables: Vec<RouteTableId>,
@@ -38,13 +42,75 @@ pub struct ObservedRoutes {
     /// private gateway`. EC2 replaces only routes that CreateRoute made. Such a route takes precedence over an
     /// advertised one.
     pub advertised: BTreeMap<RouteKey, String>,
+    /// All Elastic IPs of the region, also those that are not the group's. Empty if the group has none.
+    pub elastic_ips: BTreeMap<AllocationId, ElasticIp>,
 }
+
+impl ObservedRoutes {
+    /// Adds the region's Elastic IPs, and a route for each one that is the group's `own`.
+    pub fn set_elastic_ips(&mut self, own: &[AllocationId], all: BTreeMap<AllocationId, ElasticIp>) {
+        for (allocation, ip) in all.iter().filter(|(allocation, _)| own.contains(allocation)) {
+            let target = ip.association.as_ref().map(|to| Observed::Active(Some(to.eni.clone())));
+            self.routes.insert(
+                RouteKey::Elastic { allocation: allocation.clone() },
+                target.unwrap_or(Observed::Missing),
+            );
+        }
+        self.elastic_ips = all;
+    }
+
+    /// Whether the route's table or allocation does not exist.
+    pub fn is_absent(&self, route: &RouteKey) -> bool {
+        match route {
+            RouteKey::Overlay { table, .. } => self.absent.contains(table),
+            RouteKey::Elastic { allocation } => !self.elastic_ips.contains_key(allocation),
+        }
+    }
+
+    pub fn leads_to(&self, route: &RouteKey, destination: &Destination) -> bool {
+        match route {
+            RouteKey::Overlay { .. } => {
+                matches!(self.routes.get(route), Some(Observed::Active(Some(eni))) if *eni == destination.eni)
+            }
+            RouteKey::Elastic { allocation } => self
+                .elastic_ips
+                .get(allocation)
+                .is_some_and(|ip| ip.association.as_ref() == Some(destination)),
+        }
+    }
+
+    /// The Elastic IP on `destination`, if it is not one of the group's. An association would displace it.
+    pub fn foreign_ip_on(&self, destination: &Destination) -> Option<&AllocationId> {
+        let (allocation, _) =
+            self.elastic_ips.iter().find(|(_, ip)| ip.association.as_ref() == Some(destination))?;
+        let is_own = self.routes.contains_key(&RouteKey::Elastic { allocation: allocation.clone() });
+        (!is_own).then_some(allocation)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ElasticIp {
+    pub public_ip: Ipv4Addr,
+    pub association: Option<Destination>,
+}
+
+/// The place on a member to which a route leads.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Destination {
+    pub eni: EniId,
+    /// The address that receives an Elastic IP; `None` for an overlay address.
+    pub private_ip: Option<Ipv4Addr>,
+}
+
+/// For each route table of the VPC, the zones of the subnets that use it.
+pub type SubnetZones = BTreeMap<RouteTableId, BTreeSet<Name>>;
 
 /// The route by which a table of the VPC that vipd does not manage leads to a VIP. It stays as it is when the VIP
 /// moves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnmanagedRoute {
-    pub route: RouteKey,
+    pub table: RouteTableId,
+    pub vip: Vip,
     /// The VIP, or a wider range with the VIP in it.
     pub destination: String,
     /// The network interface or gateway that it leads to.
@@ -55,7 +121,7 @@ impl UnmanagedRoute {
     /// Whether its clients lose the VIP when it moves. `members` are the members' interfaces. A wider range that leads
     /// to none of them, such as the default route, is there for something else.
     pub fn concerns(&self, members: &[&str]) -> bool {
-        self.destination == self.route.vip.to_string() || members.contains(&self.target.as_str())
+        self.destination == self.vip.to_string() || members.contains(&self.target.as_str())
     }
 }
 
@@ -71,6 +137,8 @@ pub struct Swap {
 pub enum Verb {
     Replace,
     Create,
+    /// Associates an Elastic IP with this private address.
+    Associate(Ipv4Addr),
 }
 
 impl Verb {
@@ -79,6 +147,7 @@ impl Verb {
         match self {
             Verb::Replace => "ReplaceRoute",
             Verb::Create => "CreateRoute",
+            Verb::Associate(_) => "AssociateAddress",
         }
     }
 }

@@ -55,6 +55,9 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
         &report.restart_for,
         &report.healthy_peers,
         &report.unresolved,
+        &report.configured_elastic_ips,
+        &report.configured_table_zones,
+        &report.private_ips,
     ];
     let parts = report.rights.len() + report.second_hosts.len() + lists.map(Vec::len).iter().sum::<usize>();
     let bytes = report.encoded_len();
@@ -90,6 +93,7 @@ fn fitting(mut mine: proto::Member) -> proto::Member {
         && (mine.unresolved.pop().is_some()
             || mine.rights.pop().is_some()
             || mine.restart_for.pop().is_some()
+            || mine.configured_table_zones.pop().is_some()
             || mine.configured_tables.pop().is_some()
             || mine.configured_vips.pop().is_some())
     {}
@@ -118,7 +122,9 @@ impl Reports {
         let mut old = self.mine.lock().unwrap_or_else(PoisonError::into_inner);
         let urgent = (&old.health, &old.not_eligible, old.vip_local, old.quarantined, &old.cloud_error)
             != (&mine.health, &mine.not_eligible, mine.vip_local, mine.quarantined, &mine.cloud_error)
-            || old.proxies_down != mine.proxies_down
+            || (old.proxies_down, &old.routing, &old.private_ips)
+                != (mine.proxies_down, &mine.routing, &mine.private_ips)
+            || (old.stopping, old.failure_may_be_shared) != (mine.stopping, mine.failure_may_be_shared)
             || has_connections(&old) != has_connections(&mine);
         *old = mine;
         if urgent {

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 pub use self::addresses::resolve_own;
 use self::addresses::{Addresses, lookup};
 use crate::clock;
-use crate::decide::{Gate, Probed, RelayPlan, RelayView, Sockets};
+use crate::decide::{Gate, Permit, Probed, RelayPlan, RelayView, Sockets};
 use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 use crate::net::relay::{NEW_GATE_LIFETIME, OWNER_PRECEDENCE, Probes, Relay};
@@ -82,17 +82,16 @@ impl<R: Relay> Task<R> {
             let plan = pace.plan();
             // The permit is checked as the messages leave, because this process may have been frozen since the plan was made.
             let permit = self.gate.current().filter(|permit| Some(permit.epoch()) == plan.claim);
-            match permit.filter(|permit| {
+            let is_valid = |permit: &Permit| {
                 self.gate.check(permit, clock::now()).is_ok() || mutant::on(Mutant::DirectWithoutLease)
-            }) {
-                // This host comes first: it has to know the former owners before the others pass packets to it.
-                Some(permit) => {
-                    for host in [&self.me].into_iter().chain(&plan.directed) {
-                        self.kernel.direct(host, &plan.directions, &permit);
-                    }
+            };
+            if let Some(permit) = permit.filter(is_valid) {
+                for (host, directions) in &plan.directed {
+                    self.kernel.direct(host, directions, &permit);
                 }
-                None => self.kernel.suggest(&plan.directions),
             }
+            // The kernel ignores this while an owner directs it.
+            self.kernel.suggest(&plan.directions);
             tokio::select! {
                 biased;
                 () = self.kernel.reloaded() => {}

@@ -9,6 +9,7 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::forwarded;
+use super::status::{REASSIGNMENT, routes};
 use crate::config::reachable_address;
 use crate::decide::cause::ASKED;
 use crate::decide::{
@@ -228,8 +229,10 @@ fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>
 fn rights(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>) {
     let member = status.members.into_iter().find(|m| m.name == name.as_str()).unwrap_or_default();
     let asked = |table: &String| member.rights.iter().any(|right| right.route_table == *table);
-    let tables = status.vips.into_iter().next().map(|vip| vip.routes).unwrap_or_default();
-    let not_asked = tables.into_iter().map(|r| r.route_table).filter(|table| !asked(table)).collect();
+    // Every overlay address has the same tables.
+    let vips = status.vips.into_iter().enumerate().filter(|(at, vip)| *at == 0 || vip.allocation.is_some());
+    let not_asked =
+        vips.flat_map(|(_, vip)| vip.routes).map(|r| r.route_table).filter(|table| !asked(table)).collect();
     (member.rights, not_asked)
 }
 
@@ -478,17 +481,19 @@ impl AdminHandler {
             Err(refusal) => return Err(Undone::Failed(Failure::from(&refusal))),
         };
         let status = self.ask(Query::Status).await?;
+        let is_drain = request.order() == proto::order_request::Order::Drain;
+        let elastic = routes::elastic_ips_move(&before, &request.member).filter(|_| is_drain);
         Ok(proto::StandingOrders {
             drained: status.members.into_iter().filter(|m| m.drained).map(|m| m.name).collect(),
             paused: status.paused,
             paused_since: status.paused_since,
-            warnings: last_move.iter().filter_map(|made| resets(&before, &made.to)).collect(),
+            warnings: last_move.iter().filter_map(|made| resets(&before, &made.to)).chain(elastic).collect(),
             last_move,
         })
     }
 
     async fn made(&self, epoch: Epoch) -> Result<Option<proto::Move>, Failure> {
-        Ok(self.history(0).await?.moves.into_iter().find(|m| m.epoch == epoch.0))
+        Ok(self.history(0).await?.moves.into_iter().find(|m| m.epoch == epoch.0 && m.kind != REASSIGNMENT))
     }
 
     async fn transfer_here(
@@ -518,7 +523,10 @@ impl AdminHandler {
                     ..proto::Move::default()
                 };
                 let status = self.ask(Query::Status).await?;
-                let warnings = resets(&status, to.as_str()).into_iter().collect();
+                // With zonal routing the Elastic IPs do not follow the owner.
+                let owner = status.owner.as_deref().filter(|_| !routes::is_zonal(&status));
+                let elastic = owner.and_then(|owner| routes::elastic_ips_move(&status, owner));
+                let warnings = resets(&status, to.as_str()).into_iter().chain(elastic).collect();
                 let (rights, not_asked) = rights(status, &to);
                 let last_move = Some(would);
                 Ok(proto::TransferLeaderResponse { last_move, dry_run: true, rights, not_asked, warnings })

@@ -13,6 +13,8 @@ const NAMED_MAX: usize = 8;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Setting {
     Vips,
+    ElasticIps,
+    Routing,
     Tables,
     Timings,
     Policy,
@@ -34,6 +36,14 @@ impl fmt::Display for Difference {
         let (with, without) = (self.with.join(", "), self.without.join(", "));
         match self.what {
             Setting::Vips => write!(f, "{} is in vip.addresses of {with}, not of {without}", self.value),
+            Setting::ElasticIps => {
+                write!(f, "{} is in vip.elastic_ips of {with}, not of {without}", self.value)
+            }
+            Setting::Routing => write!(
+                f,
+                "the members' vip.routing differs, so the routing stays as it is: {} on {with}",
+                self.value
+            ),
             Setting::Tables => write!(f, "{} is in [aws] of {with}, not of {without}", self.value),
             Setting::Timings => write!(f, "the members' timings differ: {} on {with}", self.value),
             Setting::Policy => write!(f, "the members' [policy] differs: {} on {with}", self.value),
@@ -46,10 +56,10 @@ impl Difference {
     /// How the members come to agree.
     pub fn remedy(&self) -> &'static str {
         match self.what {
-            Setting::Tables | Setting::Policy => {
+            Setting::Tables | Setting::Routing | Setting::Policy => {
                 "make it the same in every vipd.toml, then systemctl reload vipd there"
             }
-            Setting::Vips | Setting::Timings => {
+            Setting::Vips | Setting::ElasticIps | Setting::Timings => {
                 "make it the same in every vipd.toml, then systemctl restart vipd there, the owner last"
             }
         }
@@ -58,10 +68,17 @@ impl Difference {
 
 /// The differences between those members that have reported.
 pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
-    let reported: Vec<_> = members.iter().filter(|m| !m.configured_vips.is_empty()).collect();
+    let reported: Vec<_> =
+        members.iter().filter(|m| !m.configured_vips.is_empty() || m.routing.is_some()).collect();
     let timings = |m: &proto::Member| vec![m.timings.clone()];
     let mut all = of(Setting::Vips, &reported, |m| m.configured_vips.clone());
-    all.extend(of(Setting::Tables, &reported, |m| m.configured_tables.clone()));
+    all.extend(of(Setting::Tables, &reported, |m| {
+        [&m.configured_tables[..], &m.configured_table_zones].concat()
+    }));
+    // Members of an earlier version have neither key, and a witness needs neither.
+    let serving: Vec<_> = reported.iter().copied().filter(|m| m.routing.is_some() && !m.witness).collect();
+    all.extend(of(Setting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
+    all.extend(of(Setting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
     all.extend(of(Setting::Timings, &reported, timings));
     // Members of an earlier version do not report their policy.
     let said: Vec<_> = reported.into_iter().filter(|m| m.min_hold_s.is_some()).collect();

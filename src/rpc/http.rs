@@ -1,4 +1,4 @@
-//! Serves `/metrics`, `/livez`, `/readyz`, `/leader` and `/in-service` to Prometheus and to load balancers' checks.
+//! Serves `/metrics`, `/livez`, `/readyz`, `/leader`, `/server` and `/in-service` to Prometheus and to load balancers' checks.
 
 use std::time::Duration;
 
@@ -73,6 +73,8 @@ pub struct Readiness {
     /// This member follows or leads a group.
     pub ready: bool,
     pub owner: bool,
+    /// A route table or an Elastic IP is assigned to this member.
+    pub server: bool,
     /// `None` once the next host may be replaced or upgraded.
     pub not_in_service: Option<String>,
 }
@@ -80,15 +82,20 @@ pub struct Readiness {
 impl Default for Readiness {
     /// Of a member that has just started.
     fn default() -> Self {
-        Self { ready: false, owner: false, not_in_service: Some("it belongs to no group yet".to_owned()) }
+        Self {
+            ready: false,
+            owner: false,
+            server: false,
+            not_in_service: Some("it belongs to no group yet".to_owned()),
+        }
     }
 }
 
 /// `/livez` answers while the process runs. `/readyz` answers 200 once this member is in a group with a leader,
-/// `/leader` on the owner only, and `/in-service` once the member votes, has caught up and can serve. Otherwise they
+/// `/leader` on the owner only, `/server` on each member to which routes are assigned, and `/in-service` once the member votes, has caught up and can serve. Otherwise they
 /// answer 503. OPTIONS is answered like GET, because HAProxy's `option httpchk /leader` sends it.
 pub fn router(metrics: Metrics, readiness: watch::Receiver<Readiness>) -> Router {
-    let (ready, in_service) = (readiness.clone(), readiness.clone());
+    let (ready, server, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
     let check =
         |ok: bool| if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") };
     let asked = MethodFilter::GET.or(MethodFilter::OPTIONS);
@@ -97,6 +104,7 @@ pub fn router(metrics: Metrics, readiness: watch::Receiver<Readiness>) -> Router
         .route("/livez", on(asked, || async { "ok\n" }))
         .route("/readyz", on(asked, move || async move { check(ready.borrow().ready) }))
         .route("/leader", on(asked, move || async move { check(readiness.borrow().owner) }))
+        .route("/server", on(asked, move || async move { check(server.borrow().server) }))
         .route("/in-service", on(asked, move || async move { say_why(&in_service.borrow()) }))
 }
 
@@ -124,7 +132,8 @@ mod tests {
     #[tokio::test]
     async fn options_and_head_are_answered_as_get() {
         for (owner, wanted) in [(true, StatusCode::OK), (false, StatusCode::SERVICE_UNAVAILABLE)] {
-            let (_readiness, seen) = watch::channel(Readiness { ready: true, owner, not_in_service: None });
+            let (_readiness, seen) =
+                watch::channel(Readiness { ready: true, owner, server: false, not_in_service: None });
             let routes = router(Metrics::new().unwrap(), seen);
             for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
                 let request = Request::builder().method(&method).uri("/leader").body(Body::empty()).unwrap();
@@ -152,7 +161,7 @@ mod tests {
         };
         let no = "no: it belongs to no group yet\n".to_owned();
         assert_eq!(ask().await, (StatusCode::SERVICE_UNAVAILABLE, no));
-        readiness.send_replace(Readiness { ready: true, owner: false, not_in_service: None });
+        readiness.send_replace(Readiness { ready: true, owner: false, server: false, not_in_service: None });
         assert_eq!(ask().await, (StatusCode::OK, "ok\n".to_owned()));
     }
 }

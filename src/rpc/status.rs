@@ -1,28 +1,27 @@
 //! The state of the group as operators see it.
 
 pub mod clients;
+mod history;
 mod hosts;
 mod outage;
 mod problems;
 pub mod relay;
+pub mod routes;
 
 use std::time::Duration;
 
-use prost::Message as _;
 use tokio::sync::watch;
 
 use self::clients::Clients;
+pub use self::history::{REASSIGNMENT, a_move};
 pub use self::problems::disk_remedy;
 use self::problems::{expiry, held, lingers, names_a_command, of_its_file};
 use crate::clock;
 use crate::config::Config;
 use crate::decide::{Engine, Permission, Role, Waits};
 use crate::dns::Unresolved;
-use crate::ledger::{Move, Phases};
 use crate::model::route::UnmanagedRoute;
-use crate::model::{
-    Disk, EniId, Health, Incarnation, Member, Name, Observed, RouteKey, RouteTableId, Time, WallMs, cut,
-};
+use crate::model::{Disk, EniId, Health, Incarnation, Member, Name, Resource, Time, WallMs, cut};
 use crate::proto;
 use crate::raft::{Heard, SILENT_AFTER, Stray};
 use crate::tls::Lifetime;
@@ -33,6 +32,7 @@ pub mod unmanaged;
 #[derive(Clone, Debug)]
 pub struct LocalHost {
     pub zone: String,
+    pub zone_id: Option<String>,
     pub eni: Option<EniId>,
 }
 
@@ -63,13 +63,6 @@ pub struct View<'a> {
     /// The routes for the VIPs in tables that vipd does not manage.
     pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
 }
-
-/// The longest history that is sent, because any viewer may ask for it. With two route tables all stored moves take
-/// 74 KiB. With many tables the request ids may fill half of it, and older moves are sent without theirs.
-const HISTORY_MAX_BYTES: usize = 128 * 1024;
-
-/// The bytes of a field's tag and length.
-const FRAMED: usize = 4;
 
 /// The longest text about a denial: EC2's message (`WORDS_MAX`), the ARN, and the line to add to the policy.
 const DENIAL_MAX: usize = 1024;
@@ -131,6 +124,10 @@ impl View<'_> {
         let (word, reason) = health(&fitness);
         let raft = d.raft();
         let down = d.checkup().proxies_down.as_ref();
+        let elastic_ips = || self.config.vip.elastic_ips.iter();
+        let table_zone = |(table, zone): (_, &Option<Name>)| {
+            format!("{table} = {}", zone.as_ref().map_or("none", Name::as_str))
+        };
         proto::Member {
             name: name.to_string(),
             zone: self.local_host.zone.clone(),
@@ -147,7 +144,7 @@ impl View<'_> {
             admin: own.admin.clone().unwrap_or_default(),
             applied: d.applied(),
             lag: 0,
-            vip_local: self.config.vip.addresses.iter().all(|v| d.addresses().contains(v)),
+            vip_local: self.has_vip(),
             serves_some_vips: d.serves_some(),
             refused_vips: d.refused_vips().iter().map(ToString::to_string).collect(),
             has_other_vips: d.has_other_vips(),
@@ -191,6 +188,26 @@ impl View<'_> {
             leads_without_quorum: self.leads_without_quorum(),
             second_hosts: self.second_hosts(),
             unresolved: self.unresolved.iter().map(ToString::to_string).collect(),
+            routing: Some(self.config.vip.routing.word().to_owned()),
+            zone_id: self.local_host.zone_id.clone().unwrap_or_default(),
+            configured_elastic_ips: elastic_ips().map(ToString::to_string).collect(),
+            configured_table_zones: self.config.aws.table_zones.iter().map(table_zone).collect(),
+            private_ips: elastic_ips()
+                .filter_map(|ip| d.private_ip(name, ip))
+                .map(|ip| ip.to_string())
+                .collect(),
+            stopping: d.is_stopping(),
+            failure_may_be_shared: d.may_share_failure(self.now),
+        }
+    }
+
+    /// Whether every overlay address is on the interface. Without any, whether an Elastic IP is assigned to this member.
+    fn has_vip(&self) -> bool {
+        let vips = &self.config.vip.addresses;
+        if vips.is_empty() {
+            self.engine.is_server()
+        } else {
+            vips.iter().all(|vip| self.engine.addresses().contains(vip))
         }
     }
 
@@ -201,7 +218,7 @@ impl View<'_> {
     }
 
     fn rights(&self) -> Vec<proto::Right> {
-        let right = |(table, right): (&RouteTableId, &Permission)| proto::Right {
+        let right = |(table, right): (&Resource, &Permission)| proto::Right {
             route_table: table.to_string(),
             allowed: right.denied.is_none(),
             age_ms: millis(self.now.since(right.at)),
@@ -260,6 +277,7 @@ impl View<'_> {
             first.push_str("; vipctl doctor says more");
         }
         let mut warnings: Vec<_> = d.size_warning().map(str::to_owned).into_iter().collect();
+        warnings.extend(self.crossing(&vips));
         warnings.extend(members.iter().filter_map(lingers));
         warnings.extend(members.iter().flat_map(|m| self.unresolved_names(m)));
         warnings.extend(relay::lost_connections(&members, d.ledger().owner().map(Name::as_str)));
@@ -270,6 +288,7 @@ impl View<'_> {
             owner: d.ledger().owner().map(ToString::to_string),
             state: state.to_owned(),
             clients: clients.word().to_owned(),
+            routing: d.routing().word().to_owned(),
             problems,
             warnings,
             changing: d.raft().is_joint(),
@@ -283,30 +302,6 @@ impl View<'_> {
             paused_since,
             waiting,
             lease_remaining_ms: d.open_permit().map(|p| millis(p.deadline().since(self.now))),
-        }
-    }
-
-    /// Past moves, newest first: at most `limit` (0: all), and as many as fit into an answer.
-    pub fn history(&self, limit: usize) -> proto::History {
-        let limit = if limit == 0 { usize::MAX } else { limit };
-        let (mut left, mut for_ids) = (HISTORY_MAX_BYTES, HISTORY_MAX_BYTES / 2);
-        let fits = |m: &Move| {
-            let mut shown = a_move(m);
-            let ids: usize = shown.request_ids.iter().map(|id| id.len() + FRAMED).sum();
-            match for_ids.checked_sub(ids) {
-                Some(less) => for_ids = less,
-                // Older moves get no request ids either.
-                None => {
-                    for_ids = 0;
-                    shown.request_ids_left_out = u32::try_from(shown.request_ids.len()).unwrap_or(u32::MAX);
-                    shown.request_ids = Vec::new();
-                }
-            }
-            left = left.checked_sub(shown.encoded_len() + FRAMED)?;
-            Some(shown)
-        };
-        proto::History {
-            moves: self.engine.ledger().moves.iter().rev().take(limit).map_while(fits).collect(),
         }
     }
 
@@ -429,65 +424,11 @@ impl View<'_> {
         member
     }
 
-    fn vips(&self) -> Vec<proto::VipRoutes> {
-        let owner = self.engine.ledger().owner();
-        let target = owner.and_then(|name| self.eni_of(name));
-        let of_vip = |vip: &crate::model::Vip| proto::VipRoutes {
-            address: vip.to_string(),
-            owner: owner.map(ToString::to_string),
-            routes: self
-                .tables()
-                .into_iter()
-                .map(|table| self.route(RouteKey { table, vip: *vip }, target.as_deref()))
-                .collect(),
-        };
-        self.config.vip.addresses.iter().map(of_vip).collect()
-    }
-
     fn eni_of(&self, name: &Name) -> Option<String> {
         if *name == self.config.member {
             return self.local_host.eni.as_ref().map(ToString::to_string);
         }
         self.heard.get(name).map(|(_, m)| m.eni.clone()).filter(|e| !e.is_empty())
-    }
-
-    fn tables(&self) -> Vec<crate::model::RouteTableId> {
-        let mut tables = self.config.aws.route_tables.clone();
-        for table in self.engine.observed().iter().flat_map(|s| &s.tables) {
-            if !tables.contains(table) {
-                tables.push(table.clone());
-            }
-        }
-        tables
-    }
-
-    fn route(&self, key: RouteKey, wanted: Option<&str>) -> proto::Route {
-        let observed = self.engine.observed();
-        let absent = observed.is_some_and(|s| s.absent.contains(&key.table));
-        let (state, target) = match observed.and_then(|s| s.routes.get(&key)) {
-            Some(Observed::Active(eni)) => ("active", eni.as_ref()),
-            Some(Observed::Blackhole(eni)) => ("blackhole", eni.as_ref()),
-            Some(Observed::Missing) => ("missing", None),
-            None if absent => ("missing", None),
-            None => ("unknown", None),
-        };
-        let in_sync = state == "active" && target.map(EniId::as_str).is_some_and(|t| Some(t) == wanted);
-        // A read from before the newest move must not pass for the present while no newer one succeeds.
-        let is_outdated =
-            !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
-        let (state, target) = if is_outdated { ("unknown", None) } else { (state, target) };
-        let error = match self.engine.route_error(&key).or(self.engine.read_error()) {
-            Some(error) => error.to_owned(),
-            None if absent => "the route table does not exist in this region and account".to_owned(),
-            None => String::new(),
-        };
-        proto::Route {
-            route_table: key.table.to_string(),
-            target: target.map(ToString::to_string),
-            state: state.to_owned(),
-            in_sync,
-            error,
-        }
     }
 }
 
@@ -519,33 +460,6 @@ fn timings(config: &Config) -> String {
 
 fn millis(d: Duration) -> u64 {
     u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// A move as operators see it: times are in milliseconds, with three decimals.
-pub fn a_move(m: &Move) -> proto::Move {
-    #[allow(clippy::cast_precision_loss, reason = "a move takes less than 2^52 microseconds")]
-    let ms = |us: u64| us as f64 / 1000.0;
-    let Phases { detect, elect, claim, address, route, verify } = m.phases;
-    proto::Move {
-        kind: m.kind.label().to_owned(),
-        from: m.from.as_ref().map(ToString::to_string),
-        to: m.to.to_string(),
-        term: m.term.0,
-        epoch: m.epoch.0,
-        reason: m.reason.clone(),
-        at: m.at.rfc3339(),
-        total_ms: m.total_us.map(ms),
-        phases_ms: Some(proto::Phases {
-            detect: detect.map(ms),
-            elect: elect.map(ms),
-            claim: claim.map(ms),
-            address: address.map(ms),
-            route: route.map(ms),
-            verify: verify.map(ms),
-        }),
-        request_ids: m.request_ids.clone(),
-        request_ids_left_out: 0,
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Route tables and network interfaces in EC2, by aws-sdk-ec2.
 
+mod addresses;
+mod zones;
+
 use std::future::Future;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ use aws_sdk_ec2::types::{
 };
 use futures_util::future::{join_all, try_join_all};
 
+pub use self::addresses::InterfaceAddresses;
 use super::call::{Call, ClockOffset};
 use super::credentials::Fetched;
 use super::door::Door;
@@ -31,15 +34,17 @@ use super::own_vpc::{ForeignTables, OwnVpc};
 use super::proxy::{Proxy, Reached};
 use super::tables::{PAGE_SIZES, Tables, literal, of_vpc};
 use super::{
-    Cloud, CloudError, ObservedRoutes, Outcome, Stamp, Swap, UnmanagedRoute, Verb, imds, routes, user_agent,
+    Cloud, CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, UnmanagedRoute, Verb, imds, routes,
+    user_agent,
 };
 use crate::clock;
 use crate::config::AwsConfig;
 use crate::decide::{Gate, Permit};
 use crate::model::route::READ_DEADLINE;
-use crate::model::{EniId, Name, RouteKey, RouteTableId, Vip};
+use crate::model::{AllocationId, EniId, Name, RouteTableId, Vip};
 
 const DESCRIBE: &str = "DescribeRouteTables";
+const DESCRIBE_INTERFACES: &str = "DescribeNetworkInterfaces";
 
 /// How many pages are read. With the smallest pages that is 500 tables, and a VPC has at most 200 by default.
 const PAGES_MAX: usize = 100;
@@ -115,6 +120,9 @@ pub struct Ec2 {
     cluster: Name,
     member: Name,
     vips: Vec<Vip>,
+    elastic_ips: Vec<AllocationId>,
+    /// Whether the tables belong to another account, which may have other names for the zones.
+    assumes_role: bool,
     tables: Mutex<Arc<Tables>>,
     /// The VPC of the managed tables, once one has been read.
     vpc: OnceLock<String>,
@@ -196,6 +204,8 @@ impl Ec2 {
             cluster: cluster.clone(),
             member: member.clone(),
             vips: vips.to_vec(),
+            elastic_ips: Vec::new(),
+            assumes_role: config.assume_role_arn.is_some(),
             tables: Mutex::new(Arc::new(Tables::of(config))),
             vpc: OnceLock::new(),
             own_vpc: OwnVpc::default(),
@@ -224,6 +234,12 @@ impl Ec2 {
     /// Sets the function that is called for each request that has ended.
     pub fn on_request(mut self, f: OnRequest) -> Ec2 {
         self.on_request = f;
+        self
+    }
+
+    /// Sets the Elastic IPs that each read includes.
+    pub fn with_elastic_ips(mut self, elastic_ips: &[AllocationId]) -> Ec2 {
+        self.elastic_ips = elastic_ips.to_vec();
         self
     }
 
@@ -291,35 +307,32 @@ impl Ec2 {
 
     /// The VIPs' routes in those tables of the VPC that vipd does not manage.
     pub async fn unmanaged_routes(&self, stamp: Stamp) -> Result<Vec<UnmanagedRoute>, CloudError> {
-        let chosen = self.tables_now();
-        if self.vpc.get().is_none() {
-            self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
-        }
-        // Without a managed table there is no VPC to look in.
-        let Some(vpc) = self.own_vpc.get().or(self.vpc.get()) else { return Ok(Vec::new()) };
-        let found = self.in_time(self.read(&chosen, of_vpc(vpc), stamp)).await?;
+        let Some(vpc) = self.vpc_of_tables(stamp).await?.filter(|_| !self.vips.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let (chosen, found) = (self.tables_now(), self.tables_of(vpc, stamp).await?);
         let unmanaged = found.iter().filter(|table| !chosen.has(table));
         Ok(unmanaged.flat_map(|table| routes::unmanaged(table, &self.vips)).collect())
     }
 
+    /// `None` if no managed table exists.
+    async fn vpc_of_tables(&self, stamp: Stamp) -> Result<Option<&String>, CloudError> {
+        if self.vpc.get().is_none() {
+            self.in_time(self.read_by_id_and_tag(&self.tables_now(), stamp)).await?;
+        }
+        Ok(self.own_vpc.get().or(self.vpc.get()))
+    }
+
+    async fn tables_of(&self, vpc: &str, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
+        self.in_time(self.read(&self.tables_now(), of_vpc(vpc), stamp)).await
+    }
+
     /// Reads this member's interface `eni`. `NotFound` if it does not exist in this region and account.
     pub async fn eni_facts(&self, eni: &EniId, stamp: Stamp) -> Result<EniFacts, CloudError> {
-        fault!(wait "vpc.eni");
-        let call = self.call("DescribeNetworkInterfaces", stamp);
-        let request = self.own.describe_network_interfaces().network_interface_ids(eni.as_str());
-        let send = request.customize().interceptor(call.clone()).send();
-        let output = self.run(&call, send).await.map_err(|failure| failure.error)?;
-        let found = output
-            .network_interfaces()
-            .iter()
-            .find(|found| found.network_interface_id() == Some(eni.as_str()));
-        let Some(found) = found else {
-            let message = format!("the answer does not tell of {eni}");
-            return Err(CloudError::Garbled { action: call.action, message });
-        };
+        let found = self.interface(eni, stamp).await?;
         let Some(source_dest_check) = found.source_dest_check() else {
             let message = format!("no sourceDestCheck for {eni}");
-            return Err(CloudError::Garbled { action: call.action, message });
+            return Err(CloudError::Garbled { action: DESCRIBE_INTERFACES, message });
         };
         self.own_vpc.set(found.vpc_id().unwrap_or_default());
         Ok(EniFacts {
@@ -331,9 +344,23 @@ impl Ec2 {
         })
     }
 
+    async fn interface(&self, eni: &EniId, stamp: Stamp) -> Result<NetworkInterface, CloudError> {
+        fault!(wait "vpc.eni");
+        let call = self.call(DESCRIBE_INTERFACES, stamp);
+        let request = self.own.describe_network_interfaces().network_interface_ids(eni.as_str());
+        let send = request.customize().interceptor(call.clone()).send();
+        let output = self.run(&call, send).await.map_err(|failure| failure.error)?;
+        let mut found = output.network_interfaces.into_iter().flatten();
+        let missing = || CloudError::Garbled {
+            action: call.action,
+            message: format!("the answer does not tell of {eni}"),
+        };
+        found.find(|found| found.network_interface_id() == Some(eni.as_str())).ok_or_else(missing)
+    }
+
     /// Every interface of an instance: the VIP's answers may leave by another one than its requests come in by.
     pub async fn enis_of(&self, instance: &str, stamp: Stamp) -> Result<Vec<InstanceEni>, CloudError> {
-        let call = self.call("DescribeNetworkInterfaces", stamp);
+        let call = self.call(DESCRIBE_INTERFACES, stamp);
         let of_instance = Filter::builder().name("attachment.instance-id").values(literal(instance)).build();
         let request = self.own.describe_network_interfaces().filters(of_instance);
         let send = request.customize().interceptor(call.clone()).send();
@@ -476,15 +503,15 @@ impl Ec2 {
 
     /// Sends one swap, once. Returns EC2's id of the request.
     async fn send(&self, swap: &Swap, dry: DryRun, call: Call) -> Result<Option<String>, Failure> {
-        let RouteKey { table, vip } = &swap.route;
-        let (v4, v6) = match vip.ip() {
-            IpAddr::V4(_) => (Some(vip.to_string()), None),
-            IpAddr::V6(_) => (None, Some(vip.to_string())),
+        let id = swap.route.id();
+        let (v4, v6) = match swap.route.vip() {
+            Some(vip) if vip.ip().is_ipv4() => (Some(vip.to_string()), None),
+            vip => (None, vip.map(|vip| vip.to_string())),
         };
         let dry = matches!(dry, DryRun::Yes).then_some(true);
         match swap.verb {
             Verb::Replace => {
-                let request = self.client.replace_route().route_table_id(table.as_str());
+                let request = self.client.replace_route().route_table_id(id);
                 let request = request.set_destination_cidr_block(v4);
                 let request = request.set_destination_ipv6_cidr_block(v6).set_dry_run(dry);
                 let request = request.network_interface_id(swap.eni.as_str()).customize();
@@ -492,9 +519,17 @@ impl Ec2 {
                 Ok(output.request_id().and_then(request_id))
             }
             Verb::Create => {
-                let request = self.client.create_route().route_table_id(table.as_str());
+                let request = self.client.create_route().route_table_id(id);
                 let request = request.set_destination_cidr_block(v4);
                 let request = request.set_destination_ipv6_cidr_block(v6).set_dry_run(dry);
+                let request = request.network_interface_id(swap.eni.as_str()).customize();
+                let output = self.run(&call, request.interceptor(call.clone()).send()).await?;
+                Ok(output.request_id().and_then(request_id))
+            }
+            // The default of AllowReassociation depends on the account.
+            Verb::Associate(private_ip) => {
+                let request = self.own.associate_address().allocation_id(id).allow_reassociation(true);
+                let request = request.private_ip_address(private_ip.to_string()).set_dry_run(dry);
                 let request = request.network_interface_id(swap.eni.as_str()).customize();
                 let output = self.run(&call, request.interceptor(call.clone()).send()).await?;
                 Ok(output.request_id().and_then(request_id))
@@ -537,8 +572,15 @@ impl Cloud for Ec2 {
     async fn read_routes(&self, stamp: Stamp) -> Result<ObservedRoutes, CloudError> {
         fault!(wait "vpc.look");
         let tables = self.tables_now();
-        let found = self.in_time(self.read_managed(&tables, stamp)).await?;
-        routes::observed_routes(&tables.listed, &self.vips, found)
+        let (found, elastic_ips) =
+            tokio::try_join!(self.in_time(self.read_managed(&tables, stamp)), self.read_elastic_ips(stamp))?;
+        let mut observed = routes::observed_routes(&tables.listed, &self.vips, found)?;
+        observed.set_elastic_ips(&self.elastic_ips, elastic_ips);
+        Ok(observed)
+    }
+
+    async fn read_zones(&self, stamp: Stamp) -> Result<SubnetZones, CloudError> {
+        self.subnet_zones(stamp).await
     }
 
     async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {

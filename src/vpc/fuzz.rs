@@ -82,6 +82,8 @@ impl Said {
             region: Some("eu-west-1".to_owned()),
             route_tables: vec!["rtb-0a".parse().unwrap(), "rtb-0b".parse().unwrap()],
             route_table_tag: None,
+            table_zones: Default::default(),
+            private_ips: Vec::new(),
             eni: None,
             endpoint_url: Some("http://10.0.0.2:5000".to_owned()),
             assume_role_arn: None,
@@ -102,7 +104,7 @@ fn vips() -> [Vip; 2] {
 }
 
 fn swap(verb: Verb) -> Swap {
-    let route = RouteKey { table: "rtb-0a".parse().unwrap(), vip: vips()[0] };
+    let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: vips()[0] };
     Swap { route, eni: "eni-0a".parse().unwrap(), verb }
 }
 

@@ -1,6 +1,6 @@
 //! Reads from the instance metadata service (IMDSv2) what `vipd.toml` leaves out.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -126,6 +126,11 @@ const CIDRS: Question = Question {
     max_bytes: RANGES_MAX_BYTES,
 };
 
+const ADDRESSES: Question =
+    Question { what: "the interface's addresses", key: "aws.private_ips", max_bytes: RANGES_MAX_BYTES };
+
+const INTERFACES: &str = "/latest/meta-data/network/interfaces/macs";
+
 /// Reads where this instance runs and what its network interface is. `endpoint` replaces the address of IMDS, also that
 /// in `AWS_EC2_METADATA_SERVICE_ENDPOINT`. There are six questions of at most 5 s each.
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
@@ -163,6 +168,24 @@ pub async fn vpc(endpoint: Option<&str>, eni: Option<&EniId>) -> Result<Option<S
     ask(&client, format!("{interface}/vpc-id"), ENI).await.map(Some)
 }
 
+/// Reads the private IPv4 addresses of `eni`, the primary one first. Empty if the instance has no such interface.
+pub async fn private_ips(endpoint: Option<&str>, eni: &EniId) -> Result<Vec<Ipv4Addr>, ImdsError> {
+    let client = client(endpoint, ADDRESSES)?;
+    let macs = ask(&client, format!("{INTERFACES}/"), ADDRESSES).await?;
+    for mac in macs.split_whitespace().map(|mac| mac.trim_end_matches('/')).filter(|mac| is_mac(mac)) {
+        if ask(&client, format!("{INTERFACES}/{mac}/interface-id"), ADDRESSES).await? == eni.as_str() {
+            let addresses = ask(&client, format!("{INTERFACES}/{mac}/local-ipv4s"), ADDRESSES).await?;
+            return Ok(addresses.split_whitespace().filter_map(|ip| ip.parse().ok()).collect());
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// Reads the id of this instance's zone, such as `euw1-az1`.
+pub async fn zone_id(endpoint: Option<&str>) -> Result<String, ImdsError> {
+    ask(&client(endpoint, ZONE)?, "/latest/meta-data/placement/availability-zone-id".to_owned(), ZONE).await
+}
+
 /// Where IMDS describes the instance's primary network interface.
 async fn interface_path(client: &Client) -> Result<String, ImdsError> {
     let mac = ask(client, "/latest/meta-data/mac".to_owned(), ENI).await?;
@@ -170,7 +193,7 @@ async fn interface_path(client: &Client) -> Result<String, ImdsError> {
         let message = "its MAC address is none".to_owned();
         return Err(ImdsError::Read { what: ENI.what, key: ENI.key, message });
     }
-    Ok(format!("/latest/meta-data/network/interfaces/macs/{mac}"))
+    Ok(format!("{INTERFACES}/{mac}"))
 }
 
 /// Whether the text looks like `0e:11:22:33:44:55`. It becomes part of a path, and the SDK panics if that is not a URI.

@@ -1,11 +1,12 @@
 //! Reads EC2's route tables, changes a route, and asks whether a change would be allowed.
 //!
 //! ```text
-//!   driver --read_routes--> Cloud ----> DescribeRouteTables
-//!          --swap---------> Cloud --+-> ReplaceRoute | CreateRoute
+//!   driver --read_routes--> Cloud ----> DescribeRouteTables, DescribeAddresses
+//!          --read_zones---> Cloud ----> DescribeRouteTables, DescribeSubnets
+//!          --swap---------> Cloud --+-> ReplaceRoute | CreateRoute | AssociateAddress
 //!          |                        |
 //!          |                      Gate: asked each time the request's body is polled
-//!          '-dry_run------> Cloud ----> ReplaceRoute | CreateRoute with DryRun: changes nothing, needs no permit
+//!          '-dry_run------> Cloud ----> the same with DryRun: changes nothing, needs no permit
 //! ```
 //!
 //! An adapter makes one call, once, with a deadline. The engine's next step decides about a retry.
@@ -15,7 +16,7 @@ use std::sync::Arc;
 
 use crate::decide::{Gate, Permit};
 pub use crate::model::route::{
-    CloudError, Fenced, ObservedRoutes, Outcome, Stamp, Swap, UnmanagedRoute, Verb,
+    CloudError, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, UnmanagedRoute, Verb,
 };
 
 #[cfg(feature = "aws")]
@@ -46,6 +47,8 @@ pub mod own_vpc;
 #[cfg(feature = "aws")]
 pub mod pool;
 #[cfg(feature = "aws")]
+pub mod private_ips;
+#[cfg(feature = "aws")]
 pub mod proxy;
 #[cfg(feature = "aws")]
 mod routes;
@@ -62,8 +65,11 @@ pub mod warm;
 
 /// The interface to the cloud. `vpc::ec2` implements it for AWS.
 pub trait Cloud: Send + Sync + 'static {
-    /// Reads every managed route table, once.
+    /// Reads every managed route table and the Elastic IPs, once.
     fn read_routes(&self, stamp: Stamp) -> impl Future<Output = Result<ObservedRoutes, CloudError>> + Send;
+
+    /// Reads the zones of the subnets that use each table, once.
+    fn read_zones(&self, stamp: Stamp) -> impl Future<Output = Result<SubnetZones, CloudError>> + Send;
 
     /// Tries to change one route, once. Asks `gate` about `permit` each time bytes are about to leave.
     fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> impl Future<Output = Outcome> + Send;

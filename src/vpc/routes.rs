@@ -39,7 +39,7 @@ pub(super) fn observed_routes(
     observed.tables.extend(tables.keys().filter(|id| !listed.contains(id)).cloned());
     for (table, found) in &tables {
         for &vip in vips {
-            let key = RouteKey { table: table.clone(), vip };
+            let key = RouteKey::Overlay { table: table.clone(), vip };
             let (route, advertiser) = vip_route(found, vip);
             observed.advertised.extend(advertiser.map(|by| (key.clone(), by)));
             observed.routes.insert(key, route);
@@ -76,15 +76,15 @@ pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute>
         // One that was created takes precedence over an advertised one.
         let created = found.routes().iter().filter(|route| is_created(route));
         let mut all = created.chain(found.routes()).filter(move |route| leads_to(route, vip));
-        let key = RouteKey { table: table.clone(), vip };
+        let table = table.clone();
         let Some(route) = all.next() else {
             let (range, route) = by_range(found, vip)?;
             let target = route.network_interface_id()?.to_owned();
-            return Some(UnmanagedRoute { route: key, destination: range.to_string(), target });
+            return Some(UnmanagedRoute { table, vip, destination: range.to_string(), target });
         };
         let route = Some(route).filter(|route| !leads_through(route))?;
         let target = route.network_interface_id().or(route.gateway_id()).unwrap_or("nothing").to_owned();
-        Some(UnmanagedRoute { route: key, destination: vip.to_string(), target })
+        Some(UnmanagedRoute { table, vip, destination: vip.to_string(), target })
     };
     vips.iter().copied().filter_map(of_vip).collect()
 }

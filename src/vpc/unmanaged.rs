@@ -37,11 +37,11 @@ pub async fn watch(
         match read {
             Ok(routes) => {
                 let is_new = found.send_if_modified(|old| std::mem::replace(old, routes.clone()) != routes);
-                for UnmanagedRoute { route, target, .. } in
+                for UnmanagedRoute { table, vip, target, .. } in
                     routes.iter().filter(for_the_vip).filter(|_| is_new)
                 {
                     tracing::warn!(
-                        table = %route.table, vip = %route.vip, %target,
+                        %table, %vip, %target,
                         "a route table that vipd does not manage has a route for the VIP: it stays as it is when the VIP moves"
                     );
                 }

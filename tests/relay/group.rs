@@ -22,7 +22,7 @@ pub fn name(text: &str) -> Name {
 /// The directions of an owner, with the former owners that have connections.
 pub fn owned_by(owner: &str, former_owners: &[&str]) -> Directions {
     let holders = former_owners.iter().copied().map(name).collect();
-    Directions { new: Some(name(owner)), holders, last: Some(name(owner)) }
+    Directions { new: Some(name(owner)), holders, last: Some(name(owner)), spare: None }
 }
 
 pub struct Group {

@@ -195,7 +195,7 @@ pub fn failover() -> Move {
             verify: Some(4.0),
         }),
         request_ids: vec!["req-1".into(), "req-2".into()],
-        request_ids_left_out: 0,
+        ..Move::default()
     }
 }
 
@@ -228,7 +228,7 @@ pub fn steady() -> Status {
         target: Some("eni-0b".into()),
         state: "active".into(),
         in_sync: true,
-        error: String::new(),
+        ..Route::default()
     };
     Status {
         cluster: "edge".into(),
@@ -244,6 +244,7 @@ pub fn steady() -> Status {
             address: "192.168.77.10/32".into(),
             owner: Some("az-b".into()),
             routes: vec![route("rtb-0a"), route("rtb-0b")],
+            allocation: None,
         }],
         last_move: Some(failover()),
         seen_by: "az-b".into(),
@@ -254,6 +255,7 @@ pub fn steady() -> Status {
         paused_since: None,
         waiting: None,
         clients: String::new(),
+        routing: String::new(),
     }
 }
 

@@ -4,6 +4,7 @@ use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
 use aws_smithy_types::DateTime;
 use aws_smithy_types::date_time::Format;
+use vipd::model::RouteKey;
 use vipd::vpc::CloudError;
 use vipd::vpc::dns::Resolver;
 use vipd::vpc::http::http_client;
@@ -29,7 +30,8 @@ async fn a_swap_is_done_and_says_what_ec2_needs() {
     fake.answer(|_| xml("<CreateRouteResponse><return>true</return></CreateRouteResponse>"));
     let mut create = swap();
     create.verb = Verb::Create;
-    create.route.vip = "fd00:77::10/128".parse().unwrap();
+    create.route =
+        RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: "fd00:77::10/128".parse().unwrap() };
     assert_eq!(ec2.swap(create, permit, gate).await, done);
     let asked = fake.asked();
     assert_eq!(asked[1].field("Action"), "CreateRoute");
@@ -143,7 +145,7 @@ async fn fault_35_a_throttled_table_stops_no_other() {
     let ec2 = ec2(&fake);
     let (permit, gate) = open();
     let mut other = swap();
-    other.route.table = "rtb-0b".parse().unwrap();
+    other.route = RouteKey::Overlay { table: "rtb-0b".parse().unwrap(), vip: other.route.vip().unwrap() };
     let (throttled, done) = tokio::join!(try_swap(&ec2), ec2.swap(other, permit, gate));
     let action = "ReplaceRoute";
     assert_eq!(throttled, Outcome::Refused(CloudError::Throttled { action }));

@@ -38,6 +38,8 @@ fn config(url: String) -> AwsConfig {
         region: Some("eu-west-1".to_owned()),
         route_tables: vec!["rtb-0a".parse().unwrap(), "rtb-0b".parse().unwrap()],
         route_table_tag: None,
+        table_zones: Default::default(),
+        private_ips: Vec::new(),
         eni: None,
         endpoint_url: Some(url),
         assume_role_arn: None,
@@ -71,7 +73,8 @@ fn ec2(fake: &Fake) -> Ec2 {
 }
 
 fn swap() -> Swap {
-    let route = RouteKey { table: "rtb-0a".parse().unwrap(), vip: "192.168.77.10/32".parse().unwrap() };
+    let route =
+        RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: "192.168.77.10/32".parse().unwrap() };
     Swap { route, eni: "eni-0a".parse().unwrap(), verb: Verb::Replace }
 }
 

@@ -115,7 +115,7 @@ async fn a_look_finds_tables_by_id_and_by_tag() {
         ("rtb-0b", "fd00:77::10/128", Observed::Missing),
     ];
     let expected = expected.into_iter().map(|(table, vip, observed)| {
-        (RouteKey { table: table.parse().unwrap(), vip: vip.parse().unwrap() }, observed)
+        (RouteKey::Overlay { table: table.parse().unwrap(), vip: vip.parse().unwrap() }, observed)
     });
     assert_eq!(observed.routes, expected.collect());
 }
@@ -201,7 +201,8 @@ async fn only_a_route_that_was_created_is_the_vips() {
     config.route_tables.push("rtb-0c".parse().unwrap());
     let ec2 = ec2_with(&sdk(), &config);
     let observed = ec2.read_routes(STAMP).await.unwrap();
-    let key = |table: &str| RouteKey { table: table.parse().unwrap(), vip: swap().route.vip };
+    let key =
+        |table: &str| RouteKey::Overlay { table: table.parse().unwrap(), vip: swap().route.vip().unwrap() };
     assert_eq!(observed.routes[&key("rtb-0a")], Observed::Missing);
     assert_eq!(observed.routes[&key("rtb-0b")], Observed::Active(Some("eni-0a".parse().unwrap())));
     assert_eq!(observed.routes[&key("rtb-0c")], Observed::Missing);
@@ -252,7 +253,7 @@ async fn a_table_of_the_vpc_that_is_not_managed_is_found_by_its_route_for_the_vi
     for _ in 0..2 {
         let found = ec2.unmanaged_routes(STAMP).await.unwrap();
         let found: Vec<_> =
-            found.iter().map(|r| (r.route.table.as_str(), &*r.destination, r.target.as_str())).collect();
+            found.iter().map(|r| (r.table.as_str(), &*r.destination, r.target.as_str())).collect();
         let vip = "192.168.77.10/32";
         assert_eq!(
             found,

@@ -15,7 +15,7 @@ use crate::{Output, duration, idle, render};
 ///
 /// An owner hands over first, and the command returns when the route has moved. It is refused (exit 4) if no other
 /// member may own the VIP, or while the group is paused. A drained member still votes. The deadline is --timeout plus
-/// --wait.
+/// --wait. With zonal routing the member's route tables and Elastic IPs go to the others, and return after undrain.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -34,7 +34,8 @@ pub struct Arguments {
     /// Then wait until the member serves no connection any more, and show how many are left
     ///
     /// After a planned move the former owner goes on serving its connections, for relay.limit_s at most. What is open
-    /// then is reset. It also waits while clients' packets still follow the old routes to the member.
+    /// then is reset. It also waits while clients' packets still follow the old routes to the member. With zonal routing
+    /// there is no limit.
     #[arg(long)]
     until_idle: bool,
 }

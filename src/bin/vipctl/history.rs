@@ -16,6 +16,8 @@ use crate::render::{self, Column, Tone, clean, dash, ms, tone};
 /// second line warns that newer moves may be missing. With -o json only the list is printed. If there are many moves
 /// and many route tables, the older moves are shown without EC2's request ids. request_ids_left_out is their number.
 ///
+/// With zonal routing, a reassignment is listed whenever route tables or Elastic IPs go to another member.
+///
 /// The new owner measures the times. A failover counts from the last message of the old owner. So does a switchover,
 /// whose last message comes after the old owner's verdict on HAProxy and after the end of its own calls to EC2.
 #[derive(Args)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vipd::proto::{Member, RelayState, Status};
 use vipd::rpc::status::relay::forwarding;
+use vipd::rpc::status::routes::is_zonal;
 
 use crate::client::Client;
 use crate::error::{Error, Kind};
@@ -48,9 +49,14 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
                 answered = Instant::now();
                 let found = find(&view.status, member)?;
                 // For a moment after its start a member knows nothing of the others' connections. And a former owner keeps
-                // the address until it has counted its own.
-                let may_have_more =
-                    found.relay.as_ref().map_or(last.connections > 0, |_| found.vip_local && found.reachable);
+                // the address until it has counted its own, except with zonal routing, where it says when it has.
+                let is_counting = |relay: &RelayState| {
+                    if is_zonal(&view.status) { !relay.counted } else { found.vip_local }
+                };
+                let may_have_more = found
+                    .relay
+                    .as_ref()
+                    .map_or(last.connections > 0, |relay| is_counting(relay) && found.reachable);
                 if !may_have_more {
                     known = answered;
                 }

@@ -99,7 +99,7 @@ pub fn ms(value: f64) -> String {
     }
 }
 
-/// The kind of a move: failover, switchover or first. A failover stands out.
+/// The kind of a move: failover, switchover, first or reassignment. A failover stands out.
 pub fn move_kind(m: &Move) -> String {
     tone(if m.kind == "failover" { Tone::Warn } else { Tone::Good }, &m.kind)
 }
@@ -113,6 +113,14 @@ pub fn whole_move(m: &Move) -> String {
 pub fn move_in_words(m: &Move) -> String {
     let from = dash(m.from.as_deref().unwrap_or_default());
     let mut words = format!("{} {from} -> {}", move_kind(m), tone(Tone::Bold, &m.to));
+    if !m.resources.is_empty() {
+        let more = if m.resources_left_out > 0 {
+            format!(" and {} more", m.resources_left_out)
+        } else {
+            String::new()
+        };
+        words.push_str(&format!(" of {}{more}", clean(&m.resources.join(", "))));
+    }
     if let Some(total) = m.total_ms {
         words.push_str(&format!(" in {}", ms(total)));
     }

@@ -7,6 +7,7 @@ use clap::Args;
 use vipd::proto::{Member, Status};
 use vipd::rpc::status::clients::Clients;
 use vipd::rpc::status::relay::forwarding;
+use vipd::rpc::status::routes::is_zonal;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -143,6 +144,9 @@ fn headline(status: &Status) -> String {
         };
         parts.insert(1, format!("{} {}", tone(Tone::Dim, "clients"), tone(colour, &status.clients)));
     }
+    if is_zonal(status) {
+        parts.push(named("routing", Some(&status.routing)));
+    }
     if status.route_repairs > 0 {
         parts.push(named("repairs", Some(&status.route_repairs.to_string())));
     }
@@ -203,6 +207,8 @@ fn member_row(status: &Status, m: &Member) -> Vec<String> {
     };
     let reached = if m.reachable { "yes".into() } else { tone(Tone::Bad, "no") };
     let vip = match (m.vip_local, owner) {
+        (true, _) if is_zonal(status) => tone(Tone::Good, "yes"),
+        (false, _) if is_zonal(status) => "-".into(),
         (true, true) => tone(Tone::Good, "yes"),
         // An address without the claim, or a claim without the address: neither should last.
         (true, false) => tone(Tone::Warn, "yes"),
@@ -257,9 +263,9 @@ fn notes(m: &Member) -> Vec<String> {
     notes
 }
 
-/// Every VIP in every route table, for people.
+/// Every VIP in every route table, and every Elastic IP, for people.
 pub fn route_table(status: &Status) -> String {
-    let columns = [
+    let mut columns = vec![
         Column::left("VIP"),
         Column::left("ROUTE TABLE"),
         Column::left("TARGET"),
@@ -267,6 +273,9 @@ pub fn route_table(status: &Status) -> String {
         Column::left("STATE"),
         Column::left("IN SYNC"),
     ];
+    if is_zonal(status) {
+        columns.push(Column::left("ZONE"));
+    }
     let member_of = |eni: &str| {
         let member = status.members.iter().find(|m| m.eni == eni && !eni.is_empty());
         member.map_or("-".into(), |m| clean(&m.name))
@@ -282,14 +291,18 @@ pub fn route_table(status: &Status) -> String {
             "unknown" => Tone::Dim,
             _ => Tone::Bad,
         };
-        vec![
+        let private_ip = route.private_ip.as_ref().map_or(String::new(), |ip| format!(" {}", clean(ip)));
+        let zone_tone = if route.crosses_zones.is_some() { Tone::Warn } else { Tone::Good };
+        let zone = route.zone.as_ref().map_or("-".into(), |zone| tone(zone_tone, zone));
+        let cells = [
             clean(&vip.address),
             clean(&route.route_table),
-            dash(target),
+            dash(target) + &private_ip,
             member_of(target),
             tone(route_state, &route.state),
             if route.in_sync { tone(Tone::Good, "yes") } else { tone(Tone::Bad, "no") },
-        ]
+        ];
+        cells.into_iter().chain(is_zonal(status).then_some(zone)).collect()
     });
     let mut table = render::table(&columns, rows);
     for (_, route) in routes().filter(|(_, route)| !route.error.is_empty()) {

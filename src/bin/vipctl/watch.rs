@@ -202,6 +202,7 @@ mod tests {
     /// Names every field. So somebody who adds one decides whether it changes by itself.
     fn seen(tick: u64, health: &str) -> Status {
         Status {
+            routing: "single".to_owned(),
             cluster: "edge".to_owned(),
             term: 7,
             leader: Some("az-a".to_owned()),
@@ -237,6 +238,13 @@ mod tests {
             error: String::new(),
         }];
         Member {
+            routing: Some("single".to_owned()),
+            zone_id: String::new(),
+            configured_elastic_ips: Vec::new(),
+            configured_table_zones: Vec::new(),
+            private_ips: Vec::new(),
+            stopping: false,
+            failure_may_be_shared: false,
             name: "az-a".to_owned(),
             zone: "eu-west-1a".to_owned(),
             role: "leader".to_owned(),

@@ -1,14 +1,15 @@
 //! Checks `[vip]` and `[aws]`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use toml::Spanned;
 
 use super::values::Checker;
-use super::{Unique, inner};
+use super::{Unique, elastic, inner};
 use crate::config::raw::{self, Raw, Table, Word};
 use crate::config::reason::Reason;
-use crate::config::{AwsConfig, SourceDestCheck, VipConfig};
+use crate::config::{AwsConfig, Routing, SourceDestCheck, VipConfig};
 use crate::model::route::ROUTES_MAX;
 use crate::model::{EniId, Name, RouteTableId, Vip};
 
@@ -24,21 +25,36 @@ pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig>
         value => c.number("vip.lifetime_s", value, 0, 2..=3600),
     };
     let example = "[vip] with addresses = [\"192.168.77.10/32\"]";
-    let list = c.required(raw.map_or(&None, |v| &v.addresses), "vip.addresses", example, at)?;
-    if list.get_ref().is_empty() {
-        c.refuse(Reason::Empty { key: "vip.addresses" }, vec![(list.span(), "no VIP")]);
-        return None;
+    let elastic_ips = elastic::allocations(c, raw.map_or(&None, |v| &v.elastic_ips));
+    let choices = [Routing::Single, Routing::Zonal].map(|routing| (routing.word(), routing));
+    let routing = c.choice("vip.routing", raw.map_or(&None, |v| &v.routing), "single, zonal", &choices);
+    let list = raw.map_or(&None, |v| &v.addresses);
+    if !raw.is_some_and(|v| is_filled(&v.elastic_ips)) {
+        let list = c.required(list, "vip.addresses", example, at)?;
+        if list.get_ref().is_empty() {
+            c.refuse(Reason::Empty { key: "vip.addresses" }, vec![(list.span(), "no VIP")]);
+            return None;
+        }
     }
     let mut seen = Unique::new("the VIP");
     let mut addresses = Vec::new();
-    for value in list.get_ref() {
+    for value in list.iter().flat_map(|list| list.get_ref()) {
         if let Some(vip) = c.parsed::<Vip>("vip.addresses", value) {
             seen.add(c, vip.to_string(), value.span());
             addresses.push(vip);
         }
     }
     let lifetime_s = u32::try_from(lifetime_s).unwrap_or(0);
-    Some(VipConfig { addresses, interface, lifetime_s })
+    Some(VipConfig { addresses, elastic_ips, routing: routing.unwrap_or_default(), interface, lifetime_s })
+}
+
+/// False only for a group with Elastic IPs alone.
+pub(super) fn has_overlay(raw: &Raw) -> bool {
+    inner(&raw.vip).is_none_or(|vip| is_filled(&vip.addresses) || !is_filled(&vip.elastic_ips))
+}
+
+fn is_filled(list: &raw::Words) -> bool {
+    list.as_ref().is_some_and(|list| !list.get_ref().is_empty())
 }
 
 /// IFNAMSIZ is 16 with the final zero byte. The kernel refuses slashes, blanks, `.` and `..` (dev_valid_name).
@@ -63,15 +79,25 @@ pub fn region_of_zone(text: &str) -> Option<&str> {
     text.strip_suffix(rest).filter(|_| !rest.is_empty())
 }
 
-pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>) -> Option<AwsConfig> {
-    let Some(raw) = inner(table) else {
+pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -> Option<AwsConfig> {
+    if has_overlay && table.is_none() {
         c.refuse(Reason::NoRouteTables, vec![]);
         return None;
-    };
+    }
+    let defaults = raw::Aws::default();
+    let raw = inner(table).unwrap_or(&defaults);
     let route_tables = route_tables(c, raw);
     let route_table_tag = raw.route_table_tag.as_ref().and_then(|v| tag(c, v));
-    let listed = raw.route_tables.as_ref().is_some_and(|list| !list.get_ref().is_empty());
-    if !listed && raw.route_table_tag.is_none() {
+    let has_tables = is_filled(&raw.route_tables) || raw.route_table_tag.is_some();
+    if has_tables && !has_overlay {
+        let place =
+            raw.route_table_tag.as_ref().map(Spanned::span).or(raw.route_tables.as_ref().map(Spanned::span));
+        c.refuse(
+            Reason::TablesWithoutVip,
+            place.map(|span| (span, "for which address?")).into_iter().collect(),
+        );
+    }
+    if !has_tables && has_overlay {
         let place = raw.route_tables.as_ref().map(|list| (list.span(), "empty"));
         let place = place.or(table.as_ref().map(|t| (t.span(), "missing in this table")));
         c.refuse(Reason::NoRouteTables, place.into_iter().collect());
@@ -107,13 +133,20 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>) -> Option<AwsConfig>
         region: region.map(String::from),
         route_tables,
         route_table_tag,
+        table_zones: table_zones(c, raw),
+        private_ips: elastic::private_ips(c, &raw.private_ips),
         eni: raw.eni.as_ref().and_then(|v| c.parsed::<EniId>("aws.eni", v)),
         endpoint_url,
         assume_role_arn: raw.assume_role_arn.as_ref().and_then(|v| role_arn(c, v)),
         assume_role_external_id: external_id(c, raw),
         use_proxy: raw.use_proxy.as_ref().is_none_or(|v| *v.get_ref()),
         create_missing: raw.create_missing.as_ref().is_some_and(|v| *v.get_ref()),
-        source_dest_check: check.unwrap_or(SourceDestCheck::Verify),
+        // The check lets the packets of an Elastic IP pass.
+        source_dest_check: if has_overlay {
+            check.unwrap_or(SourceDestCheck::Verify)
+        } else {
+            SourceDestCheck::Ignore
+        },
         attempt_timeout: Duration::from_millis(timeout_ms),
         reconcile: Duration::from_secs(reconcile_s),
         warm_connections: usize::try_from(warm).unwrap_or(0),
@@ -123,10 +156,11 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>) -> Option<AwsConfig>
 /// Limits the routes in the listed tables. How many tables have the tag is known only from EC2 (`doctor::ec2`).
 pub(super) fn routes(c: &mut Checker, raw: &Raw, vip: &VipConfig, aws: &AwsConfig) {
     let (tables, vips) = (aws.route_tables.len(), vip.addresses.len());
-    if tables * vips > ROUTES_MAX {
+    let max = ROUTES_MAX.saturating_sub(vip.elastic_ips.len());
+    if tables * vips > max {
         let list = inner(&raw.aws).and_then(|aws| aws.route_tables.as_ref());
         let places = list.map(|list| (list.span(), "these, each with every VIP")).into_iter().collect();
-        c.refuse(Reason::TooManyRoutes { tables, vips, max: ROUTES_MAX }, places);
+        c.refuse(Reason::TooManyRoutes { tables, vips, max }, places);
     }
 }
 
@@ -140,6 +174,27 @@ fn route_tables(c: &mut Checker, raw: &raw::Aws) -> Vec<RouteTableId> {
         }
     }
     tables
+}
+
+/// A table that is found by its tag may be named too, so the keys are not compared with `aws.route_tables` then.
+fn table_zones(c: &mut Checker, raw: &raw::Aws) -> BTreeMap<RouteTableId, Option<Name>> {
+    let is_listed = |table: &Spanned<String>| {
+        raw.route_tables.iter().flat_map(|list| list.get_ref()).any(|id| id.get_ref() == table.get_ref())
+    };
+    let mut zones = BTreeMap::new();
+    for (table, zone) in &raw.table_zones {
+        let (id, name) =
+            (c.parsed::<RouteTableId>("aws.table_zones", table), c.parsed::<Name>("aws.table_zones", zone));
+        let (Some(id), Some(name)) = (id, name) else { continue };
+        if !is_listed(table) && raw.route_table_tag.is_none() {
+            c.refuse(
+                Reason::ZoneOfUnlistedTable { table: id.to_string() },
+                vec![(table.span(), "this table")],
+            );
+        }
+        zones.insert(id, Some(name).filter(|name| name.as_str() != "none"));
+    }
+    zones
 }
 
 /// Splits at the first equals sign. A key may contain colons (`vipd:cluster`), and a value anything.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::raw::{Raw, Table};
 use super::reason::Reason;
 use super::report::{ConfigError, Text};
-use super::{Config, Environment, Host, MEMBER_ENV, Member, OnQuorumLoss, Policy};
+use super::{Config, Environment, Host, MEMBER_ENV, Member, OnQuorumLoss, Policy, Routing, VipConfig};
 use crate::model::{Name, USUAL_PRIORITY, Vip};
 pub use cloud::region_of_zone;
 pub use tls::key_exposure;
@@ -16,6 +16,7 @@ use values::{Checker, host_of};
 pub use values::{check_socket_beside, reachable_address};
 
 mod cloud;
+mod elastic;
 mod health;
 mod timing;
 mod tls;
@@ -49,14 +50,17 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
     let admin_group =
         inner(&raw.admin).and_then(|admin| admin.group.as_ref()).and_then(|v| c.group("admin.group", v));
     let vip = cloud::vip(c, &raw.vip);
-    let aws = cloud::aws(c, &raw.aws);
+    let has_overlay = cloud::has_overlay(raw);
+    let aws = cloud::aws(c, &raw.aws, has_overlay);
     if let (Some(vip), Some(aws)) = (&vip, &aws) {
         cloud::routes(c, raw, vip, aws);
+        elastic::enough_private_ips(c, raw, vip);
     }
     let timing = timing::timing(c, inner(&raw.raft));
     let check_socket = admin_socket.as_deref().and_then(check_socket_beside);
     let health = health::health(c, inner(&raw.health), check_socket.is_some());
     let policy = policy(c, raw);
+    zonal_holds(c, raw, vip.as_ref(), policy);
     let limit = inner(&raw.relay).map_or(&None, |relay| &relay.limit_s);
     // A day: whoever needs longer connections has to drain and wait.
     let relay_limit = c.number("relay.limit_s", limit, 600, 0..=86_400);
@@ -79,7 +83,8 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
         timing: timing?,
         health,
         policy,
-        relay_limit: std::time::Duration::from_secs(relay_limit),
+        // Only the packets of overlay addresses can be forwarded.
+        relay_limit: std::time::Duration::from_secs(if has_overlay { relay_limit } else { 0 }),
         tls: tls?,
         metrics_listen: listens.metrics,
         log,
@@ -244,6 +249,17 @@ fn policy(c: &mut Checker, raw: &Raw) -> Policy {
             .unwrap_or(OnQuorumLoss::Hold),
         failback: policy.and_then(|p| p.failback.as_ref()).is_some_and(|f| *f.get_ref()),
         min_hold: std::time::Duration::from_secs(min_hold),
+    }
+}
+
+fn zonal_holds(c: &mut Checker, raw: &Raw, vip: Option<&VipConfig>, policy: Policy) {
+    if vip.is_some_and(|vip| vip.routing == Routing::Zonal) && policy.on_quorum_loss == OnQuorumLoss::Release
+    {
+        let place = inner(&raw.policy).and_then(|policy| policy.on_quorum_loss.as_ref());
+        c.refuse(
+            Reason::ZonalRelease,
+            place.map(|value| (value.span(), "not with zonal routing")).into_iter().collect(),
+        );
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::decide::Now;
 use crate::ledger::{Kind, Ledger};
-use crate::model::{Epoch, Name, Term, Time};
+use crate::model::{Epoch, Name, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
 
 /// The newest move away from a member.
@@ -22,6 +22,16 @@ pub(super) struct FormerOwners {
     members: BTreeMap<Name, FormerOwner>,
     /// The first term in which this process heard a leader or led. Moves of later terms were made while it ran.
     first_term: Option<Term>,
+    was_zonal: bool,
+}
+
+/// A member has lost its routes: by a move, or because zonal routing has ended.
+struct Loss<'a> {
+    member: &'a Name,
+    epoch: Epoch,
+    was_planned: bool,
+    /// When that was, if it was before this process started.
+    earlier: Option<WallMs>,
 }
 
 impl FormerOwners {
@@ -41,15 +51,11 @@ impl FormerOwners {
     /// comes from another host's wall clock.
     pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
         let mut in_ledger = BTreeSet::new();
-        for moved in ledger.moves.iter().rev() {
-            let Some(from) = moved.from.as_ref().filter(|from| in_ledger.insert(*from)) else { continue };
-            if self.get(from).is_some_and(|known| known.epoch == moved.epoch) {
+        for Loss { member, epoch, was_planned, earlier } in self.losses(ledger) {
+            if !in_ledger.insert(member) || self.get(member).is_some_and(|known| known.epoch == epoch) {
                 continue;
             }
-            let is_earlier = self.first_term.is_none_or(|first| moved.term <= first);
-            let age =
-                Duration::from_millis(if is_earlier { now.wall.0.saturating_sub(moved.at.0) } else { 0 });
-            let was_planned = moved.kind == Kind::Switchover;
+            let age = Duration::from_millis(earlier.map_or(0, |at| now.wall.0.saturating_sub(at.0)));
             let mut limit = limit;
             if mutant::on(Mutant::RelayLimit) {
                 limit = Duration::from_secs(1_000_000);
@@ -57,14 +63,43 @@ impl FormerOwners {
                 limit = Duration::ZERO;
             }
             let former = FormerOwner {
-                epoch: moved.epoch,
+                epoch,
                 was_planned,
                 since: now.time.before(age),
                 until: (now.time + limit).before(age),
             };
-            self.members.insert(from.clone(), former);
+            self.members.insert(member.clone(), former);
         }
         // The ledger keeps only the last 256 moves. Keep a former owner until its limit, even if its move is gone.
         self.members.retain(|name, former| in_ledger.contains(name) || now.time < former.until);
+        self.was_zonal = ledger.assignment.is_zonal;
+    }
+
+    /// The newest comes first.
+    fn losses<'a>(&self, ledger: &'a Ledger) -> Vec<Loss<'a>> {
+        let is_earlier = |term: Term| self.first_term.is_none_or(|first| term <= first);
+        let mut losses = Vec::new();
+        for moved in ledger.moves.iter().rev() {
+            let (was_planned, earlier) =
+                (moved.kind == Kind::Switchover, is_earlier(moved.term).then_some(moved.at));
+            losses.extend(moved.from.iter().map(|member| Loss {
+                member,
+                epoch: moved.epoch,
+                was_planned,
+                earlier,
+            }));
+        }
+        if let Some((term, at)) = ledger.assignment.ended.filter(|_| !mutant::on(Mutant::ServeAfterZonal)) {
+            let (epoch, earlier) =
+                (Epoch(ledger.assignment.version), (is_earlier(term) && !self.was_zonal).then_some(at));
+            losses.extend(ledger.members.iter().map(|member| Loss {
+                member,
+                epoch,
+                was_planned: true,
+                earlier,
+            }));
+            losses.sort_by_key(|loss| std::cmp::Reverse(loss.epoch));
+        }
+        losses
     }
 }

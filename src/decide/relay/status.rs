@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use super::{RelayReport, is_older};
 use crate::decide::Engine;
-use crate::model::{Name, Time};
+use crate::model::{Name, Routing, Time};
 
 /// One member's part in the relay, as this member sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayStatus {
-    /// How many connections it still serves as a former owner, and when those that are left are reset.
-    pub remaining: Option<(u64, Time)>,
+    /// How many connections it still serves as a former owner, and when those that are left are reset. With zonal
+    /// routing they are never reset.
+    pub remaining: Option<(u64, Option<Time>)>,
     /// Whether clients' packets enter at its host.
     pub has_traffic: bool,
     /// The member to which its host passes new connections.
@@ -22,6 +23,9 @@ impl Engine {
     /// them.
     pub fn resets_connections(&self, to: &Name) -> Option<String> {
         let (me, view) = (&self.settings.me, &self.relay.view);
+        if self.settings.vips.is_empty() {
+            return None;
+        }
         if self.settings.relay_limit.is_zero() {
             return Some(format!("relay.limit_s is 0 on {me}"));
         }
@@ -61,6 +65,11 @@ impl Engine {
         (!self.settings.relay_limit.is_zero()).then_some(report)
     }
 
+    /// With zonal routing: whether this member has counted its connections since its last route went to another one.
+    pub fn has_counted_connections(&self) -> bool {
+        self.routing() == Routing::Zonal && self.relay.zonal_connections().is_some()
+    }
+
     pub fn relay_status(&self, now: Time, name: &Name) -> RelayStatus {
         let has_traffic = if *name == self.settings.me {
             self.relay.view.has_traffic
@@ -80,7 +89,16 @@ impl Engine {
         self.relay.route_lag.map(|(_, lag)| lag)
     }
 
-    fn remaining(&self, now: Time, name: &Name) -> Option<(u64, Time)> {
+    fn remaining(&self, now: Time, name: &Name) -> Option<(u64, Option<Time>)> {
+        if self.routing() == Routing::Zonal {
+            let connections = match self.peers.get(name) {
+                _ if *name == self.settings.me => self.relay.zonal_connections()? as u64,
+                peer => {
+                    peer.filter(|_| self.relay.plan.directions.holders.contains(name))?.relay.as_ref()?.open
+                }
+            };
+            return (connections > 0).then_some((connections, None));
+        }
         let (connections, until) = if *name == self.settings.me {
             (self.relay.connections(name)? as u64, self.relays_until(now)?)
         } else {
@@ -90,6 +108,6 @@ impl Engine {
             let is_visited = directions.holders.contains(name) || directions.last.as_ref() == Some(name);
             (peer.relay.as_ref().filter(|_| peer.reachable || is_visited)?.open, former.until)
         };
-        (connections > 0).then_some((connections, until))
+        (connections > 0).then_some((connections, Some(until)))
     }
 }

@@ -4,9 +4,11 @@ use super::world::*;
 use crate::decide::*;
 use crate::model::*;
 
-fn as_it_is(w: &World) -> Tunable {
+pub fn as_it_is(w: &World) -> Tunable {
     let s = &w.settings;
     Tunable {
+        routing: w.settings.routing,
+        table_zones: w.settings.table_zones.clone(),
         own: s.own.clone(),
         tables: s.tables.clone(),
         create_missing: s.create_missing,

@@ -17,7 +17,8 @@ impl World {
     }
 
     fn directs(&self) -> Vec<String> {
-        self.plan().directed.iter().map(Name::to_string).collect()
+        let hosts = self.plan().directed.into_iter().map(|(host, _)| host);
+        hosts.filter(|host| *host != self.settings.me).map(String::from).collect()
     }
 }
 

@@ -14,7 +14,8 @@ impl World {
                 Effect::ReadRoutes => self.asked.push(self.now),
                 Effect::Swap(swap, permit) => {
                     self.may_take(permit);
-                    assert_eq!(Some(&swap.eni), self.settings.eni.as_ref());
+                    let server = self.ledger.server_of(&swap.route.resource()).expect("an owner");
+                    assert_eq!(swap.eni, eni(&format!("eni-{server}")));
                     assert!(
                         self.ledger.unsettled.contains_key(&swap.route),
                         "a swap of {:?} without a committed intent",
@@ -32,7 +33,11 @@ impl World {
                     self.trying.push(effect.clone());
                 }
                 Effect::RestoreAddress(_) => {
-                    assert_eq!(self.ledger.owner(), Some(&self.settings.me), "only the last owner");
+                    let is_zonal = self.settings.routing == Routing::Zonal || self.ledger.assignment.is_zonal;
+                    assert!(
+                        is_zonal || self.ledger.owner() == Some(&self.settings.me),
+                        "only the last owner"
+                    );
                     self.trying.push(effect.clone());
                 }
                 Effect::FallSilent { term, .. } => {
@@ -74,7 +79,7 @@ impl World {
                 }
                 // One at a time: the next one comes when this one has ended.
                 Effect::Change(change) => assert_eq!(self.change.replace(change.clone()), None),
-                Effect::Preconnect(_) | Effect::Report(_) => {}
+                Effect::ReadZones | Effect::Preconnect(_) | Effect::Report(_) => {}
             }
         }
     }

@@ -133,6 +133,8 @@ impl Chaos {
         let (failback, min_hold) = (self.w.settings.failback, self.w.settings.min_hold);
         let all = ["rtb-1", "rtb-2", "rtb-3"].map(table);
         let tunable = Tunable {
+            routing: Routing::Single,
+            table_zones: Default::default(),
             own: self.w.settings.own.clone(),
             tables: all.into_iter().filter(|_| !dice.one_in(3)).collect(),
             create_missing: dice.one_in(2),
@@ -269,6 +271,7 @@ impl Chaos {
             }),
             disk: None,
             healthy_peers: Default::default(),
+            ..Peer::default()
         };
         let who = dice.pick(&["b", "c"]);
         self.w.event(Event::Peer(name(who), peer));
@@ -332,7 +335,7 @@ impl Chaos {
                 _ => {
                     observed.tables.push(table(t));
                     for vip in self.w.settings.vips.clone() {
-                        let route = RouteKey { table: table(t), vip };
+                        let route = RouteKey::Overlay { table: table(t), vip };
                         let seen = self.observed();
                         observed.routes.insert(route, seen);
                     }
@@ -398,7 +401,7 @@ impl Chaos {
     fn rehearsed(&mut self) {
         for swap in std::mem::take(&mut self.w.dry) {
             let result = match self.dice.below(4) {
-                0 => Err(unauthorized(&swap.route.table)),
+                0 => Err(unauthorized(&swap.route.resource())),
                 1 => Err(timeout()),
                 _ => Ok(()),
             };
@@ -441,6 +444,8 @@ fn kind_of(effect: &Effect) -> &'static str {
     match effect {
         Effect::Gate(Some(_)) => "gate opens",
         Effect::Gate(None) => "gate closes",
+        Effect::ReadZones
+        | Effect::Propose(Command::AllUpgraded | Command::Assign { .. } | Command::Confirm { .. }) => "zones",
         Effect::Propose(Command::Claim { .. }) => "claim",
         Effect::Propose(Command::Intent { .. }) => "intent",
         Effect::Propose(Command::Outcome { .. }) => "outcome",

@@ -15,7 +15,7 @@ fn rehearsed(w: &World) -> Vec<(Time, Swap)> {
 }
 
 fn tables(w: &World) -> Vec<String> {
-    rehearsed(w).into_iter().map(|(_, swap)| swap.route.table.to_string()).collect()
+    rehearsed(w).into_iter().map(|(_, swap)| swap.route.id().to_owned()).collect()
 }
 
 /// As its report says when EC2 has just said yes, or no.
@@ -49,7 +49,7 @@ fn one_table_a_minute_in_turn() {
     let all = rehearsed(&w);
     assert!((4..=5).contains(&all.len()), "{all:?}");
     assert!(all.windows(2).all(|two| two[1].0.since(two[0].0) >= secs(60)), "{all:?}");
-    assert!(all.windows(2).all(|two| two[0].1.route.table != two[1].1.route.table), "{all:?}");
+    assert!(all.windows(2).all(|two| two[0].1.route.id() != two[1].1.route.id()), "{all:?}");
     assert!(all.iter().all(|(_, s)| s.verb == Verb::Replace && s.eni == eni("eni-a")), "{all:?}");
     assert!(w.engine.permissions().values().all(|r| r.denied.is_none()) && w.engine.permissions().len() == 2);
 }
@@ -117,7 +117,7 @@ fn fault_38_an_owner_that_lacks_replace_route_alone_hands_over_to_one_that_has_i
     told_of(&mut w, "b", "rtb-2", false);
     denied(&mut w, "rtb-2");
     assert!(w.open() && w.transfers().is_empty(), "nobody is known to do better: it stays");
-    let told = |s: &Notice| matches!(s, Notice::Denied { table: t, .. } if *t == table("rtb-2"));
+    let told = |s: &Notice| matches!(s, Notice::Denied { resource: t, .. } if *t == table("rtb-2"));
     assert_eq!(w.stories(told), 1, "told once");
     told_of(&mut w, "c", "rtb-1", false);
     assert!(w.open() && w.transfers().is_empty(), "another table");
@@ -200,10 +200,10 @@ fn fault_38_a_swap_says_what_a_dry_run_says() {
     let mut w = World::failed_over();
     w.hands.swap = false;
     let (swap, permit) = w.air.remove(0);
-    let refused = Outcome::Refused(unauthorized(&swap.route.table));
+    let refused = Outcome::Refused(unauthorized(&swap.route.resource()));
     w.finish_one(swap.clone(), permit, refused);
     w.finish(&done());
-    assert!(w.engine.permissions().get(&swap.route.table).is_some_and(|r| r.denied.is_some()));
+    assert!(w.engine.permissions().get(&swap.route.resource()).is_some_and(|r| r.denied.is_some()));
     w.until(|w| w.air.iter().any(|(s, _)| s.route == swap.route));
     w.finish(&done());
     assert!(w.engine.permissions().values().all(|r| r.denied.is_none()));
@@ -418,7 +418,7 @@ fn a_table_whose_host_refuses_one_vip_goes_only_to_a_member_that_accepts_it() {
         w.peer("c", |p| serves_ipv4(p, "eni-c"));
         w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
         for vip in [vip(), v6] {
-            w.cloud.routes.insert(RouteKey { table: table("rtb-2"), vip }, at("eni-c"));
+            w.cloud.routes.insert(RouteKey::Overlay { table: table("rtb-2"), vip }, at("eni-c"));
         }
         denied(&mut w, "rtb-2");
         let now = w.now;

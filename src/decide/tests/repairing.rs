@@ -41,7 +41,8 @@ fn an_intent_names_no_more_routes_than_an_entry_holds_and_the_rest_follows() {
     w.hands.apply = false;
     let n = route::ROUTES_MAX + 10;
     w.cloud.tables = (0..n).map(|i| table(&format!("rtb-{i:08x}"))).collect();
-    let wrong: Vec<_> = w.cloud.tables.iter().map(|t| RouteKey { table: t.clone(), vip: vip() }).collect();
+    let wrong: Vec<_> =
+        w.cloud.tables.iter().map(|t| RouteKey::Overlay { table: t.clone(), vip: vip() }).collect();
     w.cloud.routes.extend(wrong.iter().map(|route| (route.clone(), at("eni-x"))));
     w.until(|w| !w.log.is_empty());
     assert_eq!(intents(&w)[0].len(), route::ROUTES_MAX);

@@ -94,7 +94,7 @@ fn fifty_swaps_at_once_then_five_a_second() {
     let mut w = World::failed_over_with(|s| {
         s.tables = names.iter().map(|t| table(t)).collect();
     });
-    let first: Vec<_> = w.air.iter().map(|(s, _)| s.route.table.as_str()).collect();
+    let first: Vec<_> = w.air.iter().map(|(s, _)| s.route.id()).collect();
     assert_eq!(first, names.iter().take(50).collect::<Vec<_>>());
     let start = w.now;
     w.forget();

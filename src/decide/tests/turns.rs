@@ -29,7 +29,7 @@ fn refuse_swaps(w: &mut World, tables: &[&str], by: std::time::Duration) {
     w.hands.swap = false;
     while w.now < end && w.transfers().len() == transfers {
         for (swap, permit) in std::mem::take(&mut w.air) {
-            let is_refused = tables.contains(&swap.route.table.as_str());
+            let is_refused = tables.contains(&swap.route.id());
             w.finish_one(swap, permit, if is_refused { Outcome::Refused(unavailable()) } else { done() });
         }
         w.run_by(ms(100), ms(100));

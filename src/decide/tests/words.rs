@@ -15,7 +15,7 @@ pub fn name(text: &str) -> Name {
     text.parse().expect("a name")
 }
 
-pub fn table(text: &str) -> RouteTableId {
+pub fn table<T: std::str::FromStr<Err = ParseError>>(text: &str) -> T {
     text.parse().expect("a table")
 }
 
@@ -28,7 +28,7 @@ pub fn vip() -> Vip {
 }
 
 pub fn route(text: &str) -> RouteKey {
-    RouteKey { table: table(text), vip: vip() }
+    RouteKey::Overlay { table: table(text), vip: vip() }
 }
 
 pub fn at(eni_id: &str) -> Observed {
@@ -56,7 +56,7 @@ pub fn unreachable() -> CloudError {
     CloudError::Unreachable { action: "DescribeRouteTables", endpoint, message }
 }
 
-pub fn unauthorized(table: &RouteTableId) -> CloudError {
+pub fn unauthorized(table: &Resource) -> CloudError {
     CloudError::Unauthorized {
         action: "ReplaceRoute",
         resource: format!("arn:aws:ec2:eu-west-1:123456789012:route-table/{table}"),
@@ -83,7 +83,7 @@ pub fn healthy() -> Peer {
         says: None,
         relay: None,
         disk: None,
-        healthy_peers: Default::default(),
+        ..Peer::default()
     }
 }
 
@@ -123,6 +123,10 @@ fn settings() -> Settings {
         my_incarnation: ME,
         own: member("a", 100),
         vips: vec![vip()],
+        elastic_ips: Vec::new(),
+        routing: Routing::Single,
+        table_zones: Default::default(),
+        zone_id: None,
         tables: vec![table("rtb-1"), table("rtb-2")],
         eni: Some(eni("eni-a")),
         create_missing: false,
@@ -140,7 +144,7 @@ fn settings() -> Settings {
 
 pub fn swapped(effects: &[Effect]) -> Vec<&str> {
     let of = |e| match e {
-        &Effect::Swap(ref swap, _) => Some(swap.route.table.as_str()),
+        &Effect::Swap(ref swap, _) => Some(swap.route.id()),
         _ => None,
     };
     effects.iter().filter_map(of).collect()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::decide::cause::Cause;
 use crate::decide::*;
 use crate::ledger::{Command, Ledger};
-use crate::model::route::{CloudError, ObservedRoutes, Outcome, Swap};
+use crate::model::route::{CloudError, Destination, ObservedRoutes, Outcome, Swap, Verb};
 use crate::model::*;
 
 pub use super::words::*;
@@ -43,9 +43,9 @@ pub struct World {
     /// DryRuns that were asked and not answered.
     pub dry: Vec<Swap>,
     /// Tables whose routes EC2 lets this member not change.
-    pub deny: BTreeSet<RouteTableId>,
+    pub deny: BTreeSet<Resource>,
     /// Tables in which EC2 finds no route that a DryRun could change.
-    pub without_route: BTreeSet<RouteTableId>,
+    pub without_route: BTreeSet<Resource>,
     /// Looks that were asked and not answered.
     pub asked: Vec<Time>,
     pub cloud: ObservedRoutes,
@@ -96,7 +96,7 @@ impl World {
         let mut cloud = ObservedRoutes { tables: settings.tables.clone(), ..ObservedRoutes::default() };
         for t in &settings.tables {
             for vip in &settings.vips {
-                let key = RouteKey { table: t.clone(), vip: *vip };
+                let key = RouteKey::Overlay { table: t.clone(), vip: *vip };
                 cloud.routes.insert(key, at("eni-b"));
             }
         }
@@ -321,14 +321,14 @@ impl World {
     pub fn answer_rehearsals(&mut self) -> Vec<Effect> {
         let mut all = Vec::new();
         for swap in std::mem::take(&mut self.dry) {
-            let denied = self.deny.contains(&swap.route.table);
+            let denied = self.deny.contains(&swap.route.resource());
             let result = match denied {
-                _ if self.without_route.contains(&swap.route.table) => Err(CloudError::NotFound {
+                _ if self.without_route.contains(&swap.route.resource()) => Err(CloudError::NotFound {
                     action: "ec2:ReplaceRoute",
                     code: "InvalidParameterValue".into(),
                     message: "there is no such route".into(),
                 }),
-                true => Err(unauthorized(&swap.route.table)),
+                true => Err(unauthorized(&swap.route.resource())),
                 false => Ok(()),
             };
             all.extend(self.event(Event::DryRunEnded { swap, result }));
@@ -339,8 +339,9 @@ impl World {
     /// Every swap in the air is made, or denied.
     fn answer_swaps(&mut self) {
         for (swap, permit) in std::mem::take(&mut self.air) {
-            let denied = self.deny.contains(&swap.route.table);
-            let outcome = if denied { Outcome::Refused(unauthorized(&swap.route.table)) } else { done() };
+            let denied = self.deny.contains(&swap.route.resource());
+            let outcome =
+                if denied { Outcome::Refused(unauthorized(&swap.route.resource())) } else { done() };
             self.finish_one(swap, permit, outcome);
         }
     }
@@ -358,6 +359,13 @@ impl World {
         if self.hands.fresh && matches!(outcome, Outcome::Done { .. }) {
             let target = Observed::Active(Some(swap.eni.clone()));
             self.cloud.routes.insert(swap.route.clone(), target);
+            if let (RouteKey::Elastic { allocation }, Verb::Associate(ip)) = (&swap.route, swap.verb) {
+                let association = Some(Destination { eni: swap.eni.clone(), private_ip: Some(ip) });
+                self.cloud
+                    .elastic_ips
+                    .entry(allocation.clone())
+                    .and_modify(|ip| ip.association = association);
+            }
         }
         self.event(Event::Swapped { swap, epoch: permit.epoch(), outcome })
     }

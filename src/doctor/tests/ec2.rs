@@ -181,9 +181,10 @@ fn forwarded_packets_on_another_interface_than_the_routes_are_a_warning() {
 
 #[test]
 fn a_table_that_is_not_managed_and_a_proxy_that_leads_nowhere_are_named() {
-    let route = RouteKey { table: "rtb-0c".parse().unwrap(), vip: "192.168.77.10/32".parse().unwrap() };
+    let (table, vip): (_, crate::model::Vip) =
+        ("rtb-0c".parse().unwrap(), "192.168.77.10/32".parse().unwrap());
     let unmanaged =
-        Ok(vec![UnmanagedRoute { destination: route.vip.to_string(), route, target: "eni-0b".into() }]);
+        Ok(vec![UnmanagedRoute { destination: vip.to_string(), table, vip, target: "eni-0b".into() }]);
     let found = judge(&config(TWO), &Seen { unmanaged, ..seen(two()) });
     assert!(
         one(&found).finding.starts_with("rtb-0c has a route for 192.168.77.10/32 to eni-0b"),
@@ -325,7 +326,11 @@ fn fault_38_a_denied_table_is_named_with_the_line_to_add() {
     let create =
         CloudError::Unauthorized { action: "CreateRoute", resource: "arn:c".into(), message: "no".into() };
     let created = [(tables[0].clone(), Err(exists)), (tables[2].clone(), Err(create))];
-    let found = permissions(&tables, &rights, &created);
+    let found = permissions(
+        &Vec::from_iter(tables.into_iter().map(crate::model::Resource::Table)),
+        &rights,
+        &created,
+    );
     let lines: Vec<_> = found.iter().map(|f| (f.level, f.finding.as_str())).collect();
     assert!(lines[0].1.starts_with("ec2:ReplaceRoute is denied on rtb-0b"), "{lines:?}");
     assert!(

@@ -35,9 +35,14 @@ fn status(members: Vec<proto::Member>) -> proto::Status {
         target: Some("eni-0a".into()),
         state: "active".into(),
         in_sync: true,
-        error: String::new(),
+        ..proto::Route::default()
     };
-    let vip = proto::VipRoutes { address: "192.168.77.10/32".into(), owner: None, routes: vec![route] };
+    let vip = proto::VipRoutes {
+        address: "192.168.77.10/32".into(),
+        owner: None,
+        routes: vec![route],
+        allocation: None,
+    };
     proto::Status {
         owner: Some("az-a".into()),
         state: "steady".into(),

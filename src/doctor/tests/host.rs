@@ -410,7 +410,8 @@ async fn a_file_that_is_long_in_reading_keeps_the_thread_of_heartbeats_free() {
             std::fs::write(pipe, "bind *:443\n").expect("it is read");
         })
     };
-    let found = tokio::spawn(doctor::of_the_host(host.root(), Ok(host.1.clone()), config, false, vec![]));
+    let found =
+        tokio::spawn(doctor::of_the_host(host.root(), Ok(host.1.clone()), config, false, vec![], vec![]));
     // When this task runs again, the other one has had its turn.
     tokio::task::yield_now().await;
     assert!(!written.load(Ordering::SeqCst), "nothing else ran until the file was read");

@@ -27,6 +27,7 @@ pub(super) enum Answer {
 
 /// The bits in the source port of directions. A gate whose bit is clear is closed.
 pub(super) const DIRECTIONS: u16 = 0x100;
+pub(super) const SPARE: u16 = 0x10;
 pub(super) const BY_OWNER: u16 = 0x8;
 pub(super) const NEW: u16 = 0x4;
 pub(super) const HOLDS: u16 = 0x2;
@@ -170,6 +171,7 @@ fn gates(directions: &Directions, member: &Name) -> u16 {
     let bit = |bit, is_open| if is_open { bit } else { 0 };
     bit(NEW, directions.new.as_ref() == Some(member))
         | bit(HOLDS, directions.holders.contains(member))
+        | bit(SPARE, directions.spare.as_ref() == Some(member))
         | bit(LAST, directions.last.as_ref() == Some(member))
 }
 

@@ -1,7 +1,8 @@
 //! The text of the nftables rules. They change only with the members and the host's interfaces.
 //!
-//! A *gate* is a set whose one element expires. Each other member has three, which [`message`](super::message)s open and
-//! close: `new` if the member takes new connections, `holds` if it may have open ones, and `last` if it is the last stop.
+//! A *gate* is a set whose one element expires. Each other member has four, which [`message`](super::message)s open and
+//! close: `new` if the member takes new connections, `spare` if it takes those that find no listener here, `holds` if it
+//! may have open ones, and `last` if it is the last stop.
 //!
 //! A packet that finds no socket on the host where it enters visits:
 //!
@@ -32,7 +33,8 @@ pub(super) const ANSWER_LIFETIME: Duration = Duration::from_secs(3);
 /// The set that shows that clients' packets enter at this host.
 pub(super) const ENTERED: &str = "entered";
 
-/// How long a connection counts as this host's after its SYN. `socket` does not match it during the handshake.
+/// How long a connection counts as this host's after its SYN, and after this host's FIN. `socket wildcard` does not
+/// match it during the handshake, nor once it is closed.
 const YOUNG_LIFETIME: Duration = Duration::from_secs(5);
 
 /// How long after its last packet a connection is known to be another member's.
@@ -175,6 +177,7 @@ impl<'a> Table<'a> {
         let flow = format!("{address} . inet_service . {address} . inet_service");
         let members = self.each_member(|name, _| {
             gate(&format!("new-{name}"), NEW_GATE_LIFETIME)
+                + &gate(&format!("spare-{name}"), HOLDER_GATE_LIFETIME)
                 + &gate(&format!("holds-{name}"), HOLDER_GATE_LIFETIME)
                 + &gate(&format!("last-{name}"), HOLDER_GATE_LIFETIME)
         });
@@ -213,7 +216,7 @@ impl<'a> Table<'a> {
             let (legs, device) = (format!("{}-{}", Leg::Last as u8, Leg::First as u8), device::name(*port));
             leaving += &format!(
                 "{ttl} {legs} {ip} daddr {vips} oifname != \"{device}\" drop\n\
-                 tcp flags & (syn | rst) != 0 goto response\n"
+                 tcp flags & (fin | syn | rst) != 0 goto response\n"
             );
         }
         hook("arriving", "prerouting", BEFORE_FIREWALL, &arriving)
@@ -259,7 +262,15 @@ impl<'a> Table<'a> {
                 "meta protocol @new-{name} delete @young {{ {flow} }} socket wildcard 0 update @foreign {{ {flow} }}\n"
             )
         });
-        let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };
+        // With NAT no socket has the packet's address, so only vipd can tell that HAProxy is gone.
+        let (translated, unanswered) =
+            if self.rules.has_nat { ("ct status dnat accept\n", "") } else { ("", "goto no_listener\n") };
+        let spares = self.each_member(|name, _| {
+            format!(
+                "meta protocol @spare-{name} delete @young {{ {flow} }} {ttl} set {} goto to-{name}\n",
+                first + 1
+            )
+        });
         [
             chain("vip", "tcp flags & (syn | ack) == syn goto opening\nmeta protocol @active goto sort\n"),
             chain(
@@ -272,9 +283,11 @@ impl<'a> Table<'a> {
             chain(
                 "opening_enters",
                 &format!(
-                    "update @{ENTERED} {{ meta protocol }}\nmeta protocol != @active return\n{hand_over}goto to_owner\n"
+                    "update @{ENTERED} {{ meta protocol }}\nmeta protocol != @active return\n{hand_over}jump to_owner\n{unanswered}"
                 ),
             ),
+            // `socket transparent` matches every socket, also one in TIME-WAIT that hides the listener.
+            chain("no_listener", &format!("socket transparent <= 1 return\n{spares}")),
             // The last rule is for a local program that is connected to a former owner. It leaves out packets from the VIP
             // itself, and no rule takes those from containers: another member could not answer either.
             chain(
@@ -346,12 +359,14 @@ impl<'a> Table<'a> {
         //    and the client's retransmission is forwarded.
         // 3. New rules drop every reset until their directions have arrived.
         // 4. Any other reset is approved by a window of 1, and so passes `filters::guard_resets`.
+        // 5. The client's last packets of a connection that is closed here stay here.
         let response = format!(
             "{ip} saddr != {vips} accept\n\
              tcp flags & (syn | ack) == (syn | ack) tcp option maxseg size set {segment}\n\
              tcp flags == rst meta protocol @active {flow} != @young {flow} != @foreign update @foreign {{ {flow} }} drop\n\
              tcp flags == rst meta protocol @settling drop\n\
-             tcp flags == rst tcp window set 1\n"
+             tcp flags == rst tcp window set 1\n\
+             tcp flags & fin != 0 meta protocol @active update @young {{ {flow} }}\n"
         );
         // IPv4 drops a packet from outside whose source is one of the host's own addresses. By the loopback interface, a
         // former owner's responses still reach a program on this host.
@@ -376,7 +391,12 @@ impl<'a> Table<'a> {
              udp sport & {by_owner} == 0 meta protocol @directed drop\n\
              {subjects}drop\n"
         );
-        let gates = [("holds", message::HOLDS), ("last", message::LAST), ("new", message::NEW)];
+        let gates = [
+            ("holds", message::HOLDS),
+            ("last", message::LAST),
+            ("spare", message::SPARE),
+            ("new", message::NEW),
+        ];
         let about = self.each_member(|name, _| {
             let set = gates.map(|(gate, bit)| {
                 format!(

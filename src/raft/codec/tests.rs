@@ -26,7 +26,8 @@ fn node(name: &str) -> Node {
 #[test]
 fn the_longest_claim_fits_into_an_entry() {
     let vip: crate::model::Vip = "fd00:1111:2222:3333:4444:5555:6666:7777/128".parse().unwrap();
-    let route = |n: usize| crate::model::RouteKey { table: format!("rtb-{n:017x}").parse().unwrap(), vip };
+    let route =
+        |n: usize| crate::model::RouteKey::Overlay { table: format!("rtb-{n:017x}").parse().unwrap(), vip };
     let claim = |n: usize| Command::Claim {
         member: "m".repeat(63).parse().unwrap(),
         term: Term(u64::MAX),
@@ -83,7 +84,7 @@ pub(in crate::raft) fn commands() -> Vec<Entry> {
     use crate::ledger::Phases;
     use crate::model::{Epoch, RouteKey};
     let name = |text: &str| text.parse().expect("a name");
-    let route = |table: &str| RouteKey {
+    let route = |table: &str| RouteKey::Overlay {
         table: table.parse().expect("a table"),
         vip: "192.168.77.10/32".parse().expect("a VIP"),
     };
@@ -284,7 +285,7 @@ fn full() -> Ledger {
         request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned(); REQUEST_IDS_KEPT],
     };
     let vip = "192.168.77.10/32".parse().unwrap();
-    let route = |i: usize| RouteKey { table: format!("rtb-{i:017x}").parse().unwrap(), vip };
+    let route = |i: usize| RouteKey::Overlay { table: format!("rtb-{i:017x}").parse().unwrap(), vip };
     // One intent has so many; routes that were changed by hand, or found by a tag, have intents of their own.
     let routes = 0..2 * crate::model::route::ROUTES_MAX;
     Ledger {

@@ -91,27 +91,27 @@ impl Verdict<'_> {
 }
 
 pub(super) struct JudgedRoute<'a> {
-    pub vip: &'a str,
+    pub vip: &'a proto::VipRoutes,
     pub route: &'a proto::Route,
     pub verdict: Verdict<'a>,
 }
 
 /// Judges one route of `vip`.
-pub(super) fn judge<'a>(vip: &str, target: Target<'a>) -> Verdict<'a> {
+pub(super) fn judge<'a>(vip: &proto::VipRoutes, target: Target<'a>) -> Verdict<'a> {
     let member = match target {
         Target::Reporting(member) => member,
         Target::Silent(member) => return Verdict::Silent(member),
         Target::Nothing => return Verdict::NoTarget,
         Target::Unknown => return Verdict::Unknown,
     };
-    let is_refused = member.refused_vips.iter().any(|refused| refused == vip);
+    let is_refused = member.refused_vips.iter().any(|refused| *refused == vip.address);
     // Such a member is unhealthy only for the VIPs that its kernel refuses.
     let serves_this_vip = member.serves_some_vips && !is_refused;
     if member.health == "unhealthy" && !serves_this_vip {
         Verdict::Unhealthy(member)
     } else if member.all_proxies_down {
         Verdict::ProxiesDown(member)
-    } else if !(member.vip_local || member.has_other_vips) {
+    } else if !(member.vip_local || member.has_other_vips || vip.allocation.is_some()) {
         Verdict::NoAddress(member)
     } else if !member.not_eligible.is_empty() {
         Verdict::Ineligible(member)

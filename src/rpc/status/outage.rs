@@ -3,9 +3,10 @@
 
 use super::clients::{JudgedRoute, Target, Verdict, judge};
 use super::relay::forwards_to;
+use super::routes::{in_words, key};
 use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy};
 use crate::config::OnQuorumLoss;
-use crate::model::{Name, RouteKey, cut, truncate};
+use crate::model::{Name, cut, truncate};
 use crate::proto;
 
 impl View<'_> {
@@ -17,8 +18,8 @@ impl View<'_> {
         let mut judged = Vec::new();
         for vip in vips {
             for route in &vip.routes {
-                let verdict = judge(&vip.address, self.target(members, &vip.address, route));
-                judged.push(JudgedRoute { vip: &vip.address, route, verdict });
+                let verdict = judge(vip, self.target(members, vip, route));
+                judged.push(JudgedRoute { vip, route, verdict });
             }
         }
         judged
@@ -26,23 +27,37 @@ impl View<'_> {
 
     /// Where a route leads, by the newest evidence. A follower reads the routes rarely, so after a move it relies on what
     /// the owner has written into the ledger.
-    fn target<'a>(&self, members: &'a [proto::Member], vip: &str, route: &proto::Route) -> Target<'a> {
+    fn target<'a>(
+        &self,
+        members: &'a [proto::Member],
+        vip: &proto::VipRoutes,
+        route: &proto::Route,
+    ) -> Target<'a> {
         let ledger = self.engine.ledger();
         let has_swap_failed = self.swap_error(vip, route).is_some();
         // While reads fail, nothing shows a swap that has succeeded since the last one.
         let may_be_swapped = !route.in_sync && self.engine.read_error().is_some() && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state != "unknown";
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
-        // If the last routed member forwards to the owner, it does not matter whether a swap has succeeded since.
-        let forwarder = named(ledger.last_routed()).filter(|entry| forwards_to(entry).is_some());
+        // The packets of an Elastic IP are never forwarded.
+        let forwards_to =
+            |member: &'a proto::Member| forwards_to(member).filter(|_| vip.allocation.is_none());
+        let Some(resource) = key(vip, route).map(|key| key.resource()) else { return Target::Unknown };
+        let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
+        let is_assigned = ledger.assignment.servers.contains_key(&resource);
+        // If the last routed member forwards, it does not matter whether a swap has succeeded since.
+        let forwarder =
+            named(former_server.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
         let member = if is_read && may_be_swapped {
             forwarder
         } else if is_read && route.state != "active" {
             return Target::Nothing;
         } else if is_read {
             route.target.as_deref().and_then(|eni| self.member_with_eni(members, eni))
-        } else if ledger.is_in_sync() {
-            named(ledger.owner())
+        } else if former_server.is_some() {
+            named(former_server.filter(|_| has_swap_failed)).or(forwarder)
+        } else if is_assigned || ledger.is_in_sync() {
+            named(ledger.server_of(&resource))
         } else if has_swap_failed {
             let move_before = ledger.moves.iter().rev().nth(1);
             named(move_before.filter(|before| before.in_sync).map(|before| &before.to)).or(forwarder)
@@ -66,9 +81,8 @@ impl View<'_> {
     }
 
     /// Why this member, as the owner, could not change a route.
-    fn swap_error(&self, vip: &str, route: &proto::Route) -> Option<&str> {
-        let key = RouteKey { table: route.route_table.parse().ok()?, vip: vip.parse().ok()? };
-        self.engine.route_error(&key).filter(|_| self.engine.is_owner() && !route.in_sync)
+    fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&str> {
+        self.engine.route_error(&key(vip, route)?).filter(|_| self.engine.is_owner() && !route.in_sync)
     }
 
     /// The line for routes whose clients get no answer, or may get none.
@@ -109,7 +123,9 @@ impl View<'_> {
                     truncate(&m.proxies_down_reason)
                 )
             }
-            Verdict::NoAddress(m) => format!("{}, which lacks the address{}", m.name, self.how_to_add(vip)),
+            Verdict::NoAddress(m) => {
+                format!("{}, which lacks the address{}", m.name, self.how_to_add(&vip.address))
+            }
             Verdict::Silent(m) => {
                 format!("{}, which does not report, although its HAProxy may still serve", m.name)
             }
@@ -120,7 +136,7 @@ impl View<'_> {
                 format!("{}, which may not own ({})", m.name, cut(&m.not_eligible, DENIAL_MAX))
             }
         };
-        Some(format!("{vip} in {} leads to {end}", route.route_table))
+        Some(format!("{} leads to {end}", in_words(vip, route)))
     }
 
     fn how_to_add(&self, vip: &str) -> String {

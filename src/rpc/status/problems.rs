@@ -1,5 +1,6 @@
 //! The lines of `status` that begin with `!`: what is wrong, and what to do about it.
 
+use super::routes::in_words;
 use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy, read_disk};
 use crate::clock;
 use crate::config::OnQuorumLoss;
@@ -51,7 +52,9 @@ impl View<'_> {
     /// What is wrong, the worst first: what keeps clients from the VIP now, then what the next failover would meet.
     pub(super) fn problems(&self, members: &[proto::Member], vips: &[proto::VipRoutes]) -> Vec<String> {
         let owner = self.engine.ledger().owner().map(Name::as_str);
-        let (unread, mut problems) = self.routes_out_of_sync(vips);
+        let (unread, wrong) = self.routes_out_of_sync(vips);
+        let mut problems = self.routing_problems();
+        problems.extend(wrong);
         if let Some(why) = self.engine.nobody_may_own() {
             problems.push(format!("no member may own, so the last claim stands: {}", truncate(&why)));
         }
@@ -60,12 +63,12 @@ impl View<'_> {
         problems.extend(members.iter().filter_map(limited_haproxy));
         problems.extend(members.iter().filter_map(|m| self.sick_disk(m)));
         for (route, times) in self.engine.contended() {
+            let action = if route.is_elastic() { "AssociateAddress" } else { "ReplaceRoute" };
             problems.push(format!(
-                "{} in {} was changed by someone else {times} times within a minute: it is put right ever more \
+                "{route} was changed by someone else {times} times within a minute: it is put right ever more \
                  slowly; CloudTrail names who, a few minutes later: aws cloudtrail lookup-events --start-time $(date -ud \
-                 '-20 min' +%FT%TZ) --lookup-attributes AttributeKey=EventName,AttributeValue=ReplaceRoute --query \
-                 \"Events[? ! contains(CloudTrailEvent, ' vipd/')].CloudTrailEvent\"",
-                route.vip, route.table
+                 '-20 min' +%FT%TZ) --lookup-attributes AttributeKey=EventName,AttributeValue={action} --query \
+                 \"Events[? ! contains(CloudTrailEvent, ' vipd/')].CloudTrailEvent\""
             ));
         }
         problems.extend(differences(members).iter().map(|d| format!("{d}; {}", d.remedy())));
@@ -83,7 +86,7 @@ impl View<'_> {
         let said = |vip: &proto::VipRoutes, route: &proto::Route| {
             let why = if route.error.is_empty() { String::new() } else { format!(": {}", route.error) };
             let target = route.target.as_deref().unwrap_or("nothing");
-            format!("{} in {} points at {target} ({}){why}", vip.address, route.route_table, route.state)
+            format!("{} points at {target} ({}){why}", in_words(vip, route), route.state)
         };
         let routes = vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
         let (unread, wrong): (Vec<_>, Vec<_>) =

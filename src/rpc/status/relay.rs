@@ -12,6 +12,7 @@ impl View<'_> {
         let state = proto::RelayState {
             problem: report.problem.unwrap_or_default(),
             can_forward: report.forwards,
+            counted: self.engine.has_counted_connections(),
             route_lag_ms: self.engine.route_lag().map(millis),
             ..Default::default()
         };
@@ -37,7 +38,10 @@ impl View<'_> {
         let status = self.engine.relay_status(self.now, name);
         proto::RelayState {
             connections: status.remaining.map_or(0, |(connections, _)| connections),
-            ends_in_s: status.remaining.map(|(_, until)| until.since(self.now).as_secs()),
+            ends_in_s: status
+                .remaining
+                .and_then(|(_, until)| until)
+                .map(|until| until.since(self.now).as_secs()),
             has_traffic: status.has_traffic,
             forwards_to: status.forwards_to.as_ref().map(Name::to_string),
             ..state

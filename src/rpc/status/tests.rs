@@ -4,12 +4,15 @@ mod clients;
 
 use std::collections::BTreeMap;
 
+use prost::Message as _;
+
+use super::history::HISTORY_MAX_BYTES;
 use super::problems::open_port;
 use super::*;
 use crate::decide::{Event, Now, Peer, RaftView, Settings};
-use crate::ledger::{Claim, Kind, Ledger, MOVES_KEPT, REQUEST_IDS_KEPT};
+use crate::ledger::{Claim, Kind, Ledger, MOVES_KEPT, Move, Phases, REQUEST_IDS_KEPT};
 use crate::model::route::{CloudError, ObservedRoutes, ROUTES_MAX};
-use crate::model::{Epoch, OnQuorumLoss, Term};
+use crate::model::{Epoch, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term};
 use crate::raft::REPORT_MAX_BYTES;
 use crate::raft::fuzz::{Said, peer};
 
@@ -61,6 +64,10 @@ impl Scene {
     fn with_eni(eni: Option<EniId>) -> Self {
         let config = Config::parse(FILE.as_bytes(), "test", None).unwrap();
         let settings = Settings {
+            elastic_ips: Vec::new(),
+            routing: Default::default(),
+            table_zones: BTreeMap::new(),
+            zone_id: None,
             me: config.member.clone(),
             my_incarnation: Incarnation(1),
             own: config.own().clone(),
@@ -80,7 +87,7 @@ impl Scene {
         };
         let now = Time::from_millis(100_000);
         let engine = Engine::new(settings, Now { time: now, wall: WallMs(0) });
-        let local_host = LocalHost { zone: String::new(), eni };
+        let local_host = LocalHost { zone: String::new(), zone_id: None, eni };
         let (heard, unmanaged) = (Heard::new(), watch::channel(Vec::new()).1);
         let mut scene = Self { local_host, config, engine, now, heard, unmanaged };
         scene.found();
@@ -132,26 +139,7 @@ impl Scene {
 
     /// Delivers another member's report.
     fn say(&mut self, name: &str, says: proto::Member) {
-        let peer = Peer {
-            reachable: true,
-            health: read_health(&says),
-            applied: 0,
-            quarantined: false,
-            ineligible: None,
-            eni: None,
-            has_addresses: false,
-            serves_some: false,
-            proxies_down: None,
-            refused: Default::default(),
-            reached: None,
-            cut_off: None,
-            allowed: BTreeMap::new(),
-            denied: BTreeMap::new(),
-            says: None,
-            relay: None,
-            disk: None,
-            healthy_peers: Default::default(),
-        };
+        let peer = Peer { reachable: true, health: read_health(&says), ..Peer::default() };
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), peer));
         self.heard.insert(name, (self.now, says));
@@ -264,8 +252,9 @@ fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
         scene.own();
         let vip = scene.config.vip.addresses[0];
         scene.step(Event::Addresses([vip].into()));
-        let routes =
-            tables(n).map(|table| (RouteKey { table, vip }, Observed::Active(Some(eni.clone())))).collect();
+        let routes = tables(n)
+            .map(|table| (RouteKey::Overlay { table, vip }, Observed::Active(Some(eni.clone()))))
+            .collect();
         let observed = ObservedRoutes { routes, tables: tables(n).collect(), ..ObservedRoutes::default() };
         for result in [Ok(observed)].into_iter().chain(then.map(|error| Err(error.clone()))) {
             scene.read(result);
@@ -389,7 +378,7 @@ fn a_wrong_route_comes_before_a_standbys_trouble() {
         view.problems(&view.members(), &view.vips()).remove(0)
     };
     assert!(first(&scene).starts_with("az-a may not own"), "not read yet: {}", first(&scene));
-    let route = RouteKey { table: "rtb-0a".parse().unwrap(), vip: scene.config.vip.addresses[0] };
+    let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: scene.config.vip.addresses[0] };
     let routes = [(route, Observed::Active(Some("eni-0b".parse().unwrap())))].into();
     scene.read(Ok(ObservedRoutes { routes, tables: vec!["rtb-0a".parse().unwrap()], ..Default::default() }));
     assert!(first(&scene).contains("in rtb-0a points at eni-0b"), "{}", first(&scene));

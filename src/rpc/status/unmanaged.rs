@@ -38,8 +38,7 @@ pub(super) fn problems(
 /// `rtb-0a (192.168.77.10/32 to eni-0a)`, for each of them.
 fn tables(routes: &[&UnmanagedRoute]) -> String {
     let named = routes.iter().take(NAMED_MAX);
-    let named: Vec<_> =
-        named.map(|r| format!("{} ({} to {})", r.route.table, r.destination, r.target)).collect();
+    let named: Vec<_> = named.map(|r| format!("{} ({} to {})", r.table, r.destination, r.target)).collect();
     let more = routes.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     format!("{}{more}", named.join(", "))
@@ -63,7 +62,7 @@ pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> 
 }
 
 fn manage(routes: &[&UnmanagedRoute], aws: &AwsConfig) -> String {
-    let mut ids: Vec<_> = routes.iter().take(NAMED_MAX).map(|r| r.route.table.as_str()).collect();
+    let mut ids: Vec<_> = routes.iter().take(NAMED_MAX).map(|r| r.table.as_str()).collect();
     ids.dedup();
     match &aws.route_table_tag {
         Some((key, value)) => {
@@ -81,11 +80,16 @@ fn manage(routes: &[&UnmanagedRoute], aws: &AwsConfig) -> String {
 mod tests {
     use super::*;
     use crate::config::Config;
-    use crate::model::RouteKey;
+    use crate::model::Vip;
 
     fn route(table: &str, target: &str) -> UnmanagedRoute {
-        let route = RouteKey { table: table.parse().unwrap(), vip: "192.168.77.10/32".parse().unwrap() };
-        UnmanagedRoute { destination: route.vip.to_string(), route, target: target.into() }
+        let vip: Vip = "192.168.77.10/32".parse().unwrap();
+        UnmanagedRoute {
+            destination: vip.to_string(),
+            table: table.parse().unwrap(),
+            vip,
+            target: target.into(),
+        }
     }
 
     #[test]

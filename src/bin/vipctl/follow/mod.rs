@@ -16,6 +16,9 @@ use vipd::proto::{HistoryRequest, Member, Status};
 
 use self::scripts::{Call, Scripts};
 use self::states::{Passed, Standing, State, States};
+use vipd::rpc::status::REASSIGNMENT;
+use vipd::rpc::status::routes::is_zonal;
+
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
 use crate::{Output, duration, render};
@@ -189,11 +192,18 @@ impl Follower<'_> {
         let status = session.own_status(deadline).await?;
         let own = status.members.iter().find(|member| member.name == status.seen_by);
         let is_current = own.is_some_and(|own| is_current(&status, own));
-        let has_vip = own.is_some_and(|own| own.vip_local);
+        // Only an overlay address with single routing tells an owner from a member that has restarted.
+        let is_telling = !is_zonal(&status) && status.vips.first().is_none_or(|vip| vip.allocation.is_none());
+        let has_vip = is_telling && own.is_some_and(|own| own.vip_local);
         let standing = Standing { state: state(&status, own), epoch: status.epoch, is_current, has_vip };
         let moves = if states.lacks_moves(standing) {
             let history = session.history(HistoryRequest { limit: 0 }, deadline).await?;
-            history.moves.iter().map(|m| Passed { epoch: m.epoch, to_it: m.to == status.seen_by }).collect()
+            history
+                .moves
+                .iter()
+                .filter(|m| m.kind != REASSIGNMENT)
+                .map(|m| Passed { epoch: m.epoch, to_it: m.to == status.seen_by })
+                .collect()
         } else {
             Vec::new()
         };

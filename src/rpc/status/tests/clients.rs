@@ -32,7 +32,7 @@ impl Scene {
         let vip = self.config.vip.addresses[0];
         let tables = ["rtb-0a", "rtb-0b"].into_iter().take(targets.len());
         let tables: Vec<RouteTableId> = tables.map(|id| id.parse().unwrap()).collect();
-        let keys = tables.iter().map(|table| RouteKey { table: table.clone(), vip });
+        let keys = tables.iter().map(|table| RouteKey::Overlay { table: table.clone(), vip });
         let routes = keys.zip(targets.iter().cloned()).collect();
         self.read(Ok(ObservedRoutes { routes, tables, ..ObservedRoutes::default() }));
     }

@@ -1,0 +1,56 @@
+//! Checks `vip.elastic_ips` and `aws.private_ips`.
+
+use std::net::Ipv4Addr;
+
+use super::values::Checker;
+use super::{Unique, inner};
+use crate::config::VipConfig;
+use crate::config::raw::{Raw, Words};
+use crate::config::reason::Reason;
+use crate::model::AllocationId;
+use crate::model::route::ELASTIC_IPS_MAX;
+
+pub(super) fn allocations(c: &mut Checker, list: &Words) -> Vec<AllocationId> {
+    let Some(list) = list else { return Vec::new() };
+    if list.get_ref().len() > ELASTIC_IPS_MAX {
+        c.refuse(Reason::TooManyElasticIps { max: ELASTIC_IPS_MAX }, vec![(list.span(), "too many")]);
+    }
+    let mut seen = Unique::new("the Elastic IP");
+    let mut allocations = Vec::new();
+    for value in list.get_ref() {
+        if let Some(id) = c.parsed::<AllocationId>("vip.elastic_ips", value) {
+            seen.add(c, id.to_string(), value.span());
+            allocations.push(id);
+        }
+    }
+    allocations
+}
+
+pub(super) fn private_ips(c: &mut Checker, list: &Words) -> Vec<Ipv4Addr> {
+    let mut seen = Unique::new("the private address");
+    let mut addresses = Vec::new();
+    for value in list.iter().flat_map(|list| list.get_ref()) {
+        match value.get_ref().parse::<Ipv4Addr>() {
+            Ok(ip) => {
+                seen.add(c, ip.to_string(), value.span());
+                addresses.push(ip);
+            }
+            Err(_) => {
+                c.refuse(
+                    Reason::PrivateIp { value: value.get_ref().clone() },
+                    vec![(value.span(), "this address")],
+                );
+            }
+        }
+    }
+    addresses
+}
+
+/// Only the host can tell whether these addresses are secondary ones of its interface.
+pub(super) fn enough_private_ips(c: &mut Checker, raw: &Raw, vip: &VipConfig) {
+    let Some(list) = inner(&raw.aws).and_then(|aws| aws.private_ips.as_ref()) else { return };
+    let (private_ips, elastic_ips) = (list.get_ref().len(), vip.elastic_ips.len());
+    if private_ips > 0 && private_ips != elastic_ips {
+        c.refuse(Reason::PrivateIpCount { private_ips, elastic_ips }, vec![(list.span(), "these addresses")]);
+    }
+}

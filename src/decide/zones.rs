@@ -1,0 +1,139 @@
+//! The zone of each route table. The owner reads it from the subnets, `aws.table_zones` overrides it, and the ledger
+//! remembers it for the next owner.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Effect, Engine, Stage};
+use crate::model::route::{CloudError, SubnetZones};
+use crate::model::{Name, Resource, RouteTableId, Routing, Time};
+
+/// How often the owner reads the subnets. A reload reads them at once.
+const READ_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The pause after a read that failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// What this member has read as the owner. It is dropped with the ownership, because the next owner may learn more.
+#[derive(Debug, Default)]
+pub(super) struct Zones {
+    subnets: Option<SubnetZones>,
+    error: Option<String>,
+    next_read: Time,
+}
+
+impl Zones {
+    pub(super) fn on_read(&mut self, now: Time, result: Result<SubnetZones, CloudError>) {
+        match result {
+            Ok(subnets) => (self.subnets, self.error) = (Some(subnets), None),
+            Err(error) => (self.error, self.next_read) = (Some(error.to_string()), now + RETRY_PAUSE),
+        }
+    }
+
+    pub(super) fn read_again(&mut self) {
+        self.next_read = Time::default();
+    }
+}
+
+impl Engine {
+    pub(super) fn schedule_zone_read(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if !self.is_owner() || self.settings.routing == Routing::Single {
+            self.zones = Zones::default();
+            return;
+        }
+        // A failover has the zones in the ledger, and needs the connections to EC2 for its swaps.
+        let is_moving = self.routing() == Routing::Zonal && !self.claim_done();
+        let is_due = now >= self.zones.next_read && matches!(self.stage, Stage::Owning(_)) && !is_moving;
+        if is_due && self.needs_subnets() {
+            self.zones.next_read = now + READ_INTERVAL;
+            out.push(Effect::ReadZones);
+        }
+    }
+
+    fn needs_subnets(&self) -> bool {
+        self.managed_tables().iter().any(|table| !self.settings.table_zones.contains_key(table))
+    }
+
+    /// Whether the subnets have been read, or cannot be, or need not be.
+    pub(super) fn has_asked_for_zones(&self) -> bool {
+        self.zones.subnets.is_some() || self.zones.error.is_some() || !self.needs_subnets()
+    }
+
+    /// The managed tables that have one zone.
+    pub(super) fn table_zones(&self) -> BTreeMap<RouteTableId, Name> {
+        let tables = self.managed_resources().into_iter().filter_map(|resource| match resource {
+            Resource::Table(table) => Some(table),
+            Resource::ElasticIp(_) => None,
+        });
+        tables.filter_map(|table| self.zone_of(&table).cloned().map(|zone| (table, zone))).collect()
+    }
+
+    fn zone_of(&self, table: &RouteTableId) -> Option<&Name> {
+        if let Some(configured) = self.settings.table_zones.get(table) {
+            return configured.as_ref();
+        }
+        match self.zones.subnets.as_ref().and_then(|subnets| subnets.get(table)) {
+            Some(zones) => zones.first().filter(|_| zones.len() == 1),
+            None => self.ledger.assignment.zones.get(table),
+        }
+    }
+
+    /// Whether `member` runs in `zone`, which is a zone's name or its id.
+    pub(super) fn is_in_zone(&self, member: &Name, zone: &Name) -> bool {
+        let (described, id) = match self.peers.get(member) {
+            _ if *member == self.settings.me => (Some(&self.settings.own), &self.settings.zone_id),
+            Some(peer) => (peer.says.as_ref().map(|(_, says)| says), &peer.zone_id),
+            None => (None, &None),
+        };
+        let name =
+            described.and_then(|m| m.zone.as_ref()).or_else(|| self.raft.member(member)?.zone.as_ref());
+        name.into_iter().chain(id).any(|own| own == zone.as_str())
+    }
+}
+
+/// Read access for `status`.
+impl Engine {
+    /// Why the owner cannot read the tables' zones.
+    pub fn zone_error(&self) -> Option<&str> {
+        self.zones.error.as_deref()
+    }
+
+    /// Why clients of `table` cross zones in spite of zonal routing; `None` if they do not.
+    pub fn why_crossing(&self, table: &RouteTableId) -> Option<String> {
+        let server = self.ledger.server_of(&Resource::Table(table.clone()))?;
+        match self.ledger.assignment.zones.get(table) {
+            _ if self.routing() == Routing::Single => None,
+            Some(zone) if self.is_in_zone(server, zone) => None,
+            Some(zone) => Some(self.why_not_served_in(zone)),
+            None => self.why_without_zone(table),
+        }
+    }
+
+    /// A table without a subnet has no clients of its own, so they cross nothing.
+    fn why_without_zone(&self, table: &RouteTableId) -> Option<String> {
+        match self.zones.subnets.as_ref().and_then(|subnets| subnets.get(table)) {
+            _ if self.settings.table_zones.contains_key(table) => {
+                Some("aws.table_zones gives it no zone".to_owned())
+            }
+            Some(zones) if zones.is_empty() => None,
+            Some(zones) => {
+                let zones: Vec<&str> = zones.iter().map(Name::as_str).collect();
+                Some(format!("its subnets are in {}", zones.join(" and ")))
+            }
+            None => Some("its zone is not known".to_owned()),
+        }
+    }
+
+    fn why_not_served_in(&self, zone: &Name) -> String {
+        let Some((name, record)) = self.standings.iter().find(|(name, _)| self.is_in_zone(name, zone)) else {
+            return format!("no member runs in {zone}");
+        };
+        self.why_not_standing(name).unwrap_or_else(|| {
+            match record.wait_left(self.now, self.settings.min_hold) {
+                _ if self.is_paused() => "the group is paused".to_owned(),
+                Some(left) => format!("it returns to {name} in {} s", left.as_millis().div_ceil(1000)),
+                None => format!("{name} does not serve yet"),
+            }
+        })
+    }
+}

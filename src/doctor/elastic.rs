@@ -1,0 +1,173 @@
+//! Checks what the Elastic IPs need: the allocations, an internet gateway, secondary addresses, and a path to EC2 that
+//! does not depend on them.
+
+use std::collections::BTreeMap;
+
+use super::finding::{Finding, Level};
+use crate::config::Config;
+use crate::model::route::{Destination, ElasticIp};
+use crate::model::{AllocationId, EniId};
+use crate::vpc::ec2::{Ec2, InterfaceAddresses};
+use crate::vpc::private_ips::Assigned;
+use crate::vpc::{CloudError, Stamp};
+
+const ALLOCATION: &str = "elastic-ip";
+const GATEWAY: &str = "internet-gateway";
+const SECONDARY: &str = "secondary-address";
+const EC2_PATH: &str = "ec2-path";
+
+const FIX_NAMED: &str = "fix the named problem; vipctl iam-policy prints all that the role needs";
+
+/// EC2's answers about one member.
+pub struct Seen {
+    pub eni: EniId,
+    pub elastic_ips: Result<BTreeMap<AllocationId, ElasticIp>, CloudError>,
+    pub interface: Result<InterfaceAddresses, CloudError>,
+    /// The target of the default route of the member's subnet.
+    pub default_route: Result<Option<String>, CloudError>,
+}
+
+pub async fn read(cloud: &Ec2, eni: &EniId, stamp: Stamp) -> Seen {
+    let (elastic_ips, interface) =
+        tokio::join!(cloud.read_elastic_ips(stamp), cloud.interface_addresses(eni, stamp));
+    let default_route = match &interface {
+        Ok(interface) => cloud.default_route(interface, stamp).await,
+        Err(error) => Err(error.clone()),
+    };
+    Seen { eni: eni.clone(), elastic_ips, interface, default_route }
+}
+
+/// All findings except those about permissions and HAProxy.
+pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
+    let unread = |check, what: &str, error: &CloudError, why: &str| {
+        vec![Finding::new(Level::Fail, check, format!("{what} cannot be read: {error}"), why, FIX_NAMED)]
+    };
+    let all = match &seen.elastic_ips {
+        Ok(all) => all,
+        Err(error) => {
+            return unread(
+                ALLOCATION,
+                "the Elastic IPs",
+                error,
+                "this member associates none that it has not read",
+            );
+        }
+    };
+    let mut findings: Vec<Finding> =
+        config.vip.elastic_ips.iter().map(|id| allocation(id, all.get(id))).collect();
+    findings.extend(match &seen.interface {
+        Ok(interface) => vec![
+            gateway(interface, &seen.default_route),
+            secondary_addresses(config, &seen.eni, interface, all),
+            ec2_path(config, &seen.eni, interface, all),
+        ],
+        Err(error) => {
+            unread(SECONDARY, seen.eni.as_str(), error, "its addresses and its subnet are not checked")
+        }
+    });
+    findings
+}
+
+fn allocation(id: &AllocationId, found: Option<&ElasticIp>) -> Finding {
+    match found {
+        Some(ip) => Finding::ok(ALLOCATION, format!("{id} is {}", ip.public_ip)),
+        None => Finding::new(
+            Level::Fail,
+            ALLOCATION,
+            format!("{id} does not exist in this region and account"),
+            "no member can receive it",
+            "aws ec2 describe-addresses lists the allocations; correct vip.elastic_ips or aws.region",
+        ),
+    }
+}
+
+fn gateway(interface: &InterfaceAddresses, default_route: &Result<Option<String>, CloudError>) -> Finding {
+    let subnet = &interface.subnet;
+    let why = "this member's answers do not reach clients on the internet";
+    let route = "--route-table-id RTB --destination-cidr-block 0.0.0.0/0 --gateway-id IGW";
+    match default_route {
+        Ok(Some(target)) if target.starts_with("igw-") => {
+            Finding::ok(GATEWAY, format!("{subnet} reaches the internet by {target}"))
+        }
+        // A firewall's endpoint may have the gateway behind it.
+        Ok(Some(target)) => Finding::new(
+            if target.starts_with("nat-") { Level::Fail } else { Level::Warn },
+            GATEWAY,
+            format!("the default route of {subnet} leads to {target}, which is no internet gateway"),
+            why,
+            format!("move the member to a public subnet, or: aws ec2 replace-route {route}"),
+        ),
+        Ok(None) => Finding::new(
+            Level::Fail,
+            GATEWAY,
+            format!("{subnet} has no default route to an internet gateway"),
+            why,
+            format!("attach an internet gateway to {}, then: aws ec2 create-route {route}", interface.vpc),
+        ),
+        Err(error) => Finding::new(
+            Level::Warn,
+            GATEWAY,
+            format!("the route table of {subnet} cannot be read: {error}"),
+            "a missing internet gateway would not be seen",
+            FIX_NAMED,
+        ),
+    }
+}
+
+fn secondary_addresses(
+    config: &Config,
+    eni: &EniId,
+    interface: &InterfaceAddresses,
+    all: &BTreeMap<AllocationId, ElasticIp>,
+) -> Finding {
+    let fail = |finding: &str, mend: &str| {
+        Finding::new(Level::Fail, SECONDARY, finding, "this member may not serve", mend)
+    };
+    let assigned = Assigned { primary: interface.primary, secondary: interface.secondary.clone() };
+    let chosen = match assigned.choose(eni, config.vip.elastic_ips.len(), &config.aws.private_ips, &[]) {
+        Ok(chosen) => chosen,
+        Err(unfit) => return fail(&unfit.problem, &unfit.remedy),
+    };
+    for ip in &chosen {
+        if let Some(foreign) = associated(all, eni, *ip).filter(|id| !config.vip.elastic_ips.contains(id)) {
+            let finding = format!("{ip} has the Elastic IP {foreign}, which is not the group's");
+            return fail(
+                &finding,
+                &format!("assign another secondary address to {eni}, and name it in aws.private_ips"),
+            );
+        }
+    }
+    let chosen: Vec<String> = chosen.iter().map(ToString::to_string).collect();
+    Finding::ok(SECONDARY, format!("{eni} receives the Elastic IPs on {}", chosen.join(", ")))
+}
+
+/// EC2 has just answered, and vipd calls it from the primary address. So only an Elastic IP on that address is a danger.
+fn ec2_path(
+    config: &Config,
+    eni: &EniId,
+    interface: &InterfaceAddresses,
+    all: &BTreeMap<AllocationId, ElasticIp>,
+) -> Finding {
+    let primary = interface.primary;
+    match associated(all, eni, primary).filter(|id| config.vip.elastic_ips.contains(id)) {
+        None => {
+            Finding::ok(EC2_PATH, format!("EC2 answers {primary}, which has none of the group's Elastic IPs"))
+        }
+        Some(id) => Finding::new(
+            Level::Fail,
+            EC2_PATH,
+            format!("{id} is associated with the primary address {primary}"),
+            "this member may reach EC2 only by that Elastic IP, and loses it when vipd moves the Elastic IP to a secondary address",
+            "create a VPC endpoint for EC2, or give the primary address an Elastic IP of its own as soon as it is free",
+        ),
+    }
+}
+
+fn associated<'a>(
+    all: &'a BTreeMap<AllocationId, ElasticIp>,
+    eni: &EniId,
+    ip: std::net::Ipv4Addr,
+) -> Option<&'a AllocationId> {
+    let here = Some(Destination { eni: eni.clone(), private_ip: Some(ip) });
+    all.iter().find(|(_, elastic)| elastic.association == here).map(|(id, _)| id)
+}

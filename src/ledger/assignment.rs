@@ -1,0 +1,121 @@
+//! Which member serves each route table and Elastic IP. Whatever is not assigned follows the owner, so single routing
+//! is the empty assignment.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Claim, REASON_CHARS};
+use crate::model::{Epoch, Name, Resource, RouteTableId, Term, WallMs};
+
+/// How many reassignments are kept, and how many resources each one names. They then add 100 KiB to a snapshot at most.
+const REASSIGNMENTS_KEPT: usize = 128;
+const RESOURCES_NAMED: usize = 8;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Assignment {
+    /// The log index of the newest change; 0 before the first one.
+    pub version: u64,
+    pub is_zonal: bool,
+    /// The tables that have one zone. The ledger keeps them, so that a failover needs no read.
+    pub zones: BTreeMap<RouteTableId, Name>,
+    pub servers: BTreeMap<Resource, Name>,
+    /// The resources that no read has shown at their new server yet, and the members to which they may still lead.
+    pub unconfirmed: BTreeMap<Resource, BTreeSet<Name>>,
+    /// When zonal routing ended. `None` while it is on.
+    pub ended: Option<(Term, WallMs)>,
+    /// The oldest comes first.
+    pub history: VecDeque<Reassignment>,
+}
+
+/// The zones and the servers in a log entry. They are grouped by name, so that the most routes fit into one entry.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Layout {
+    zones: BTreeMap<Name, Vec<RouteTableId>>,
+    servers: BTreeMap<Name, Vec<Resource>>,
+}
+
+/// Resources that went from one member to another.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Reassignment {
+    pub from: Name,
+    pub to: Name,
+    /// The first few of them, and the number of all.
+    pub resources: Vec<Resource>,
+    pub count: usize,
+    pub reason: String,
+    pub term: Term,
+    pub epoch: Epoch,
+    pub version: u64,
+    pub at: WallMs,
+}
+
+impl Layout {
+    pub fn new(zones: &BTreeMap<RouteTableId, Name>, servers: &BTreeMap<Resource, Name>) -> Self {
+        Self { zones: group(zones), servers: group(servers) }
+    }
+}
+
+impl Assignment {
+    pub(super) fn is_unused(&self) -> bool {
+        self.version == 0
+    }
+
+    pub fn has_server(&self, name: &Name) -> bool {
+        self.servers.values().any(|server| server == name)
+    }
+
+    /// Whether a resource is assigned to `name`, or was and may still lead there.
+    pub fn may_lead_to(&self, name: &Name) -> bool {
+        self.has_server(name) || self.unconfirmed.values().any(|former| former.contains(name))
+    }
+
+    pub(super) fn replace(
+        &mut self,
+        version: u64,
+        claim: &Claim,
+        at: WallMs,
+        layout: Option<&Layout>,
+        reasons: &BTreeMap<Name, String>,
+    ) {
+        let servers = layout.map(|layout| ungroup(&layout.servers)).unwrap_or_default();
+        let before = std::mem::replace(&mut self.servers, servers);
+        self.version = version;
+        self.is_zonal = layout.is_some();
+        self.zones = layout.map(|layout| ungroup(&layout.zones)).unwrap_or_default();
+        self.ended = layout.is_none().then_some((claim.term, at));
+        let mut moved: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
+        for resource in before.keys().chain(self.servers.keys()).collect::<BTreeSet<_>>() {
+            let from = before.get(resource).unwrap_or(&claim.member);
+            let to = self.servers.get(resource).unwrap_or(&claim.member);
+            if from != to {
+                self.unconfirmed.entry(resource.clone()).or_default().insert(from.clone());
+                moved.entry((from, to)).or_default().push(resource.clone());
+            }
+        }
+        self.history.extend(moved.into_iter().map(|((from, to), resources)| Reassignment {
+            from: from.clone(),
+            to: to.clone(),
+            count: resources.len(),
+            resources: resources.into_iter().take(RESOURCES_NAMED).collect(),
+            reason: reasons.get(from).map(|why| why.chars().take(REASON_CHARS).collect()).unwrap_or_default(),
+            term: claim.term,
+            epoch: claim.epoch,
+            version,
+            at,
+        }));
+        self.history.drain(..self.history.len().saturating_sub(REASSIGNMENTS_KEPT));
+    }
+}
+
+fn group<K: Clone>(names: &BTreeMap<K, Name>) -> BTreeMap<Name, Vec<K>> {
+    let mut groups: BTreeMap<Name, Vec<K>> = BTreeMap::new();
+    for (key, name) in names {
+        groups.entry(name.clone()).or_default().push(key.clone());
+    }
+    groups
+}
+
+fn ungroup<K: Clone + Ord>(groups: &BTreeMap<Name, Vec<K>>) -> BTreeMap<K, Name> {
+    groups.iter().flat_map(|(name, keys)| keys.iter().map(|key| (key.clone(), name.clone()))).collect()
+}

@@ -1,0 +1,105 @@
+//! The things in EC2 that lead clients to a member.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::{AllocationId, ParseError, RouteTableId, Vip};
+
+/// A route, which a swap points at a member. The association of an Elastic IP counts as a route too.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum RouteKey {
+    /// The entry for an overlay address in one route table.
+    Overlay {
+        table: RouteTableId,
+        vip: Vip,
+    },
+    Elastic {
+        allocation: AllocationId,
+    },
+}
+
+impl RouteKey {
+    pub fn resource(&self) -> Resource {
+        match self {
+            Self::Overlay { table, .. } => Resource::Table(table.clone()),
+            Self::Elastic { allocation } => Resource::ElasticIp(allocation.clone()),
+        }
+    }
+
+    /// The id of the route table or of the allocation.
+    pub fn id(&self) -> &str {
+        match self {
+            Self::Overlay { table, .. } => table.as_str(),
+            Self::Elastic { allocation } => allocation.as_str(),
+        }
+    }
+
+    /// The overlay address; `None` for an Elastic IP.
+    pub fn vip(&self) -> Option<Vip> {
+        match self {
+            Self::Overlay { vip, .. } => Some(*vip),
+            Self::Elastic { .. } => None,
+        }
+    }
+
+    pub fn is_elastic(&self) -> bool {
+        matches!(self, Self::Elastic { .. })
+    }
+}
+
+impl fmt::Display for RouteKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Overlay { table, vip } => write!(f, "{vip} in {table}"),
+            Self::Elastic { allocation } => write!(f, "{allocation}"),
+        }
+    }
+}
+
+/// A route table or an Elastic IP. EC2 grants permissions by resource, and all routes of a resource lead to one member.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum Resource {
+    Table(RouteTableId),
+    ElasticIp(AllocationId),
+}
+
+impl Resource {
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Table(table) => table.as_str(),
+            Self::ElasticIp(allocation) => allocation.as_str(),
+        }
+    }
+}
+
+impl FromStr for Resource {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        text.parse().map(Self::ElasticIp).or_else(|_| text.parse().map(Self::Table))
+    }
+}
+
+impl TryFrom<String> for Resource {
+    type Error = ParseError;
+
+    fn try_from(text: String) -> Result<Self, ParseError> {
+        text.parse()
+    }
+}
+
+impl From<Resource> for String {
+    fn from(resource: Resource) -> String {
+        resource.as_str().to_owned()
+    }
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}

@@ -1,0 +1,90 @@
+//! Past moves and reassignments, as operators see them.
+
+use prost::Message as _;
+
+use super::View;
+use crate::ledger::{Move, Phases, Reassignment};
+use crate::proto;
+
+/// The kind of an entry that moves routes between members, and leaves the owner as it is.
+pub const REASSIGNMENT: &str = "reassignment";
+
+/// The longest history that is sent, because any viewer may ask for it. With two route tables all stored moves take
+/// 74 KiB. With many tables the request ids may fill half of it, and older moves are sent without theirs.
+pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
+
+/// The bytes of a field's tag and length.
+const FRAMED: usize = 4;
+
+impl View<'_> {
+    /// Past moves, newest first: at most `limit` (0: all), and as many as fit into an answer.
+    pub fn history(&self, limit: usize) -> proto::History {
+        let limit = if limit == 0 { usize::MAX } else { limit };
+        let (mut left, mut for_ids) = (HISTORY_MAX_BYTES, HISTORY_MAX_BYTES / 2);
+        let fits = |(_, mut shown): (u64, proto::Move)| {
+            let ids: usize = shown.request_ids.iter().map(|id| id.len() + FRAMED).sum();
+            match for_ids.checked_sub(ids) {
+                Some(less) => for_ids = less,
+                // Older moves get no request ids either.
+                None => {
+                    for_ids = 0;
+                    shown.request_ids_left_out = u32::try_from(shown.request_ids.len()).unwrap_or(u32::MAX);
+                    shown.request_ids = Vec::new();
+                }
+            }
+            left = left.checked_sub(shown.encoded_len() + FRAMED)?;
+            Some(shown)
+        };
+        let ledger = self.engine.ledger();
+        // An epoch and a version are both log indexes.
+        let moves = ledger.moves.iter().map(|moved| (moved.epoch.0, a_move(moved)));
+        let reassignments =
+            ledger.assignment.history.iter().map(|entry| (entry.version, a_reassignment(entry)));
+        let mut all: Vec<_> = moves.chain(reassignments).collect();
+        all.sort_by_key(|(index, _)| *index);
+        proto::History { moves: all.into_iter().rev().take(limit).map_while(fits).collect() }
+    }
+}
+
+/// A move as operators see it: times are in milliseconds, with three decimals.
+pub fn a_move(m: &Move) -> proto::Move {
+    #[allow(clippy::cast_precision_loss, reason = "a move takes less than 2^52 microseconds")]
+    let ms = |us: u64| us as f64 / 1000.0;
+    let Phases { detect, elect, claim, address, route, verify } = m.phases;
+    proto::Move {
+        kind: m.kind.label().to_owned(),
+        from: m.from.as_ref().map(ToString::to_string),
+        to: m.to.to_string(),
+        term: m.term.0,
+        epoch: m.epoch.0,
+        reason: m.reason.clone(),
+        at: m.at.rfc3339(),
+        total_ms: m.total_us.map(ms),
+        phases_ms: Some(proto::Phases {
+            detect: detect.map(ms),
+            elect: elect.map(ms),
+            claim: claim.map(ms),
+            address: address.map(ms),
+            route: route.map(ms),
+            verify: verify.map(ms),
+        }),
+        request_ids: m.request_ids.clone(),
+        ..proto::Move::default()
+    }
+}
+
+fn a_reassignment(entry: &Reassignment) -> proto::Move {
+    proto::Move {
+        kind: REASSIGNMENT.to_owned(),
+        from: Some(entry.from.to_string()),
+        to: entry.to.to_string(),
+        term: entry.term.0,
+        epoch: entry.epoch.0,
+        reason: entry.reason.clone(),
+        at: entry.at.rfc3339(),
+        resources: entry.resources.iter().map(ToString::to_string).collect(),
+        resources_left_out: u32::try_from(entry.count.saturating_sub(entry.resources.len()))
+            .unwrap_or(u32::MAX),
+        ..proto::Move::default()
+    }
+}

@@ -1,0 +1,95 @@
+//! Reads the Elastic IPs, and the addresses of this member's interface.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use aws_sdk_ec2::types::{Address, NetworkInterfacePrivateIpAddress, Route, RouteState};
+
+use super::{DESCRIBE_INTERFACES, Ec2, zones};
+use crate::model::route::{CloudError, Destination, ElasticIp, Stamp};
+use crate::model::{AllocationId, EniId};
+
+/// The private IPv4 addresses of an interface, and where it is.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InterfaceAddresses {
+    pub primary: Ipv4Addr,
+    pub secondary: Vec<Ipv4Addr>,
+    pub subnet: String,
+    pub vpc: String,
+    pub account: String,
+}
+
+impl Ec2 {
+    /// Every Elastic IP of the region, or none if the group has none. The foreign ones show which addresses are taken, and
+    /// a read by id would fail as a whole if one allocation were released.
+    pub async fn read_elastic_ips(
+        &self,
+        stamp: Stamp,
+    ) -> Result<BTreeMap<AllocationId, ElasticIp>, CloudError> {
+        if self.elastic_ips.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let call = self.call("DescribeAddresses", stamp);
+        let send = self.own.describe_addresses().customize().interceptor(call.clone()).send();
+        let output = self.run(&call, self.offload.run(send)).await.map_err(|failure| failure.error)?;
+        Ok(output.addresses().iter().filter_map(elastic_ip).collect())
+    }
+
+    pub async fn interface_addresses(
+        &self,
+        eni: &EniId,
+        stamp: Stamp,
+    ) -> Result<InterfaceAddresses, CloudError> {
+        let found = self.interface(eni, stamp).await?;
+        let Some(primary) = found.private_ip_address().and_then(|ip| ip.parse().ok()) else {
+            return Err(CloudError::Garbled {
+                action: DESCRIBE_INTERFACES,
+                message: format!("{eni} has no IPv4 address"),
+            });
+        };
+        let parsed = |address: &NetworkInterfacePrivateIpAddress| address.private_ip_address()?.parse().ok();
+        Ok(InterfaceAddresses {
+            primary,
+            secondary: found
+                .private_ip_addresses()
+                .iter()
+                .filter_map(parsed)
+                .filter(|ip| *ip != primary)
+                .collect(),
+            subnet: found.subnet_id().unwrap_or_default().to_owned(),
+            vpc: found.vpc_id().unwrap_or_default().to_owned(),
+            account: found.owner_id().unwrap_or_default().to_owned(),
+        })
+    }
+
+    /// The target of the default route of the interface's subnet; `None` if there is no such route.
+    pub async fn default_route(
+        &self,
+        interface: &InterfaceAddresses,
+        stamp: Stamp,
+    ) -> Result<Option<String>, CloudError> {
+        let tables = self.tables_of(&interface.vpc, stamp).await?;
+        let routes = zones::table_of(&interface.subnet, &tables).into_iter().flat_map(|table| table.routes());
+        let mut active = routes.filter(|route| route.state() != Some(&RouteState::Blackhole));
+        let target = |route: &Route| {
+            let targets = [
+                route.gateway_id(),
+                route.nat_gateway_id(),
+                route.transit_gateway_id(),
+                route.network_interface_id(),
+            ];
+            targets.into_iter().flatten().next().unwrap_or("another target").to_owned()
+        };
+        Ok(active.find(|route| route.destination_cidr_block() == Some("0.0.0.0/0")).map(target))
+    }
+}
+
+fn elastic_ip(address: &Address) -> Option<(AllocationId, ElasticIp)> {
+    let eni = address.network_interface_id().and_then(|eni| eni.parse().ok());
+    let private_ip = address.private_ip_address().and_then(|ip| ip.parse().ok());
+    let association = eni.map(|eni| Destination { eni, private_ip });
+    Some((
+        address.allocation_id()?.parse().ok()?,
+        ElasticIp { public_ip: address.public_ip()?.parse().ok()?, association },
+    ))
+}

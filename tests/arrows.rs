@@ -286,11 +286,11 @@ fn docs_faults_names_every_test_of_a_fault() {
     assert!(tests.is_empty(), "docs/FAULTS.md has no row for {tests:#?}");
 }
 
-/// FENCING.md speaks of what is there: each test that it names, and in its tables each guard, each property's
-/// file and each kind of fault, no fewer and no more.
+/// Every test that TESTING.md and SIMULATION.md name exists. Their lists of guards, of properties and of kinds of
+/// fault are exactly those of the source.
 #[test]
-fn docs_fencing_names_what_is_in_the_source() {
-    let text = include_str!("../docs/FENCING.md");
+fn docs_testing_names_what_is_in_the_source() {
+    let text = concat!(include_str!("../docs/SIMULATION.md"), include_str!("../docs/TESTING.md"));
     let root = Path::new(ROOT);
     let code: String = ["src", "tests"]
         .iter()
@@ -312,12 +312,12 @@ fn docs_fencing_names_what_is_in_the_source() {
     let tests: Vec<_> =
         tests.into_iter().filter(|name| !modules.contains(*name) && *name != setting).collect();
     let unknown: Vec<_> = tests.iter().filter(|name| !code.contains(&format!("fn {name}("))).collect();
-    assert!(unknown.is_empty(), "docs/FENCING.md names tests that are not there: {unknown:#?}");
+    assert!(unknown.is_empty(), "the docs name tests that are not there: {unknown:#?}");
 
     let guards = after(include_str!("../src/mutant.rs"), "pub enum Mutant {");
     let guards = guards.lines().filter_map(|l| l.trim().strip_suffix(','));
     let guards: BTreeSet<String> = guards.map(ToOwned::to_owned).collect();
-    assert_eq!(named_in(after(text, "### Guards taken out"), 0), guards, "the guards that are taken out");
+    assert_eq!(named_in(after(text, "## Guards taken out"), 0), guards, "the guards that are taken out");
 
     let mut rows = named_in(after(text, "| property | source |"), 2);
     // These properties are checked where they arise.
@@ -340,9 +340,9 @@ fn docs_fencing_names_what_is_in_the_source() {
     assert_eq!(cells, kinds, "the kinds of fault");
 }
 
-/// The table of docs/OPERATIONS.md has a row for each check of the doctor, and for nothing else.
+/// The table of docs/DOCTOR.md has a row for each check of the doctor, and for nothing else.
 #[test]
-fn docs_operations_names_every_check_of_the_doctor() {
+fn docs_doctor_names_every_check() {
     let mut checks = BTreeSet::new();
     for source in sources().iter().filter(|s| s.module == "doctor" && !is_test(s)) {
         let quoted = |mark: &str| {
@@ -367,7 +367,7 @@ fn docs_operations_names_every_check_of_the_doctor() {
         }
         checks.extend(named);
     }
-    let (_, table) = include_str!("../docs/OPERATIONS.md")
+    let (_, table) = include_str!("../docs/DOCTOR.md")
         .split_once("| check | looks at |\n|---|---|\n")
         .expect("the table");
     let rows = table.lines().take_while(|l| l.starts_with("| "));

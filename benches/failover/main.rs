@@ -56,7 +56,7 @@ struct Cli {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     runs: Option<u16>,
     /// Where the JSON files, failover.svg and the tables are written at the end. For full and aws that is docs, with the
-    /// tables in PERFORMANCE.md. Otherwise, and with --only or --fault, it is the folder under target that has the
+    /// tables in PERFORMANCE-TABLES.md. Otherwise, and with --only or --fault, it is the folder under target that has the
     /// results so far.
     #[arg(long)]
     out: Option<PathBuf>,

@@ -317,7 +317,7 @@ const LINGER: Duration = Duration::from_secs(1);
 pub const LANES: [System; 3] =
     [System::Vipd(Profile::Balanced), System::Keepalived(Tuning::Tuned), System::Keepalived(Tuning::Default)];
 
-/// A generated section of PERFORMANCE.md. Each has its own plan and its own files.
+/// A generated section of PERFORMANCE-TABLES.md. Each has its own plan and its own files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Section {
     /// Routes take effect at once.

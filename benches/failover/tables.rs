@@ -12,12 +12,12 @@ use crate::results::{Case, PHASES, Results, replace};
 /// How much of an error is shown. It contains what the daemons printed.
 const MOST_OF_ERROR: usize = 240;
 
-/// Writes the section to a file of its name. If this directory has PERFORMANCE.md, it replaces the text between the
+/// Writes the section to a file of its name. If this directory has PERFORMANCE-TABLES.md, it replaces the text between the
 /// section's marks in that page instead.
 pub fn write(out: &Path, section: Section, tables: &str) -> anyhow::Result<()> {
     let name = section.name();
     let (begin, end) = (format!("<!-- {name}: begin -->\n"), format!("<!-- {name}: end -->\n"));
-    let page = out.join("PERFORMANCE.md");
+    let page = out.join("PERFORMANCE-TABLES.md");
     if !page.exists() {
         return replace(&out.join(format!("{name}.md")), tables.as_bytes());
     }

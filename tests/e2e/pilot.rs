@@ -1,4 +1,4 @@
-//! The AWS CLI commands of the pilot in docs/AWS.md, as the page has them, against the lab's EC2.
+//! The AWS CLI commands of the pilot in docs/PILOT.md, as the page has them, against the lab's EC2.
 //!
 //! It needs `./cluster/setup.sh awscli`.
 
@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use crate::calls::Call;
 use crate::lab::{Lab, MEMBERS, text};
 
-const PAGE: &str = include_str!("../../docs/AWS.md");
+const PAGE: &str = include_str!("../../docs/PILOT.md");
 
 /// The blocks of the pilot and of its undoing that call `aws ec2`, without their prompts.
 fn commands() -> Vec<String> {
-    let (_, pilot) = PAGE.split_once("\n## A pilot without risk\n").unwrap();
-    let (pilot, _) = pilot.split_once("\n### From the pilot to production\n").unwrap();
+    let (_, pilot) = PAGE.split_once("# A pilot without risk\n").unwrap();
+    let (pilot, _) = pilot.split_once("\n## From the pilot to production\n").unwrap();
     let blocks = pilot.split("```console\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let commands = blocks.filter(|block| block.contains("aws ec2 "));
     commands.map(|block| block.trim().trim_start_matches("$ ").to_owned()).collect()

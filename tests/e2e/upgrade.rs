@@ -46,7 +46,7 @@ impl Lab {
         assert!(code == 0 && warning.contains("runs an older version of vipd"), "{would}");
     }
 
-    /// As docs/OPERATIONS.md has it: install, restart, wait. A member that goes back removes its relay first.
+    /// As docs/UPGRADE.md has it: install, restart, wait. A member that goes back removes its relay first.
     fn runs_from_now_on(&self, member: &str, vipd: &Path) {
         self.ok(&["install", member, vipd.to_str().unwrap()]);
         let ended = self.json(&["stop", member, "--only", "vipd"]);

@@ -126,7 +126,7 @@ fn needrestart_leaves_vipd_to_operators() {
 #[test]
 fn the_pages_name_the_packages_of_this_version() {
     let mut names = 0;
-    for page in ["README.md", "docs/LINUX.md", "docs/OPERATIONS.md"] {
+    for page in ["README.md", "docs/LINUX.md", "docs/INSTALL.md", "docs/CERTIFICATES.md"] {
         for name in read(page).split("vipd").skip(1) {
             let version = name.trim_start_matches(['-', '_']);
             if version.len() < name.len() && version.starts_with(|c: char| c.is_ascii_digit()) {

@@ -78,7 +78,7 @@ fn the_group_of_the_socket_takes_the_drop_in_that_the_documents_name() {
         booted.run(&["systemctl", "stop", UNIT]);
     }
     let documented = "Group=vipd-ops";
-    assert!(read("docs/OPERATIONS.md").contains(documented));
+    assert!(read("docs/INSTALL.md").contains(documented));
     drop_in(&booted, documented);
     booted.ok(&["systemctl", "start", "--no-block", UNIT]);
     let of = |path: &str| booted.run(&["stat", "--format", "%a %G", path]);

@@ -12,7 +12,7 @@
 //!   follow    scripts that run when the VIP comes or goes
 //!   check     the unit that runs an external health check
 //!   programs  what the programs need of their system
-//!   walk      three such hosts in the lab's VPC, by the steps of docs/OPERATIONS.md alone
+//!   walk      three such hosts in the lab's VPC, by the steps of docs/INSTALL.md alone
 //!   setup     the same by the README's lines: vipctl init and vipctl install
 //!   boot      another in the place of a lost one, by the script that Auto Scaling's hosts boot with
 //! ```

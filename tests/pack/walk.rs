@@ -1,4 +1,4 @@
-//! To a group that serves, by the steps of docs/OPERATIONS.md (Installing by hand, Certificates) alone: three hosts,
+//! To a group that serves, by the steps of docs/INSTALL.md and docs/CERTIFICATES.md alone: three hosts,
 //! each a booted systemd with the package's own unit and example, in the lab's VPC.
 //!
 //! What is not real: the hosts share this machine's kernel, and boot without a firmware or a network setup of their own. EC2 and
@@ -216,7 +216,7 @@ pub fn install_haproxy(host: &Booted) {
     host.ok(&["systemctl", "enable", "--now", "haproxy.service"]);
 }
 
-/// docs/OPERATIONS.md: Installing, and the right half of Certificates.
+/// docs/INSTALL.md, and the member's steps in docs/CERTIFICATES.md.
 fn install(admin: &Admin<'_>, host: &Booted, member: &str) {
     host.put("/root/vipd_0.3.0-1_amd64.deb", &std::fs::read(package()).unwrap());
     host.ok(&["dpkg", "--install", "/root/vipd_0.3.0-1_amd64.deb"]);

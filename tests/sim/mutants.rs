@@ -338,7 +338,7 @@ const PAIRS: &[Pair] = &[
 fn is_asked(mutants: &[Mutant]) -> bool {
     let Ok(only) = std::env::var("VIPD_SIM_MUTANT") else { return true };
     let named = |mutant: &Mutant| format!("{mutant:?}") == only;
-    assert!(Mutant::ALL.iter().any(named), "there is no mutant {only}: docs/FENCING.md lists them");
+    assert!(Mutant::ALL.iter().any(named), "there is no mutant {only}: docs/TESTING.md lists them");
     mutants.iter().any(named)
 }
 

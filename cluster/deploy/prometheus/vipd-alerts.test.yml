@@ -101,7 +101,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'vipd-edge has no leader'
-              description: 'No majority acknowledges a leader. Traffic goes on to the last owner for as long as its HAProxy lives; nothing would move it. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (OPERATIONS.md).'
+              description: 'No majority acknowledges a leader. Traffic goes on to the last owner for as long as its HAProxy lives; nothing would move it. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md).'
       - {eval_time: 2m, alertname: VipdNoOwner}
       - eval_time: 3m
         alertname: VipdMemberWithoutLeader

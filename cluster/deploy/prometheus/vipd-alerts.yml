@@ -1,6 +1,6 @@
 # Alerts for one or more vipd groups: one scrape job per group, whose name begins with "vipd", and one instance per member.
 # Check them with `promtool check rules vipd-alerts.yml`. Each description says what the alert means for the clients;
-# docs/OPERATIONS.md says what to do.
+# docs/MONITORING.md says what to do.
 groups:
   - name: vipd
     rules:
@@ -26,7 +26,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no leader"
-          description: "No majority acknowledges a leader. Traffic goes on to the last owner for as long as its HAProxy lives; nothing would move it. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (OPERATIONS.md)."
+          description: "No majority acknowledges a leader. Traffic goes on to the last owner for as long as its HAProxy lives; nothing would move it. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md)."
       - alert: VipdNoOwner
         # Only the leader owns. If the leader cannot be scraped, nobody knows.
         expr: max by (job) (vipd_is_owner) == 0 and max by (job) (vipd_is_leader) == 1 and max by (job) (vipd_has_leader) == 1

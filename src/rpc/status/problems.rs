@@ -37,7 +37,7 @@ impl View<'_> {
         } else {
             format!(
                 "run vipctl status on {}: if a group works there, only {} is cut off; otherwise start vipd there, or, if \
-                 those hosts are lost for good, found a new group (OPERATIONS.md, \"A majority is lost for good\")",
+                 those hosts are lost for good, found a new group (RECOVERY.md, \"A majority is lost for good\")",
                 names(false),
                 self.config.member
             )

@@ -55,7 +55,7 @@ resource "aws_launch_template" "member" {
       error_message = "Set ca_pem, and secret_arn of ${each.key}: a new host gets its certificates by them."
     }
     precondition {
-      condition     = var.vipd_toml != null || length(local.tables) > 0 || var.route_table_tag != null
+      condition     = var.vipd_toml != null || local.has_tables
       error_message = "Set route_tables, route_table_ids or route_table_tag: vipd does not start without a route table."
     }
   }

@@ -1,6 +1,10 @@
 # What a host needs to start vipd by itself: its configuration, the boot script, and a role that may read its key.
 
 locals {
+  # The entries of an inline table in TOML.
+  table_zones = join(", ", [
+    for key, zone in var.table_zones : "${jsonencode(lookup(local.tables, key, key))} = ${jsonencode(zone)}"
+  ])
   vipd_toml = {
     for name, member in var.members : name => join("\n", [
       "member = \"${name}\"",
@@ -8,6 +12,8 @@ locals {
         cluster         = var.cluster
         members         = var.members
         vips            = var.vips
+        routing         = var.routing
+        table_zones     = local.table_zones
         route_tables    = distinct(concat(var.route_table_ids, values(var.route_tables)))
         route_table_tag = var.route_table_tag
         assume_role_arn = var.assume_role_arn

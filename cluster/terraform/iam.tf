@@ -15,7 +15,11 @@ data "aws_iam_policy_document" "routes" {
   statement {
     sid = "Look"
     # The tables are the other account's where a role is assumed; the members' own interfaces never are.
-    actions   = concat(["ec2:DescribeNetworkInterfaces"], var.assume_role_arn == null ? ["ec2:DescribeRouteTables"] : [])
+    actions = concat(
+      ["ec2:DescribeNetworkInterfaces"],
+      var.assume_role_arn == null ? ["ec2:DescribeRouteTables"] : [],
+      var.routing == "zonal" && local.has_tables && var.assume_role_arn == null ? ["ec2:DescribeSubnets"] : [],
+    )
     resources = ["*"]
   }
   # Tables by tag alone: a statement without resources would make the policy invalid.

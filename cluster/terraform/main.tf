@@ -13,6 +13,14 @@ locals {
   # By keys that are known before the tables are made.
   tables = merge({ for id in var.route_table_ids : id => id }, var.route_tables)
 
+  has_tables = length(local.tables) > 0 || var.route_table_tag != null
+
+  # Keys of table_zones that name no table. Terraform does not know the tables with the tag, so any id may be one of them.
+  stray_table_zones = [
+    for key in keys(var.table_zones) : key
+    if !contains(keys(local.tables), key) && !(var.route_table_tag != null && startswith(key, "rtb-"))
+  ]
+
   # Owns the VIP until the members have elected somebody.
   first_owner = [for name in sort(keys(var.members)) : name if !var.members[name].witness][0]
 }

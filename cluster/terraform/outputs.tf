@@ -24,6 +24,16 @@ output "auto_scaling_groups" {
 output "vipd_toml" {
   description = "A complete vipd.toml of each member."
   value       = local.vipd_toml
+
+  # Rules about several arguments. Before Terraform 1.9, the validation of a variable cannot refer to another one.
+  precondition {
+    condition     = length(var.table_zones) == 0 || var.routing == "zonal"
+    error_message = "table_zones has no effect while one member serves all zones. Set routing = \"zonal\", or remove table_zones."
+  }
+  precondition {
+    condition     = length(local.stray_table_zones) == 0
+    error_message = "table_zones names unknown tables: ${join(", ", local.stray_table_zones)}. Use a name of route_tables, an id of route_table_ids, or the id of a table with route_table_tag."
+  }
 }
 
 output "members" {

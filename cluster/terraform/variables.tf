@@ -59,6 +59,28 @@ variable "route_table_tag" {
   default = null
 }
 
+variable "routing" {
+  description = "As vip.routing. \"single\": one member serves all clients. \"zonal\": each route table leads to the member in its zone, and the Elastic IPs are spread over the members."
+  type        = string
+  default     = "single"
+  nullable    = false
+  validation {
+    condition     = contains(["single", "zonal"], var.routing)
+    error_message = "Set routing to \"single\" or \"zonal\"."
+  }
+}
+
+variable "table_zones" {
+  description = "As aws.table_zones: overrides the zone that vipd derives from a table's subnets. A key is a name of route_tables, an id of route_table_ids, or the id of a table with route_table_tag. A value is a zone's name, or \"none\"."
+  type        = map(string)
+  default     = {}
+  nullable    = false
+  validation {
+    condition     = alltrue([for zone in values(var.table_zones) : can(regex("^(none|[a-z][a-z0-9-]*-[0-9]+[a-z])$", zone))])
+    error_message = "Each value of table_zones must be a zone's name, such as \"eu-west-1a\", or \"none\"."
+  }
+}
+
 variable "client_cidrs" {
   description = "Where clients come from. CIDRs: a reference to a security group may not match traffic to an overlay address."
   type        = list(string)

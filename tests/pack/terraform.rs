@@ -55,6 +55,8 @@ fn values(all: bool) -> Vec<(&'static str, &'static str)> {
     vec![
         ("jsonencode(cluster)", "\"edge\""),
         ("jsonencode(vips)", "[\"192.168.77.10/32\",\"fd00:77::10/128\"]"),
+        ("jsonencode(routing)", "\"zonal\""),
+        ("table_zones", "\"rtb-0a1b2c3d\" = \"eu-west-1a\", \"rtb-0a1b2c3e\" = \"none\""),
         ("jsonencode(route_tables)", tables),
         ("jsonencode(\"${route_table_tag.key}=${route_table_tag.value}\")", "\"vipd=edge\""),
         ("jsonencode(assume_role_arn)", "\"arn:aws:iam::123456789012:role/routes\""),
@@ -85,6 +87,7 @@ fn vipd_toml(all: bool) -> String {
             Some("if operators" | "if route_table_tag != null" | "if assume_role_arn != null" | "if crl") => {
                 is_in = all
             }
+            Some("if routing != \"single\"" | "if table_zones != \"\"") => is_in = all,
             Some("endif") => is_in = true,
             Some(other) => panic!("this test does not know the directive {other}"),
             None if is_in => *members.as_mut().unwrap_or(&mut text) += &format!("{line}\n"),

@@ -367,9 +367,8 @@ fn docs_doctor_names_every_check() {
         }
         checks.extend(named);
     }
-    let (_, table) = include_str!("../docs/DOCTOR.md")
-        .split_once("| check | looks at |\n|---|---|\n")
-        .expect("the table");
+    let (_, table) =
+        include_str!("../docs/DOCTOR.md").split_once("| check | looks at |\n|---|---|\n").expect("the table");
     let rows = table.lines().take_while(|l| l.starts_with("| "));
     let cells = rows.filter_map(|row| row.split('|').nth(1));
     let rows: BTreeSet<String> = cells.flat_map(|c| c.split(',')).map(|c| c.trim().to_owned()).collect();

@@ -56,8 +56,8 @@ struct Cli {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     runs: Option<u16>,
     /// Where the JSON files, failover.svg and the tables are written at the end. For full and aws that is docs, with the
-    /// tables in PERFORMANCE-TABLES.md. Otherwise, and with --only or --fault, it is the folder under target that has the
-    /// results so far.
+    /// tables in PERFORMANCE-TABLES.md. Otherwise, and with --only or --fault, it is the folder under target that
+    /// has the results so far.
     #[arg(long)]
     out: Option<PathBuf>,
     /// Measure only the labs whose progress line contains this text, such as "vipd balanced", "50 tables" or

@@ -12,8 +12,8 @@ use crate::results::{Case, PHASES, Results, replace};
 /// How much of an error is shown. It contains what the daemons printed.
 const MOST_OF_ERROR: usize = 240;
 
-/// Writes the section to a file of its name. If this directory has PERFORMANCE-TABLES.md, it replaces the text between the
-/// section's marks in that page instead.
+/// Writes the section to a file of its name. If this directory has PERFORMANCE-TABLES.md, it replaces the text
+/// between the section's marks in that page instead.
 pub fn write(out: &Path, section: Section, tables: &str) -> anyhow::Result<()> {
     let name = section.name();
     let (begin, end) = (format!("<!-- {name}: begin -->\n"), format!("<!-- {name}: end -->\n"));

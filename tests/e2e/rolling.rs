@@ -21,7 +21,7 @@ impl Lab {
     }
 }
 
-/// As Auto Scaling does it by docs/AUTO-SCALING.md: the next host goes as soon as `vipctl in-service` says so, and not later.
+/// As in docs/AUTO-SCALING.md: the next host goes as soon as `vipctl in-service` says so, and not later.
 #[test]
 fn hosts_are_replaced_one_after_the_other_and_no_new_connection_fails() {
     let lab = Lab::up("replaced");

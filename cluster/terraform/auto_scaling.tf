@@ -55,7 +55,7 @@ resource "aws_launch_template" "member" {
       error_message = "Set ca_pem, and secret_arn of ${each.key}: a new host gets its certificates by them."
     }
     precondition {
-      condition     = var.vipd_toml != null || local.has_tables
+      condition     = var.vipd_toml != null || local.has_tables || local.elastic_ips_only
       error_message = "Set route_tables, route_table_ids or route_table_tag: vipd does not start without a route table."
     }
   }
@@ -96,6 +96,7 @@ resource "aws_autoscaling_group" "member" {
   # The first hosts wait for each other, and for their keys.
   wait_for_capacity_timeout = "0"
   depends_on = [
+    aws_eip.member,
     aws_iam_role_policy.boot,
     aws_iam_role_policy.member_routes,
   ]

@@ -12,6 +12,8 @@ locals {
         cluster         = var.cluster
         members         = var.members
         vips            = var.vips
+        elastic_ips     = local.allocation_ids
+        overlay         = !local.elastic_ips_only
         routing         = var.routing
         table_zones     = local.table_zones
         route_tables    = distinct(concat(var.route_table_ids, values(var.route_tables)))

@@ -17,8 +17,10 @@ data "aws_iam_policy_document" "routes" {
     # The tables are the other account's where a role is assumed; the members' own interfaces never are.
     actions = concat(
       ["ec2:DescribeNetworkInterfaces"],
-      var.assume_role_arn == null ? ["ec2:DescribeRouteTables"] : [],
+      # With Elastic IPs, vipctl doctor looks for the internet gateway in the members' own tables.
+      local.has_elastic_ips || var.assume_role_arn == null ? ["ec2:DescribeRouteTables"] : [],
       var.routing == "zonal" && local.has_tables && var.assume_role_arn == null ? ["ec2:DescribeSubnets"] : [],
+      local.has_elastic_ips ? ["ec2:DescribeAddresses"] : [],
     )
     resources = ["*"]
   }
@@ -43,6 +45,14 @@ data "aws_iam_policy_document" "routes" {
         variable = "aws:ResourceTag/${statement.value.key}"
         values   = [statement.value.value]
       }
+    }
+  }
+  dynamic "statement" {
+    for_each = local.has_elastic_ips ? [1] : []
+    content {
+      sid       = "MoveElasticIps"
+      actions   = ["ec2:AssociateAddress"]
+      resources = local.elastic_ip_resources
     }
   }
   # The route tables are another account's: what concerns them is that role's (vipctl iam-policy --role routes).

@@ -10,6 +10,9 @@ locals {
   booted = { for name, member in var.members : name => member if member.auto_scaling || member.start_vipd }
   bare   = { for name, member in var.members : name => member if !contains(keys(local.booted), name) }
 
+  # Members that may own an address.
+  serving = { for name, member in var.members : name => member if !member.witness }
+
   # By keys that are known before the tables are made.
   tables = merge({ for id in var.route_table_ids : id => id }, var.route_tables)
 
@@ -46,9 +49,20 @@ resource "aws_network_interface" "member" {
   subnet_id       = each.value.subnet_id
   private_ips     = [each.value.private_ip]
   security_groups = concat([aws_security_group.vipd.id], var.additional_security_group_ids)
+  # A secondary address for each Elastic IP. EC2 chooses them, and vipd finds them in the instance metadata.
+  private_ips_count = each.value.witness ? 0 : local.elastic_ip_total
   # While it is on, EC2 drops what is sent to or from an overlay address.
-  source_dest_check = false
+  source_dest_check = local.elastic_ips_only
   tags              = merge(var.tags, { Name = "vipd-${var.cluster}-${each.key}" })
+  lifecycle {
+    # The provider adds the secondary addresses to private_ips, so the next plan would remove them. private_ip_list is no
+    # alternative: each change of it unassigns all secondary addresses, and the Elastic IPs with them.
+    ignore_changes = [private_ips]
+    postcondition {
+      condition     = self.private_ip == each.value.private_ip
+      error_message = "The interface of ${each.key} has the address ${self.private_ip}, which cannot change to ${each.value.private_ip}. Restore private_ip, or replace the interface and its host: run terraform apply with -replace for this module's aws_network_interface.member[\"${each.key}\"]."
+    }
+  }
 }
 
 resource "aws_instance" "member" {
@@ -75,6 +89,8 @@ resource "aws_instance" "member" {
   }
   tags        = merge(var.tags, { Name = "vipd-${var.cluster}-${each.key}" })
   volume_tags = var.tags
+  # The host needs its public address when it boots, and EC2 associates none with a pending instance.
+  depends_on = [aws_eip.member]
   lifecycle {
     # Most of these would stop or replace all instances in one apply. Replace them by hand, one after the other.
     ignore_changes = [ami, instance_type, key_name, user_data, root_block_device, volume_tags]

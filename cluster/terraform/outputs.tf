@@ -34,6 +34,45 @@ output "vipd_toml" {
     condition     = length(local.stray_table_zones) == 0
     error_message = "table_zones names unknown tables: ${join(", ", local.stray_table_zones)}. Use a name of route_tables, an id of route_table_ids, or the id of a table with route_table_tag."
   }
+  precondition {
+    condition     = local.elastic_ip_total <= 16
+    error_message = "The group has ${local.elastic_ip_total} Elastic IPs, and vipd takes at most 16. Lower elastic_ip_count, or shorten elastic_ip_allocation_ids."
+  }
+  precondition {
+    condition     = local.elastic_ip_total <= local.secondary_ip_limit
+    error_message = "Each member needs ${local.elastic_ip_total} secondary addresses, and an interface of ${var.instance_type} takes ${local.secondary_ip_limit}. Choose a larger instance_type, or fewer Elastic IPs."
+  }
+  precondition {
+    condition     = !local.elastic_ips_only || !(local.has_tables || var.create_missing || var.assume_role_arn != null)
+    error_message = "A group with vips = [] has no routes. Remove route_tables, route_table_ids, route_table_tag, create_missing and assume_role_arn, or set vips."
+  }
+  precondition {
+    condition     = !local.has_elastic_ips || local.elastic_ips_only || local.has_tables || var.vipd_toml != null
+    error_message = "vips has no route table, so vipd would not start. Set vips = [] for a group with Elastic IPs only. Otherwise set route_tables, route_table_ids or route_table_tag."
+  }
+  precondition {
+    condition     = local.has_elastic_ips || length(local.internet_cidrs) == 0
+    error_message = "internet_cidrs is for the clients of Elastic IPs, and the group has none. Set elastic_ip_count or elastic_ip_allocation_ids, or use client_cidrs."
+  }
+  precondition {
+    condition     = var.internet_ports == null || var.internet_cidrs != null
+    error_message = "internet_ports opens no port without internet_cidrs. Set internet_cidrs, or remove internet_ports."
+  }
+}
+
+output "elastic_ips" {
+  description = "The public addresses for clients and DNS, in the order of vip.elastic_ips."
+  value       = concat(data.aws_eip.given[*].public_ip, aws_eip.group[*].public_ip)
+}
+
+output "elastic_ip_allocation_ids" {
+  description = "vip.elastic_ips of vipd.toml."
+  value       = local.allocation_ids
+}
+
+output "member_public_ips" {
+  description = "The own public address of each member with associate_public_ip."
+  value       = { for name, address in aws_eip.member : name => address.public_ip }
 }
 
 output "members" {

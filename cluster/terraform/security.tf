@@ -8,11 +8,18 @@ resource "aws_security_group" "vipd" {
   }
 }
 
+locals {
+  internet_cidrs = coalesce(var.internet_cidrs, [])
+  internet_ports = var.internet_ports == null ? var.service_ports : var.internet_ports
+}
+
 # Clients, by CIDR. Their own groups' egress rules must name the VIP by CIDR as well.
 resource "aws_vpc_security_group_ingress_rule" "service" {
-  for_each = {
-    for pair in setproduct(var.client_cidrs, var.service_ports) : "${pair[0]} ${pair[1]}" => pair
-  }
+  # One resource for both lists, because EC2 refuses the same rule twice.
+  for_each = merge(
+    { for pair in setproduct(var.client_cidrs, var.service_ports) : "${pair[0]} ${pair[1]}" => pair },
+    { for pair in setproduct(local.internet_cidrs, local.internet_ports) : "${pair[0]} ${pair[1]}" => pair },
+  )
   security_group_id = aws_security_group.vipd.id
   description       = "Clients of the VIP"
   cidr_ipv4         = strcontains(each.value[0], ":") ? null : each.value[0]

@@ -9,7 +9,7 @@ variable "vpc_id" {
 }
 
 variable "members" {
-  description = "One member a zone. Three survive the loss of one. The private address has to stay: it is in every vipd.toml. witness: it votes, and never owns the VIP. secret_arn: the secret (Secrets Manager) or the parameter (Parameter Store) with the member's certificate and key, one after the other in PEM. start_vipd: the host configures and starts vipd when it boots, which needs secret_arn. auto_scaling: the same, and an Auto Scaling group replaces the host."
+  description = "One member a zone. Three survive the loss of one. The private address has to stay: it is in every vipd.toml. witness: it votes, and never owns the VIP. secret_arn: the secret (Secrets Manager) or the parameter (Parameter Store) with the member's certificate and key, one after the other in PEM. start_vipd: the host configures and starts vipd when it boots, which needs secret_arn. auto_scaling: the same, and an Auto Scaling group replaces the host. associate_public_ip: the private address gets a public one, an Elastic IP that vipd never moves, through which the host reaches the APIs of AWS. The VPC must have its internet gateway by then."
   type = map(object({
     subnet_id    = string
     private_ip   = string
@@ -17,6 +17,8 @@ variable "members" {
     auto_scaling = optional(bool, false)
     start_vipd   = optional(bool, false)
     secret_arn   = optional(string)
+
+    associate_public_ip = optional(bool)
   }))
   validation {
     condition     = length(var.members) >= 3
@@ -29,7 +31,7 @@ variable "members" {
 }
 
 variable "vips" {
-  description = "The overlay addresses, IPv4 with /32 or IPv6 with /128, outside every CIDR of the VPC."
+  description = "The overlay addresses, IPv4 with /32 or IPv6 with /128, outside every CIDR of the VPC. [] for a group with Elastic IPs only."
   type        = list(string)
   default     = ["192.168.77.10/32"]
   validation {
@@ -79,6 +81,48 @@ variable "table_zones" {
     condition     = alltrue([for zone in values(var.table_zones) : can(regex("^(none|[a-z][a-z0-9-]*-[0-9]+[a-z])$", zone))])
     error_message = "Each value of table_zones must be a zone's name, such as \"eu-west-1a\", or \"none\"."
   }
+}
+
+variable "elastic_ip_count" {
+  description = "How many Elastic IPs the module allocates for vip.elastic_ips. The members' subnets need a default route to an internet gateway. A lower number releases the last addresses for good, and terraform destroy releases all: use elastic_ip_allocation_ids for addresses that must outlive the group."
+  type        = number
+  default     = 0
+  nullable    = false
+  validation {
+    condition     = contains(range(17), var.elastic_ip_count)
+    error_message = "Set elastic_ip_count to a whole number from 0 to 16."
+  }
+}
+
+variable "elastic_ip_allocation_ids" {
+  description = "Your own Elastic IPs for vip.elastic_ips, beside those of elastic_ip_count or alone. vipd associates them, so give them no aws_eip_association, and their aws_eip no instance or network_interface."
+  type        = list(string)
+  default     = []
+  nullable    = false
+  validation {
+    condition     = alltrue([for id in var.elastic_ip_allocation_ids : can(regex("^eipalloc-[0-9a-f]+$", id))])
+    error_message = "elastic_ip_allocation_ids takes allocation ids, such as \"eipalloc-0a1b2c3d\", not addresses. aws ec2 describe-addresses shows them."
+  }
+  validation {
+    condition     = length(distinct(var.elastic_ip_allocation_ids)) == length(var.elastic_ip_allocation_ids)
+    error_message = "elastic_ip_allocation_ids names an Elastic IP twice. List each one once."
+  }
+}
+
+variable "internet_cidrs" {
+  description = "Where clients of the Elastic IPs come from: [\"0.0.0.0/0\"] for everybody. A security group cannot tell a host's addresses apart, so these clients also reach internet_ports on a member's own public address."
+  type        = list(string)
+  default     = null
+  validation {
+    condition     = alltrue([for cidr in coalesce(var.internet_cidrs, []) : can(cidrnetmask(cidr))])
+    error_message = "internet_cidrs takes IPv4 CIDRs, such as \"0.0.0.0/0\", because an Elastic IP is an IPv4 address."
+  }
+}
+
+variable "internet_ports" {
+  description = "The ports that are open to internet_cidrs. Default: service_ports."
+  type        = list(number)
+  default     = null
 }
 
 variable "client_cidrs" {

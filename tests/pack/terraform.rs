@@ -26,7 +26,7 @@ fn terraform_leaves_the_routes_to_vipd() {
         assert!(route.contains(family), "{family}: {route}");
     }
     let eni = block("resource \"aws_network_interface\" \"member\" {");
-    assert!(eni.contains("source_dest_check = false"), "{eni}");
+    assert!(eni.contains("source_dest_check = local.elastic_ips_only"), "{eni}");
     let instance = block("resource \"aws_instance\" \"member\" {");
     assert!(instance.contains("http_put_response_hop_limit = 2"), "{instance}");
     // A change of one of these would stop or replace all hosts in one apply.
@@ -55,6 +55,7 @@ fn values(all: bool) -> Vec<(&'static str, &'static str)> {
     vec![
         ("jsonencode(cluster)", "\"edge\""),
         ("jsonencode(vips)", "[\"192.168.77.10/32\",\"fd00:77::10/128\"]"),
+        ("jsonencode(elastic_ips)", "[\"eipalloc-0a1b2c3d\"]"),
         ("jsonencode(routing)", "\"zonal\""),
         ("table_zones", "\"rtb-0a1b2c3d\" = \"eu-west-1a\", \"rtb-0a1b2c3e\" = \"none\""),
         ("jsonencode(route_tables)", tables),
@@ -88,7 +89,8 @@ fn vipd_toml(all: bool) -> String {
                 is_in = all
             }
             Some("if routing != \"single\"" | "if table_zones != \"\"") => is_in = all,
-            Some("endif") => is_in = true,
+            Some("if length(elastic_ips) > 0") => is_in = all,
+            Some("if overlay" | "endif") => is_in = true,
             Some(other) => panic!("this test does not know the directive {other}"),
             None if is_in => *members.as_mut().unwrap_or(&mut text) += &format!("{line}\n"),
             None => {}

@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use vip_lab::control::Program;
 use vip_lab::ec2::faults::{Because, Garbage};
 use vip_lab::ec2::lag::LONGEST_LAG_MS;
+use vip_lab::spec::Routing;
 
 /// The router's (`spec::PROXY_PORT`).
 const OWN_PROXY: &str = "http://10.0.0.2:3128";
@@ -115,7 +116,7 @@ pub enum Verb {
     },
     /// Run a command in a namespace.
     Ns {
-        /// az-a, a, client or router.
+        /// az-a, a, client, client-a or router.
         who: String,
         /// The command.
         #[arg(last = true, required = true)]
@@ -163,6 +164,12 @@ pub struct Up {
     /// An overlay address, as IPv4 /32 or IPv6 /128; `load` asks the first one (default: 192.168.77.10/32).
     #[arg(long)]
     pub vip: Vec<String>,
+    /// Give each zone a client (client-a, client-b, ...) that uses the route table of the zone's member.
+    #[arg(long)]
+    pub zone_clients: bool,
+    /// vipd's vip.routing; zonal implies --zone-clients.
+    #[arg(long, value_enum)]
+    pub routing: Option<Routing>,
     /// vipd's Raft profile.
     #[arg(long)]
     pub profile: Option<String>,
@@ -209,7 +216,7 @@ pub struct Load {
     /// Write the JSON report to this file at the end; FILE.on appears with the first answer.
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// Where the requests come from: client, router, or a member.
+    /// Where the requests come from: client, client-a, router, or a member.
     #[arg(long, default_value = "client")]
     pub from: String,
 }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, bail};
 
-use crate::spec::{EC2_ADDRESS, EC2_PORT, Spec, VIP_PORT, Zone};
+use crate::spec::{EC2_ADDRESS, EC2_PORT, Routing, Spec, VIP_PORT, Zone};
 
 /// HAProxy answers by itself with its member's name. So the client sees who owns the VIP.
 pub fn haproxy(spec: &Spec, zone: &Zone) -> String {
@@ -105,6 +105,11 @@ pub fn vipd(spec: &Spec, zone: &Zone) -> anyhow::Result<String> {
     }
     toml.set("vip", "addresses", &list(&spec.vips));
     toml.set("vip", "interface", &quoted("lo"));
+    match spec.routing {
+        Some(Routing::Single) => toml.set("vip", "routing", &quoted("single")),
+        Some(Routing::Zonal) => toml.set("vip", "routing", &quoted("zonal")),
+        None => {}
+    }
     let options = &spec.vipd;
     let tables: Vec<String> = match options.route_tables.as_slice() {
         [] => spec.tables.iter().map(|t| t.id.clone()).collect(),

@@ -207,14 +207,18 @@ fn namespaces(name: &str) -> anyhow::Result<Vec<String>> {
     for entry in entries {
         let ns = entry?.file_name().to_string_lossy().into_owned();
         let suffix = ns.strip_prefix(name).and_then(|rest| rest.strip_prefix('-'));
-        if suffix
-            .is_some_and(|s| s == "router" || s == "client" || (s.len() == 1 && ("a"..="h").contains(&s)))
-        {
+        if suffix.is_some_and(is_host) {
             found.push(ns);
         }
     }
     found.sort();
     Ok(found)
+}
+
+/// Whether a lab can have a host of this name.
+fn is_host(name: &str) -> bool {
+    let letter = name.strip_prefix("client-").unwrap_or(name);
+    matches!(name, "router" | "client") || matches!(letter.as_bytes(), [b'a'..=b'h'])
 }
 
 fn others(ns: &str) -> Vec<i32> {

@@ -110,6 +110,12 @@ fn spec(name: &str, dir: &Path, up: Up) -> anyhow::Result<Spec> {
         "none" => None,
         member => Some(spec.zone(member)?.eni.clone()),
     };
+    if up.zone_clients {
+        spec.add_zone_clients();
+    }
+    if let Some(routing) = up.routing {
+        spec.set_routing(routing);
+    }
     let mut enis = Vec::new();
     for (member, eni) in up.eni {
         enis.push((spec.zone(&member)?.member.clone(), eni));

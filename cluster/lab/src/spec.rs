@@ -31,6 +31,10 @@ pub const REGION: &str = "eu-west-1";
 pub const PROXY_PORT: u16 = 3128;
 /// The interface of members and client, in their namespaces.
 pub const LINK: &str = "eth0";
+/// The number of `client`'s subnet. The members' subnets have the numbers 1 to 8.
+const CLIENT_SUBNET: u8 = 9;
+/// The number of `client-a`'s subnet. Those of the other zones' clients follow.
+const FIRST_ZONE_CLIENT_SUBNET: u8 = 11;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spec {
@@ -54,6 +58,49 @@ pub struct Spec {
     pub vipd: Vipd,
     /// The HAProxy program.
     pub haproxy: PathBuf,
+    /// One client in each zone, or none. `client` exists in any case.
+    #[serde(default)]
+    pub zone_clients: Vec<Client>,
+    /// vipd's `vip.routing`. Without it, the key is left out.
+    #[serde(default)]
+    pub routing: Option<Routing>,
+}
+
+/// How vipd assigns route tables to members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Routing {
+    /// All tables lead to one member.
+    Single,
+    /// Each zone's tables lead to that zone's member.
+    Zonal,
+}
+
+/// A client in the VPC, with a subnet of its own.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Client {
+    /// `client` or `client-a`.
+    pub name: String,
+    /// The member in the client's zone: `az-a`.
+    pub member: String,
+    /// `vip-client-a`.
+    pub ns: String,
+    /// The router's end of the veth: `to-client-a`.
+    pub port: String,
+    /// `subnet-0a-clients`.
+    pub subnet: String,
+    /// `10.0.11.0/24`.
+    pub cidr: String,
+    /// `10.0.11.10`.
+    pub ip: Ipv4Addr,
+    /// `10.0.11.1`.
+    pub gateway: Ipv4Addr,
+    /// `2001:db8:0:10b::10`.
+    pub ip_v6: Ipv6Addr,
+    /// `2001:db8:0:10b::1`.
+    pub gateway_v6: Ipv6Addr,
+    /// The MAC address of the client's `eth0`.
+    pub mac: String,
 }
 
 /// A zone with its subnet, member, instance and ENI.
@@ -139,6 +186,9 @@ impl Spec {
         {
             bail!("the lab's name must be 1 to 24 letters, digits or '-', not {name:?}");
         }
+        if let Some(other) = name.strip_suffix("-client") {
+            bail!("the lab's name must not end in -client: its namespaces would be those of the lab {other}");
+        }
         if !(1..=8).contains(&zones) {
             bail!("--zones must be 1 to 8, not {zones}");
         }
@@ -177,7 +227,39 @@ impl Spec {
             vips: vec!["192.168.77.10/32".into()],
             vipd: Vipd::default(),
             haproxy: "haproxy".into(),
+            zone_clients: Vec::new(),
+            routing: None,
         })
+    }
+
+    /// Gives each zone a client, whose subnet uses the route table of the zone's member. A second call does nothing.
+    pub fn add_zone_clients(&mut self) {
+        if !self.zone_clients.is_empty() {
+            return;
+        }
+        for (n, zone) in (FIRST_ZONE_CLIENT_SUBNET..).zip(&self.zones) {
+            let (name, subnet) = (format!("client-{}", zone.letter), format!("{}-clients", zone.subnet));
+            let client = Client::new(&self.name, &name, &zone.member, &subnet, n);
+            if let Some(table) = self.tables.iter_mut().find(|table| table.subnets.contains(&zone.subnet)) {
+                table.ports.push(client.port.clone());
+                table.subnets.push(subnet);
+            }
+            self.zone_clients.push(client);
+        }
+    }
+
+    /// Sets vipd's `vip.routing`. Zonal routing also adds the zones' clients.
+    pub fn set_routing(&mut self, routing: Routing) {
+        self.routing = Some(routing);
+        if routing == Routing::Zonal {
+            self.add_zone_clients();
+        }
+    }
+
+    /// Every client in the VPC: `client`, which is in the first zone, and the zones' clients.
+    pub fn clients(&self) -> Vec<Client> {
+        let first = Client::new(&self.name, "client", "az-a", "subnet-0client", CLIENT_SUBNET);
+        std::iter::once(first).chain(self.zone_clients.iter().cloned()).collect()
     }
 
     /// Reads `<dir>/lab.json`.
@@ -210,17 +292,24 @@ impl Spec {
         self.zones.iter().find(|z| IpAddr::V4(z.ip) == ip)
     }
 
-    /// The namespace of a member, `client` or `router`.
+    /// The namespace of a member, `client`, a zone's client (`client-a`) or `router`.
     pub fn namespace(&self, who: &str) -> anyhow::Result<String> {
         match who {
             "router" | "client" => Ok(format!("{}-{who}", self.name)),
+            client if client.starts_with("client-") => {
+                let found = self.zone_clients.iter().find(|c| c.name == client).map(|c| c.ns.clone());
+                found.with_context(|| {
+                    format!("the lab has no {client}; vip-lab up --zone-clients gives each zone one")
+                })
+            }
             member => Ok(self.zone(member)?.ns.clone()),
         }
     }
 
     /// Every namespace, the router's first.
     pub fn namespaces(&self) -> Vec<String> {
-        let mut all = vec![format!("{}-router", self.name), format!("{}-client", self.name)];
+        let mut all = vec![format!("{}-router", self.name)];
+        all.extend(self.clients().into_iter().map(|client| client.ns));
         all.extend(self.zones.iter().map(|z| z.ns.clone()));
         all
     }
@@ -289,6 +378,24 @@ impl Zone {
             eni: format!("eni-0{letter}"),
             instance: format!("i-0{letter}"),
             subnet: format!("subnet-0{letter}"),
+            cidr: format!("10.0.{n}.0/24"),
+            ip: Ipv4Addr::new(10, 0, n, 10),
+            gateway: Ipv4Addr::new(10, 0, n, 1),
+            ip_v6: subnet_v6(n, 0x10),
+            gateway_v6: subnet_v6(n, 1),
+            mac: format!("02:00:0a:00:{n:02x}:0a"),
+        }
+    }
+}
+
+impl Client {
+    fn new(lab: &str, name: &str, member: &str, subnet: &str, n: u8) -> Self {
+        Self {
+            name: name.into(),
+            member: member.into(),
+            ns: format!("{lab}-{name}"),
+            port: format!("to-{name}"),
+            subnet: subnet.into(),
             cidr: format!("10.0.{n}.0/24"),
             ip: Ipv4Addr::new(10, 0, n, 10),
             gateway: Ipv4Addr::new(10, 0, n, 1),

@@ -9,10 +9,12 @@
 //!
 //! Each EC2 route table is a kernel table of the router, and `ip rule iif PORT` is a subnet's association. The VPC's
 //! own CIDR comes first in every table, like EC2's local route. An address without an entry is unreachable.
+//!
+//! The zones' clients, if the lab has them, are connected like `client`: `client-a` is 10.0.11.10 behind `to-client-a`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::net::Ipv6Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
@@ -38,20 +40,24 @@ pub fn create(spec: &Spec) -> anyhow::Result<()> {
     })?;
     ns::ip(Some(&router), &router_batch(spec))?;
     ns::ip_v6(&router, &router_rules_v6(spec))?;
-    let client = spec.namespace("client")?;
-    ns::within(&client, || {
-        quiet_sysctls()?;
-        // The client opens a connection every few milliseconds for minutes, and must not run out of ports.
-        ns::sysctl("ipv4/ip_local_port_range", "1024 65535")
-    })?;
-    ns::ip(Some(&client), &host_batch(["10.0.9.10", "10.0.9.1"], [subnet_v6(9, 0x10), subnet_v6(9, 1)]))?;
+    for client in spec.clients() {
+        ns::within(&client.ns, client_sysctls)?;
+        ns::ip(
+            Some(&client.ns),
+            &host_batch([client.ip, client.gateway], [client.ip_v6, client.gateway_v6]),
+        )?;
+    }
     for zone in &spec.zones {
         ns::within(&zone.ns, quiet_sysctls)?;
-        let v4 = [zone.ip, zone.gateway].map(|ip| ip.to_string());
-        let v4 = v4.each_ref().map(String::as_str);
-        ns::ip(Some(&zone.ns), &host_batch(v4, [zone.ip_v6, zone.gateway_v6]))?;
+        ns::ip(Some(&zone.ns), &host_batch([zone.ip, zone.gateway], [zone.ip_v6, zone.gateway_v6]))?;
     }
     Ok(())
+}
+
+fn client_sysctls() -> anyhow::Result<()> {
+    quiet_sysctls()?;
+    // A client opens a connection every few milliseconds for minutes, and must not run out of ports.
+    ns::sysctl("ipv4/ip_local_port_range", "1024 65535")
 }
 
 fn quiet_sysctls() -> anyhow::Result<()> {
@@ -69,15 +75,17 @@ fn router_batch(spec: &Spec) -> String {
     let mut b = String::from("link set lo up\n");
     let _ = writeln!(b, "address add {EC2_ADDRESS}/32 dev lo");
     let _ = writeln!(b, "address add {IMDS_ADDRESS}/32 dev lo");
-    let mut port = |name: &str, ns: &str, mac: &str, gateway: &str, gateway_v6: Ipv6Addr| {
+    let mut port = |name: &str, ns: &str, mac: &str, gateway: Ipv4Addr, gateway_v6: Ipv6Addr| {
         let _ = writeln!(b, "link add {name} type veth peer name {LINK} address {mac} netns {ns}");
         let _ = writeln!(b, "address add {gateway}/24 dev {name}");
         let _ = writeln!(b, "address add {gateway_v6}/64 dev {name}");
         let _ = writeln!(b, "link set {name} up");
     };
-    port("to-client", &format!("{}-client", spec.name), "02:00:0a:00:09:0a", "10.0.9.1", subnet_v6(9, 1));
+    for client in spec.clients() {
+        port(&client.port, &client.ns, &client.mac, client.gateway, client.gateway_v6);
+    }
     for zone in &spec.zones {
-        port(&zone.port, &zone.ns, &zone.mac, &zone.gateway.to_string(), zone.gateway_v6);
+        port(&zone.port, &zone.ns, &zone.mac, zone.gateway, zone.gateway_v6);
     }
     let _ = writeln!(b, "rule add pref 100 to {VPC_CIDR} lookup main");
     b + &associations(spec)
@@ -114,7 +122,7 @@ pub fn narrow(mtu: u16) -> anyhow::Result<()> {
     ns::ip(None, &client.map(|ip| format!("route replace {ip} dev to-client{limit}\n")).concat())
 }
 
-fn host_batch([ip, gateway]: [&str; 2], [ip_v6, gateway_v6]: [Ipv6Addr; 2]) -> String {
+fn host_batch([ip, gateway]: [Ipv4Addr; 2], [ip_v6, gateway_v6]: [Ipv6Addr; 2]) -> String {
     format!(
         "link set lo up\naddress add {ip}/24 dev {LINK}\naddress add {ip_v6}/64 dev {LINK}\nlink set {LINK} up\n\
          route add default via {gateway}\nroute add ::/0 via {gateway_v6}\n"
@@ -131,7 +139,7 @@ pub enum Part {
     Ec2,
     /// The metadata service.
     Imds,
-    /// The client.
+    /// All clients.
     Client,
 }
 
@@ -157,6 +165,7 @@ pub struct Cuts {
 /// The router's whole ruleset. Applying it replaces the one before at once.
 pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
     let (mut forward, mut input, mut output) = (String::new(), String::new(), String::new());
+    let clients = any_port(spec.clients().iter().map(|client| client.port.as_str()));
     for zone in &spec.zones {
         let port = &zone.port;
         if cuts.checked.contains(&zone.member) {
@@ -188,10 +197,10 @@ pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
                     writeln!(forward, "iifname {{ {others} }} oifname \"{port}\" {drop}")
                 }
                 (Part::Client, Way::Out) => {
-                    writeln!(forward, "iifname \"{port}\" oifname \"to-client\" {drop}")
+                    writeln!(forward, "iifname \"{port}\" oifname {clients} {drop}")
                 }
                 (Part::Client, Way::In) => {
-                    writeln!(forward, "iifname \"to-client\" oifname \"{port}\" {drop}")
+                    writeln!(forward, "iifname {clients} oifname \"{port}\" {drop}")
                 }
                 (Part::Ec2, Way::Out) => writeln!(input, "iifname \"{port}\" tcp dport {EC2_PORT} {drop}"),
                 (Part::Ec2, Way::In) => writeln!(output, "oifname \"{port}\" tcp sport {EC2_PORT} {drop}"),
@@ -213,6 +222,15 @@ pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
         chain("input", &input),
         chain("output", &output)
     )
+}
+
+/// What `iifname` or `oifname` is compared with, to match one of these ports. There must be at least one.
+pub(crate) fn any_port<'a>(ports: impl IntoIterator<Item = &'a str>) -> String {
+    let quoted: Vec<_> = ports.into_iter().map(|port| format!("\"{port}\"")).collect();
+    match quoted.as_slice() {
+        [one] => one.clone(),
+        all => format!("{{ {} }}", all.join(", ")),
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,8 @@
 //! A whole lab without vipd: the routes, the faults and the metadata service do what they say.
 
+#[path = "lab/zones.rs"]
+mod zones;
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -16,15 +19,46 @@ struct Lab {
 }
 
 impl Lab {
+    /// A lab in which every member has the VIP.
     fn up(name: &str, more: &[&str]) -> Self {
+        let lab = Self::bare(name, more);
+        for member in ["a", "b", "c"] {
+            lab.add_address(member, "192.168.77.10/32");
+        }
+        lab
+    }
+
+    fn bare(name: &str, more: &[&str]) -> Self {
         let name = format!("{name}{}", std::process::id() % 10_000);
         let dir = std::env::temp_dir().join(format!("vip-lab-{name}"));
         let lab = Self { name, dir };
         lab.ok(&[&["up", "--no-vipd"], more].concat());
-        for member in ["a", "b", "c"] {
-            lab.ok(&["ns", member, "--", "ip", "address", "add", "192.168.77.10/32", "dev", "lo"]);
-        }
         lab
+    }
+
+    fn add_address(&self, member: &str, cidr: &str) {
+        self.ok(&["ns", member, "--", "ip", "address", "add", cidr, "dev", "lo"]);
+    }
+
+    /// Runs `work` in the namespace of `a`, `client-a` or another host.
+    fn within<T: Send>(&self, who: &str, work: impl FnOnce() -> std::io::Result<T> + Send) -> T {
+        ns::within(&format!("{}-{who}", self.name), || Ok(work()?)).unwrap()
+    }
+
+    /// The member whose HAProxy answers `who` at `ip`. `None` if no connection is made within half a second.
+    fn reached(&self, who: &str, ip: &str) -> Option<String> {
+        let address = SocketAddr::new(ip.parse().unwrap(), 8080);
+        let mut stream =
+            self.within(who, || Ok(TcpStream::connect_timeout(&address, Duration::from_millis(500)).ok()))?;
+        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        answer.lines().last().map(str::to_owned)
+    }
+
+    fn vipd_toml(&self, member: &str) -> String {
+        std::fs::read_to_string(self.dir.join(member).join("vipd.toml")).unwrap()
     }
 
     fn run(&self, args: &[&str]) -> Output {

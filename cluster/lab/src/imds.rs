@@ -106,7 +106,7 @@ impl Imds {
         let text = match path {
             "placement/region" => self.spec.region.clone(),
             "placement/availability-zone" => zone.zone.clone(),
-            "placement/availability-zone-id" => format!("euw1-az{}", zone.letter),
+            "placement/availability-zone-id" => self.spec.zone_id(zone),
             "mac" => zone.mac.clone(),
             "instance-id" => zone.instance.clone(),
             "instance-type" => "c7g.large".into(),
@@ -244,6 +244,7 @@ mod tests {
         let said = |path: &str| imds.look(&imds.spec.zones[1], path).unwrap();
         assert_eq!(said("placement/region"), "cn-north-1");
         assert_eq!(said("placement/availability-zone"), "cn-north-1b");
+        assert_eq!(said("placement/availability-zone-id"), "cnn1-az2");
         assert_eq!(
             (said("services/partition").as_str(), said("services/domain").as_str()),
             ("aws-cn", "amazonaws.com.cn")

@@ -337,6 +337,16 @@ impl Spec {
         self.region = region.to_owned();
     }
 
+    /// The id of a zone, which is the same in all accounts: `euw1-az1` for `eu-west-1a`.
+    pub fn zone_id(&self, zone: &Zone) -> String {
+        let words =
+            [("north", "n"), ("south", "s"), ("east", "e"), ("west", "w"), ("central", "c"), ("gov", "g")];
+        let region =
+            words.iter().fold(self.region.clone(), |region, (word, short)| region.replace(word, short));
+        let number = self.zones.iter().take_while(|other| other.member != zone.member).count() + 1;
+        format!("{}-az{number}", region.replace('-', ""))
+    }
+
     /// The partition of the region, as ARNs name it.
     pub fn partition(&self) -> &'static str {
         match self.region.as_str() {

@@ -57,6 +57,18 @@ impl Lab {
         answer.lines().last().map(str::to_owned)
     }
 
+    /// A value of a member's instance metadata, or `None` if IMDS answers with an error.
+    fn metadata(&self, member: &str, path: &str) -> Option<String> {
+        let ask = |request: &str| {
+            let answer = self.http(member, "169.254.169.254", 80, request);
+            let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+            head.contains(" 200 ").then(|| body.to_owned())
+        };
+        let token =
+            ask(r"PUT /latest/api/token HTTP/1.0\r\nX-aws-ec2-metadata-token-ttl-seconds: 60\r\n\r\n")?;
+        ask(&format!(r"GET /latest/meta-data/{path} HTTP/1.0\r\nX-aws-ec2-metadata-token: {token}\r\n\r\n"))
+    }
+
     fn vipd_toml(&self, member: &str) -> String {
         std::fs::read_to_string(self.dir.join(member).join("vipd.toml")).unwrap()
     }
@@ -351,6 +363,11 @@ fn imds_wants_a_token() {
     assert!(lab.http("c", "169.254.169.254", 80, &stolen).contains("401"));
     lab.ok(&["imds", "off"]);
     assert!(get(token, "meta-data/mac").contains("503"));
+}
+
+/// The texts of all elements `name` in an answer of EC2.
+fn texts<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
+    answer.split(&format!("<{name}>")).skip(1).filter_map(|rest| rest.split('<').next()).collect()
 }
 
 /// A bounded wait for a condition.

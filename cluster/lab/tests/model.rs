@@ -15,12 +15,13 @@ use vip_lab::serve;
 use vip_lab::spec::Spec;
 
 /// One of each call that vipd or an operator makes; the last tables come in a second page.
-const REQUESTS: [&str; 10] = [
+const REQUESTS: &[&str] = &[
     "Action=DescribeRouteTables&MaxResults=5",
     "Action=DescribeRouteTables&Filter.1.Name=vpc-id&Filter.1.Value.1=vpc-0lab",
     "Action=DescribeNetworkInterfaces&NetworkInterfaceId.1=eni-0a",
     "Action=DescribeVpcs",
     "Action=DescribeSubnets",
+    "Action=DescribeSubnets&MaxResults=5",
     "Action=ReplaceRoute&RouteTableId=rtb-0a&DestinationCidrBlock=192.168.77.10/32&NetworkInterfaceId=eni-0b",
     "Action=DeleteRoute&RouteTableId=rtb-0a&DestinationCidrBlock=192.168.77.10/32",
     "Action=CreateRoute&RouteTableId=rtb-0a&DestinationCidrBlock=192.168.77.10/32&NetworkInterfaceId=eni-0b",
@@ -38,7 +39,8 @@ fn python() -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_and_answers_agree_with_the_published_model() {
-    let spec = Spec::new("vip", Path::new("/run/x"), 3, 12).unwrap();
+    let mut spec = Spec::new("vip", Path::new("/run/x"), 3, 12).unwrap();
+    spec.add_zone_clients();
     let mut state = State::new(spec, Fib::Absent, boot_ns()).await.unwrap();
     state.propagate("rtb-0b", "192.168.77.10/32", Some("vgw-0a1b".into())).unwrap();
     state.propagate("rtb-0c", "192.168.77.10/32", Some("eni-0c".into())).unwrap();

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::Refusal;
 use super::params::Params;
 use super::state::{Entry, Mode, State};
 use super::xml::Xml;
+use super::{Refusal, subnets};
 use crate::spec::{ACCOUNT, VPC_CIDR, VPC_CIDR_V6, VPC_ID, Zone};
 
 /// The actions and their parameters. `tests/model.rs` holds them against the published model of EC2's API.
@@ -13,7 +13,7 @@ pub const ACTIONS: [(&str, &[&str]); 8] = [
     ("DescribeRouteTables", &["DryRun", "Filter", "MaxResults", "NextToken", "RouteTableId"]),
     ("DescribeNetworkInterfaces", &["DryRun", "Filter", "MaxResults", "NetworkInterfaceId", "NextToken"]),
     ("DescribeVpcs", &["DryRun", "Filter", "VpcId"]),
-    ("DescribeSubnets", &["DryRun", "Filter", "SubnetId"]),
+    ("DescribeSubnets", &["DryRun", "Filter", "MaxResults", "NextToken", "SubnetId"]),
     ("ReplaceRoute", ROUTE),
     ("CreateRoute", ROUTE),
     ("DeleteRoute", &["DestinationCidrBlock", "DestinationIpv6CidrBlock", "DryRun", "RouteTableId"]),
@@ -40,7 +40,7 @@ pub async fn execute(
         "DescribeRouteTables" => route_tables(state, params, read_at_ns),
         "DescribeNetworkInterfaces" => interfaces(state, params),
         "DescribeVpcs" => Ok(vpcs()),
-        "DescribeSubnets" => Ok(subnets(state)),
+        "DescribeSubnets" => subnets::describe(&state.spec, params),
         "ReplaceRoute" => change(state, params, Mode::Replace, now_ns).await,
         "CreateRoute" => change(state, params, Mode::Create, now_ns).await,
         "DeleteRoute" => delete(state, params, now_ns).await,
@@ -50,7 +50,7 @@ pub async fn execute(
 }
 
 /// One page of what was found, and the token for the next one. A page has 5 to `most` results.
-fn page<T>(
+pub(super) fn page<T>(
     found: Vec<T>,
     params: &Params,
     ids: &[&str],
@@ -131,7 +131,7 @@ fn modify(state: &mut State, params: &Params) -> Result<Xml, Refusal> {
     Ok(done())
 }
 
-fn bad_filter(name: &str) -> Refusal {
+pub(super) fn bad_filter(name: &str) -> Refusal {
     Refusal::BadValue(format!("The filter '{name}' is invalid"))
 }
 
@@ -293,15 +293,6 @@ fn vpcs() -> Xml {
             });
         });
         xml.text("instanceTenancy", "default").text("isDefault", "false");
-    });
-    xml
-}
-
-fn subnets(state: &State) -> Xml {
-    let mut xml = Xml::default();
-    xml.items("subnetSet", &state.spec.zones, |xml, zone| {
-        xml.text("subnetId", &zone.subnet).text("state", "available").text("vpcId", VPC_ID);
-        xml.text("cidrBlock", &zone.cidr).text("availabilityZone", &zone.zone);
     });
     xml
 }

@@ -13,6 +13,7 @@ pub mod http;
 pub mod lag;
 pub mod params;
 pub mod state;
+mod subnets;
 pub mod xml;
 
 #[cfg(test)]
@@ -43,6 +44,9 @@ pub enum Refusal {
     /// The ENI is unknown, or was deleted.
     #[error("The networkInterface ID '{0}' does not exist")]
     NoEni(String),
+    /// The subnet is unknown.
+    #[error("The subnet ID '{0}' does not exist")]
+    NoSubnet(String),
     /// CreateRoute of a route that exists.
     #[error("The route identified by {0} already exists.")]
     RouteExists(String),
@@ -108,6 +112,7 @@ impl Refusal {
             Self::BadCombination(_) => "InvalidParameterCombination",
             Self::NothingToDelete { .. } => "InvalidRoute.NotFound",
             Self::NoEni(_) => "InvalidNetworkInterfaceID.NotFound",
+            Self::NoSubnet(_) => "InvalidSubnetID.NotFound",
             Self::RouteExists(_) => "RouteAlreadyExists",
             Self::Missing(_) => "MissingParameter",
             Self::BadAction(_) => "InvalidAction",

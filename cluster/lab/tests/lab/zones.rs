@@ -1,6 +1,6 @@
 //! The zones' clients, their subnets, and the counters of traffic between zones.
 
-use super::Lab;
+use super::{Lab, texts};
 
 const VIP: &str = "192.168.77.10";
 const VIP_V6: &str = "2001:db8:77::10";
@@ -41,4 +41,32 @@ fn each_zones_client_follows_its_own_table() {
     assert_eq!(lab.reached("client-a", VIP).as_deref(), Some("az-a"));
     lab.ok(&["heal", "c"]);
     assert_eq!(lab.reached("client-c", VIP).as_deref(), Some("az-c"));
+}
+
+#[test]
+fn subnets_name_their_zones() {
+    let lab = Lab::bare("lzb", &["--zone-clients"]);
+    assert!(!lab.vipd_toml("az-a").contains("routing"));
+    let describe = |more: &str| lab.ec2("a", &format!("Action=DescribeSubnets&{more}"));
+    let first = describe("MaxResults=5&Filter.1.Name=vpc-id&Filter.1.Value.1=vpc-0lab");
+    assert_eq!(
+        texts(&first, "subnetId"),
+        ["subnet-0a", "subnet-0client", "subnet-0a-clients", "subnet-0b", "subnet-0b-clients"]
+    );
+    assert_eq!(
+        texts(&first, "availabilityZoneId"),
+        ["euw1-az1", "euw1-az1", "euw1-az1", "euw1-az2", "euw1-az2"]
+    );
+    let second = describe(&format!("MaxResults=5&NextToken={}", texts(&first, "nextToken")[0]));
+    assert_eq!(texts(&second, "subnetId"), ["subnet-0c", "subnet-0c-clients"]);
+    assert!(!second.contains("nextToken"), "{second}");
+    for one in ["SubnetId.1=subnet-0b-clients", "Filter.1.Name=subnet-id&Filter.1.Value.1=subnet-0b-clients"]
+    {
+        assert_eq!(texts(&describe(one), "availabilityZone"), ["eu-west-1b"]);
+    }
+    assert!(describe("Filter.1.Name=vpc-id&Filter.1.Value.1=vpc-0else").contains("<subnetSet></subnetSet>"));
+    assert_eq!(texts(&describe("SubnetId.1=subnet-0z"), "Code"), ["InvalidSubnetID.NotFound"]);
+    let table = lab.ec2("a", "Action=DescribeRouteTables&RouteTableId.1=rtb-0b");
+    assert_eq!(texts(&table, "subnetId"), ["subnet-0b", "subnet-0b-clients"]);
+    assert_eq!(lab.metadata("b", "placement/availability-zone-id").as_deref(), Some("euw1-az2"));
 }

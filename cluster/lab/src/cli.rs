@@ -106,6 +106,8 @@ pub enum Verb {
     },
     /// Print every route: what EC2 says (member), and where packets go (effective_member).
     Routes,
+    /// Print the clients' packets and bytes that have crossed a zone since the lab came up; needs up --zone-clients.
+    Crossed,
     /// Print processes, cuts and switches.
     Status,
     /// Write the members' vipd.toml again with further settings; processes are left alone.

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, bail};
 
-use crate::spec::{EC2_ADDRESS, EC2_PORT, Routing, Spec, VIP_PORT, Zone};
+use crate::spec::{EC2_ADDRESS, EC2_PORT, PEER_PORT, Routing, Spec, VIP_PORT, Zone};
 
 /// HAProxy answers by itself with its member's name. So the client sees who owns the VIP.
 pub fn haproxy(spec: &Spec, zone: &Zone) -> String {
@@ -93,13 +93,13 @@ pub fn vipd(spec: &Spec, zone: &Zone) -> anyhow::Result<String> {
     toml.set("", "cluster", &quoted(&spec.cluster));
     toml.set("", "member", &quoted(&zone.member));
     toml.set("", "data_dir", &path("data"));
-    toml.set("peer", "listen", &quoted(&format!("{}:7400", zone.ip)));
+    toml.set("peer", "listen", &quoted(&format!("{}:{PEER_PORT}", zone.ip)));
     toml.set("admin", "listen", &quoted(&format!("{}:7401", zone.ip)));
     toml.set("admin", "socket", &path("admin.sock"));
     for member in &spec.zones {
         let section = format!("members.{}", member.member);
         toml.set(&section, "name", &quoted(&member.member));
-        toml.set(&section, "peer", &quoted(&format!("{}:7400", member.ip)));
+        toml.set(&section, "peer", &quoted(&format!("{}:{PEER_PORT}", member.ip)));
         toml.set(&section, "admin", &quoted(&format!("{}:7401", member.ip)));
         toml.set(&section, "zone", &quoted(&member.zone));
     }

@@ -89,6 +89,8 @@ pub enum Request {
     },
     /// Lists every route.
     Routes,
+    /// Counts the clients' traffic that has crossed a zone. The reply is a [`Crossed`](crate::crossed::Crossed).
+    Crossed,
     /// Lists the calls to EC2.
     Calls {
         /// Only calls since this CLOCK_BOOTTIME. 0 means all that are kept.

@@ -17,6 +17,7 @@ use tokio::sync::{Mutex, Notify};
 
 use crate::clock::{boot_ns, unix_ms};
 use crate::control::{Program, Reply, Request, Target};
+use crate::crossed;
 use crate::ec2::calls::{Call, Calls};
 use crate::ec2::http::Ec2;
 use crate::ec2::state::netlink::Fib;
@@ -51,6 +52,7 @@ pub fn run(spec: Spec) -> anyhow::Result<()> {
 }
 
 async fn serve(spec: Spec) -> anyhow::Result<()> {
+    crossed::install(&spec)?;
     let state = State::new(spec.clone(), Fib::open()?, boot_ns()).await?;
     let ec2 = Ec2::new(state, Calls::new(Some(&spec.dir.join("calls.jsonl")))?);
     let imds = Imds::new(spec.clone());
@@ -191,6 +193,11 @@ impl Daemon {
                 Ok(json!({"mtu": mtu, "at_boot_ns": boot_ns()}))
             }
             Request::Routes => Ok(serde_json::to_value(self.ec2.state.lock().await.view())?),
+            Request::Crossed => {
+                let spec = self.spec.clone();
+                let read = tokio::task::spawn_blocking(move || crossed::read(&spec)).await;
+                Ok(serde_json::to_value(read.context("nft was interrupted")??)?)
+            }
             Request::Calls { since_ns } => {
                 Ok(serde_json::to_value(self.ec2.calls.lock().await.since(since_ns))?)
             }

@@ -12,6 +12,7 @@
 pub mod clock;
 pub mod conf;
 pub mod control;
+pub mod crossed;
 pub mod daemon;
 pub mod demo;
 pub mod ec2;

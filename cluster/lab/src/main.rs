@@ -73,6 +73,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         Verb::Calls { since } => Request::Calls { since_ns: since },
         Verb::Routes => Request::Routes,
+        Verb::Crossed => Request::Crossed,
         Verb::Status => Request::Status,
     };
     print(&ask(&dir, &request)?)

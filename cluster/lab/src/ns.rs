@@ -60,6 +60,16 @@ pub fn nft(ruleset: &str) -> anyhow::Result<()> {
     feed(Command::new("nft").args(["-f", "-"]), ruleset)
 }
 
+/// What `nft list WHAT` prints in the current thread's namespace, as JSON.
+pub fn nft_list(what: &str) -> anyhow::Result<serde_json::Value> {
+    let output = Command::new("nft").args(["--json", "list"]).args(what.split(' ')).output();
+    let output = output.context("cannot run nft (cluster/setup.sh installs it)")?;
+    if !output.status.success() {
+        bail!("nft list {what}: {}", String::from_utf8_lossy(&output.stderr).trim());
+    }
+    serde_json::from_slice(&output.stdout).with_context(|| format!("nft list {what} printed no JSON"))
+}
+
 fn feed(command: &mut Command, input: &str) -> anyhow::Result<()> {
     let program = command.get_program().to_string_lossy().into_owned();
     let mut child = command

@@ -17,6 +17,8 @@ pub const EC2_PORT: u16 = 5000;
 pub const IMDS_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 /// The port of HAProxy's frontend.
 pub const VIP_PORT: u16 = 8080;
+/// The port on which members talk to each other: Raft over TCP, and the tunnel over UDP.
+pub const PEER_PORT: u16 = 7400;
 /// The VPC's CIDR, routed locally in every route table.
 pub const VPC_CIDR: &str = "10.0.0.0/16";
 /// The VPC's IPv6 CIDR, likewise.

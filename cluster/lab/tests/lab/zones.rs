@@ -1,5 +1,10 @@
 //! The zones' clients, their subnets, and the counters of traffic between zones.
 
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use vip_lab::crossed::{Count, Crossed};
+
 use super::{Lab, texts};
 
 const VIP: &str = "192.168.77.10";
@@ -69,4 +74,91 @@ fn subnets_name_their_zones() {
     let table = lab.ec2("a", "Action=DescribeRouteTables&RouteTableId.1=rtb-0b");
     assert_eq!(texts(&table, "subnetId"), ["subnet-0b", "subnet-0b-clients"]);
     assert_eq!(lab.metadata("b", "placement/availability-zone-id").as_deref(), Some("euw1-az2"));
+}
+
+fn crossed(lab: &Lab) -> Crossed {
+    serde_json::from_value(lab.json(&["crossed"])).unwrap()
+}
+
+fn bind(lab: &Lab, who: &str, ip: &str, port: u16) -> UdpSocket {
+    let socket = lab.within(who, || UdpSocket::bind((ip, port)));
+    socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    socket
+}
+
+/// Sends 100 bytes from a client to a VIP on a member, and 10 bytes back.
+fn exchange(lab: &Lab, client: &str, member: &str, vip: &str) {
+    let server = bind(lab, member, vip, 9000);
+    let client = bind(lab, client, if vip == VIP { "0.0.0.0" } else { "::" }, 0);
+    client.send_to(&[0; 100], (vip, 9000)).unwrap();
+    let (_, sender) = server.recv_from(&mut [0; 100]).unwrap();
+    server.send_to(&[0; 10], sender).unwrap();
+    client.recv(&mut [0; 10]).unwrap();
+}
+
+#[test]
+fn crossed_counts_only_vip_traffic_between_zones() {
+    let lab = zonal_lab("lzc");
+    for (client, member) in [("client", "a"), ("client-a", "a"), ("client-b", "b"), ("client-c", "c")] {
+        exchange(&lab, client, member, VIP);
+        exchange(&lab, client, member, VIP_V6);
+    }
+    assert_eq!(lab.reached("client-a", "10.0.2.10").as_deref(), Some("az-b"));
+    assert_eq!(crossed(&lab).packets, 0);
+    route(&lab, "rtb-0a", "192.168.77.10/32", "b");
+    route(&lab, "rtb-0c", "2001:db8:77::10/128", "a");
+    exchange(&lab, "client", "b", VIP);
+    exchange(&lab, "client-a", "b", VIP);
+    exchange(&lab, "client-c", "a", VIP_V6);
+    let expected = Count { packets: 6, bytes: 3 * 110 + 4 * (20 + 8) + 2 * (40 + 8) };
+    assert_eq!(crossed(&lab).direct, expected);
+    // A cut neither resets the counters, nor do the packets count that it drops.
+    lab.ok(&["cut", "b"]);
+    assert_eq!(lab.reached("client-a", VIP), None);
+    lab.ok(&["heal", "b"]);
+    let after = crossed(&lab);
+    assert_eq!((after.direct, after.bytes), (expected, expected.bytes));
+}
+
+#[test]
+fn crossed_counts_only_tcp_in_the_tunnel() {
+    let lab = Lab::bare("lzd", &["--zone-clients"]);
+    let receiver = bind(&lab, "b", "10.0.2.10", 7400);
+    lab.ok(&[
+        "ns",
+        "a",
+        "--",
+        "ip",
+        "link",
+        "add",
+        "tunnel",
+        "up",
+        "type",
+        "vxlan",
+        "id",
+        "77",
+        "dstport",
+        "7400",
+        "remote",
+        "10.0.2.10",
+    ]);
+    lab.ok(&["ns", "a", "--", "ip", "link", "set", "tunnel", "arp", "off"]);
+    lab.add_address("a", "2001:db8:78::1/128");
+    for (vip, headers) in [(VIP, 20), (VIP_V6, 40)] {
+        lab.ok(&["ns", "a", "--", "ip", "route", "add", vip, "dev", "tunnel"]);
+        let before = crossed(&lab);
+        let sender = bind(&lab, "a", if vip == VIP { "0.0.0.0" } else { "::" }, 0);
+        sender.send_to(&[6; 333], (vip, 1)).unwrap();
+        // The device also sends IPv6's own messages.
+        while receiver.recv(&mut [0; 1500]).unwrap() != 8 + 14 + headers + 8 + 333 {}
+        assert_eq!(crossed(&lab), before, "UDP to {vip}");
+        // Nobody unpacks the SYN, and the attempt ends before the SYN is repeated.
+        assert_eq!(lab.reached("a", vip), None);
+        let after = crossed(&lab);
+        assert_eq!(
+            (after.tunnel.packets, after.direct.packets),
+            (before.tunnel.packets + 1, 0),
+            "TCP to {vip}"
+        );
+    }
 }

@@ -1,0 +1,107 @@
+//! Counts the clients' traffic that crosses a zone.
+//!
+//! The counters are in the router, in an nftables table of their own, because `cut` and `heal` replace the lab's table.
+
+use std::fmt::Write as _;
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::ns;
+use crate::spec::{PEER_PORT, Spec};
+use crate::topology::any_port;
+
+/// Where the inner Ethernet type of a VXLAN packet is, in bits from the UDP header: after UDP, VXLAN and two addresses.
+const INNER_TYPE: u32 = (8 + 8 + 12) * 8;
+/// Where the inner IP header begins.
+const INNER_IP: u32 = INNER_TYPE + 16;
+/// The Ethernet types of IPv4 and IPv6, and where each names its protocol.
+const INNER_PROTOCOLS: [(u16, u32); 2] = [(0x0800, INNER_IP + 9 * 8), (0x86dd, INNER_IP + 6 * 8)];
+const TCP: u8 = 6;
+
+/// The clients' traffic that has crossed a zone since the lab came up. A packet counts at each crossing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crossed {
+    /// The sum of `direct` and `tunnel`.
+    pub packets: u64,
+    /// Likewise.
+    pub bytes: u64,
+    /// Packets to or from a VIP, between a client and the member of another zone.
+    pub direct: Count,
+    /// TCP packets in the tunnel between members, with the tunnel's headers. vipd's own messages are not TCP.
+    pub tunnel: Count,
+}
+
+/// One counter. Its bytes include the IP headers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Count {
+    pub packets: u64,
+    pub bytes: u64,
+}
+
+/// Creates the counters, if the lab has the zones' clients. Call it in the router's namespace.
+pub fn install(spec: &Spec) -> anyhow::Result<()> {
+    if spec.zone_clients.is_empty() {
+        return Ok(());
+    }
+    // The chain comes after the lab's own, so a packet that a cut drops is not counted.
+    ns::nft(&format!(
+        "table inet crossed {{\ncounter direct {{}}\ncounter tunneled {{}}\n\
+         chain forward {{\ntype filter hook forward priority 10; policy accept;\n{}{}}}\n}}\n",
+        direct_rules(spec),
+        tunnel_rules(spec)
+    ))
+}
+
+/// Reads the counters. Call it in the router's namespace.
+pub fn read(spec: &Spec) -> anyhow::Result<Crossed> {
+    if spec.zone_clients.is_empty() {
+        bail!("this lab does not count traffic between zones; bring it up with --zone-clients");
+    }
+    let listed = ns::nft_list("counters table inet crossed")?;
+    let (direct, tunnel) = (counter(&listed, "direct")?, counter(&listed, "tunneled")?);
+    Ok(Crossed {
+        packets: direct.packets + tunnel.packets,
+        bytes: direct.bytes + tunnel.bytes,
+        direct,
+        tunnel,
+    })
+}
+
+fn counter(listed: &Value, name: &str) -> anyhow::Result<Count> {
+    let mut counters = listed["nftables"].as_array().into_iter().flatten().map(|object| &object["counter"]);
+    let found = counters.find(|counter| counter["name"] == name);
+    Ok(Count::deserialize(found.with_context(|| format!("the router has lost its counter {name}"))?)?)
+}
+
+fn direct_rules(spec: &Spec) -> String {
+    let (clients, mut rules) = (spec.clients(), String::new());
+    for zone in &spec.zones {
+        let foreign: Vec<_> =
+            clients.iter().filter(|c| c.member != zone.member).map(|c| c.port.as_str()).collect();
+        if foreign.is_empty() {
+            continue;
+        }
+        let (member, foreign) = (any_port([zone.port.as_str()]), any_port(foreign));
+        for vip in &spec.vips {
+            let ip = if vip.contains(':') { "ip6" } else { "ip" };
+            let _ =
+                writeln!(rules, "iifname {foreign} oifname {member} {ip} daddr {vip} counter name direct");
+            let _ =
+                writeln!(rules, "iifname {member} oifname {foreign} {ip} saddr {vip} counter name direct");
+        }
+    }
+    rules
+}
+
+fn tunnel_rules(spec: &Spec) -> String {
+    let members = any_port(spec.zones.iter().map(|zone| zone.port.as_str()));
+    let rule = |(ether_type, protocol): (u16, u32)| {
+        format!(
+            "iifname {members} oifname {members} udp dport {PEER_PORT} \
+             @th,{INNER_TYPE},16 {ether_type} @th,{protocol},8 {TCP} counter name tunneled\n"
+        )
+    };
+    INNER_PROTOCOLS.map(rule).concat()
+}

@@ -1,34 +1,27 @@
 //! `demo` brings up a lab with traffic, makes three faults, and shows after each one what the client saw.
 
 mod paint;
+mod stage;
 mod view;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
-use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::watch;
 
 use crate::clock::boot_ns;
-use crate::control::{Request, Target, ask};
+use crate::control::{Request, Target};
 use crate::lifecycle;
-use crate::load::{self, Plan, Report, Samples};
+use crate::load::Report;
 use crate::spec::Spec;
-use crate::topology::{Part, Way};
 use paint::Paint;
-use view::{Move, Status, Vipctl};
+use stage::{Expect, Stage, Traffic};
+use view::{Move, Status};
 
-/// How often the client opens a new connection.
-const EVERY: Duration = Duration::from_millis(5);
-/// How long the traffic may last. The demo takes less.
-const WHOLE: Duration = Duration::from_secs(110);
-/// How long a step may wait. A failover takes a fraction of a second, and a member that returns takes some seconds.
-const PATIENCE: Duration = Duration::from_secs(15);
 /// How long traffic runs before and after each fault. A connect that hangs is known after half a second.
 const QUIET: Duration = Duration::from_millis(1500);
 /// The longest outage that the timings can cause, even on a slow machine.
@@ -98,14 +91,8 @@ impl Interrupted {
 
 /// A running lab with traffic.
 struct Demo<'a> {
-    spec: &'a Spec,
-    paint: Paint,
-    vipctl: Vipctl,
-    plan: Plan,
-    samples: Samples,
-    /// The traffic ends when this is dropped.
-    _stop: watch::Sender<bool>,
-    begun: Instant,
+    stage: Stage<'a>,
+    traffic: Traffic,
     rows: Vec<Row>,
 }
 
@@ -119,15 +106,6 @@ struct Row {
     wrong: Vec<String>,
 }
 
-/// Which failures are acceptable in a step.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Expect {
-    /// An outage, if it is short.
-    ShortOutage,
-    /// No failed new connection. An open one may break if an immediate second try succeeds.
-    NoFailedConnection,
-}
-
 impl<'a> Demo<'a> {
     fn start(
         spec: &'a Spec,
@@ -135,35 +113,15 @@ impl<'a> Demo<'a> {
         paint: Paint,
         interrupted: &Interrupted,
     ) -> anyhow::Result<Self> {
-        let begun = Instant::now();
-        let vipctl = Vipctl::new(spec);
-        if !vipctl.program.exists() {
-            bail!("{} is not there; build it (cargo build --workspace)", vipctl.program.display());
-        }
-        println!(
-            "{}",
-            paint.bold("Three zones, one VIP: a new connection every 5 ms, and then things break.")
-        );
-        println!();
-        let coming_up = interrupted.coming_up.lock();
-        lifecycle::up(spec, program)?;
-        drop(coming_up);
-        let plan = Plan::new(spec, EVERY, WHOLE)?;
-        let (stop, stopped) = watch::channel(false);
-        let samples = Samples::default();
-        let demo = Self { spec, paint, vipctl, plan, samples, _stop: stop, begun, rows: Vec::new() };
-        let first = demo.wait("a first owner", |status| status.owner.is_some() && status.settled())?;
+        let headline = "Three zones, one VIP: a new connection every 5 ms, and then things break.";
+        let stage = Stage::up(spec, program, paint, interrupted, headline)?;
+        let first = stage.wait("a first owner", |status| status.owner.is_some() && status.settled())?;
         for zone in &spec.zones {
-            demo.line("zone", &format!("{}  {}  {}  {}", zone.zone, zone.member, zone.ip, zone.eni));
+            stage.line("zone", &format!("{}  {}  {}  {}", zone.zone, zone.member, zone.ip, zone.eni));
         }
-        demo.line("owner", &demo.ownership(&first));
-        let (ns, plan, samples) = (spec.namespace("client")?, demo.plan.clone(), demo.samples.clone());
-        std::thread::spawn(move || {
-            if let Err(error) = load::run(&ns, &plan, &samples, None, stopped) {
-                eprintln!("load: {error:#}");
-            }
-        });
-        demo.line("up", &format!("in {:.1} s", demo.begun.elapsed().as_secs_f64()));
+        let demo = Self { traffic: Traffic::start(spec, "client")?, stage, rows: Vec::new() };
+        demo.stage.line("owner", &demo.ownership(&first));
+        demo.stage.line("up", &format!("in {:.1} s", demo.stage.seconds()));
         Ok(demo)
     }
 
@@ -171,40 +129,34 @@ impl<'a> Demo<'a> {
         let since = boot_ns();
         std::thread::sleep(QUIET);
         let owner = self.owner()?;
-        self.title(1, "the client asks the VIP");
+        self.stage.title(1, "the client asks the VIP");
         self.calm(since, "steady", &owner)?;
 
-        self.title(2, &format!("kill -9 of {owner}'s vipd and HAProxy"));
+        self.stage.title(2, &format!("kill -9 of {owner}'s vipd and HAProxy"));
         let since = boot_ns();
-        self.ask(&Request::Kill(self.whom(&owner)))?;
+        self.stage.ask(&Request::Kill(self.whom(&owner)))?;
         let new = self.failover(since, "owner killed", &owner)?;
         self.come_back(&owner, &new, "starts again", &Request::Start(self.whom(&owner)))?;
 
         let owner = new;
-        self.title(3, &format!("{owner}'s zone is cut off from the members, EC2 and the client"));
+        self.stage.title(3, &format!("{owner}'s zone is cut off from the members, EC2 and the client"));
         let since = boot_ns();
-        let parts = vec![Part::Members, Part::Ec2, Part::Imds, Part::Client];
-        self.ask(&Request::Cut {
-            member: owner.clone(),
-            parts,
-            ways: vec![Way::In, Way::Out],
-            percent: 100,
-        })?;
+        self.stage.cut_off(&owner)?;
         let new = self.failover(since, "zone cut off", &owner)?;
         self.come_back(&owner, &new, "is connected again", &Request::Heal { member: owner.clone() })?;
 
         let owner = new;
-        self.title(4, &format!("vipctl transfer-leader, while {owner} owns the VIP"));
+        self.stage.title(4, &format!("vipctl transfer-leader, while {owner} owns the VIP"));
         self.transfer(&owner)?;
         Ok(self.summary())
     }
 
     fn transfer(&mut self, owner: &str) -> anyhow::Result<()> {
         let since = boot_ns();
-        let printed = self.vipctl.json(&["transfer-leader", "--wait", "10s"])?;
+        let printed = self.stage.vipctl.json(&["transfer-leader", "--wait", "10s"])?;
         let made = Move::read(&printed).context("vipctl transfer-leader printed no move")?;
         let to = made.to.clone();
-        let status = self.wait("the new owner", |status| {
+        let status = self.stage.wait("the new owner", |status| {
             status.owner.as_deref() == Some(to.as_str()) && status.settled()
         })?;
         std::thread::sleep(QUIET);
@@ -213,7 +165,7 @@ impl<'a> Demo<'a> {
 
     /// Waits for another owner, and reports what the move cost.
     fn failover(&mut self, since: u64, what: &str, old: &str) -> anyhow::Result<String> {
-        let status = self.wait("a new owner", |status| {
+        let status = self.stage.wait("a new owner", |status| {
             status.owner.as_deref().is_some_and(|owner| owner != old)
                 && status.moved_here()
                 && status.routes_agree()
@@ -227,16 +179,16 @@ impl<'a> Demo<'a> {
     /// Brings a member back. That must change nothing.
     fn come_back(&mut self, member: &str, owner: &str, how: &str, request: &Request) -> anyhow::Result<()> {
         let since = boot_ns();
-        self.ask(request)?;
-        self.wait(&format!("{member} to be back"), |status| status.state == "steady")?;
+        self.stage.ask(request)?;
+        self.stage.wait(&format!("{member} to be back"), |status| status.state == "steady")?;
         std::thread::sleep(QUIET);
-        self.line("back", &format!("{member} {how}"));
+        self.stage.line("back", &format!("{member} {how}"));
         self.calm(since, &format!("{member} {how}"), owner)
     }
 
     /// Checks that nothing happened: no request failed, and the owner is the same.
     fn calm(&mut self, since: u64, what: &str, owner: &str) -> anyhow::Result<()> {
-        let report = self.report(since);
+        let report = self.traffic.report(since);
         let mut wrong = Vec::new();
         if report.failed > 0 {
             wrong.push(format!(
@@ -252,7 +204,7 @@ impl<'a> Demo<'a> {
         if report.owners.iter().any(|o| o.member != owner) {
             wrong.push(format!("others than {owner} answered"));
         }
-        self.line("client", &self.client(&report, Expect::NoFailedConnection));
+        self.stage.line("client", &self.stage.client(&report, Expect::NoFailedConnection));
         self.finish(what, format!("stays at {owner}"), &report, wrong);
         Ok(())
     }
@@ -266,7 +218,7 @@ impl<'a> Demo<'a> {
         made: Option<&Move>,
         expect: Expect,
     ) -> anyhow::Result<()> {
-        let report = self.report(since);
+        let report = self.traffic.report(since);
         let owner = status.owner.clone().unwrap_or_default();
         let mut wrong = Vec::new();
         if owner == old {
@@ -291,18 +243,18 @@ impl<'a> Demo<'a> {
                 }
             }
         }
-        self.line("client", &self.client(&report, expect));
-        self.line("owner", &self.ownership(status));
+        self.stage.line("client", &self.stage.client(&report, expect));
+        self.stage.line("owner", &self.ownership(status));
         match self.fenced(since)? {
-            Ok(text) => self.line("EC2", &text),
+            Ok(text) => self.stage.line("EC2", &text),
             Err(text) => wrong.push(text),
         }
         match made {
             Some(made) => {
                 let reason =
                     if made.reason.is_empty() { String::new() } else { format!(", {}", made.reason) };
-                self.line("move", &format!("{}{reason}", made.kind));
-                for line in self.paint.waterfall(&made.phases) {
+                self.stage.line("move", &format!("{}{reason}", made.kind));
+                for line in self.stage.paint.waterfall(&made.phases) {
                     println!("{line}");
                 }
             }
@@ -314,7 +266,7 @@ impl<'a> Demo<'a> {
 
     /// Checks the swaps since then. In the order in which EC2 executed them, their terms must never fall.
     fn fenced(&self, since: u64) -> anyhow::Result<Result<String, String>> {
-        let calls = self.ask(&Request::Calls { since_ns: since })?;
+        let calls = self.stage.ask(&Request::Calls { since_ns: since })?;
         let mut swaps: Vec<_> = calls.as_array().into_iter().flatten().filter_map(view::swap).collect();
         swaps.sort_by_key(|(executed, _)| *executed);
         let terms: Vec<u64> = swaps.iter().map(|(_, term)| *term).collect();
@@ -328,52 +280,24 @@ impl<'a> Demo<'a> {
 
     /// The tables whose VIP routes point elsewhere.
     fn astray(&self, owner: &str) -> anyhow::Result<Vec<String>> {
-        let routes = self.ask(&Request::Routes)?;
+        let routes = self.stage.ask(&Request::Routes)?;
         let list = routes.as_array().cloned().unwrap_or_default();
-        if list.len() < self.spec.tables.len() {
+        if list.len() < self.stage.spec.tables.len() {
             bail!("only {} routes are there", list.len());
         }
         let elsewhere = list.iter().filter(|route| view::text(route, "member") != owner);
         Ok(elsewhere.map(|route| view::text(route, "table").to_owned()).collect())
     }
 
-    fn client(&self, report: &Report, expect: Expect) -> String {
-        if report.failed == 0 {
-            return format!(
-                "none of {} requests failed; the slowest took {:.1} ms",
-                report.requests, report.slowest_ok_ms
-            );
-        }
-        let open = match report.open_connections_broken {
-            0 => String::new(),
-            broken => format!(
-                "; {broken} open ones broke, {} of them answered at once on a second try",
-                report.retried_ok
-            ),
-        };
-        let outage = match expect {
-            Expect::ShortOutage => {
-                format!("outage {}, ", self.paint.bold(&format!("{:.0} ms", report.outage_ms)))
-            }
-            Expect::NoFailedConnection => String::new(),
-        };
-        format!("{outage}{} of {} requests failed: {}{open}", report.failed, report.requests, report.kinds())
-    }
-
     fn ownership(&self, status: &Status) -> String {
         let owner = status.owner.as_deref().unwrap_or("nobody");
-        let eni = self.spec.zone(owner).map_or("-", |zone| &zone.eni);
-        let tables: Vec<_> = self.spec.tables.iter().map(|t| t.id.as_str()).collect();
-        format!("{} since term {}: {} -> {eni}", self.paint.bold(owner), status.term, tables.join(" "))
+        let eni = self.stage.spec.zone(owner).map_or("-", |zone| &zone.eni);
+        let tables: Vec<_> = self.stage.spec.tables.iter().map(|t| t.id.as_str()).collect();
+        format!("{} since term {}: {} -> {eni}", self.stage.paint.bold(owner), status.term, tables.join(" "))
     }
 
     fn finish(&mut self, what: &str, move_: String, report: &Report, wrong: Vec<String>) {
-        if wrong.is_empty() {
-            println!("  {}", self.paint.good("as it should"));
-        }
-        for text in &wrong {
-            println!("  {}", self.paint.bad(&format!("not as it should: {text}")));
-        }
+        self.stage.judge(&wrong);
         let outage_ms = (report.failed > 0).then_some(report.outage_ms);
         self.rows.push(Row {
             what: what.into(),
@@ -388,66 +312,25 @@ impl<'a> Demo<'a> {
     /// Prints the table. Returns true if nothing went wrong.
     fn summary(&self) -> bool {
         println!();
-        println!("{}", self.paint.bold("What the client saw"));
+        println!("{}", self.stage.paint.bold("What the client saw"));
         println!("  {:<26}{:<20}{:>10}{:>20}", "", "owner", "outage", "failed requests");
         for row in &self.rows {
             let outage = row.outage_ms.map_or_else(|| "none".into(), |ms| format!("{ms:.0} ms"));
             let failed = format!("{} of {}", row.failed, row.requests);
             let line = format!("  {:<26}{:<20}{outage:>10}{failed:>20}", row.what, row.move_);
-            println!("{}", if row.wrong.is_empty() { line } else { self.paint.bad(&line) });
+            println!("{}", if row.wrong.is_empty() { line } else { self.stage.paint.bad(&line) });
         }
         println!();
         let good = self.rows.iter().all(|row| row.wrong.is_empty());
-        let seconds = self.begun.elapsed().as_secs_f64();
-        match good {
-            true => {
-                println!("{}", self.paint.good(&format!("Every step did what it should, in {seconds:.0} s.")))
-            }
-            false => println!("{}", self.paint.bad("Not every step did what it should.")),
-        }
+        self.stage.conclude(good);
         good
     }
 
-    fn report(&self, since: u64) -> Report {
-        let all: Vec<_> = self.samples.all().into_iter().filter(|s| s.start_ns >= since).collect();
-        Report::new(&self.plan, &all)
-    }
-
-    /// Asks for the group's status until it is as wanted.
-    fn wait(&self, what: &str, wanted: impl Fn(&Status) -> bool) -> anyhow::Result<Status> {
-        let begun = Instant::now();
-        let mut last: anyhow::Result<Status>;
-        loop {
-            last = self.vipctl.json(&["status"]).map(|value| Status::read(&value));
-            match last {
-                Ok(status) if wanted(&status) => return Ok(status),
-                Ok(_) | Err(_) if begun.elapsed() < PATIENCE => std::thread::sleep(Duration::from_millis(50)),
-                Ok(status) => bail!("waited {} s for {what}; the group says: {status}", PATIENCE.as_secs()),
-                Err(error) => {
-                    return Err(error.context(format!("waited {} s for {what}", PATIENCE.as_secs())));
-                }
-            }
-        }
-    }
-
     fn owner(&self) -> anyhow::Result<String> {
-        Status::read(&self.vipctl.json(&["status"])?).owner.context("nobody owns the VIP")
+        Status::read(&self.stage.vipctl.json(&["status"])?).owner.context("nobody owns the VIP")
     }
 
     fn whom(&self, member: &str) -> Target {
         Target { member: member.into(), only: None }
-    }
-
-    fn ask(&self, request: &Request) -> anyhow::Result<Value> {
-        ask(&self.spec.dir, request)
-    }
-
-    fn title(&self, number: u8, text: &str) {
-        println!();
-        println!("{}", self.paint.bold(&format!("{number} {text}")));
-    }
-
-    fn line(&self, label: &str, text: &str) {
-        println!("  {}{text}", self.paint.dim(&format!("{label:<9}")));
     }
 }

@@ -137,6 +137,8 @@ pub enum Verb {
     /// Show processes and routes until ^C.
     Watch,
     /// Bring up a lab, break it in three ways under traffic, show what the client saw, take it down.
+    ///
+    /// With --routing zonal, each zone has a client of its own.
     Demo(Box<Up>),
     /// The lab's daemon; `up` starts it.
     #[command(hide = true)]

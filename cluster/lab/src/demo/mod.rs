@@ -3,6 +3,7 @@
 mod paint;
 mod stage;
 mod view;
+mod zonal;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,7 +18,7 @@ use crate::clock::boot_ns;
 use crate::control::{Request, Target};
 use crate::lifecycle;
 use crate::load::Report;
-use crate::spec::Spec;
+use crate::spec::{Routing, Spec};
 use paint::Paint;
 use stage::{Expect, Stage, Traffic};
 use view::{Move, Status};
@@ -34,7 +35,12 @@ pub fn run(spec: &Spec, program: &Path) -> anyhow::Result<bool> {
     let interrupted = Interrupted::default();
     interrupted.watch(spec);
     let paint = Paint::for_stdout();
-    let result = Demo::start(spec, program, paint, &interrupted).and_then(|demo| demo.play());
+    let result = match spec.routing {
+        Some(Routing::Zonal) => zonal::run(spec, program, paint, &interrupted),
+        Some(Routing::Single) | None => {
+            Demo::start(spec, program, paint, &interrupted).and_then(|demo| demo.play())
+        }
+    };
     interrupted.leave_to_it();
     let errors = lifecycle::down(&spec.name, &spec.dir);
     for error in &errors {

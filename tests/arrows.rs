@@ -253,9 +253,9 @@ fn only_tests_make_a_permit_of_their_own() {
     assert!(matches!(&minted[..], [one] if one.ends_with("src/decide/mod.rs")), "{minted:#?}");
 }
 
-/// `fault_25_...` stands for case 25: its row names it, in its file.
+/// A test named `fault_25_...` belongs to case 25. Every case has a row, which names one of its tests.
 #[test]
-fn docs_faults_names_every_test_of_a_fault() {
+fn docs_faults_names_a_test_of_every_fault() {
     let rows: BTreeMap<u32, &str> = include_str!("../docs/FAULTS.md").lines().filter_map(row).collect();
     let mut tests: BTreeMap<u32, BTreeMap<String, Vec<String>>> = BTreeMap::new();
     let root = Path::new(ROOT);
@@ -274,15 +274,16 @@ fn docs_faults_names_every_test_of_a_fault() {
     assert!(tests.len() > 40, "only {} cases have a test", tests.len());
     let mut wrong = Vec::new();
     for (number, row) in &rows {
-        let of_file = |(file, names): (&String, &Vec<String>)| format!("`{file}`: `{}`", names.join("`, `"));
-        let all = tests.remove(number).unwrap_or_default();
-        let cell = all.iter().map(of_file).collect::<Vec<_>>().join("<br>");
-        let cell = if cell.is_empty() { "-" } else { &cell };
-        if *row != cell {
-            wrong.push(format!("{number}: {cell}"));
+        let by_file = tests.remove(number).unwrap_or_default();
+        let mut cells = Vec::new();
+        for (file, names) in &by_file {
+            cells.extend(names.iter().map(|name| format!("`{file}`: `{name}`")));
+        }
+        if !cells.iter().any(|cell| cell == row) {
+            wrong.push(format!("row {number} of docs/FAULTS.md has to name one of {cells:#?}"));
         }
     }
-    assert!(wrong.is_empty(), "the last column of docs/FAULTS.md is to be:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(tests.is_empty(), "docs/FAULTS.md has no row for {tests:#?}");
 }
 
@@ -331,12 +332,8 @@ fn docs_testing_names_what_is_in_the_source() {
     let mut kinds: BTreeSet<String> =
         quoted(&until(listed)).into_iter().chain(quoted(&until(counted))).collect();
     kinds.insert("clock of another rate".to_owned());
-    let table = after(text, "| fault | times | fault | times |")
-        .lines()
-        .take_while(|l| l.is_empty() || l.starts_with('|'));
-    let cells =
-        table.flat_map(|l| l.trim_matches('|').split('|').step_by(2)).map(|cell| cell.trim().to_owned());
-    let cells: BTreeSet<String> = cells.filter(|cell| !cell.is_empty() && !cell.starts_with('-')).collect();
+    let quoted = after(text, "## Kinds of fault").split('`').skip(1).step_by(2);
+    let cells: BTreeSet<String> = quoted.map(ToOwned::to_owned).collect();
     assert_eq!(cells, kinds, "the kinds of fault");
 }
 

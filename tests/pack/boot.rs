@@ -1,6 +1,5 @@
 //! A host that Auto Scaling launches in the place of a lost one, by the boot script of cluster/terraform
-//! (docs/AUTO-SCALING.md). Only
-//! the AWS CLI is a stand-in.
+//! (docs/AUTO-SCALING.md). Only the AWS CLI is a stand-in.
 
 use crate::booted::Booted;
 use crate::tools::read;

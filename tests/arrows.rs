@@ -372,6 +372,119 @@ fn docs_doctor_names_every_check() {
     assert_eq!(checks, rows, "the doctor's checks, and the rows of its table");
 }
 
+/// The most words that a page may have, as `wc -w` counts them.
+const MAX_PAGE_WORDS: usize = 3_500;
+
+#[test]
+fn docs_pages_are_short() {
+    // The benchmark generates this appendix.
+    let written = pages().into_iter().filter(|page| !page.ends_with("PERFORMANCE-TABLES.md"));
+    for page in written {
+        let words = text_of(&page).split_whitespace().count();
+        assert!(words <= MAX_PAGE_WORDS, "{} has {words} words: split it by task", page.display());
+    }
+}
+
+#[test]
+fn docs_readme_lists_every_page() {
+    let readme = include_str!("../README.md");
+    let docs = Path::new(ROOT).join("docs");
+    for page in pages().iter().filter(|page| page.parent() == Some(&docs)) {
+        let name = page.file_name().expect("a name").to_string_lossy();
+        // This page only lists other pages, for readers whom an old link or message sends there.
+        let is_listed = name == "OPERATIONS.md" || readme.contains(&format!("](docs/{name}"));
+        assert!(is_listed, "README.md has no link to docs/{name}");
+    }
+}
+
+#[test]
+fn docs_links_lead_to_pages_and_headings() {
+    let (mut followed, mut wrong) = (0, Vec::new());
+    for page in pages() {
+        let text = text_of(&page);
+        let links = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+        for link in links.filter(|link| !link.starts_with("http")) {
+            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { page.clone() } else { page.with_file_name(file) };
+            if !target.exists() || !has_heading(&target, heading) {
+                wrong.push(format!("{} links to {link}", page.display()));
+            }
+            followed += 1;
+        }
+    }
+    assert!(followed > 200, "only {followed} links were found");
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Messages, alerts, scripts and comments name a page by its file name, and a heading as [`heading_after`] reads it.
+#[test]
+fn docs_named_in_the_source_exist() {
+    let root = Path::new(ROOT);
+    let is_text = |path: &PathBuf| {
+        let extensions = ["rs", "proto", "sh", "yml", "toml", "conf", "service", "tf", "tftpl"];
+        path.extension().is_some_and(|found| extensions.iter().any(|known| found == *known))
+    };
+    let directories = ["src", "tests", "benches", "proto", "cluster"];
+    let (mut named, mut wrong) = (0, Vec::new());
+    for path in directories.iter().flat_map(|directory| all_files(&root.join(directory))).filter(is_text) {
+        let text = text_of(&path);
+        for (at, extension) in text.match_indices(".md") {
+            let stem = text[..at].rsplit(|c: char| !(c.is_ascii_uppercase() || c == '-')).next();
+            let Some(stem) = stem.filter(|stem| !stem.is_empty()) else { continue };
+            let name = format!("{stem}{extension}");
+            let page =
+                [root.join(&name), root.join("docs").join(&name)].into_iter().find(|page| page.exists());
+            let heading = heading_after(&text[at + extension.len()..]);
+            if !page.is_some_and(|page| has_heading(&page, &heading)) {
+                wrong.push(format!("{} names {name} {heading}", path.display()));
+            }
+            named += 1;
+        }
+    }
+    assert!(named > 100, "only {named} names of pages were found");
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// The anchor of the heading that follows a page's name as `#its-anchor` or as `, "Its text"`. Empty if none does.
+fn heading_after(rest: &str) -> String {
+    if let Some(rest) = rest.strip_prefix('#') {
+        return rest.chars().take_while(|c| c.is_alphanumeric() || *c == '-').collect();
+    }
+    // Inside a string literal the quotation marks are escaped.
+    let quoted = rest.strip_prefix(", \"").or_else(|| rest.strip_prefix(", \\\""));
+    anchor(quoted.and_then(|rest| rest.split('"').next()).unwrap_or_default())
+}
+
+/// Whether the page has a heading with this anchor. The empty anchor stands for the whole page.
+fn has_heading(page: &Path, wanted: &str) -> bool {
+    if wanted.is_empty() {
+        return true;
+    }
+    let text = text_of(page);
+    let outside_code = text.split("```").step_by(2).flat_map(str::lines);
+    outside_code
+        .filter(|line| line.starts_with('#'))
+        .any(|line| anchor(line.trim_start_matches('#')) == wanted)
+}
+
+/// A heading's anchor, as GitHub forms it.
+fn anchor(heading: &str) -> String {
+    let kept = heading.trim().chars().filter(|c| c.is_alphanumeric() || [' ', '-', '_'].contains(c));
+    kept.collect::<String>().to_lowercase().replace(' ', "-")
+}
+
+fn pages() -> Vec<PathBuf> {
+    let root = Path::new(ROOT);
+    let mut pages = all_files(&root.join("docs"));
+    pages.retain(|path| path.extension().is_some_and(|e| e == "md"));
+    pages.extend([root.join("README.md"), root.join("CONTRIBUTING.md")]);
+    pages
+}
+
+fn text_of(path: &Path) -> String {
+    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
 /// What follows `mark`, to the end of that block or section.
 fn after<'a>(text: &'a str, mark: &str) -> &'a str {
     let (_, rest) = text.split_once(mark).unwrap_or_else(|| panic!("{mark} is not there"));
@@ -393,9 +506,12 @@ fn row(line: &str) -> Option<(u32, &str)> {
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
+    all_files(dir).into_iter().filter(|path| path.extension().is_some_and(|e| e == "rs")).collect()
+}
+
+fn all_files(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).expect("a folder").map(|entry| entry.expect("an entry").path());
-    let found = entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] });
-    found.filter(|path| path.extension().is_some_and(|e| e == "rs")).collect()
+    entries.flat_map(|path| if path.is_dir() { all_files(&path) } else { vec![path] }).collect()
 }
 
 /// What stands in for a crate of crates.io: few, each with its reason where it is kept and in deny.toml, with no

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Applies cluster/terraform to moto: apply, a second plan, a fourth member, destroy. Run it after each change of the module,
-# and commit tests/terraform/applied: tests/pack/terraform.rs compares that with the module.
+# Applies cluster/terraform to moto: apply, a second plan, a fourth member, wrong arguments, a second Elastic IP,
+# destroy. Run it after each change of the module, and commit tests/terraform/applied: tests/pack/terraform.rs compares
+# that with the module.
 # The AWS provider takes 1.3 GB, so ./cluster/test.sh does not run this. It needs micromamba, and ip (iproute2).
 set -euo pipefail
 export LC_ALL=C
@@ -44,13 +45,22 @@ step() {
 
 step init init
 step validate validate
-step apply apply -auto-approve
-python check.py made
-step "a second plan, after the route has moved" plan -out plan
+# The provider mostly waits, so all groups are made at once.
+step apply apply -auto-approve -parallelism=40
+terraform output -json >outputs.json
+python check.py made outputs.json
+step "a second plan, after routes and Elastic IPs have moved" plan -out plan
 terraform show -json plan | python check.py plan
-step "a fourth member" plan -var members=4
+step "a fourth member" plan -refresh=false -var members=4
 grep -q 'An even number' "$work/step.log"
-step destroy destroy -auto-approve
+echo "terraform: wrong arguments"
+{ terraform plan -json -refresh=false -var mistakes=true -var bare_host=11 || true; } | python check.py refused
+step "a new address, by -replace" plan -refresh=false -var bare_host=11 -replace 'module.vipd.aws_network_interface.member["bare"]'
+grep -q '"10.0.3.11"' "$work/step.log"
+cp terraform.tfstate earlier.json
+step "a second Elastic IP" apply -auto-approve -var elastic_ip_count=2 -target module.public.aws_network_interface.member
+python check.py kept earlier.json 2
+step destroy destroy -auto-approve -parallelism=40
 
 cd "$repository"
 cat cluster/terraform/*.tf cluster/terraform/*.tftpl | sha256sum >tests/terraform/applied

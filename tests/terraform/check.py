@@ -1,12 +1,16 @@
 """Checks what Terraform has made in moto.
 
-usage: check.py made           checks the resources, and moves the VIP's route as vipd does
+usage: check.py made OUTPUTS   checks the resources, and moves a route and the Elastic IPs as vipd does
        check.py plan <JSON     fails if the plan changes anything but what moto does not store
+       check.py refused <JSON  compares the errors of a plan with REFUSALS
+       check.py kept STATE N   checks that each serving member has N secondary addresses, among them those of the earlier STATE
 """
 
 import base64
 import json
 import sys
+import tomllib
+from pathlib import Path
 from typing import Any
 
 import boto3
@@ -17,17 +21,78 @@ NOT_STORED = {
     "aws_autoscaling_group": {"instance_maintenance_policy", "capacity_reservation_specification"},
 }
 
+# How the errors begin: one for each case of mistakes.tf, and one for a changed private_ip.
+REFUSALS = [
+    "table_zones has no effect",
+    "table_zones names unknown tables: rtb-0b.",
+    "The group has 17 Elastic IPs",
+    "Each member needs 10 secondary addresses, and an interface of c7i.large takes 9.",
+    "A group with vips = [] has no routes",
+    "vips has no route table",
+    "internet_cidrs is for the clients of Elastic IPs",
+    "internet_ports opens no port",
+    "The interface of bare has the address 10.0.3.10, which cannot change to 10.0.3.11.",
+]
+
 session = boto3.Session("test", "test", region_name="eu-west-1")
-ec2 = session.client("ec2")
+ec2, iam, auto_scaling = (session.client(name) for name in ("ec2", "iam", "autoscaling"))
 
 
 def tags(resource: dict[str, Any], key: str = "Tags") -> dict[str, str]:
     return {tag["Key"]: tag["Value"] for tag in resource.get(key, [])}
 
 
-def made() -> None:
-    interfaces = [one for one in ec2.describe_network_interfaces()["NetworkInterfaces"] if "Name" in tags(one, "TagSet")]
-    assert [one["SourceDestCheck"] for one in interfaces] == [False] * 3, interfaces
+def interface(id: str) -> dict[str, Any]:
+    return ec2.describe_network_interfaces(NetworkInterfaceIds=[id])["NetworkInterfaces"][0]
+
+
+def secondary_ips(id: str) -> list[str]:
+    return sorted(one["PrivateIpAddress"] for one in interface(id)["PrivateIpAddresses"] if not one["Primary"])
+
+
+def as_set(value: str | list[str]) -> set[str]:
+    return {value} if isinstance(value, str) else set(value)
+
+
+def policy(group: dict[str, Any], member: str) -> dict[str, tuple[set[str], set[str]]]:
+    """The actions and resources of each statement of the member's role."""
+    document = iam.get_role_policy(RoleName=group["role_arns"][member].split("/")[-1], PolicyName="routes")["PolicyDocument"]
+    return {one["Sid"]: (as_set(one["Action"]), as_set(one["Resource"])) for one in document["Statement"]}
+
+
+def look(*nouns: str) -> tuple[set[str], set[str]]:
+    return {f"ec2:Describe{noun}" for noun in nouns}, {"*"}
+
+
+def client_rules(group: dict[str, Any]) -> set[tuple[str, int]]:
+    ids = [one["GroupId"] for one in interface(group["network_interfaces"]["replaced"])["Groups"]]
+    rules = ec2.describe_security_groups(GroupIds=ids)["SecurityGroups"][0]["IpPermissions"]
+    return {(source["CidrIp"], rule["FromPort"]) for rule in rules for source in rule["IpRanges"] if rule["FromPort"] != 7400}
+
+
+def replaced_hosts_config(cluster: str, group: dict[str, Any]) -> dict[str, Any]:
+    """The vipd.toml with which Auto Scaling starts a host, on the member's own interface."""
+    (found,) = auto_scaling.describe_auto_scaling_groups(AutoScalingGroupNames=[f"vipd-{cluster}-replaced"])["AutoScalingGroups"]
+    versions = ec2.describe_launch_template_versions(LaunchTemplateId=found["LaunchTemplate"]["LaunchTemplateId"])
+    template = versions["LaunchTemplateVersions"][0]["LaunchTemplateData"]
+    assert template["NetworkInterfaces"][0]["NetworkInterfaceId"] == group["network_interfaces"]["replaced"], template
+    return tomllib.loads(base64.b64decode(template["UserData"]).decode().split("END-OF-VIPD-TOML")[1].lstrip("'"))
+
+
+def made(file: str) -> None:
+    outputs = {name: output["value"] for name, output in json.loads(Path(file).read_text()).items()}
+    check_single_owner(outputs["groups"]["edge"])
+    check_zonal(outputs["groups"]["zonal"], outputs["zonal_tables"])
+    check_elastic_ips_only(outputs["groups"]["public"])
+
+
+def check_single_owner(edge: dict[str, Any]) -> None:
+    interfaces = [interface(id) for id in edge["network_interfaces"].values()]
+    assert [(one["SourceDestCheck"], len(one["PrivateIpAddresses"])) for one in interfaces] == [(False, 1)] * 3, interfaces
+    config = replaced_hosts_config("edge", edge)
+    assert (list(config["vip"]), list(config["aws"])) == (["addresses"], ["route_tables", "create_missing"]), config
+    statements = policy(edge, "bare")
+    assert set(statements) == {"Look", "Swap"} and statements["Look"] == look("NetworkInterfaces", "RouteTables"), statements
 
     instances = {tags(one).get("Name"): one for some in ec2.describe_instances()["Reservations"] for one in some["Instances"]}
     booted, bare = instances["vipd-edge-booted"], instances["vipd-edge-bare"]
@@ -37,7 +102,7 @@ def made() -> None:
     assert booted["IamInstanceProfile"] != bare["IamInstanceProfile"], "only its own host may read a member's key"
     volume = ec2.describe_volumes(VolumeIds=[booted["BlockDeviceMappings"][0]["Ebs"]["VolumeId"]])["Volumes"][0]
     assert volume["Encrypted"] and tags(volume)["team"] == "edge", volume
-    (group,) = session.client("autoscaling").describe_auto_scaling_groups()["AutoScalingGroups"]
+    (group,) = auto_scaling.describe_auto_scaling_groups(AutoScalingGroupNames=["vipd-edge-replaced"])["AutoScalingGroups"]
     assert tags(group)["team"] == "edge", group
 
     vip = "192.168.77.10/32"
@@ -47,9 +112,77 @@ def made() -> None:
     ec2.replace_route(RouteTableId=table["RouteTableId"], DestinationCidrBlock=vip, NetworkInterfaceId=other)
 
 
+def check_zonal(group: dict[str, Any], tables: list[str]) -> None:
+    config, ids = replaced_hosts_config("zonal", group), group["elastic_ip_allocation_ids"]
+    assert config["vip"] == {"addresses": ["192.168.77.20/32"], "elastic_ips": ids, "routing": "zonal"} and len(ids) == 2, config
+    assert config["aws"]["table_zones"] == {tables[0]: "eu-west-1a", tables[1]: "none"}, config
+    statements = policy(group, "booted")
+    assert set(statements) == {"Look", "Swap", "MoveElasticIps"}, statements
+    assert statements["Look"] == look("NetworkInterfaces", "RouteTables", "Subnets", "Addresses"), statements
+    assert client_rules(group) == {("10.0.0.0/16", 80), ("10.0.0.0/16", 443), ("0.0.0.0/0", 443)}, client_rules(group)
+    assert not any(interface(id)["SourceDestCheck"] for id in group["network_interfaces"].values())
+
+    assert set(group["member_public_ips"]) == {"booted", "replaced"}, group["member_public_ips"]
+    for member, public_ip in group["member_public_ips"].items():
+        (address,) = ec2.describe_addresses(PublicIps=[public_ip])["Addresses"]
+        assert address["NetworkInterfaceId"] == group["network_interfaces"][member], address
+        assert address["AllocationId"] not in ids, address
+
+    check_and_associate(group, ["booted", "replaced", "bare"])
+    target = group["network_interfaces"]["booted"]
+    ec2.replace_route(RouteTableId=tables[0], DestinationCidrBlock="192.168.77.20/32", NetworkInterfaceId=target)
+
+
+def check_elastic_ips_only(group: dict[str, Any]) -> None:
+    config = replaced_hosts_config("public", group)
+    assert config["vip"] == {"elastic_ips": group["elastic_ip_allocation_ids"], "routing": "zonal"} and not config["aws"], config
+    statements = policy(group, "replaced")
+    assert set(statements) == {"Look", "MoveElasticIps"}, statements
+    assert statements["Look"] == look("NetworkInterfaces", "RouteTables", "Addresses"), statements
+    assert client_rules(group) == {("0.0.0.0/0", 80), ("0.0.0.0/0", 443)}, client_rules(group)
+    assert all(interface(id)["SourceDestCheck"] for id in group["network_interfaces"].values())
+    assert not secondary_ips(group["network_interfaces"]["witness"])
+    check_and_associate(group, ["bare", "replaced"])
+
+
+def check_and_associate(group: dict[str, Any], serving: list[str]) -> None:
+    """Checks that each serving member can take every Elastic IP, then spreads the addresses over the members."""
+    ids, targets = group["elastic_ip_allocation_ids"], [group["network_interfaces"][member] for member in serving]
+    names = [f"elastic-ip/{id}" for id in ids] + [f"network-interface/{target}" for target in targets]
+    allowed = {"ec2:AssociateAddress"}, {f"arn:aws:ec2:eu-west-1:123456789012:{name}" for name in names}
+    for member, target in zip(serving, targets):
+        assert policy(group, member)["MoveElasticIps"] == allowed, policy(group, member)
+        assert len(secondary_ips(target)) == len(ids), interface(target)
+    for index, (id, target) in enumerate(zip(ids, targets)):
+        (address,) = ec2.describe_addresses(AllocationIds=[id])["Addresses"]
+        assert address["PublicIp"] == group["elastic_ips"][index] and not address.get("AssociationId"), address
+        # moto ignores PrivateIpAddress.
+        private_ip = secondary_ips(target)[index]
+        ec2.associate_address(AllocationId=id, NetworkInterfaceId=target, PrivateIpAddress=private_ip, AllowReassociation=True)
+
+
+def kept(file: str, count: str) -> None:
+    resources = json.loads(Path(file).read_text())["resources"]
+    (earlier,) = (one for one in resources if (one.get("module"), one["type"]) == ("module.public", "aws_network_interface"))
+    for member in earlier["instances"]:
+        attributes = member["attributes"]
+        before, now = set(attributes["private_ips"]) - {attributes["private_ip"]}, set(secondary_ips(attributes["id"]))
+        assert len(now) == (0 if member["index_key"] == "witness" else int(count)), (before, now)
+        assert before <= now, (before, now)
+
+
+def refused() -> None:
+    diagnostics = [line["diagnostic"] for line in map(json.loads, sys.stdin) if line["type"] == "diagnostic"]
+    errors = sorted(one["detail"] for one in diagnostics if one["severity"] == "error")
+    assert len(errors) == len(REFUSALS) and all(map(str.startswith, errors, sorted(REFUSALS))), "\n".join(errors)
+    for warning in ("No public address is associated with a, b, c", "The security group admits only client_cidrs"):
+        assert any(one["detail"].startswith(warning) for one in diagnostics), warning
+
+
 def plan() -> None:
-    unexpected = []
-    for resource in json.load(sys.stdin)["resource_changes"]:
+    planned = json.load(sys.stdin)
+    unexpected = [f"output {name}: {one}" for name, one in planned["output_changes"].items() if one["actions"] != ["no-op"]]
+    for resource in planned["resource_changes"]:
         change = resource["change"]
         before, after = change["before"] or {}, change["after"] or {}
         changed = {key for key in before | after if before.get(key) != after.get(key)} - NOT_STORED.get(resource["type"], set())
@@ -59,4 +192,4 @@ def plan() -> None:
     assert not unexpected, "\n".join(unexpected)
 
 
-{"made": made, "plan": plan}[sys.argv[1]]()
+{"made": made, "plan": plan, "refused": refused, "kept": kept}[sys.argv[1]](*sys.argv[2:])

@@ -5,6 +5,12 @@ variable "members" {
   default = 3
 }
 
+# The last number in the address of the member "bare".
+variable "bare_host" {
+  type    = number
+  default = 10
+}
+
 provider "aws" {
   region                      = "eu-west-1"
   access_key                  = "test"
@@ -43,6 +49,7 @@ locals {
   ]
 }
 
+# A group with one VIP and one owner.
 module "vipd" {
   source           = "../../cluster/terraform"
   vpc_id           = aws_vpc.all.id
@@ -56,7 +63,7 @@ module "vipd" {
   members = {
     for index, kind in slice(local.kinds, 0, var.members) : kind.name => {
       subnet_id    = aws_subnet.member[index].id
-      private_ip   = "10.0.${index + 1}.10"
+      private_ip   = "10.0.${index + 1}.${kind.name == "bare" ? var.bare_host : 10}"
       auto_scaling = kind.auto_scaling
       start_vipd   = kind.start_vipd
       secret_arn   = aws_secretsmanager_secret.member.arn

@@ -252,7 +252,7 @@ impl Daemon {
     /// EC2's faults, and the lag of each table.
     async fn faults(&self) -> anyhow::Result<Value> {
         let mut view = serde_json::to_value(self.ec2.faults.lock().await.view())?;
-        view["lag_ms"] = json!(self.ec2.state.lock().await.lag().by_table());
+        view["lag_ms"] = json!(self.ec2.state.lock().await.lag().by_resource());
         Ok(view)
     }
 

@@ -1,4 +1,4 @@
-//! Route changes that EC2 has accepted, and that packets do not follow yet.
+//! Changes that EC2 has accepted, and that packets do not follow yet.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,6 +6,14 @@ use std::collections::{BTreeMap, VecDeque};
 pub const LONGEST_LAG_MS: u64 = 3_600_000;
 /// How many changes may wait. Fifty tables that move every second for a minute need 3 000.
 const MOST_WAITING: usize = 10_000;
+
+/// A change that can wait for a lag.
+pub trait Lagged {
+    /// The id of the route table or other resource whose lag applies.
+    fn resource(&self) -> &str;
+    /// Whether both change the same thing, and so have to take effect in order.
+    fn has_same_subject(&self, other: &Self) -> bool;
+}
 
 /// A change of one route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,48 +26,62 @@ pub struct Update {
     pub eni: Option<String>,
 }
 
-/// Each table's lag, and the changes that wait for it.
-#[derive(Debug, Default)]
-pub struct Lag {
-    ms: BTreeMap<String, u64>,
-    /// Changes with the time at which they take effect, in the order in which EC2 accepted them.
-    waiting: VecDeque<(u64, Update)>,
+impl Lagged for Update {
+    fn resource(&self) -> &str {
+        &self.table
+    }
+
+    fn has_same_subject(&self, other: &Self) -> bool {
+        self.table == other.table && self.destination == other.destination
+    }
 }
 
-impl Lag {
-    /// Sets the lag of a table's next changes. 0 also makes the changes that wait due at once.
-    pub fn set(&mut self, table: &str, ms: u64) {
+/// Each resource's lag, and the changes that wait for it.
+#[derive(Debug)]
+pub struct Lag<T = Update> {
+    ms: BTreeMap<String, u64>,
+    /// Changes with the time at which they take effect, in the order in which EC2 accepted them.
+    waiting: VecDeque<(u64, T)>,
+}
+
+impl<T> Default for Lag<T> {
+    fn default() -> Self {
+        Self { ms: BTreeMap::new(), waiting: VecDeque::new() }
+    }
+}
+
+impl<T: Lagged> Lag<T> {
+    /// Sets the lag of a resource's next changes. 0 also makes the changes that wait due at once.
+    pub fn set(&mut self, resource: &str, ms: u64) {
         if ms > 0 {
-            self.ms.insert(table.into(), ms.min(LONGEST_LAG_MS));
+            self.ms.insert(resource.into(), ms.min(LONGEST_LAG_MS));
             return;
         }
-        self.ms.remove(table);
-        for (due_ns, _) in self.waiting.iter_mut().filter(|(_, update)| update.table == table) {
+        self.ms.remove(resource);
+        for (due_ns, _) in self.waiting.iter_mut().filter(|(_, update)| update.resource() == resource) {
             *due_ns = 0;
         }
     }
 
-    /// The tables that lag, and by how many milliseconds.
-    pub fn by_table(&self) -> &BTreeMap<String, u64> {
+    /// The resources that lag, and by how many milliseconds.
+    pub fn by_resource(&self) -> &BTreeMap<String, u64> {
         &self.ms
     }
 
-    /// Queues a change. It never overtakes an earlier change of the same route, even if the lag has become shorter.
-    pub fn push(&mut self, update: Update, now_ns: u64) -> Result<(), &'static str> {
+    /// Queues a change. It never overtakes an earlier change of the same subject, even if the lag has become shorter.
+    pub fn push(&mut self, update: T, now_ns: u64) -> Result<(), &'static str> {
         if self.waiting.len() >= MOST_WAITING {
-            return Err("too many route changes wait for the lag; end it (vip-lab ec2 lag 0)");
+            return Err("too many changes wait for the lag; end it (vip-lab ec2 lag 0)");
         }
-        let lag_ns = self.ms.get(&update.table).map_or(0, |ms| ms * 1_000_000);
-        let same_route =
-            |other: &Update| other.table == update.table && other.destination == update.destination;
-        let previous_ns =
-            self.waiting.iter().rfind(|(_, other)| same_route(other)).map_or(0, |(due_ns, _)| *due_ns);
+        let lag_ns = self.ms.get(update.resource()).map_or(0, |ms| ms * 1_000_000);
+        let previous = self.waiting.iter().rfind(|(_, other)| update.has_same_subject(other));
+        let previous_ns = previous.map_or(0, |(due_ns, _)| *due_ns);
         self.waiting.push_back((previous_ns.max(now_ns + lag_ns), update));
         Ok(())
     }
 
     /// Removes the oldest change that is due.
-    pub fn pop_due(&mut self, now_ns: u64) -> Option<Update> {
+    pub fn pop_due(&mut self, now_ns: u64) -> Option<T> {
         let place = self.waiting.iter().position(|(due_ns, _)| *due_ns <= now_ns)?;
         self.waiting.remove(place).map(|(_, update)| update)
     }

@@ -1,5 +1,6 @@
 //! The command line.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -106,6 +107,8 @@ pub enum Verb {
     },
     /// Print every route: what EC2 says (member), and where packets go (effective_member).
     Routes,
+    /// Print every Elastic IP: what EC2 says (member), and where packets go (effective_member).
+    Addresses,
     /// Print the clients' packets and bytes that have crossed a zone since the lab came up; needs up --zone-clients.
     Crossed,
     /// Print processes, cuts and switches.
@@ -118,7 +121,7 @@ pub enum Verb {
     },
     /// Run a command in a namespace.
     Ns {
-        /// az-a, a, client, client-a or router.
+        /// az-a, a, client, client-a, internet or router.
         who: String,
         /// The command.
         #[arg(last = true, required = true)]
@@ -174,6 +177,15 @@ pub struct Up {
     /// vipd's vip.routing; zonal implies --zone-clients.
     #[arg(long, value_enum)]
     pub routing: Option<Routing>,
+    /// Give vipd N Elastic IPs (1 to 4) and each member N secondary addresses, and add the host "internet".
+    #[arg(long, value_name = "N")]
+    pub elastic_ips: Option<usize>,
+    /// Another number of secondary addresses for one member: az-b=0.
+    #[arg(long, value_name = "MEMBER=COUNT", value_parser = member_count, requires = "elastic_ips")]
+    pub secondary_ips: Vec<(String, usize)>,
+    /// Only Elastic IPs: no VIP, no routes, and every source/dest check on.
+    #[arg(long, requires = "elastic_ips", conflicts_with_all = ["vip", "initial_route", "route_table"])]
+    pub no_overlay: bool,
     /// vipd's Raft profile.
     #[arg(long)]
     pub profile: Option<String>,
@@ -262,7 +274,7 @@ pub struct Which {
     /// Only this action, such as ReplaceRoute.
     #[arg(long)]
     pub action: Option<String>,
-    /// Only this route table.
+    /// Only this route table or Elastic IP (eipalloc-01).
     #[arg(long)]
     pub table: Option<String>,
     /// Only this member's calls.
@@ -289,7 +301,7 @@ pub enum Ec2 {
         /// 0 ends the lag, and the changes that still wait take effect at once.
         #[arg(value_parser = clap::value_parser!(u64).range(..=LONGEST_LAG_MS))]
         ms: u64,
-        /// Only this route table.
+        /// Only this route table, or an Elastic IP (eipalloc-01). Elastic IPs lag by 2000 ms unless named here.
         #[arg(long)]
         table: Option<String>,
     },
@@ -332,6 +344,9 @@ pub enum Ec2 {
         action: String,
         #[arg(long)]
         member: Option<String>,
+        /// Only this route table or Elastic IP (eipalloc-01).
+        #[arg(long)]
+        table: Option<String>,
         /// Which policy is to blame.
         #[arg(long, value_enum, default_value = "identity")]
         because: Because,
@@ -367,6 +382,29 @@ pub enum Ec2 {
         table: String,
         #[arg(long)]
         destination: Option<String>,
+    },
+    /// Associate an Elastic IP, as somebody else would.
+    Associate {
+        /// eipalloc-01, for example.
+        #[arg(long)]
+        allocation: String,
+        /// az-a, or a.
+        #[arg(long)]
+        member: String,
+        /// One of the member's private addresses (default: the primary one, as in EC2).
+        #[arg(long)]
+        private_ip: Option<Ipv4Addr>,
+    },
+    /// End the association of an Elastic IP, as somebody else would.
+    Disassociate {
+        /// eipalloc-01, for example.
+        #[arg(long)]
+        allocation: String,
+    },
+    /// Attach or detach the internet gateway; off: no route to it, no translation, and no new association.
+    Gateway {
+        #[arg(value_enum)]
+        on: Switch,
     },
     /// Have a gateway propagate a route into a table. A route that was created there takes precedence.
     Propagate {
@@ -413,6 +451,11 @@ fn pair(text: &str) -> Result<(u64, u64), String> {
 fn mtu(text: &str) -> Result<u16, String> {
     let valid = text.parse().ok().filter(|mtu| *mtu == 0 || *mtu >= 1280);
     valid.ok_or_else(|| "want 1280 (IPv6's minimum) to 65535, or 0 to end it".into())
+}
+
+fn member_count(text: &str) -> Result<(String, usize), String> {
+    let (member, count) = assignment(text)?;
+    Ok((member, count.parse().map_err(|_| format!("want MEMBER=COUNT, not {text:?}"))?))
 }
 
 fn assignment(text: &str) -> Result<(String, String), String> {

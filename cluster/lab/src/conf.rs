@@ -103,7 +103,12 @@ pub fn vipd(spec: &Spec, zone: &Zone) -> anyhow::Result<String> {
         toml.set(&section, "admin", &quoted(&format!("{}:7401", member.ip)));
         toml.set(&section, "zone", &quoted(&member.zone));
     }
-    toml.set("vip", "addresses", &list(&spec.vips));
+    if !spec.vips.is_empty() {
+        toml.set("vip", "addresses", &list(&spec.vips));
+    }
+    if !spec.elastic_ips.is_empty() {
+        toml.set("vip", "elastic_ips", &list(spec.elastic_ips.iter().map(|ip| &ip.allocation)));
+    }
     toml.set("vip", "interface", &quoted("lo"));
     match spec.routing {
         Some(Routing::Single) => toml.set("vip", "routing", &quoted("single")),
@@ -115,7 +120,9 @@ pub fn vipd(spec: &Spec, zone: &Zone) -> anyhow::Result<String> {
         [] => spec.tables.iter().map(|t| t.id.clone()).collect(),
         given => given.to_vec(),
     };
-    toml.set("aws", "route_tables", &list(&tables));
+    if !spec.vips.is_empty() {
+        toml.set("aws", "route_tables", &list(&tables));
+    }
     let scheme = if options.ec2_tls { "https" } else { "http" };
     let own = format!("{scheme}://{EC2_ADDRESS}:{EC2_PORT}");
     toml.set("aws", "endpoint_url", &quoted(options.endpoint_url.as_deref().unwrap_or(&own)));

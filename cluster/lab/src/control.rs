@@ -1,6 +1,7 @@
 //! Requests to the lab's daemon: one JSON line each way over `<dir>/control.sock`.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -89,6 +90,8 @@ pub enum Request {
     },
     /// Lists every route.
     Routes,
+    /// Lists every Elastic IP. The reply is a list of [`AddressView`](crate::ec2::addresses::AddressView).
+    Addresses,
     /// Counts the clients' traffic that has crossed a zone. The reply is a [`Crossed`](crate::crossed::Crossed).
     Crossed,
     /// Lists the calls to EC2.
@@ -98,11 +101,11 @@ pub enum Request {
     },
     /// Adds a fault.
     Fault(Rule),
-    /// Sets how long after a route change packets follow it.
+    /// Sets how long after a change of a route or an Elastic IP packets follow it.
     Lag {
         /// 0 ends the lag, also for the changes that wait.
         ms: u64,
-        /// Without it, all tables.
+        /// A table or an allocation. Without it, all tables and no allocation.
         table: Option<String>,
     },
     /// Ends the faults of one kind, or all.
@@ -125,6 +128,25 @@ pub enum Request {
         destination: Option<String>,
         /// The ENI or member. Without it, the route is deleted.
         eni: Option<String>,
+    },
+    /// Associates an Elastic IP, as somebody else would.
+    Associate {
+        /// `eipalloc-01`, for example.
+        allocation: String,
+        /// `az-a`, `a` or `eni-0a`.
+        member: String,
+        /// Without it, the member's primary address.
+        private_ip: Option<Ipv4Addr>,
+    },
+    /// Ends the association of an Elastic IP, as somebody else would.
+    Disassociate {
+        /// `eipalloc-01`, for example.
+        allocation: String,
+    },
+    /// Attaches or detaches the internet gateway.
+    Gateway {
+        /// Whether the tables have a route to it, and it translates.
+        on: bool,
     },
     /// A route that a gateway propagates.
     Propagate {

@@ -1,7 +1,7 @@
 //! The lab's only long-lived process. It runs in the router's namespace, acts as EC2 and IMDS, and is the parent of
 //! everything that runs in the zones.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,6 +18,8 @@ use tokio::sync::{Mutex, Notify};
 use crate::clock::{boot_ns, unix_ms};
 use crate::control::{Program, Reply, Request, Target};
 use crate::crossed;
+use crate::ec2::Refusal;
+use crate::ec2::addresses::Place;
 use crate::ec2::calls::{Call, Calls};
 use crate::ec2::http::Ec2;
 use crate::ec2::state::netlink::Fib;
@@ -54,8 +56,8 @@ pub fn run(spec: Spec) -> anyhow::Result<()> {
 async fn serve(spec: Spec) -> anyhow::Result<()> {
     crossed::install(&spec)?;
     let state = State::new(spec.clone(), Fib::open()?, boot_ns()).await?;
+    let imds = Imds::new(spec.clone(), state.addresses.subscribe());
     let ec2 = Ec2::new(state, Calls::new(Some(&spec.dir.join("calls.jsonl")))?);
-    let imds = Imds::new(spec.clone());
     let tls = spec.vipd.ec2_tls.then(|| tls::acceptor(&spec.dir)).transpose()?;
     let ec2_options = Options { tls, idle_timeout: spec.vipd.ec2_idle_timeout };
     listen(SocketAddr::from((EC2_ADDRESS, EC2_PORT)), ec2_options, ec2.clone().router()).await?;
@@ -72,7 +74,7 @@ async fn serve(spec: Spec) -> anyhow::Result<()> {
     });
     daemon.filter().await?;
     tokio::spawn(follow_checks(daemon.clone()));
-    tokio::spawn(follow_routes(daemon.ec2.clone()));
+    tokio::spawn(follow_changes(daemon.ec2.clone()));
     loop {
         tokio::select! {
             () = daemon.over.notified() => return Ok(()),
@@ -107,15 +109,15 @@ async fn follow_checks(daemon: Arc<Daemon>) {
     }
 }
 
-/// Passes each route change to the router when its lag is over.
-async fn follow_routes(ec2: Arc<Ec2>) {
+/// Passes each change of a route or an Elastic IP to the router when its lag is over.
+async fn follow_changes(ec2: Arc<Ec2>) {
     loop {
         let (queued, next_ns) = {
             let mut state = ec2.state.lock().await;
             if let Err(error) = state.apply_due(boot_ns()).await {
-                eprintln!("route lag: {error}");
+                eprintln!("lag: {error}");
             }
-            (state.queued.clone(), state.lag().next_ns())
+            (state.queued.clone(), state.next_due_ns())
         };
         let wait = Duration::from_nanos(next_ns.unwrap_or_default().saturating_sub(boot_ns()));
         tokio::select! {
@@ -193,6 +195,7 @@ impl Daemon {
                 Ok(json!({"mtu": mtu, "at_boot_ns": boot_ns()}))
             }
             Request::Routes => Ok(serde_json::to_value(self.ec2.state.lock().await.view())?),
+            Request::Addresses => Ok(serde_json::to_value(self.ec2.state.lock().await.addresses.view())?),
             Request::Crossed => {
                 let spec = self.spec.clone();
                 let read = tokio::task::spawn_blocking(move || crossed::read(&spec)).await;
@@ -223,6 +226,14 @@ impl Daemon {
                 self.faults().await
             }
             Request::SetRoute { table, destination, eni } => self.set_route(table, destination, eni).await,
+            Request::Associate { allocation, member, private_ip } => {
+                self.associate(&allocation, &member, private_ip).await
+            }
+            Request::Disassociate { allocation } => self.disassociate(&allocation).await,
+            Request::Gateway { on } => {
+                self.ec2.state.lock().await.set_gateway(on, boot_ns()).await?;
+                Ok(json!({"gateway": on, "at_boot_ns": boot_ns()}))
+            }
             Request::Propagate { table, destination, by } => {
                 let destination = destination.or_else(|| self.spec.vips.first().cloned()).unwrap_or_default();
                 self.ec2.state.lock().await.propagate(&table, &destination, by)?;
@@ -249,10 +260,10 @@ impl Daemon {
         }
     }
 
-    /// EC2's faults, and the lag of each table.
+    /// EC2's faults, and the lag of each table and Elastic IP.
     async fn faults(&self) -> anyhow::Result<Value> {
         let mut view = serde_json::to_value(self.ec2.faults.lock().await.view())?;
-        view["lag_ms"] = json!(self.ec2.state.lock().await.lag().by_resource());
+        view["lag_ms"] = json!(self.ec2.state.lock().await.lags_ms());
         Ok(view)
     }
 
@@ -387,16 +398,9 @@ impl Daemon {
     ) -> anyhow::Result<Value> {
         let destination = destination.or_else(|| self.spec.vips.first().cloned()).unwrap_or_default();
         let eni = eni.map(|eni| self.eni_id(&eni)).transpose()?;
-        let mut call = Call {
-            received_boot_ns: boot_ns(),
-            received_unix_ms: unix_ms(),
-            source: "hand".into(),
-            action: if eni.is_some() { "set-route" } else { "delete-route" }.into(),
-            table: Some(table.clone()),
-            destination: Some(destination.clone()),
-            eni: eni.clone(),
-            ..Call::default()
-        };
+        let action = if eni.is_some() { "set-route" } else { "delete-route" };
+        let call =
+            Call { destination: Some(destination.clone()), eni: eni.clone(), ..by_hand(action, &table) };
         let result = {
             let mut state = self.ec2.state.lock().await;
             match &eni {
@@ -404,16 +408,47 @@ impl Daemon {
                 None => state.delete(&table, &destination, boot_ns()).await,
             }
         };
-        call.executed_boot_ns = result.is_ok().then(boot_ns);
-        call.outcome = result.as_ref().map_or_else(|refusal| refusal.code().to_owned(), |()| "ok".into());
-        let at_boot_ns = call.executed_boot_ns;
-        {
-            let mut calls = self.ec2.calls.lock().await;
-            let id = calls.begin(call);
-            calls.settle(id);
-        }
-        result?;
+        let at_boot_ns = self.log(call, result).await?;
         Ok(json!({"table": table, "destination": destination, "target": eni, "at_boot_ns": at_boot_ns}))
+    }
+
+    async fn associate(
+        &self,
+        allocation: &str,
+        member: &str,
+        private_ip: Option<Ipv4Addr>,
+    ) -> anyhow::Result<Value> {
+        let zone = self.spec.zone(member)?;
+        let private_ip = private_ip.unwrap_or(zone.ip);
+        let (destination, eni) = (Some(private_ip.to_string()), Some(zone.eni.clone()));
+        let call = Call { destination, eni, ..by_hand("associate", allocation) };
+        let result = async {
+            let mut state = self.ec2.state.lock().await;
+            let place = Place::new(state.eni(&zone.eni)?, Some(private_ip))?;
+            state.associate(allocation, place, boot_ns()).await.map(drop)
+        };
+        let at_boot_ns = self.log(call, result.await).await?;
+        Ok(
+            json!({"allocation": allocation, "member": zone.member, "private_ip": private_ip, "at_boot_ns": at_boot_ns}),
+        )
+    }
+
+    async fn disassociate(&self, allocation: &str) -> anyhow::Result<Value> {
+        let call = by_hand("disassociate", allocation);
+        let result = self.ec2.state.lock().await.disassociate(allocation, boot_ns()).await;
+        let at_boot_ns = self.log(call, result).await?;
+        Ok(json!({"allocation": allocation, "at_boot_ns": at_boot_ns}))
+    }
+
+    /// Adds a change by hand to the call log. Returns when the change was made, or why it was refused.
+    async fn log(&self, mut call: Call, result: Result<(), Refusal>) -> Result<u64, Refusal> {
+        let now_ns = boot_ns();
+        call.executed_boot_ns = result.is_ok().then_some(now_ns);
+        call.outcome = result.as_ref().map_or_else(|refusal| refusal.code().to_owned(), |()| "ok".into());
+        let mut calls = self.ec2.calls.lock().await;
+        let id = calls.begin(call);
+        calls.settle(id);
+        result.map(|()| now_ns)
     }
 
     /// The ENI that `eni-0a`, `az-a` or `a` names. An unknown ENI is passed on, so that EC2 refuses it.
@@ -441,6 +476,18 @@ impl Daemon {
         Ok(
             json!({"eni": eni, "gone": state.gone.contains(&eni), "source_dest_check": state.checked.contains(&eni)}),
         )
+    }
+}
+
+/// The log entry of a change by hand that begins now. `resource` is a route table or an allocation.
+fn by_hand(action: &str, resource: &str) -> Call {
+    Call {
+        received_boot_ns: boot_ns(),
+        received_unix_ms: unix_ms(),
+        source: "hand".into(),
+        action: action.into(),
+        table: Some(resource.into()),
+        ..Call::default()
     }
 }
 

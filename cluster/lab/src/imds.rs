@@ -9,9 +9,10 @@ use axum::Router;
 use axum::extract::{ConnectInfo, Request, State as Shared};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
 use crate::clock::{boot_ns, rfc3339, unix_ms};
+use crate::ec2::addresses::PublicIps;
 use crate::spec::{ACCOUNT, Spec, VPC_CIDR, VPC_CIDR_V6, VPC_ID, Zone};
 
 /// How many tokens are kept. Each member needs a handful, and the oldest are dropped first.
@@ -23,6 +24,7 @@ const TOKEN: &str = "x-aws-ec2-metadata-token";
 
 pub struct Imds {
     spec: Spec,
+    public_ips: watch::Receiver<PublicIps>,
     /// If this is off, every request gets 503. (`vip-lab cut MEMBER --from imds` makes the service unreachable.)
     pub on: AtomicBool,
     /// If this is off, the role's path answers 404, as without an instance profile.
@@ -50,9 +52,10 @@ struct Token {
 
 impl Imds {
     /// The service is on, and has credentials.
-    pub fn new(spec: Spec) -> Arc<Self> {
+    pub fn new(spec: Spec, public_ips: watch::Receiver<PublicIps>) -> Arc<Self> {
         Arc::new(Self {
             spec,
+            public_ips,
             on: AtomicBool::new(true),
             credentials: AtomicBool::new(true),
             lifetime_s: AtomicU64::new(3_600),
@@ -111,6 +114,7 @@ impl Imds {
             "instance-id" => zone.instance.clone(),
             "instance-type" => "c7g.large".into(),
             "local-ipv4" => zone.ip.to_string(),
+            "public-ipv4" => self.public_ips.borrow().get(&zone.ip)?.to_string(),
             "local-hostname" | "hostname" => {
                 format!("ip-{}.{}.compute.internal", zone.ip.to_string().replace('.', "-"), self.spec.region)
             }
@@ -138,16 +142,22 @@ impl Imds {
                 })
                 .to_string()
             }
-            other => return of_interface(zone, other.strip_prefix(&interface)?),
+            other => return of_interface(zone, &self.public_ips.borrow(), other.strip_prefix(&interface)?),
         };
         Some(text)
     }
 }
 
-fn of_interface(zone: &Zone, key: &str) -> Option<String> {
-    let text = match key {
+fn of_interface(zone: &Zone, public_ips: &PublicIps, key: &str) -> Option<String> {
+    let public: Vec<_> =
+        zone.private_ips().filter_map(|ip| public_ips.get(&ip)).map(ToString::to_string).collect();
+    let text: &str = match key {
         "" => {
-            "device-number\ninterface-id\nlocal-ipv4s\nmac\nowner-id\nsubnet-id\nsubnet-ipv4-cidr-block\nvpc-id\nvpc-ipv4-cidr-block\nvpc-ipv4-cidr-blocks\nvpc-ipv6-cidr-blocks"
+            let public = if public.is_empty() { "" } else { "public-ipv4s\n" };
+            return Some(format!(
+                "device-number\ninterface-id\nlocal-ipv4s\nmac\nowner-id\n{public}subnet-id\nsubnet-ipv4-cidr-block\n\
+                 vpc-id\nvpc-ipv4-cidr-block\nvpc-ipv4-cidr-blocks\nvpc-ipv6-cidr-blocks"
+            ));
         }
         "interface-id" => &zone.eni,
         "device-number" => "0",
@@ -158,7 +168,8 @@ fn of_interface(zone: &Zone, key: &str) -> Option<String> {
         "vpc-id" => VPC_ID,
         "vpc-ipv4-cidr-block" | "vpc-ipv4-cidr-blocks" => VPC_CIDR,
         "vpc-ipv6-cidr-blocks" => VPC_CIDR_V6,
-        "local-ipv4s" => return Some(zone.ip.to_string()),
+        "local-ipv4s" => &zone.private_ips().map(|ip| ip.to_string()).collect::<Vec<_>>().join("\n"),
+        "public-ipv4s" if !public.is_empty() => &public.join("\n"),
         _ => return None,
     };
     Some(text.into())
@@ -240,7 +251,7 @@ mod tests {
     fn an_instance_in_china_is_told_so() {
         let mut spec = Spec::new("vip", Path::new("/run/x"), 3, 3).unwrap();
         spec.move_to("cn-north-1");
-        let imds = Imds::new(spec);
+        let imds = Imds::new(spec, watch::channel(PublicIps::new()).1);
         let said = |path: &str| imds.look(&imds.spec.zones[1], path).unwrap();
         assert_eq!(said("placement/region"), "cn-north-1");
         assert_eq!(said("placement/availability-zone"), "cn-north-1b");

@@ -3,6 +3,7 @@
 //! ```text
 //!   vip-lab VERB --control.sock--> daemon (router's namespace) --+-> EC2 endpoint -> kernel routes
 //!                                                                +-> IMDSv2
+//!                                                                +-> internet gateway: Elastic IPs
 //!                                                                +-> nftables: who is cut off from whom
 //!                                                                +-> HAProxy and vipd of each zone
 //! ```
@@ -16,6 +17,7 @@ pub mod crossed;
 pub mod daemon;
 pub mod demo;
 pub mod ec2;
+pub mod gateway;
 pub mod imds;
 pub mod lifecycle;
 pub mod load;

@@ -218,7 +218,7 @@ fn namespaces(name: &str) -> anyhow::Result<Vec<String>> {
 /// Whether a lab can have a host of this name.
 fn is_host(name: &str) -> bool {
     let letter = name.strip_prefix("client-").unwrap_or(name);
-    matches!(name, "router" | "client") || matches!(letter.as_bytes(), [b'a'..=b'h'])
+    matches!(name, "router" | "client" | "internet") || matches!(letter.as_bytes(), [b'a'..=b'h'])
 }
 
 fn others(ns: &str) -> Vec<i32> {

@@ -73,6 +73,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         Verb::Calls { since } => Request::Calls { since_ns: since },
         Verb::Routes => Request::Routes,
+        Verb::Addresses => Request::Addresses,
         Verb::Crossed => Request::Crossed,
         Verb::Status => Request::Status,
     };
@@ -116,6 +117,15 @@ fn spec(name: &str, dir: &Path, up: Up) -> anyhow::Result<Spec> {
     }
     if let Some(routing) = up.routing {
         spec.set_routing(routing);
+    }
+    if let Some(count) = up.elastic_ips {
+        spec.set_elastic_ips(count)?;
+    }
+    for (member, count) in &up.secondary_ips {
+        spec.set_secondary_ips(member, *count)?;
+    }
+    if up.no_overlay {
+        spec.remove_overlay();
     }
     let mut enis = Vec::new();
     for (member, eni) in up.eni {
@@ -236,8 +246,8 @@ fn ec2_request(ec2: Ec2) -> Request {
         Ec2::Hang { which } => fault(Effect::Hang, which),
         Ec2::Late { ms, which } => fault(Effect::Late { ms }, which),
         Ec2::Lost { which } => fault(Effect::Lost, which),
-        Ec2::Deny { action, member, because } => {
-            let which = Which { action: Some(action), table: None, member, times: None, dry_run: None };
+        Ec2::Deny { action, member, table, because } => {
+            let which = Which { action: Some(action), table, member, times: None, dry_run: None };
             fault(Effect::Deny { because }, which)
         }
         Ec2::Garbage { what, which } => fault(Effect::Garbage { what }, which),
@@ -249,6 +259,11 @@ fn ec2_request(ec2: Ec2) -> Request {
         Ec2::Faults => Request::Faults,
         Ec2::SetRoute { table, eni, destination } => Request::SetRoute { table, destination, eni: Some(eni) },
         Ec2::DeleteRoute { table, destination } => Request::SetRoute { table, destination, eni: None },
+        Ec2::Associate { allocation, member, private_ip } => {
+            Request::Associate { allocation, member, private_ip }
+        }
+        Ec2::Disassociate { allocation } => Request::Disassociate { allocation },
+        Ec2::Gateway { on } => Request::Gateway { on: is_on(on) },
         Ec2::Propagate { table, by, destination } => Request::Propagate { table, destination, by },
         Ec2::Tag { table, tag: (key, value) } => Request::Tag { table, key, value: Some(value) },
         Ec2::Untag { table, key } => Request::Tag { table, key, value: None },

@@ -33,6 +33,10 @@ pub const REGION: &str = "eu-west-1";
 pub const PROXY_PORT: u16 = 3128;
 /// The interface of members and client, in their namespaces.
 pub const LINK: &str = "eth0";
+/// The allocation that is not vipd's.
+pub const OTHER_ALLOCATION: &str = "eipalloc-0other";
+/// The most secondary addresses of an ENI: twice the most Elastic IPs.
+const MOST_SECONDARY_IPS: usize = 8;
 /// The number of `client`'s subnet. The members' subnets have the numbers 1 to 8.
 const CLIENT_SUBNET: u8 = 9;
 /// The number of `client-a`'s subnet. Those of the other zones' clients follow.
@@ -66,6 +70,18 @@ pub struct Spec {
     /// vipd's `vip.routing`. Without it, the key is left out.
     #[serde(default)]
     pub routing: Option<Routing>,
+    /// vipd's Elastic IPs. A lab that has some also has the host `internet`, and one more Elastic IP.
+    #[serde(default)]
+    pub elastic_ips: Vec<ElasticIp>,
+}
+
+/// An Elastic IP. It is not associated at the start.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ElasticIp {
+    /// `eipalloc-01`.
+    pub allocation: String,
+    /// `203.0.113.10`.
+    pub public_ip: Ipv4Addr,
 }
 
 /// How vipd assigns route tables to members.
@@ -136,6 +152,9 @@ pub struct Zone {
     pub gateway_v6: Ipv6Addr,
     /// The MAC address of the member's `eth0`.
     pub mac: String,
+    /// The ENI's secondary addresses: `10.0.1.11` and so on. The lab does not configure them on the host.
+    #[serde(default)]
+    pub secondary_ips: Vec<Ipv4Addr>,
 }
 
 /// An EC2 route table and the kernel table that follows it.
@@ -231,6 +250,7 @@ impl Spec {
             haproxy: "haproxy".into(),
             zone_clients: Vec::new(),
             routing: None,
+            elastic_ips: Vec::new(),
         })
     }
 
@@ -256,6 +276,51 @@ impl Spec {
         if routing == Routing::Zonal {
             self.add_zone_clients();
         }
+    }
+
+    /// Gives vipd `count` Elastic IPs (1 to 4), and each ENI as many secondary addresses.
+    pub fn set_elastic_ips(&mut self, count: usize) -> anyhow::Result<()> {
+        if !(1..=4).contains(&count) {
+            bail!("--elastic-ips must be 1 to 4, not {count}");
+        }
+        let elastic_ip = |n: u8| ElasticIp {
+            allocation: format!("eipalloc-0{n}"),
+            public_ip: Ipv4Addr::new(203, 0, 113, 9 + n),
+        };
+        self.elastic_ips = (1..).take(count).map(elastic_ip).collect();
+        self.zones.iter_mut().for_each(|zone| zone.set_secondary_ips(count));
+        Ok(())
+    }
+
+    /// Gives one member's ENI another number of secondary addresses (0 to 8). Call it after `set_elastic_ips`.
+    pub fn set_secondary_ips(&mut self, member: &str, count: usize) -> anyhow::Result<()> {
+        if count > MOST_SECONDARY_IPS {
+            bail!("--secondary-ips must be 0 to {MOST_SECONDARY_IPS}, not {count}");
+        }
+        let member = self.zone(member)?.member.clone();
+        self.zones
+            .iter_mut()
+            .filter(|zone| zone.member == member)
+            .for_each(|zone| zone.set_secondary_ips(count));
+        Ok(())
+    }
+
+    /// Removes the VIPs and their routes. vipd then gets no route tables, and every source/dest check starts on.
+    pub fn remove_overlay(&mut self) {
+        self.vips.clear();
+        self.initial_route = None;
+    }
+
+    /// Whether the VPC has an internet gateway, with the host `internet` behind it.
+    pub fn has_internet(&self) -> bool {
+        !self.elastic_ips.is_empty()
+    }
+
+    /// Every Elastic IP of the account: vipd's, and one that is not vipd's.
+    pub fn allocations(&self) -> Vec<ElasticIp> {
+        let other =
+            ElasticIp { allocation: OTHER_ALLOCATION.into(), public_ip: Ipv4Addr::new(203, 0, 113, 99) };
+        self.elastic_ips.iter().cloned().chain(self.has_internet().then_some(other)).collect()
     }
 
     /// Every client in the VPC: `client`, which is in the first zone, and the zones' clients.
@@ -294,10 +359,12 @@ impl Spec {
         self.zones.iter().find(|z| IpAddr::V4(z.ip) == ip)
     }
 
-    /// The namespace of a member, `client`, a zone's client (`client-a`) or `router`.
+    /// The namespace of a member, `client`, a zone's client (`client-a`), `internet` or `router`.
     pub fn namespace(&self, who: &str) -> anyhow::Result<String> {
         match who {
             "router" | "client" => Ok(format!("{}-{who}", self.name)),
+            "internet" if self.has_internet() => Ok(format!("{}-{who}", self.name)),
+            "internet" => bail!("the lab has no internet; vip-lab up --elastic-ips 1 adds it"),
             client if client.starts_with("client-") => {
                 let found = self.zone_clients.iter().find(|c| c.name == client).map(|c| c.ns.clone());
                 found.with_context(|| {
@@ -313,6 +380,7 @@ impl Spec {
         let mut all = vec![format!("{}-router", self.name)];
         all.extend(self.clients().into_iter().map(|client| client.ns));
         all.extend(self.zones.iter().map(|z| z.ns.clone()));
+        all.extend(self.namespace("internet").ok());
         all
     }
 
@@ -396,7 +464,17 @@ impl Zone {
             ip_v6: subnet_v6(n, 0x10),
             gateway_v6: subnet_v6(n, 1),
             mac: format!("02:00:0a:00:{n:02x}:0a"),
+            secondary_ips: Vec::new(),
         }
+    }
+
+    /// The ENI's IPv4 addresses, the primary one first.
+    pub fn private_ips(&self) -> impl Iterator<Item = Ipv4Addr> {
+        std::iter::once(self.ip).chain(self.secondary_ips.iter().copied())
+    }
+
+    fn set_secondary_ips(&mut self, count: usize) {
+        self.secondary_ips = (self.ip.to_bits() + 1..).take(count).map(Ipv4Addr::from_bits).collect();
     }
 }
 

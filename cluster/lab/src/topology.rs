@@ -11,6 +11,7 @@
 //! own CIDR comes first in every table, like EC2's local route. An address without an entry is unreachable.
 //!
 //! The zones' clients, if the lab has them, are connected like `client`: `client-a` is 10.0.11.10 behind `to-client-a`.
+//! The host `internet` is behind the [`gateway`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -18,8 +19,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ns;
 use crate::spec::{EC2_ADDRESS, EC2_PORT, IMDS_ADDRESS, LINK, Spec, VPC_CIDR, VPC_CIDR_V6, subnet_v6};
+use crate::{gateway, ns};
 
 /// Creates the namespaces and everything that connects them. The names must be free.
 pub fn create(spec: &Spec) -> anyhow::Result<()> {
@@ -51,7 +52,31 @@ pub fn create(spec: &Spec) -> anyhow::Result<()> {
         ns::within(&zone.ns, quiet_sysctls)?;
         ns::ip(Some(&zone.ns), &host_batch([zone.ip, zone.gateway], [zone.ip_v6, zone.gateway_v6]))?;
     }
+    if spec.has_internet() {
+        connect_internet(spec, &router)?;
+    }
     Ok(())
+}
+
+/// Connects the host `internet`, and routes the ENIs' secondary addresses. A member may have those on any interface.
+fn connect_internet(spec: &Spec, router: &str) -> anyhow::Result<()> {
+    let internet = spec.namespace("internet")?;
+    let (port, ip, router_ip) = (gateway::PORT, gateway::INTERNET_IP, gateway::ROUTER_IP);
+    let mut batch = format!(
+        "link add {port} type veth peer name {LINK} netns {internet}\naddress add {router_ip}/24 dev {port}\n\
+         link set {port} up\nrule add pref 100 to {ip} lookup main\n"
+    );
+    for zone in &spec.zones {
+        for secondary in &zone.secondary_ips {
+            let _ = writeln!(batch, "route add {secondary} via {} dev {}", zone.ip, zone.port);
+        }
+    }
+    ns::ip(Some(router), &batch)?;
+    ns::within(&internet, client_sysctls)?;
+    let batch = format!(
+        "link set lo up\naddress add {ip}/24 dev {LINK}\nlink set {LINK} up\nroute add default via {router_ip}\n"
+    );
+    ns::ip(Some(&internet), &batch)
 }
 
 fn client_sysctls() -> anyhow::Result<()> {
@@ -139,7 +164,7 @@ pub enum Part {
     Ec2,
     /// The metadata service.
     Imds,
-    /// All clients.
+    /// All clients, the internet included.
     Client,
 }
 
@@ -158,18 +183,20 @@ pub enum Way {
 pub struct Cuts {
     /// For each member: what it is cut off from, in which direction, and how many of a hundred packets are dropped.
     pub cut: BTreeMap<String, BTreeSet<(Part, Way, u8)>>,
-    /// Members whose ENI drops packets that are not from or to its own address (EC2's source/dest check).
+    /// Members whose ENI drops packets that are not from or to its own addresses (EC2's source/dest check).
     pub checked: BTreeSet<String>,
 }
 
 /// The router's whole ruleset. Applying it replaces the one before at once.
 pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
     let (mut forward, mut input, mut output) = (String::new(), String::new(), String::new());
-    let clients = any_port(spec.clients().iter().map(|client| client.port.as_str()));
+    let internet = spec.has_internet().then_some(gateway::PORT);
+    let clients = any_port(spec.clients().iter().map(|client| client.port.as_str()).chain(internet));
     for zone in &spec.zones {
         let port = &zone.port;
         if cuts.checked.contains(&zone.member) {
-            for (family, ip) in [("ip", zone.ip.to_string()), ("ip6", zone.ip_v6.to_string())] {
+            let private_ips: Vec<_> = zone.private_ips().map(|ip| ip.to_string()).collect();
+            for (family, ip) in [("ip", any_of(&private_ips)), ("ip6", zone.ip_v6.to_string())] {
                 let _ = writeln!(forward, "iifname \"{port}\" {family} saddr != {ip} drop");
                 let _ = writeln!(forward, "oifname \"{port}\" {family} daddr != {ip} drop");
             }
@@ -227,7 +254,12 @@ pub fn ruleset(spec: &Spec, cuts: &Cuts) -> String {
 /// What `iifname` or `oifname` is compared with, to match one of these ports. There must be at least one.
 pub(crate) fn any_port<'a>(ports: impl IntoIterator<Item = &'a str>) -> String {
     let quoted: Vec<_> = ports.into_iter().map(|port| format!("\"{port}\"")).collect();
-    match quoted.as_slice() {
+    any_of(&quoted)
+}
+
+/// An anonymous set, or the value itself if there is only one.
+fn any_of(values: &[String]) -> String {
+    match values {
         [one] => one.clone(),
         all => format!("{{ {} }}", all.join(", ")),
     }

@@ -1,5 +1,7 @@
 //! A whole lab without vipd: the routes, the faults and the metadata service do what they say.
 
+#[path = "lab/elastic_ips.rs"]
+mod elastic_ips;
 #[path = "lab/zones.rs"]
 mod zones;
 

@@ -27,6 +27,11 @@ const REQUESTS: &[&str] = &[
     "Action=CreateRoute&RouteTableId=rtb-0a&DestinationCidrBlock=192.168.77.10/32&NetworkInterfaceId=eni-0b",
     "Action=CreateRoute&RouteTableId=rtb-0a&DestinationIpv6CidrBlock=fd00:77::10/128&NetworkInterfaceId=eni-0b",
     "Action=ModifyNetworkInterfaceAttribute&NetworkInterfaceId=eni-0a&SourceDestCheck.Value=false",
+    "Action=AssociateAddress&AllocationId=eipalloc-01&NetworkInterfaceId=eni-0a&PrivateIpAddress=10.0.1.11&AllowReassociation=true",
+    "Action=AssociateAddress&AllocationId=eipalloc-02&InstanceId=i-0b",
+    "Action=DescribeAddresses",
+    "Action=DescribeNetworkInterfaces",
+    "Action=DisassociateAddress&AssociationId=eipassoc-00000001",
 ];
 
 fn python() -> PathBuf {
@@ -41,6 +46,7 @@ fn python() -> PathBuf {
 async fn requests_and_answers_agree_with_the_published_model() {
     let mut spec = Spec::new("vip", Path::new("/run/x"), 3, 12).unwrap();
     spec.add_zone_clients();
+    spec.set_elastic_ips(2).unwrap();
     let mut state = State::new(spec, Fib::Absent, boot_ns()).await.unwrap();
     state.propagate("rtb-0b", "192.168.77.10/32", Some("vgw-0a1b".into())).unwrap();
     state.propagate("rtb-0c", "192.168.77.10/32", Some("eni-0c".into())).unwrap();

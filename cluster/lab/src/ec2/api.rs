@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use super::params::Params;
 use super::state::{Entry, Mode, State};
 use super::xml::Xml;
-use super::{Refusal, subnets};
+use super::{Refusal, address_api, subnets};
+use crate::gateway;
 use crate::spec::{ACCOUNT, VPC_CIDR, VPC_CIDR_V6, VPC_ID, Zone};
 
 /// The actions and their parameters. `tests/model.rs` holds them against the published model of EC2's API.
-pub const ACTIONS: [(&str, &[&str]); 8] = [
+pub const ACTIONS: [(&str, &[&str]); 11] = [
     ("DescribeRouteTables", &["DryRun", "Filter", "MaxResults", "NextToken", "RouteTableId"]),
     ("DescribeNetworkInterfaces", &["DryRun", "Filter", "MaxResults", "NetworkInterfaceId", "NextToken"]),
     ("DescribeVpcs", &["DryRun", "Filter", "VpcId"]),
@@ -18,6 +19,19 @@ pub const ACTIONS: [(&str, &[&str]); 8] = [
     ("CreateRoute", ROUTE),
     ("DeleteRoute", &["DestinationCidrBlock", "DestinationIpv6CidrBlock", "DryRun", "RouteTableId"]),
     ("ModifyNetworkInterfaceAttribute", &["DryRun", "NetworkInterfaceId", "SourceDestCheck"]),
+    ("DescribeAddresses", &["AllocationId", "DryRun", "Filter"]),
+    (
+        "AssociateAddress",
+        &[
+            "AllocationId",
+            "AllowReassociation",
+            "DryRun",
+            "InstanceId",
+            "NetworkInterfaceId",
+            "PrivateIpAddress",
+        ],
+    ),
+    ("DisassociateAddress", &["AssociationId", "DryRun"]),
 ];
 
 const ROUTE: &[&str] =
@@ -38,13 +52,16 @@ pub async fn execute(
     }
     match action {
         "DescribeRouteTables" => route_tables(state, params, read_at_ns),
-        "DescribeNetworkInterfaces" => interfaces(state, params),
+        "DescribeNetworkInterfaces" => interfaces(state, params, read_at_ns),
         "DescribeVpcs" => Ok(vpcs()),
         "DescribeSubnets" => subnets::describe(&state.spec, params),
         "ReplaceRoute" => change(state, params, Mode::Replace, now_ns).await,
         "CreateRoute" => change(state, params, Mode::Create, now_ns).await,
         "DeleteRoute" => delete(state, params, now_ns).await,
         "ModifyNetworkInterfaceAttribute" => modify(state, params),
+        "DescribeAddresses" => address_api::describe(state, params, read_at_ns),
+        "AssociateAddress" => address_api::associate(state, params, now_ns).await,
+        "DisassociateAddress" => address_api::disassociate(state, params, now_ns).await,
         other => Err(Refusal::BadAction(other.into())),
     }
 }
@@ -101,7 +118,7 @@ fn destination(params: &Params) -> Result<&str, Refusal> {
     }
 }
 
-fn done() -> Xml {
+pub(super) fn done() -> Xml {
     let mut xml = Xml::default();
     xml.text("return", "true");
     xml
@@ -175,6 +192,12 @@ fn route_tables(state: &State, params: &Params, read_at_ns: u64) -> Result<Xml, 
                 xml.text("destinationIpv6CidrBlock", VPC_CIDR_V6).text("gatewayId", "local");
                 xml.text("state", "active").text("origin", "CreateRouteTable");
             });
+            if state.addresses.has_gateway() {
+                xml.nest("item", |xml| {
+                    xml.text("destinationCidrBlock", "0.0.0.0/0").text("gatewayId", gateway::ID);
+                    xml.text("state", "active").text("origin", "CreateRoute");
+                });
+            }
             for entry in entries.iter().filter(|e| e.table == table.id) {
                 xml.nest("item", |xml| route(state, xml, entry));
             }
@@ -222,7 +245,7 @@ fn route(state: &State, xml: &mut Xml, entry: &Entry) {
     xml.text("state", entry.state).text("origin", "CreateRoute");
 }
 
-fn interfaces(state: &State, params: &Params) -> Result<Xml, Refusal> {
+fn interfaces(state: &State, params: &Params, read_at_ns: u64) -> Result<Xml, Refusal> {
     let ids = params.list("NetworkInterfaceId");
     for id in &ids {
         state.eni(id)?;
@@ -238,7 +261,10 @@ fn interfaces(state: &State, params: &Params) -> Result<Xml, Refusal> {
             let have = match *name {
                 "network-interface-id" => zone.eni.clone(),
                 "attachment.instance-id" => zone.instance.clone(),
-                "private-ip-address" | "addresses.private-ip-address" => zone.ip.to_string(),
+                "private-ip-address" | "addresses.private-ip-address" => {
+                    let mut ips = zone.private_ips().map(|ip| ip.to_string());
+                    ips.find(|ip| values.contains(&ip.as_str())).unwrap_or_default()
+                }
                 "mac-address" => zone.mac.clone(),
                 "subnet-id" => zone.subnet.clone(),
                 "availability-zone" => zone.zone.clone(),
@@ -254,14 +280,14 @@ fn interfaces(state: &State, params: &Params) -> Result<Xml, Refusal> {
     }
     let (chosen, token) = page(chosen, params, &ids, 1000)?;
     let mut xml = Xml::default();
-    xml.items("networkInterfaceSet", chosen, |xml, zone| interface(state, xml, zone));
+    xml.items("networkInterfaceSet", chosen, |xml, zone| interface(state, xml, zone, read_at_ns));
     if let Some(token) = token {
         xml.text("nextToken", &token);
     }
     Ok(xml)
 }
 
-fn interface(state: &State, xml: &mut Xml, zone: &Zone) {
+fn interface(state: &State, xml: &mut Xml, zone: &Zone, read_at_ns: u64) {
     let ip = zone.ip.to_string();
     let checked = if state.checked.contains(&zone.eni) { "true" } else { "false" };
     xml.text("networkInterfaceId", &zone.eni).text("subnetId", &zone.subnet).text("vpcId", VPC_ID);
@@ -275,8 +301,10 @@ fn interface(state: &State, xml: &mut Xml, zone: &Zone) {
         xml.text("deleteOnTermination", "true");
     });
     xml.nest("tagSet", |_| {});
-    xml.items("privateIpAddressesSet", [&ip], |xml, ip| {
-        xml.text("privateIpAddress", ip).text("primary", "true");
+    address_api::association(&state.addresses, xml, zone.ip, read_at_ns);
+    xml.items("privateIpAddressesSet", zone.private_ips(), |xml, ip| {
+        xml.text("privateIpAddress", &ip.to_string()).text("primary", &(ip == zone.ip).to_string());
+        address_api::association(&state.addresses, xml, ip, read_at_ns);
     });
     xml.nest("ipv6AddressesSet", |_| {});
     xml.text("interfaceType", "interface");

@@ -36,9 +36,9 @@ pub struct Call {
     pub member: Option<String>,
     /// `ReplaceRoute`, for example. Empty if the body never arrived.
     pub action: String,
-    /// RouteTableId.
+    /// RouteTableId, or the allocation id of an Elastic IP.
     pub table: Option<String>,
-    /// DestinationCidrBlock or DestinationIpv6CidrBlock.
+    /// DestinationCidrBlock, DestinationIpv6CidrBlock or PrivateIpAddress.
     pub destination: Option<String>,
     /// NetworkInterfaceId.
     pub eni: Option<String>,

@@ -135,7 +135,7 @@ pub struct Rule {
     pub effect: Effect,
     /// Only this action.
     pub action: Option<String>,
-    /// Only this route table.
+    /// Only this route table or Elastic IP.
     pub table: Option<String>,
     /// Only this member's calls.
     pub member: Option<String>,

@@ -43,10 +43,10 @@ pub struct Ec2 {
 impl Ec2 {
     pub fn new(state: State, calls: Calls) -> Arc<Self> {
         Arc::new(Self {
+            checked: watch::Sender::new(state.checked.clone()),
             state: Mutex::new(state),
             faults: Mutex::default(),
             calls: Mutex::new(calls),
-            checked: watch::Sender::new(Vec::new()),
             started_ns: boot_ns(),
         })
     }
@@ -134,6 +134,9 @@ async fn handle(ec2: Arc<Ec2>, source: SocketAddr, request: Request, received_ns
     let form = format!("{}&{}", head.uri.query().unwrap_or_default(), String::from_utf8_lossy(&bytes));
     let params = Params::parse(&form);
     describe(&mut call, &params);
+    if let Some(association) = params.get("AssociationId") {
+        call.table = ec2.state.lock().await.addresses.allocation_of(association).map(|ip| ip.id.clone());
+    }
     let verdict = ec2.faults.lock().await.judge(&call, received_ns);
     call.faults.clone_from(&verdict.names);
     let id = {
@@ -149,8 +152,10 @@ async fn handle(ec2: Arc<Ec2>, source: SocketAddr, request: Request, received_ns
 fn describe(call: &mut Call, params: &Params) {
     let owned = |key| params.get(key).map(str::to_owned);
     call.action = owned("Action").unwrap_or_default();
-    call.table = owned("RouteTableId").or_else(|| owned("RouteTableId.1"));
-    call.destination = owned("DestinationCidrBlock").or_else(|| owned("DestinationIpv6CidrBlock"));
+    call.table =
+        ["RouteTableId", "RouteTableId.1", "AllocationId", "AllocationId.1"].into_iter().find_map(owned);
+    call.destination =
+        ["DestinationCidrBlock", "DestinationIpv6CidrBlock", "PrivateIpAddress"].into_iter().find_map(owned);
     call.eni = owned("NetworkInterfaceId");
     call.dry_run = params.flag("DryRun");
 }
@@ -247,6 +252,9 @@ async fn denied(ec2: &Arc<Ec2>, call: &Call, because: Because) -> Refusal {
     let (partition, region) = (state.spec.partition(), &state.spec.region);
     let arn = |kind: &str, id: &str| format!("arn:{partition}:ec2:{region}:{ACCOUNT}:{kind}/{id}");
     let resource = match (&call.table, &call.eni) {
+        // IAM knows no resources for this action.
+        _ if call.action == "DescribeAddresses" => "*".into(),
+        (Some(allocation), _) if allocation.starts_with("eipalloc-") => arn("elastic-ip", allocation),
         (Some(table), _) => arn("route-table", table),
         (None, Some(eni)) => arn("network-interface", eni),
         (None, None) => "*".into(),

@@ -6,6 +6,8 @@
 //!
 //! Shapes and error codes are EC2's (API reference, version 2016-11-15).
 
+mod address_api;
+pub mod addresses;
 pub mod api;
 pub mod calls;
 pub mod faults;
@@ -47,6 +49,26 @@ pub enum Refusal {
     /// The subnet is unknown.
     #[error("The subnet ID '{0}' does not exist")]
     NoSubnet(String),
+    /// The instance is unknown.
+    #[error("The instance ID '{0}' does not exist")]
+    NoInstance(String),
+    /// The Elastic IP is unknown.
+    #[error("The allocation ID '{0}' does not exist")]
+    NoAllocation(String),
+    /// The association is unknown, or has ended.
+    #[error("The association ID '{0}' does not exist")]
+    NoAssociation(String),
+    /// The Elastic IP is associated elsewhere, and the call does not allow taking it away.
+    #[error("resource {allocation} is already associated with associate-id {association}")]
+    AlreadyAssociated {
+        /// `eipalloc-01`.
+        allocation: String,
+        /// The id of its association.
+        association: String,
+    },
+    /// The VPC has no internet gateway.
+    #[error("Network {} is not attached to any internet gateway", crate::spec::VPC_ID)]
+    NoGateway,
     /// CreateRoute of a route that exists.
     #[error("The route identified by {0} already exists.")]
     RouteExists(String),
@@ -82,7 +104,7 @@ pub enum Refusal {
     Denied {
         /// `ReplaceRoute`.
         action: String,
-        /// The table's ARN, or `*`.
+        /// The ARN of the table, Elastic IP or ENI, or `*`.
         resource: String,
         /// The caller's ARN.
         user: String,
@@ -92,7 +114,7 @@ pub enum Refusal {
     /// A fault asked for this code.
     #[error("The lab was told to answer {0}.")]
     Injected(String),
-    /// The kernel refused the route.
+    /// The kernel refused the change.
     #[error("An internal error has occurred: {0}")]
     Internal(String),
 }
@@ -113,6 +135,11 @@ impl Refusal {
             Self::NothingToDelete { .. } => "InvalidRoute.NotFound",
             Self::NoEni(_) => "InvalidNetworkInterfaceID.NotFound",
             Self::NoSubnet(_) => "InvalidSubnetID.NotFound",
+            Self::NoInstance(_) => "InvalidInstanceID.NotFound",
+            Self::NoAllocation(_) => "InvalidAllocationID.NotFound",
+            Self::NoAssociation(_) => "InvalidAssociationID.NotFound",
+            Self::AlreadyAssociated { .. } => "Resource.AlreadyAssociated",
+            Self::NoGateway => "Gateway.NotAttached",
             Self::RouteExists(_) => "RouteAlreadyExists",
             Self::Missing(_) => "MissingParameter",
             Self::BadAction(_) => "InvalidAction",

@@ -1,4 +1,5 @@
 //! Route tables and ENIs with their history. The router's kernel tables follow them, after each table's lag.
+//! The internet gateway follows the Elastic IPs in the same way.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -9,8 +10,10 @@ use serde::Serialize;
 use tokio::sync::Notify;
 
 use super::Refusal;
+use super::addresses::{Addresses, Place};
 use super::lag::{Lag, Update};
 use crate::clock::boot_ns;
+use crate::gateway::Gateway;
 use crate::spec::{Spec, Zone};
 
 /// How many changes of one route are remembered, for reads that lag.
@@ -24,6 +27,10 @@ pub struct State {
     pub gone: Vec<String>,
     /// ENIs with source/dest check on.
     pub checked: Vec<String>,
+    /// The Elastic IPs. Change them through `State`, so that the gateway follows.
+    pub addresses: Addresses,
+    /// Absent without an internet or without a router.
+    gateway: Option<Gateway>,
     routes: BTreeMap<(String, String), VecDeque<Change>>,
     /// What gateways propagate, by table and destination.
     propagated: BTreeMap<(String, String), String>,
@@ -91,10 +98,15 @@ pub struct Entry {
 impl State {
     /// The state that the spec describes. The kernel's routes are set accordingly.
     pub async fn new(spec: Spec, fib: Fib, now_ns: u64) -> Result<Self, Refusal> {
+        // An overlay address needs the source/dest check off. Without one, the check is on, as on a new instance.
+        let checked =
+            spec.zones.iter().filter(|_| spec.vips.is_empty()).map(|zone| zone.eni.clone()).collect();
         let mut state = Self {
+            addresses: Addresses::new(&spec),
+            gateway: (spec.has_internet() && matches!(fib, Fib::Router(_))).then(Gateway::default),
             spec,
             gone: Vec::new(),
-            checked: Vec::new(),
+            checked,
             routes: BTreeMap::new(),
             propagated: BTreeMap::new(),
             tags: BTreeMap::new(),
@@ -110,6 +122,7 @@ impl State {
                 }
             }
         }
+        state.apply_due(now_ns).await?;
         Ok(state)
     }
 
@@ -179,19 +192,59 @@ impl State {
         Ok(())
     }
 
-    /// Sets how long after a change packets follow it, in one table or in all. 0 also applies the changes that wait.
+    /// Associates an Elastic IP, and returns the id of the association. Packets follow after the Elastic IP's lag.
+    pub async fn associate(
+        &mut self,
+        allocation: &str,
+        place: Place,
+        now_ns: u64,
+    ) -> Result<String, Refusal> {
+        let association = self.addresses.associate(allocation, place, now_ns)?;
+        self.queued.notify_one();
+        self.apply_due(now_ns).await?;
+        Ok(association)
+    }
+
+    /// Ends the association of an Elastic IP. Packets stop after its lag.
+    pub async fn disassociate(&mut self, allocation: &str, now_ns: u64) -> Result<(), Refusal> {
+        self.addresses.disassociate(allocation, now_ns)?;
+        self.queued.notify_one();
+        self.apply_due(now_ns).await
+    }
+
+    /// Attaches or detaches the internet gateway. Packets follow at once.
+    pub async fn set_gateway(&mut self, on: bool, now_ns: u64) -> Result<(), Refusal> {
+        if !self.spec.has_internet() {
+            return Err(Refusal::BadValue(
+                "the lab has no internet gateway; vip-lab up --elastic-ips 1 adds it".into(),
+            ));
+        }
+        self.addresses.set_gateway(on);
+        self.apply_due(now_ns).await
+    }
+
+    /// Sets how long after a change packets follow it: for one table or Elastic IP, or for all tables. 0 also applies
+    /// the changes that wait.
     pub async fn set_lag(&mut self, table: Option<&str>, ms: u64, now_ns: u64) -> Result<(), Refusal> {
         match table {
             Some(table) if self.spec.tables.iter().any(|t| t.id == table) => self.lag.set(table, ms),
+            Some(allocation) if allocation.starts_with("eipalloc-") => {
+                self.addresses.set_lag(allocation, ms)?
+            }
             Some(unknown) => return Err(Refusal::NoTable(unknown.into())),
             None => self.spec.tables.iter().for_each(|table| self.lag.set(&table.id, ms)),
         }
         self.apply_due(now_ns).await
     }
 
-    /// The lags, and the changes that wait.
-    pub fn lag(&self) -> &Lag {
-        &self.lag
+    /// The tables and Elastic IPs that lag, and by how many milliseconds.
+    pub fn lags_ms(&self) -> BTreeMap<&String, &u64> {
+        self.lag.by_resource().iter().chain(self.addresses.lags_ms()).collect()
+    }
+
+    /// When the next change that waits is due.
+    pub fn next_due_ns(&self) -> Option<u64> {
+        self.lag.next_ns().into_iter().chain(self.addresses.next_due_ns()).min()
     }
 
     /// Passes the changes whose lag is over to the router.
@@ -199,6 +252,10 @@ impl State {
         while let Some(Update { table, destination, eni }) = self.lag.pop_due(now_ns) {
             self.follow(&table, &destination, eni.as_deref()).await?;
             self.effective.insert((table, destination), Change { at_ns: boot_ns(), eni });
+        }
+        let translations = self.addresses.advance(now_ns);
+        if let Some(gateway) = &mut self.gateway {
+            gateway.translate(translations).await.map_err(|error| Refusal::Internal(format!("{error:#}")))?;
         }
         Ok(())
     }
@@ -223,7 +280,7 @@ impl State {
         of_table.map(|((_, destination), by)| (destination.as_str(), by.as_str()))
     }
 
-    /// Deletes an ENI or brings it back. While it is deleted, its routes are black holes.
+    /// Deletes an ENI or brings it back. While it is deleted, its routes are black holes. It loses its Elastic IPs.
     pub async fn set_gone(&mut self, eni: &str, gone: bool) -> Result<(), Refusal> {
         if !self.spec.zones.iter().any(|z| z.eni == eni) {
             return Err(Refusal::NoEni(eni.into()));
@@ -231,6 +288,10 @@ impl State {
         self.gone.retain(|g| g != eni);
         if gone {
             self.gone.push(eni.into());
+            let now_ns = boot_ns();
+            self.addresses.vacate(eni, now_ns)?;
+            self.queued.notify_one();
+            self.apply_due(now_ns).await?;
         }
         for ((table, destination), change) in &self.effective {
             if change.eni.as_deref() == Some(eni) {

@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
@@ -232,9 +232,12 @@ pub struct Load {
     /// Write the JSON report to this file at the end; FILE.on appears with the first answer.
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// Where the requests come from: client, client-a, router, or a member.
+    /// Where the requests come from: client, client-a, internet, router, or a member.
     #[arg(long, default_value = "client")]
     pub from: String,
+    /// The address to ask (default: the first VIP; from internet, the first Elastic IP).
+    #[arg(long, value_name = "ADDRESS")]
+    pub to: Option<IpAddr>,
 }
 
 #[derive(Args)]

@@ -179,8 +179,11 @@ fn vipctl(spec: &Spec, member: &str, arguments: Vec<String>) -> anyhow::Result<E
 }
 
 fn load(spec: &Spec, options: Load) -> anyhow::Result<ExitCode> {
-    let plan =
-        load::Plan::new(spec, Duration::from_millis(options.every_ms), Duration::from_secs(options.seconds))?;
+    let (every, lasting) = (Duration::from_millis(options.every_ms), Duration::from_secs(options.seconds));
+    let plan = match options.to {
+        Some(ip) => load::Plan::to(ip, every, lasting),
+        None => load::Plan::for_host(spec, &options.from, every, lasting)?,
+    };
     let on = options.out.as_ref().map(|out| PathBuf::from(format!("{}.on", out.display())));
     let samples = load::Samples::default();
     load::run_until_signal(&spec.namespace(&options.from)?, &plan, &samples, on.as_deref())?;

@@ -5,12 +5,12 @@ mod report;
 mod spread;
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use futures_util::FutureExt;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,8 +49,24 @@ pub struct Plan {
 impl Plan {
     /// Requests to the lab's first VIP.
     pub fn new(spec: &Spec, every: Duration, lasting: Duration) -> anyhow::Result<Self> {
-        let ip = spec.vip_ip().parse().context("the lab's VIP is no address")?;
-        Ok(Self { target: SocketAddr::new(ip, VIP_PORT), every, lasting })
+        Self::for_host(spec, "client", every, lasting)
+    }
+
+    /// Requests to the usual address of a host: the first Elastic IP for `internet`, and the first VIP for all others.
+    pub fn for_host(spec: &Spec, host: &str, every: Duration, lasting: Duration) -> anyhow::Result<Self> {
+        let ip = match spec.elastic_ips.first() {
+            Some(first) if host == "internet" => first.public_ip.into(),
+            _ if spec.vips.is_empty() => {
+                bail!("the lab has no VIP; use --from internet, or name an address by --to")
+            }
+            _ => spec.vip_ip().parse().context("the lab's VIP is no address")?,
+        };
+        Ok(Self::to(ip, every, lasting))
+    }
+
+    /// Requests to HAProxy's port at any address.
+    pub fn to(ip: IpAddr, every: Duration, lasting: Duration) -> Self {
+        Self { target: SocketAddr::new(ip, VIP_PORT), every, lasting }
     }
 }
 

@@ -277,3 +277,18 @@ fn a_lab_without_an_overlay_has_only_elastic_ips() {
     lab.ok(&["ec2", "eni", "a", "--source-dest-check", "off"]);
     assert_eq!(lab.reached("client", "10.0.1.12").as_deref(), Some("az-a"));
 }
+
+#[test]
+fn load_asks_the_first_elastic_ip_or_a_given_address() {
+    let lab = elastic_lab("leh", &["--no-overlay"]);
+    lab.associate_by_hand("eipalloc-01", "b", "10.0.2.11");
+    lab.associate_by_hand("eipalloc-02", "c", "10.0.3.11");
+    wait("both associations", || lab.public(SECOND) == "az-c");
+    for (to, member) in [(&[][..], "az-b"), (&["--to", SECOND], "az-c")] {
+        let report = lab.json(
+            &[&["load", "--from", "internet", "--seconds", "1", "--every-ms", "50", "--json"], to].concat(),
+        );
+        assert!(report["owners"][0]["member"] == member && report["failed"] == 0, "{report}");
+    }
+    assert!(String::from_utf8_lossy(&lab.run(&["load"]).stderr).contains("the lab has no VIP"));
+}

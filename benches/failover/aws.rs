@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use crate::plan::{EC2_DOWN, Fault, LAGS_MS, LANES, SLOW_EC2_MS, System};
 use crate::results::{Case, Results};
 use crate::run::Run;
-use crate::tables::{self, goal, table};
+use crate::tables::{self, table};
 use crate::traffic::{BLOCK_BYTES, Path, Series, Traffic, Workload};
 
 pub fn markdown(results: &Results) -> String {
@@ -25,13 +25,13 @@ fn failovers(results: &Results, lag_ms: u64) -> String {
     if systems.is_empty() {
         return String::new();
     }
-    let mut head = vec!["fault".to_owned(), "goal ms".to_owned()];
+    let mut head = vec!["fault".to_owned()];
     for system in &systems {
         head.extend([format!("{}: no answer ms", system.name()), "failed".into(), "connections lost".into()]);
     }
     let mut rows = Vec::new();
     for fault in Fault::WITH_LAG.into_iter().filter(|fault| cases.iter().any(|case| case.fault == *fault)) {
-        let mut row = vec![fault.label().to_owned(), goal(fault.goal_with_lag_ms())];
+        let mut row = vec![fault.label().to_owned()];
         for system in &systems {
             let case = cases.iter().find(|case| (case.kept_by, case.fault) == (*system, fault));
             row.extend(case.map_or_else(|| ["-"; 3].map(String::from), |case| cells(case)));
@@ -75,7 +75,7 @@ fn aftermath(cases: &[&Case]) -> String {
     let Some(slowest_ms) = runs.iter().map(slowest).reduce(f64::max) else { return String::new() };
     format!(
         "\nIn all {} runs of vipd, {} of the failed requests began after the new owner's first answer, and {} more failed\n\
-         while the fault was taken back. The slowest answer took {slowest_ms:.0} ms.\n",
+         while the old owner recovered. The slowest answer took {slowest_ms:.0} ms.\n",
         runs.len(),
         runs.iter().map(|run| run.failed_after_takeover).sum::<usize>(),
         runs.iter().filter_map(|run| run.failed_on_return).sum::<usize>(),

@@ -80,37 +80,6 @@ impl Fault {
             Self::Ec2Down => "HAProxy killed while EC2 is down",
         }
     }
-
-    /// The goal for the median, in milliseconds. 0 means that no new connection may fail.
-    pub fn goal_ms(self, system: System) -> Option<f64> {
-        let System::Vipd(profile) = system else { return None };
-        match self {
-            Self::OwnerKilled | Self::HaproxyKilled | Self::Ec2Down => Some(60.0),
-            // The lease, the longest election timeout, and 25 ms.
-            Self::ZoneCut => match profile {
-                Profile::Steady => Some(625.0),
-                Profile::Fast => Some(265.0),
-                _ => Some(425.0),
-            },
-            Self::OwnerFrozen | Self::Transfer | Self::BareTransfer | Self::Sigterm | Self::DaemonKilled => {
-                Some(0.0)
-            }
-            Self::HaproxyFrozen => Some(500.0),
-        }
-    }
-
-    /// The same with routes that take effect late. A host that is lost forwards nothing, so its clients wait for the
-    /// route.
-    pub fn goal_with_lag_ms(self) -> Option<f64> {
-        match self {
-            Self::OwnerKilled | Self::HaproxyKilled | Self::Ec2Down => Some(50.0),
-            Self::HaproxyFrozen => Some(500.0),
-            Self::OwnerFrozen | Self::Transfer | Self::BareTransfer | Self::Sigterm | Self::DaemonKilled => {
-                Some(0.0)
-            }
-            Self::ZoneCut => None,
-        }
-    }
 }
 
 /// vipd's timings.
@@ -308,7 +277,7 @@ pub const RESTED_RUNS_FACTOR: usize = 6;
 pub const SLOW_EC2_MS: u64 = 150;
 /// How late routes take effect: beside keepalived, and for vipd alone. AWS publishes no figure.
 pub const LAGS_MS: [u64; 2] = [2_000, 4_000];
-/// How long EC2 stays down after the fault. It is longer than every lag, and a hundred times the goal.
+/// How long EC2 stays down after the fault. It is longer than every lag.
 pub const EC2_DOWN: Duration = Duration::from_secs(5);
 /// Each held connection carries a request within this time.
 const LINGER: Duration = Duration::from_secs(1);

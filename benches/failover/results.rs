@@ -9,7 +9,7 @@ use vip_lab::load::Spread;
 
 use crate::idle::Idle;
 use crate::machine::Machine;
-use crate::plan::{CROWD, Fault, Group, LANES, MANY_TABLES, Plan, Section, System, TABLES};
+use crate::plan::{CROWD, Fault, Group, LANES, Plan, Section, System, TABLES};
 use crate::run::Run;
 use crate::traffic::Traffic;
 
@@ -121,18 +121,6 @@ impl Case {
     /// The setting and the fault, in words.
     pub fn name(&self) -> String {
         format!("{}: {}", self.lab, self.fault.label())
-    }
-
-    /// Two round trips to EC2. This goal is only for many tables and an EC2 that adds a delay.
-    pub fn route_goal_ms(&self) -> Option<u64> {
-        let counts =
-            matches!(self.kept_by, System::Vipd(_)) && self.tables >= MANY_TABLES && self.ec2_delay_ms > 0;
-        counts.then_some(2 * self.ec2_delay_ms)
-    }
-
-    /// The clients of a zone that is cut off wait for EC2, so that goal is only for an EC2 that adds no delay.
-    pub fn goal_ms(&self) -> Option<f64> {
-        self.fault.goal_ms(self.kept_by).filter(|_| self.ec2_delay_ms == 0 || self.fault != Fault::ZoneCut)
     }
 }
 

@@ -99,14 +99,6 @@ fn outage(case: Option<&Case>) -> String {
     text
 }
 
-pub fn goal(ms: Option<f64>) -> String {
-    match ms {
-        None => "-".into(),
-        Some(0.0) => "none".into(),
-        Some(ms) => format!("{ms:.0}"),
-    }
-}
-
 fn median(case: Option<&Case>) -> Option<f64> {
     Some(case?.outage_ms?.median)
 }
@@ -135,7 +127,6 @@ fn measured(results: &Results) -> impl Iterator<Item = (Fault, [Option<&Case>; 3
 fn outages(results: &Results) -> String {
     let head = [
         "fault",
-        "goal",
         "vipd balanced",
         "keepalived tuned",
         "keepalived default",
@@ -145,7 +136,6 @@ fn outages(results: &Results) -> String {
     let row = |(fault, [vipd, tuned, default]): (Fault, [Option<&Case>; 3])| {
         vec![
             fault.label().into(),
-            goal(fault.goal_ms(LANES[0])),
             outage(vipd),
             outage(tuned),
             outage(default),
@@ -159,10 +149,10 @@ fn outages(results: &Results) -> String {
     }
     let runs = results.runs;
     format!(
-        "How long new connections failed: milliseconds, median (p95, max) of {runs} runs; where fewer were\n\
-         measured, the cell says so. EC2 adds no delay; three route tables. The goal is the median's.\n\n{}\n\
-         A new connection is made every 5 ms: an outage is known to within as much. The longest time between two\n\
-         answered requests, of the runs that say none: {}.\n",
+        "**How long new connections failed**, in milliseconds: median (p95, max) of {runs} runs. EC2 adds no delay, and there are\n\
+         three route tables.\n\n{}\n\
+         The client connects every 5 ms, which is the resolution of an outage. The longest gap between two answered\n\
+         requests in the rows without an outage: {}.\n",
         table(&head, &rows),
         longest_gaps(results)
     )
@@ -205,8 +195,8 @@ fn failures(results: &Results) -> String {
         return String::new();
     }
     format!(
-        "Failed requests of those runs, one being made every 5 ms. *Open, reset*, over all runs: connections that stood\n\
-         when the VIP moved, and were answered on an immediate second try; they are not among the failed.\n\n{}{}",
+        "**Failed requests** in the same runs. *Open, reset* counts the open connections that the move reset and whose immediate\n\
+         retry succeeded, summed over all runs. They do not count as failed.\n\n{}{}",
         table(&head, &rows),
         returned(results)
     )
@@ -227,7 +217,7 @@ fn held(results: &Results) -> String {
         return String::new();
     }
     format!(
-        "Established connections that were reset or closed, or got no answer any more, over all runs. Each carries a request\n\
+        "**Established connections that were lost** (reset, closed or unanswered), summed over all runs. Each carries one request\n\
          a second, and one after the move.\n\n{}",
         table(&["fault", "vipd balanced", "keepalived tuned", "keepalived default"], &rows)
     )
@@ -258,9 +248,9 @@ fn crowded(results: &Results) -> String {
         return String::new();
     }
     format!(
-        "A planned move under 100 000 established connections, most of them idle. *p99*: 99 of 100 new connections from the\n\
-         beginning of the move on were answered as fast, in the worst run. *Lease*: the least that was left of the 200 ms of\n\
-         an owner's lease; it shows whether heartbeats were on time.\n\n{}",
+        "**A planned move with 100 000 established connections**, most of them idle. *p99* is the response time of new\n\
+         connections during the move, in the worst run. *Lease* is the lowest remainder of the owner's 200 ms lease, which\n\
+         shows whether heartbeats were on time.\n\n{}",
         table(&["system", "established, lost", "new, failed", "new, p99 ms", "lease ms"], &rows)
     )
 }
@@ -282,14 +272,13 @@ fn returned(results: &Results) -> String {
     }
     let lines = if lines.is_empty() { lines } else { format!("\n{lines}") };
     format!(
-        "\nWhile the fault was taken back, and until all was in order again: {failed} failed requests in all {runs} runs of\n\
-         vipd, these and those of the next table.\n{lines}"
+        "\nWhile the old owner recovered, {failed} requests failed in all {runs} runs of vipd, including those with other\n\
+         settings.\n{lines}"
     )
 }
 
 fn varied(results: &Results) -> String {
-    let head =
-        ["system", "EC2 adds", "tables", "fault", "goal", "outage ms", "failed", "last table ms", "route ms"];
+    let head = ["system", "EC2 adds", "tables", "fault", "outage ms", "failed", "last table ms", "route ms"];
     let rows: Vec<Vec<String>> = results
         .varied()
         .map(|c| {
@@ -298,7 +287,6 @@ fn varied(results: &Results) -> String {
                 format!("{} ms", c.ec2_delay_ms),
                 c.tables.to_string(),
                 c.fault.label().into(),
-                c.route_goal_ms().map_or_else(|| goal(c.goal_ms()), |ms| format!("route {ms}")),
                 outage(Some(c)),
                 spread(c.failed.as_ref()),
                 spread(c.all_tables_ms.as_ref()),
@@ -310,11 +298,10 @@ fn varied(results: &Results) -> String {
         return String::new();
     }
     format!(
-        "One thing varied at a time. The client's own route table is the first of the list; *last table*: from the\n\
-         fault until the last one named the new owner, as EC2 executed it. *Route*: vipd's own account of all swaps,\n\
-         whose goal with 50 tables is two round trips to EC2. An EC2 that adds 150 ms executes a call after\n\
-         half of it, and the route takes effect at once. *Rested*: EC2 has closed the idle connections before the\n\
-         fault. *Warm*: `aws.warm_connections` keeps one open for each table. These rows have {} runs.\n\n{}",
+        "**Other settings.** *Last table* is the time from the fault until EC2 changed the last route table. *Route* is the time\n\
+         that vipd measured for all its calls.\n\n\
+         In the *rested* rows EC2 has closed the idle connections before the fault. In the *warm* row `aws.warm_connections`\n\
+         keeps one open for each table. The rested and warm rows have {} runs each.\n\n{}",
         results.runs * RESTED_RUNS_FACTOR,
         table(&head, &rows)
     )
@@ -337,8 +324,9 @@ fn phases(results: &Results) -> String {
         return String::new();
     }
     format!(
-        "Where vipd's time goes (balanced; the new owner's own account, medians in milliseconds). After a switchover it has\n\
-         nothing of what came before: the old owner's verdict on its HAProxy, the calls that it waited for, and its word.\n\n{}",
+        "**The phases of a move**, as the new owner measured them: medians in milliseconds, profile *balanced*. They exclude the\n\
+         old owner's health check and handover. `detect` begins at the last heartbeat, up to 30 ms before the fault, so it can\n\
+         be longer than the outage.\n\n{}",
         table(&head, &rows)
     )
 }
@@ -360,9 +348,8 @@ fn idle(results: &Results) -> String {
         return String::new();
     }
     format!(
-        "A member at rest, three route tables, vipd with its defaults. *gRPC alone*: a process that asks one in each other\n\
-         zone every 30 ms, as vipd's leader does, with the smallest request that there is, in the clear; what this machine\n\
-         charges for the calls.\n\n{}",
+        "**A member at rest**, with three route tables and vipd's defaults. *gRPC alone* shows the cost of the heartbeats\n\
+         themselves: a minimal program calls both other zones every 30 ms, as vipd's leader does, without TLS.\n\n{}",
         table(&head, &rows)
     )
 }
@@ -376,7 +363,7 @@ pub fn mended(results: &Results) -> String {
         return lines;
     }
     format!(
-        "Runs after which the daemons' view and the routes did not agree, so that the benchmark started them anew:\n\n{lines}"
+        "After these runs the daemons and the routes disagreed, so the benchmark restarted the daemons:\n\n{lines}"
     )
 }
 
@@ -388,10 +375,7 @@ pub fn failed(results: &Results) -> String {
     if lines.is_empty() {
         return lines;
     }
-    format!(
-        "Labs that did not come up or were given up, and runs that came to no end or left a lab that did not come to\n\
-         order (the JSON file has each in full):\n\n{lines}"
-    )
+    format!("These labs and runs failed. The JSON file has the full errors:\n\n{lines}")
 }
 
 fn brief(error: &str) -> String {

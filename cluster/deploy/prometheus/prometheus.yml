@@ -15,6 +15,8 @@ scrape_configs:
 
   # Asks the VIP as a client does. The name is that of the group's job, after "probe-". The target is a blackbox_exporter
   # among the clients, never on a member. For a service without HTTP, take the module tcp_connect and ADDRESS:PORT.
+  # With zonal routing, list one blackbox_exporter for each zone, each with its own instance label. Probe an Elastic IP from
+  # outside the VPC.
   - job_name: probe-vipd-edge
     scrape_timeout: 3s
     metrics_path: /probe

@@ -101,7 +101,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'vipd-edge has no leader'
-              description: 'No majority acknowledges a leader. Traffic goes on to the last owner for as long as its HAProxy lives; nothing would move it. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md).'
+              description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md).'
       - {eval_time: 2m, alertname: VipdNoOwner}
       - eval_time: 3m
         alertname: VipdMemberWithoutLeader
@@ -137,7 +137,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'No vipd of vipd-edge answers'
-              description: 'Traffic goes on to the last owner for as long as its host and HAProxy live; nothing would move it, and nobody sees whether it should. Or Prometheus reaches none of them.'
+              description: 'If no vipd runs, routes and Elastic IPs stay where they are and cannot fail over. Otherwise Prometheus reaches none of the members.'
       # The reason for it: these see nothing.
       - {eval_time: 10m, alertname: VipdNoLeader}
       - {eval_time: 10m, alertname: VipdNoOwner}
@@ -216,7 +216,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', vip: '192.168.77.10/32', route_table: 'rtb-0b', severity: 'critical'}
             exp_annotations:
-              summary: '192.168.77.10/32 in rtb-0b does not point at the owner'
+              summary: '192.168.77.10/32 in rtb-0b does not point at the member to which it is assigned'
               description: 'Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error.'
   - name: 'HAProxy is down on one, then everywhere'
     interval: 10s
@@ -235,7 +235,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
               summary: 'HAProxy on az-a is unhealthy'
-              description: 'This member is the last choice of a failover. vipctl status shows the reason.'
+              description: 'This member is the last choice of a failover. With zonal routing, other members serve its clients. vipctl status shows the reason.'
       - {eval_time: 3m, alertname: VipdHaproxyDownEverywhere}
       - eval_time: 5m
         alertname: VipdHaproxyDownEverywhere
@@ -286,7 +286,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', operation: 'ReplaceRoute', outcome: 'unauthorized', severity: 'warning'}
             exp_annotations:
               summary: 'EC2 refuses ReplaceRoute of az-a: unauthorized'
-              description: 'This member could not make the call, and may be unable to move the VIP. unauthorized: a policy denies the call, and the end of the message in vipctl status says what to do; credentials: there are none, or they have expired; clock: set it; not-found: a route table, route or network interface is gone.'
+              description: 'This member could not make the call, and may be unable to move the VIP. unauthorized: a policy denies the call, and the end of the message in vipctl status says what to do; credentials: there are none, or they have expired; clock: set it; not-found: a route table, route, Elastic IP or network interface is gone.'
       - {eval_time: 10m, alertname: VipdEc2Unreachable}
   - name: 'EC2 does not answer one member'
     interval: 10s
@@ -302,7 +302,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
               summary: 'az-a gets no answer from EC2'
-              description: 'Each of its requests for five minutes has failed. It could not move the route.'
+              description: 'Each of its requests for five minutes has failed. It could not move a route or an Elastic IP.'
   - name: 'EC2 throttles'
     interval: 10s
     input_series:
@@ -329,8 +329,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', severity: 'warning'}
             exp_annotations:
-              summary: 'Somebody else keeps changing vipd-edge''s routes'
-              description: 'vipd put routes right 60 times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/...'
+              summary: 'Somebody else keeps changing vipd-edge''s routes or Elastic IPs'
+              description: 'vipd repaired them 60 times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/...'
   - name: 'the VIP of one group flaps; another is moved by hand all the time'
     interval: 10s
     input_series:
@@ -475,7 +475,7 @@ tests:
           - exp_labels: {job: 'probe-vipd-edge', instance: 'vip', severity: 'critical'}
             exp_annotations:
               summary: 'vip does not answer its probe'
-              description: 'Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the owner''s firewall.'
+              description: 'Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the firewall of the member that serves them.'
       - {eval_time: 5m, alertname: VipdProbeDown}
       - {eval_time: 10m, alertname: VipdAllDown}
       - eval_time: 10m
@@ -553,7 +553,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'warning'}
             exp_annotations:
               summary: 'vipd-edge has been paused for an hour'
-              description: 'An owner whose HAProxy dies keeps the VIP. vipctl resume ends it.'
+              description: 'A member whose HAProxy dies keeps its routes and Elastic IPs. vipctl resume ends it.'
       - {eval_time: 15m, alertname: VipdMoveResetsConnections}
       - eval_time: 17m
         alertname: VipdMoveResetsConnections
@@ -638,5 +638,67 @@ tests:
         exp_alerts:
           - exp_labels: {job: 'vipd-edge', member: 'az-a', severity: 'warning'}
             exp_annotations:
-              summary: 'The traffic of vipd-edge still enters at az-a, which forwards it to the owner'
+              summary: 'The traffic of vipd-edge still enters at az-a, which forwards it to another member'
               description: 'Clients are served, but they depend on both hosts. Do not stop that one. vipctl routes shows which route has not moved, and why.'
+
+  - name: a misplaced Elastic IP and a wrong route each raise their own alert
+    interval: 10s
+    input_series:
+      - {series: 'vipd_is_owner{job="vipd-edge",instance="az-a"}', values: '1x60'}
+      - {series: 'vipd_is_owner{job="vipd-edge",instance="az-b"}', values: '0x60'}
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-a",vip="203.0.113.10/32",route_table="eipalloc-01"}', values: '1x6 0x11 1x42'}
+      # A move takes some seconds, and a follower's view may be old.
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-a",vip="203.0.113.11/32",route_table="eipalloc-02"}', values: '1x16 0x1 1x42'}
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-b",vip="203.0.113.10/32",route_table="eipalloc-01"}', values: '0x60'}
+      - {series: 'vipd_route_in_sync{job="vipd-edge",instance="az-a",vip="192.168.77.10/32",route_table="rtb-0a"}', values: '1x30 0x30'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: VipdElasticIpOutOfSync}
+      - eval_time: 3m
+        alertname: VipdElasticIpOutOfSync
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', instance: 'az-a', vip: '203.0.113.10/32', route_table: 'eipalloc-01', severity: 'critical'}
+            exp_annotations:
+              summary: 'The Elastic IP 203.0.113.10/32 (eipalloc-01) is not at the member to which it is assigned'
+              description: 'Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ELASTIC-IPS.md).'
+      - {eval_time: 3m, alertname: VipdRouteOutOfSync}
+      - {eval_time: 8m, alertname: VipdElasticIpOutOfSync}
+
+  - name: a zone that is served from another one counts if that lasts, also across a change of the owner
+    interval: 10s
+    input_series:
+      - {series: 'vipd_served_from_other_zone{job="vipd-edge",instance="az-a",route_table="rtb-0b",zone="eu-west-1b"}', values: '0x6 1x54 stale'}
+      - {series: 'vipd_served_from_other_zone{job="vipd-edge",instance="az-c",route_table="rtb-0b",zone="eu-west-1b"}', values: '_x64 1x60 0x30'}
+      - {series: 'vipd_served_from_other_zone{job="vipd-edge",instance="az-c",route_table="rtb-0a",zone="eu-west-1a"}', values: '_x64 1x50 0x40'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: VipdZoneServedRemotely}
+      - eval_time: 18m
+        alertname: VipdZoneServedRemotely
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', zone: 'eu-west-1b', severity: 'warning'}
+            exp_annotations:
+              summary: 'eu-west-1b of vipd-edge is served from another zone'
+              description: 'Its clients are served, but their traffic crosses zones and depends on a second zone. vipctl status says why (ZONES.md).'
+      - {eval_time: 24m, alertname: VipdZoneServedRemotely}
+
+  - name: reassignments are recorded, and more than those of a rolling restart are a warning
+    interval: 1m
+    input_series:
+      - {series: 'vipd_reassignments_total{job="vipd-edge",instance="az-a"}', values: '0x64 1+1x7 8x30'}
+      - {series: 'vipd_reassignments_total{job="vipd-edge",instance="az-b"}', values: '0x74 1+1x3 4x9 5+1x1 6x13'}
+    alert_rule_test:
+      - {eval_time: 60m, alertname: VipdReassigned}
+      - eval_time: 66m
+        alertname: VipdReassigned
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'info'}
+            exp_annotations:
+              summary: 'Routes or Elastic IPs of vipd-edge went to another member'
+              description: 'A member failed, was drained or returned, or the routing changed. vipctl history shows which.'
+      - {eval_time: 85m, alertname: VipdAssignmentFlapping}
+      - eval_time: 95m
+        alertname: VipdAssignmentFlapping
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'warning'}
+            exp_annotations:
+              summary: 'Routes or Elastic IPs of vipd-edge were reassigned 14 times within an hour'
+              description: 'A member probably fails and recovers again and again. vipctl history names it and the reason. Drain it until it is repaired.'

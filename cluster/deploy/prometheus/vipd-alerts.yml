@@ -12,7 +12,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} does not answer its probe"
-          description: "Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the owner's firewall."
+          description: "Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the firewall of the member that serves them."
       - alert: VipdClientsNotServed
         expr: min by (job) (vipd_clients_served) == 0
         for: 30s
@@ -26,7 +26,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no leader"
-          description: "No majority acknowledges a leader. Traffic goes on to the last owner for as long as its HAProxy lives; nothing would move it. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md)."
+          description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md)."
       - alert: VipdNoOwner
         # Only the leader owns. If the leader cannot be scraped, nobody knows.
         expr: max by (job) (vipd_is_owner) == 0 and max by (job) (vipd_is_leader) == 1 and max by (job) (vipd_has_leader) == 1
@@ -43,12 +43,20 @@ groups:
           summary: "{{ $value }} members of {{ $labels.job }} say that they own the VIP"
           description: "For a moment two scrapes straddle a move; for a minute the job holds two groups, or the fence is broken. Compare vipd_term."
       - alert: VipdRouteOutOfSync
-        expr: vipd_route_in_sync == 0 and on (job, instance) vipd_is_owner == 1
+        expr: vipd_route_in_sync{route_table!~"eipalloc-.*"} == 0 and on (job, instance) vipd_is_owner == 1
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.vip }} in {{ $labels.route_table }} does not point at the owner"
+          summary: "{{ $labels.vip }} in {{ $labels.route_table }} does not point at the member to which it is assigned"
           description: "Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error."
+      - alert: VipdElasticIpOutOfSync
+        # The label route_table of an Elastic IP is its allocation id.
+        expr: vipd_route_in_sync{route_table=~"eipalloc-.*"} == 0 and on (job, instance) vipd_is_owner == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The Elastic IP {{ $labels.vip }} ({{ $labels.route_table }}) is not at the member to which it is assigned"
+          description: "Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ELASTIC-IPS.md)."
       - alert: VipdHaproxyDownEverywhere
         expr: max by (job) (vipd_haproxy_healthy unless vipd_is_witness == 1) == 0
         for: 30s
@@ -78,7 +86,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No vipd of {{ $labels.job }} answers"
-          description: "Traffic goes on to the last owner for as long as its host and HAProxy live; nothing would move it, and nobody sees whether it should. Or Prometheus reaches none of them."
+          description: "If no vipd runs, routes and Elastic IPs stay where they are and cannot fail over. Otherwise Prometheus reaches none of the members."
 
       # The VIP is served; the next failover would fail, or be slower.
       - alert: VipdDown
@@ -101,7 +109,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "HAProxy on {{ $labels.instance }} is unhealthy"
-          description: "This member is the last choice of a failover. vipctl status shows the reason."
+          description: "This member is the last choice of a failover. With zonal routing, other members serve its clients. vipctl status shows the reason."
       - alert: VipdHaproxyUnknown
         expr: vipd_haproxy_known == 0 unless vipd_is_witness == 1
         for: 5m
@@ -121,8 +129,16 @@ groups:
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "The traffic of {{ $labels.job }} still enters at {{ $labels.member }}, which forwards it to the owner"
+          summary: "The traffic of {{ $labels.job }} still enters at {{ $labels.member }}, which forwards it to another member"
           description: "Clients are served, but they depend on both hosts. Do not stop that one. vipctl routes shows which route has not moved, and why."
+      - alert: VipdZoneServedRemotely
+        # Only the owner exports the metric. The range bridges a change of the owner.
+        expr: max by (job, zone) (max_over_time(vipd_served_from_other_zone[1m])) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.zone }} of {{ $labels.job }} is served from another zone"
+          description: "Its clients are served, but their traffic crosses zones and depends on a second zone. vipctl status says why (ZONES.md)."
       - alert: VipdMayNotOwn
         expr: vipd_may_own == 0 unless vipd_is_witness == 1
         for: 15m
@@ -136,7 +152,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has been paused for an hour"
-          description: "An owner whose HAProxy dies keeps the VIP. vipctl resume ends it."
+          description: "A member whose HAProxy dies keeps its routes and Elastic IPs. vipctl resume ends it."
       - alert: VipdConfigRefused
         expr: vipd_config_refused == 1
         for: 5m
@@ -189,14 +205,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "EC2 refuses {{ $labels.operation }} of {{ $labels.instance }}: {{ $labels.outcome }}"
-          description: "This member could not make the call, and may be unable to move the VIP. unauthorized: a policy denies the call, and the end of the message in vipctl status says what to do; credentials: there are none, or they have expired; clock: set it; not-found: a route table, route or network interface is gone."
+          description: "This member could not make the call, and may be unable to move the VIP. unauthorized: a policy denies the call, and the end of the message in vipctl status says what to do; credentials: there are none, or they have expired; clock: set it; not-found: a route table, route, Elastic IP or network interface is gone."
       - alert: VipdEc2Unreachable
         expr: sum by (job, instance) (rate(vipd_ec2_requests_total[5m])) > 0 unless sum by (job, instance) (rate(vipd_ec2_requests_total{outcome="ok"}[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} gets no answer from EC2"
-          description: "Each of its requests for five minutes has failed. It could not move the route."
+          description: "Each of its requests for five minutes has failed. It could not move a route or an Elastic IP."
       - alert: VipdEc2Throttled
         expr: sum by (job, instance) (increase(vipd_ec2_requests_total{outcome="throttled"}[10m])) > 5
         labels: {severity: warning}
@@ -207,8 +223,8 @@ groups:
         expr: sum by (job) (increase(vipd_route_repairs_total[10m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "Somebody else keeps changing {{ $labels.job }}'s routes"
-          description: "vipd put routes right {{ $value | humanize }} times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/..."
+          summary: "Somebody else keeps changing {{ $labels.job }}'s routes or Elastic IPs"
+          description: "vipd repaired them {{ $value | humanize }} times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/..."
       - alert: VipdFlapping
         # The moves that operators make do not count.
         expr: round(sum by (job) (increase(vipd_moves_total{kind!="first", reason!~"operator|drain|stop|membership"}[1h]))) > 6
@@ -216,6 +232,13 @@ groups:
         annotations:
           summary: "The VIP of {{ $labels.job }} moved {{ $value | humanize }} times within an hour"
           description: "vipctl history shows why each time."
+      - alert: VipdAssignmentFlapping
+        # Drains count too. A rolling restart of three members makes up to 12: each gives its routes to two others, and gets them back.
+        expr: round(sum by (job) (increase(vipd_reassignments_total[1h]))) > 12
+        labels: {severity: warning}
+        annotations:
+          summary: "Routes or Elastic IPs of {{ $labels.job }} were reassigned {{ $value | humanize }} times within an hour"
+          description: "A member probably fails and recovers again and again. vipctl history names it and the reason. Drain it until it is repaired."
       - alert: VipdCertificateEnds
         # Less than 30 days, and less than a quarter of its lifetime. Programs that renew certificates act at a third.
         expr: vipd_certificate_expiry_seconds < 30 * 86400 unless vipd_certificate_expiry_seconds >= vipd_certificate_lifetime_seconds / 4
@@ -240,6 +263,13 @@ groups:
         annotations:
           summary: "The VIP of {{ $labels.job }} failed over to {{ $labels.instance }}: {{ $labels.reason }}"
           description: "vipctl history shows the move and its phases."
+      - alert: VipdReassigned
+        # With zonal routing the failure of a follower is no move, so VipdFailedOver does not see it.
+        expr: sum by (job) (increase(vipd_reassignments_total[15m])) > 0
+        labels: {severity: info}
+        annotations:
+          summary: "Routes or Elastic IPs of {{ $labels.job }} went to another member"
+          description: "A member failed, was drained or returned, or the routing changed. vipctl history shows which."
       - alert: VipdCallFenced
         expr: sum by (job, instance, reason) (increase(vipd_fenced_calls_total[15m])) > 0
         labels: {severity: info}

@@ -172,9 +172,12 @@ impl Engine {
         let is_undecided = |(_, record): (&Name, &Record)| {
             matches!(record.standing, Standing::InDoubt | Standing::Unverified)
         };
-        let knows_members =
-            !self.standings.iter().any(is_undecided) || now.since(assigner.since) >= OWNER_WAIT;
-        let is_ready = wanted == Routing::Single || (knows_members && self.has_asked_for_zones());
+        // The first assignment should neither miss a member nor rewrite a route that is right.
+        let is_informed =
+            !self.standings.iter().any(is_undecided) && self.routes.observed_from(assigner.since).is_some();
+        let may_begin =
+            (is_informed || now.since(assigner.since) >= OWNER_WAIT) && self.has_asked_for_zones();
+        let is_ready = wanted == Routing::Single || may_begin;
         if is_ready && !self.is_paused() && self.dissenters().next().is_none() {
             wanted
         } else {

@@ -6,7 +6,7 @@ use crate::doctor::ec2::{Seen, judge, may_fix, permissions};
 use crate::doctor::finding::{Finding, Level};
 use crate::doctor::host::Root;
 use crate::model::route::UnmanagedRoute;
-use crate::model::{RouteKey, RouteTableId, WallMs};
+use crate::model::{RouteTableId, WallMs};
 use crate::proto;
 use crate::tls::Lifetime;
 use crate::vpc::CloudError;

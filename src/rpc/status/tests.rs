@@ -249,6 +249,7 @@ fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
     let status = |n: usize, eni: &EniId, then: Option<&CloudError>| {
         let mut scene = Scene::with_eni(Some(own.clone()));
         scene.config.aws.route_tables = tables(n).collect();
+        scene.step(Event::Configured(crate::driver::tunable(&scene.config, &scene.local_host)));
         scene.own();
         let vip = scene.config.vip.addresses[0];
         scene.step(Event::Addresses([vip].into()));

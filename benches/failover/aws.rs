@@ -1,8 +1,8 @@
-//! The tables of the form `aws`: failovers with routes that take effect late, and the cost of the rules.
+//! The tables of the forms `aws` and `elastic-ip`: failovers that take effect late, and the cost of the rules.
 
 use std::fmt::Write as _;
 
-use crate::plan::{EC2_DOWN, Fault, LAGS_MS, LANES, SLOW_EC2_MS, System};
+use crate::plan::{EC2_DOWN, Fault, LAGS_MS, LANES, SHORT_LAG_MS, SLOW_EC2_MS, System};
 use crate::results::{Case, Results};
 use crate::run::Run;
 use crate::tables::{self, table};
@@ -17,8 +17,33 @@ pub fn markdown(results: &Results) -> String {
     parts.join("\n")
 }
 
-/// One row for each fault, and three columns for each system.
+pub fn elastic_ip_markdown(results: &Results) -> String {
+    let legend = format!(
+        "**EC2 answers after {SLOW_EC2_MS} ms, and an association takes effect {} s later.** Median (least to most) of {} runs;\n\
+         lost connections are summed over the runs.",
+        SHORT_LAG_MS / 1_000,
+        results.runs,
+    );
+    let comparison = comparison(results, SHORT_LAG_MS, &legend);
+    let mut parts =
+        vec![tables::machine(results), comparison, tables::mended(results), tables::failed(results)];
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n")
+}
+
 fn failovers(results: &Results, lag_ms: u64) -> String {
+    let legend = format!(
+        "**EC2 answers after {SLOW_EC2_MS} ms, and a route takes effect {} s later.** Median (least to most) of {} runs; lost\n\
+         connections are summed over the runs. Where EC2 is down, it is back {} s after the fault.",
+        lag_ms / 1_000,
+        results.runs,
+        EC2_DOWN.as_secs(),
+    );
+    comparison(results, lag_ms, &legend)
+}
+
+/// One row for each fault, and three columns for each system.
+fn comparison(results: &Results, lag_ms: u64, legend: &str) -> String {
     let cases: Vec<&Case> = results.cases.iter().filter(|case| case.route_lag_ms == lag_ms).collect();
     let systems: Vec<System> =
         LANES.into_iter().filter(|s| cases.iter().any(|case| case.kept_by == *s)).collect();
@@ -39,11 +64,7 @@ fn failovers(results: &Results, lag_ms: u64) -> String {
         rows.push(row);
     }
     format!(
-        "**EC2 answers after {SLOW_EC2_MS} ms, and a route takes effect {} s later.** Median (least to most) of {} runs; lost\n\
-         connections are summed over the runs. Where EC2 is down, it is back {} s after the fault.\n\n{}{}",
-        lag_ms / 1_000,
-        results.runs,
-        EC2_DOWN.as_secs(),
+        "{legend}\n\n{}{}",
         table(&head.iter().map(String::as_str).collect::<Vec<_>>(), &rows),
         aftermath(&cases)
     )
@@ -83,7 +104,7 @@ fn aftermath(cases: &[&Case]) -> String {
 }
 
 /// `316 (305 to 340)`, or `none` if all values are 0.
-fn range(values: impl Iterator<Item = f64>) -> String {
+pub fn range(values: impl Iterator<Item = f64>) -> String {
     let whole = |n: f64| if n.is_finite() { format!("{n:.0}") } else { "endless".into() };
     match Ranks::of(values) {
         None => "-".into(),

@@ -1,5 +1,6 @@
 //! The lab for one group of runs. It is the same for vipd and for keepalived.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -16,8 +17,8 @@ use vip_lab::spec::{Spec, Vipd};
 use vip_lab::topology::{Part, Way};
 use vip_lab::{lifecycle, ns};
 
-use crate::held;
-use crate::plan::{CROWD, EC2_IDLE_TIMEOUT, Fault, Group, Profile, System};
+use crate::plan::{CROWD, EC2_IDLE_TIMEOUT, Fault, Group, Layout, Profile, System};
+use crate::{held, zones};
 
 /// How often the client opens a new connection.
 const EVERY: Duration = Duration::from_millis(5);
@@ -53,6 +54,17 @@ pub struct Bed {
 impl Bed {
     pub fn up(site: &Site, group: &Group) -> anyhow::Result<Self> {
         let mut spec = Spec::new(&site.name, &site.dir, 3, group.tables)?;
+        match group.layout {
+            Layout::Overlay => {}
+            Layout::ZoneClients(routing) => {
+                spec.add_zone_clients();
+                spec.set_routing(routing);
+            }
+            Layout::ElasticIp => {
+                spec.set_elastic_ips(1)?;
+                spec.remove_overlay();
+            }
+        }
         let (profile, enabled) = match group.system {
             System::Vipd(profile) => (Some(profile.raft().to_owned()), true),
             System::Keepalived(_) | System::Yardstick => (None, false),
@@ -72,14 +84,37 @@ impl Bed {
         if group.held == CROWD {
             held::serve_crowd(&bed)?;
         }
-        if group.ec2_delay_ms > 0 {
-            bed.ask(&Request::Fault(Rule::always(Effect::Delay { ms: group.ec2_delay_ms })))?;
-        }
-        if group.route_lag_ms > 0 {
-            // The lab counts from the change, which EC2 makes half a round trip before its answer arrives.
-            bed.ask(&Request::Lag { ms: group.route_lag_ms + group.ec2_delay_ms / 2, table: None })?;
-        }
+        bed.slow_down(group.ec2_delay_ms, group.route_lag_ms)?;
         Ok(bed)
+    }
+
+    /// Delays EC2's answers, and the effect of a change after its answer.
+    pub fn slow_down(&self, delay_ms: u64, lag_ms: u64) -> anyhow::Result<()> {
+        if delay_ms > 0 {
+            self.ask(&Request::Fault(Rule::always(Effect::Delay { ms: delay_ms })))?;
+        }
+        if lag_ms > 0 {
+            // The lab counts from the change, which EC2 makes half a round trip before its answer arrives.
+            self.ask(&Request::Lag { ms: lag_ms + delay_ms / 2, table: self.allocation().cloned() })?;
+        }
+        Ok(())
+    }
+
+    /// The lab's Elastic IP. If there is one, it takes the place of the VIP, and its association that of the routes.
+    pub fn allocation(&self) -> Option<&String> {
+        self.spec.elastic_ips.first().map(|ip| &ip.allocation)
+    }
+
+    /// The address that clients ask.
+    pub fn address(&self) -> anyhow::Result<IpAddr> {
+        match self.spec.elastic_ips.first() {
+            Some(elastic_ip) => Ok(elastic_ip.public_ip.into()),
+            None => Ok(self.spec.vip_ip().parse()?),
+        }
+    }
+
+    pub fn client_host(&self) -> &'static str {
+        if self.allocation().is_some() { "internet" } else { "client" }
     }
 
     pub fn ask(&self, request: &Request) -> anyhow::Result<Value> {
@@ -107,11 +142,13 @@ impl Bed {
     }
 
     fn in_every_route(&self, field: &str) -> anyhow::Result<Option<String>> {
-        let routes = self.ask(&Request::Routes)?;
+        let allocation = self.allocation().map(String::as_str);
+        let routes = self.ask(&if allocation.is_some() { Request::Addresses } else { Request::Routes })?;
         let members: Vec<Option<&str>> = routes
             .as_array()
             .into_iter()
             .flatten()
+            .filter(|route| route.get("allocation").and_then(Value::as_str) == allocation)
             .map(|route| route.get(field).and_then(Value::as_str))
             .collect();
         let first = members.first().copied().flatten();
@@ -133,7 +170,10 @@ impl Bed {
                 .filter(|c| !c.dry_run && c.table.as_deref() == Some(table) && c.eni.as_ref() == Some(eni));
             swaps.filter_map(|c| c.executed_boot_ns).min()
         };
-        let all: Option<Vec<u64>> = self.spec.tables.iter().map(|table| first(&table.id)).collect();
+        let all: Option<Vec<u64>> = match self.allocation() {
+            Some(allocation) => first(allocation).map(|at_ns| vec![at_ns]),
+            None => self.spec.tables.iter().map(|table| first(&table.id)).collect(),
+        };
         Ok(all.and_then(|all| Some(Swaps { client_ns: *all.first()?, last_ns: *all.iter().max()? })))
     }
 
@@ -230,6 +270,10 @@ fn sets(group: &Group) -> Vec<String> {
     if group.idle {
         return sets;
     }
+    if matches!(group.layout, Layout::ZoneClients(_)) {
+        sets.push(format!("policy.min_hold_s={}", zones::MIN_HOLD.as_secs()));
+        return sets;
+    }
     // Runs follow each other within seconds. The member that lost the VIP in the last run has to be a possible target
     // in this one.
     sets.push("policy.min_hold_s=0".into());
@@ -285,14 +329,30 @@ pub struct Client {
 impl Client {
     /// Returns when `owner` has served the client for a while.
     pub fn start(bed: &Bed, owner: &str) -> anyhow::Result<Self> {
-        let load = Load::new(&bed.spec, EVERY, LONGEST_RUN)?;
+        Self::start_on(bed, bed.client_host(), owner)
+    }
+
+    /// Returns when `member` has served a client on `host` for a while.
+    pub fn start_on(bed: &Bed, host: &str, member: &str) -> anyhow::Result<Self> {
+        let client = Self::spawn(bed, host, EVERY)?;
+        until("the client's first answers", PATIENCE, || Ok(client.is_served(member, 0)))?;
+        Ok(client)
+    }
+
+    /// Starts a client on `host` that connects at this interval, and returns at once.
+    pub fn spawn(bed: &Bed, host: &str, interval: Duration) -> anyhow::Result<Self> {
+        let load = Load::to(bed.address()?, interval, LONGEST_RUN);
         let (stop, stopped) = watch::channel(false);
         let samples = Samples::default();
-        let (ns, plan, shared) = (bed.spec.namespace("client")?, load.clone(), samples.clone());
+        let (ns, plan, shared) = (bed.spec.namespace(host)?, load.clone(), samples.clone());
         let thread = std::thread::spawn(move || load::run(&ns, &plan, &shared, None, stopped));
-        let client = Self { samples, stop, thread, load };
-        until("the client's first answers", PATIENCE, || Ok(client.is_served(owner, 0)))?;
-        Ok(client)
+        Ok(Self { samples, stop, thread, load })
+    }
+
+    /// Whether the last requests that ended were all answered, by any member.
+    pub fn is_answered(&self) -> bool {
+        let all = self.samples.all();
+        all.len() >= IN_A_ROW && all.iter().rev().take(IN_A_ROW).all(|sample| sample.result.is_ok())
     }
 
     /// Whether `member` has answered the last requests that ended, and all of them began after `since_ns`.

@@ -64,7 +64,7 @@ impl Held {
     }
 }
 
-fn lost(seen: &Seen) -> usize {
+pub fn lost(seen: &Seen) -> usize {
     seen.broken.values().sum::<usize>() + seen.hung
 }
 
@@ -77,12 +77,10 @@ pub enum Open {
 impl Open {
     /// Returns when each connection has carried a request.
     pub fn new(bed: &Bed, count: usize) -> anyhow::Result<Self> {
-        let client = bed.spec.namespace("client")?;
-        let vip = bed.spec.vip_ip().parse()?;
         if count < CROWD {
-            let plan = Plan { target: SocketAddr::new(vip, VIP_PORT), count, every: EVERY };
-            return Ok(Self::Few(Clients::open(move || ns::enter(&client), plan)?));
+            return Self::on(bed, bed.client_host(), count);
         }
+        let (client, vip) = (bed.spec.namespace(bed.client_host())?, bed.address()?);
         let mut all = Vec::new();
         for port in ports() {
             let mut command = Command::new(std::env::current_exe()?);
@@ -98,6 +96,13 @@ impl Open {
             ensure!(ready == "ready\n", "a client process could not open its connections");
         }
         Ok(Self::Crowd(all))
+    }
+
+    /// Opens a few connections on this host.
+    pub fn on(bed: &Bed, host: &str, count: usize) -> anyhow::Result<Self> {
+        let namespace = bed.spec.namespace(host)?;
+        let plan = Plan { target: SocketAddr::new(bed.address()?, VIP_PORT), count, every: EVERY };
+        Ok(Self::Few(Clients::open(move || ns::enter(&namespace), plan)?))
     }
 
     pub fn end(self) -> anyhow::Result<Seen> {

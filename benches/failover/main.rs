@@ -1,15 +1,16 @@
 //! Measures how long clients get no answer, fault by fault: with vipd, and with keepalived and the AWS CLI, in one run.
 //!
-//! `cargo bench --workspace --bench failover -- [short|full|aws|idle] [--runs N] [--out DIR]`, as root.
+//! `cargo bench --workspace --bench failover -- [short|full|aws|zones|elastic-ip|idle] [--runs N] [--out DIR]`, as root.
 //!
 //! ```text
 //!   plan: what is measured      bed: the lab             run: one fault, the client's view
 //!   vipd, keepalived: daemons   idle: the cost at rest   tables, aws, plot: what is written
 //!   traffic: the rules' cost    yardstick: the cost of the calls alone
+//!   zones: zonal routing, step by step
 //! ```
 //!
 //! It asserts nothing about time. `short` shows within a quarter of an hour that everything works. Figures for
-//! publication come from `full` and `aws`, on a machine that does nothing else.
+//! publication come from `full` or its parts, on a machine that does nothing else.
 
 mod aws;
 mod bed;
@@ -26,6 +27,7 @@ mod tables;
 mod traffic;
 mod vipd;
 mod yardstick;
+mod zones;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -52,12 +54,12 @@ const MOST_ERRORS: usize = 5;
 struct Cli {
     #[arg(value_enum, default_value_t = Form::Short)]
     form: Form,
-    /// The number of runs for each fault and setting (full 20, short and aws 3).
+    /// The number of runs for each fault and setting (full 20, otherwise 3).
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     runs: Option<u16>,
-    /// Where the JSON files, failover.svg and the tables are written at the end. For full and aws that is docs, with the
-    /// tables in PERFORMANCE-TABLES.md. Otherwise, and with --only or --fault, it is the folder under target that
-    /// has the results so far.
+    /// Where the JSON files, failover.svg and the tables are written at the end. For full and its parts that is docs,
+    /// with the tables in PERFORMANCE-TABLES.md. Otherwise, and with --only or --fault, it is the folder under target
+    /// that has the results so far.
     #[arg(long)]
     out: Option<PathBuf>,
     /// Measure only the labs whose progress line contains this text, such as "vipd balanced", "50 tables" or
@@ -88,10 +90,14 @@ struct Cli {
 enum Form {
     /// Under fifteen minutes.
     Short,
-    /// Over four hours. It includes aws.
+    /// About five hours. It includes aws, zones and elastic-ip.
     Full,
     /// Twelve minutes: an EC2 that is slow or down, routes that take effect late, and what the rules cost.
     Aws,
+    /// Six minutes: zonal routing, with an EC2 that is slow or down.
+    Zones,
+    /// Three minutes: an Elastic IP and a client on the internet.
+    ElasticIp,
     /// Ten minutes: only what the members cost at rest.
     Idle,
     /// The lab's daemon.
@@ -118,7 +124,9 @@ impl Cli {
     }
 
     fn is_published(&self) -> bool {
-        matches!(self.form, Form::Full | Form::Aws) && self.only.is_none() && self.fault.is_empty()
+        matches!(self.form, Form::Full | Form::Aws | Form::Zones | Form::ElasticIp)
+            && self.only.is_none()
+            && self.fault.is_empty()
     }
 }
 
@@ -131,15 +139,17 @@ fn main() -> anyhow::Result<()> {
         Form::Ask => return yardstick::ask(&cli.at),
         Form::Answer => return yardstick::answer(&cli.at),
         Form::Short => (vec![Plan::short()], "short"),
-        Form::Full => (vec![Plan { runs: Plan::full().runs, ..Plan::aws() }, Plan::full()], "full"),
+        Form::Full => (Plan::all(), "full"),
         Form::Aws => (vec![Plan::aws()], "aws"),
+        Form::Zones => (vec![Plan::zones()], "zones"),
+        Form::ElasticIp => (vec![Plan::elastic_ip()], "elastic-ip"),
         Form::Idle => (vec![Plan::idle()], "idle"),
     };
     for plan in &mut plans {
         plan.runs = cli.runs.map_or(plan.runs, usize::from);
         plan.select(cli.only.as_deref(), &cli.fault);
     }
-    plans.retain(|plan| plan.traffic || !plan.groups.is_empty());
+    plans.retain(|plan| !plan.is_empty());
     ensure!(!plans.is_empty(), "no lab of the form {form} fits{}", cli.options());
     let scratch = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("failover-{}", cli.name));
     // Cargo runs this in the package's folder. A folder that was noted at build time could be another checkout's.
@@ -208,7 +218,26 @@ impl Bench<'_> {
         if self.plan.traffic {
             self.measure_traffic();
         }
+        for number in 1..=self.plan.runs {
+            for script in &self.plan.scripts {
+                self.measure_script(script, number);
+            }
+        }
         self.results
+    }
+
+    fn measure_script(&mut self, script: &zones::Script, number: usize) {
+        let what = format!("{script}, run {number}/{}", self.plan.runs);
+        let ended = zones::measure(self.site, script, |outcome| {
+            self.progress.tell(&format!("{what}: {}", outcome.summary()));
+            self.results.steps.push(outcome);
+        });
+        if let Err(error) = ended {
+            self.progress.tell(&format!("{what}: {error:#}"));
+            self.results.errors.push(format!("{what}: {error:#}"));
+        }
+        self.progress.done += script.takes();
+        self.keep();
     }
 
     /// Each run has new labs, so that no peculiarity of one lab passes for a cost of the rules.
@@ -338,6 +367,8 @@ fn markdown(results: &Results) -> String {
     match results.section {
         Section::Failover => tables::markdown(results),
         Section::Aws => aws::markdown(results),
+        Section::Zones => zones::tables::markdown(results),
+        Section::ElasticIp => aws::elastic_ip_markdown(results),
     }
 }
 
@@ -347,7 +378,7 @@ fn write(out: &Path, results: &Results) -> anyhow::Result<()> {
     tables::write(out, results.section, &markdown(results))?;
     match results.section {
         Section::Failover => plot::write(out, results),
-        Section::Aws => Ok(()),
+        Section::Aws | Section::Zones | Section::ElasticIp => Ok(()),
     }
 }
 

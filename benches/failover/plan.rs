@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::Serialize;
+use vip_lab::spec::Routing;
 
 use crate::traffic;
+use crate::zones::{SCRIPTS, Script};
 
 /// A fault of the owner, or a planned move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, ValueEnum)]
@@ -162,12 +164,24 @@ impl System {
     }
 }
 
+/// The address that the clients ask, and where they are.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Layout {
+    /// An overlay address, and one client in the VPC.
+    Overlay,
+    /// An overlay address, and a client in each zone.
+    ZoneClients(Routing),
+    /// An Elastic IP alone, and a client on the internet.
+    ElasticIp,
+}
+
 /// One lab, and what is measured in it.
 #[derive(Clone, Debug)]
 pub struct Group {
     pub system: System,
+    pub layout: Layout,
     pub ec2_delay_ms: u64,
-    /// How long after EC2's answer packets follow a route.
+    /// How long after EC2's answer packets follow a route or an Elastic IP.
     pub route_lag_ms: u64,
     pub tables: usize,
     pub faults: Vec<Fault>,
@@ -181,6 +195,7 @@ impl Group {
     fn new(system: System, ec2_delay_ms: u64, tables: usize, faults: &[Fault]) -> Self {
         Self {
             system,
+            layout: Layout::Overlay,
             ec2_delay_ms,
             route_lag_ms: 0,
             tables,
@@ -192,6 +207,16 @@ impl Group {
 
     fn with_lag(system: System, route_lag_ms: u64, faults: &[Fault]) -> Self {
         Self { route_lag_ms, held: HELD_WITH_LAG, ..Self::new(system, SLOW_EC2_MS, TABLES, faults) }
+    }
+
+    fn with_elastic_ip(system: System) -> Self {
+        let faults = [Fault::Transfer, Fault::HaproxyKilled, Fault::ZoneCut];
+        Self { layout: Layout::ElasticIp, ..Self::with_lag(system, SHORT_LAG_MS, &faults) }
+    }
+
+    pub fn with_zone_clients(routing: Routing) -> Self {
+        let group = Self::new(System::Vipd(Profile::Balanced), 0, TABLES, &[]);
+        Self { layout: Layout::ZoneClients(routing), ..group }
     }
 
     pub fn for_traffic(profile: Profile) -> Self {
@@ -245,6 +270,9 @@ impl Group {
 impl fmt::Display for Group {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, setting) = (self.system.name(), self.system.setting());
+        if self.layout == Layout::ElasticIp {
+            return write!(f, "{name} {setting}, Elastic IP");
+        }
         let tables = if self.tables == 1 { "table" } else { "tables" };
         let rest = if self.idle { ", at rest" } else { "" };
         write!(f, "{name} {setting}, EC2 +{} ms, {} {tables}{rest}", self.ec2_delay_ms, self.tables)?;
@@ -256,7 +284,7 @@ impl fmt::Display for Group {
 }
 
 /// How many connections are open, unless there is a crowd.
-const HELD: usize = 50;
+pub const HELD: usize = 50;
 const HELD_WITH_LAG: usize = 200;
 pub const CROWD: usize = 100_000;
 /// The number of route tables, unless it is varied.
@@ -276,7 +304,9 @@ pub const RESTED_RUNS_FACTOR: usize = 6;
 /// A round trip to a slow EC2 endpoint.
 pub const SLOW_EC2_MS: u64 = 150;
 /// How late routes take effect: beside keepalived, and for vipd alone. AWS publishes no figure.
-pub const LAGS_MS: [u64; 2] = [2_000, 4_000];
+pub const LAGS_MS: [u64; 2] = [SHORT_LAG_MS, LONG_LAG_MS];
+pub const SHORT_LAG_MS: u64 = 2_000;
+pub const LONG_LAG_MS: u64 = 4_000;
 /// How long EC2 stays down after the fault. It is longer than every lag.
 pub const EC2_DOWN: Duration = Duration::from_secs(5);
 /// Each held connection carries a request within this time.
@@ -293,6 +323,9 @@ pub enum Section {
     Failover,
     /// Routes take effect late.
     Aws,
+    /// Zonal routing.
+    Zones,
+    ElasticIp,
 }
 
 impl Section {
@@ -301,6 +334,8 @@ impl Section {
         match self {
             Self::Failover => "failover",
             Self::Aws => "failover-aws",
+            Self::Zones => "failover-zones",
+            Self::ElasticIp => "failover-elastic-ip",
         }
     }
 }
@@ -314,6 +349,8 @@ pub struct Plan {
     pub settle: Duration,
     pub watch: Duration,
     pub groups: Vec<Group>,
+    /// The labs with a client in each zone. Each run has new ones.
+    pub scripts: Vec<Script>,
 }
 
 impl Plan {
@@ -343,7 +380,15 @@ impl Plan {
         groups.push(Group::crowded(balanced));
         // Long enough for two rounds of what a member does once a minute.
         let (settle, watch) = (Duration::from_secs(20), Duration::from_secs(120));
-        Self { section: Section::Failover, traffic: false, runs: 20, settle, watch, groups }
+        Self {
+            section: Section::Failover,
+            traffic: false,
+            runs: 20,
+            settle,
+            watch,
+            groups,
+            scripts: Vec::new(),
+        }
     }
 
     pub fn short() -> Self {
@@ -383,15 +428,39 @@ impl Plan {
         Self { section: Section::Aws, traffic: true, groups, ..Self::short() }
     }
 
+    /// Zonal routing with an EC2 that is slow or down.
+    pub fn zones() -> Self {
+        Self { section: Section::Zones, groups: Vec::new(), scripts: SCRIPTS.to_vec(), ..Self::short() }
+    }
+
+    /// An Elastic IP, with vipd and with keepalived.
+    pub fn elastic_ip() -> Self {
+        let [balanced, tuned, _] = LANES;
+        let groups = [balanced, tuned].map(Group::with_elastic_ip).to_vec();
+        Self { section: Section::ElasticIp, groups, ..Self::short() }
+    }
+
+    /// Every plan that is published, with the runs of `full`.
+    pub fn all() -> Vec<Self> {
+        let plans = [Self::aws(), Self::zones(), Self::elastic_ip(), Self::full()];
+        plans.map(|plan| Self { runs: Self::full().runs, ..plan }).into()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        !self.traffic && self.groups.is_empty() && self.scripts.is_empty()
+    }
+
     /// Keeps the labs whose line contains `text`, and in them only these faults, if any are named.
     pub fn select(&mut self, text: Option<&str>, faults: &[Fault]) {
         if let Some(text) = text {
             self.groups.retain(|group| group.to_string().contains(text));
+            self.scripts.retain(|script| script.to_string().contains(text));
             self.traffic &= "traffic".contains(text);
         }
         if !faults.is_empty() {
             self.groups.iter_mut().for_each(|group| group.faults.retain(|fault| faults.contains(fault)));
             self.groups.retain(|group| !group.faults.is_empty());
+            self.scripts.clear();
             self.traffic = false;
         }
     }
@@ -411,9 +480,10 @@ impl Plan {
     }
 
     pub fn takes(&self) -> Duration {
-        let traffic_runs = if self.traffic { u32::try_from(self.runs).unwrap_or(u32::MAX) } else { 0 };
+        let traffic = if self.traffic { traffic::RUN_TAKES } else { Duration::ZERO };
+        let scripts: Duration = self.scripts.iter().map(Script::takes).sum();
         self.groups.iter().map(|group| self.group_takes(group)).sum::<Duration>()
-            + traffic::RUN_TAKES * traffic_runs
+            + (traffic + scripts) * u32::try_from(self.runs).unwrap_or(u32::MAX)
     }
 
     pub fn group_takes(&self, group: &Group) -> Duration {

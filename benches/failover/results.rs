@@ -1,4 +1,4 @@
-//! All results, as they are written to `failover.json` and `failover-aws.json`.
+//! All results, as they are written to the JSON file of each section.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,6 +12,7 @@ use crate::machine::Machine;
 use crate::plan::{CROWD, Fault, Group, LANES, Plan, Section, System, TABLES};
 use crate::run::Run;
 use crate::traffic::Traffic;
+use crate::zones::Outcome;
 
 /// The results of one form of the benchmark.
 #[derive(Debug, Serialize)]
@@ -30,6 +31,8 @@ pub struct Results {
     pub machine: Machine,
     pub cases: Vec<Case>,
     pub idle: Vec<Idle>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<Outcome>,
     #[serde(flatten)]
     pub traffic: Traffic,
     /// Labs that did not start or were given up, with the reason.
@@ -140,6 +143,7 @@ impl Results {
             machine,
             cases: Vec::new(),
             idle: Vec::new(),
+            steps: Vec::new(),
             traffic: Traffic::default(),
             errors: Vec::new(),
         }

@@ -29,7 +29,7 @@ pub fn write(out: &Path, section: Section, tables: &str) -> anyhow::Result<()> {
         Section::Failover => {
             "![How long new connections failed, by fault: vipd and keepalived](failover.svg)\n\n"
         }
-        Section::Aws => "",
+        Section::Aws | Section::Zones | Section::ElasticIp => "",
     };
     replace(&page, format!("{before}{begin}\n{plot}{tables}\n{end}{after}").as_bytes())
 }

@@ -27,16 +27,10 @@ pub struct Vipd;
 
 impl Daemons for Vipd {
     fn ready(&mut self, bed: &Bed) -> anyhow::Result<String> {
-        let mut last = Value::Null;
-        let waited = until("a steady group", PATIENCE, || {
-            last = vipctl(bed, &["status"]).unwrap_or_else(|e| Value::String(format!("{e:#}")));
-            Ok(is_ready(&last))
-        });
-        waited.with_context(|| last.to_string())?;
-        let owner = last.get("owner").and_then(Value::as_str).context("nobody owns the VIP")?;
-        ensure!(bed.routed_to()?.as_deref() == Some(owner), "the routes do not name the owner {owner}");
-        until("the routes to take effect", PATIENCE, || Ok(bed.entry()?.as_deref() == Some(owner)))?;
-        Ok(owner.to_owned())
+        let owner = wait_until_steady(bed)?;
+        ensure!(bed.routed_to()?.as_ref() == Some(&owner), "the routes do not name the owner {owner}");
+        until("the routes to take effect", PATIENCE, || Ok(bed.entry()?.as_ref() == Some(&owner)))?;
+        Ok(owner)
     }
 
     fn inflict(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
@@ -110,6 +104,17 @@ impl Daemons for Vipd {
     }
 }
 
+/// Returns the owner.
+pub fn wait_until_steady(bed: &Bed) -> anyhow::Result<String> {
+    let mut last = Value::Null;
+    let waited = until("a steady group", PATIENCE, || {
+        last = vipctl(bed, &["status"]).unwrap_or_else(|e| Value::String(format!("{e:#}")));
+        Ok(is_ready(&last))
+    });
+    waited.with_context(|| last.to_string())?;
+    Ok(last.get("owner").and_then(Value::as_str).context("nobody owns the VIP")?.to_owned())
+}
+
 /// Whether the group is steady, every member is there and healthy, every route is right, and the last move is in the
 /// log.
 fn is_ready(status: &Value) -> bool {
@@ -130,7 +135,7 @@ fn is_ready(status: &Value) -> bool {
 }
 
 /// Asks any member that answers.
-fn vipctl(bed: &Bed, verb: &[&str]) -> anyhow::Result<Value> {
+pub fn vipctl(bed: &Bed, verb: &[&str]) -> anyhow::Result<Value> {
     let mut command = Command::new(bed.spec.vipd.path.with_file_name("vipctl"));
     for zone in &bed.spec.zones {
         let socket = bed.spec.member_dir(zone).join("admin.sock");

@@ -1,6 +1,7 @@
 //! Writes keepalived.conf, the check and the notify script of one member.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -42,23 +43,46 @@ fn check(tuning: Tuning) -> String {
     format!("#!/bin/sh\nexec curl -fsS -o /dev/null -m {patience} http://127.0.0.1:8404/healthz\n")
 }
 
-/// The notify script. It makes as many calls at a time as there are cores, because a call is mostly the CLI's own
-/// start. More calls would delay the first table and not speed up the last. The CLI gets its credentials from IMDS.
+/// The notify script. The CLI gets its credentials from IMDS.
 fn notify(spec: &Spec, zone: &Zone, aws: &Path) -> String {
-    let tables: Vec<_> = spec.tables.iter().map(|table| table.id.as_str()).collect();
-    let dir = spec.member_dir(zone);
+    let ec2 = format!("{} --endpoint-url http://{EC2_ADDRESS}:{EC2_PORT} ec2", aws.display());
+    let calls = match spec.elastic_ips.first().zip(zone.secondary_ips.first()) {
+        Some((elastic_ip, private_ip)) => move_elastic_ip(&ec2, &elastic_ip.allocation, zone, *private_ip),
+        None => replace_routes(&ec2, spec, zone),
+    };
     format!(
         r#"#!/bin/sh
 echo "$1" >{dir}/{STATE}
 [ "$1" = master ] || exit 0
 export AWS_CONFIG_FILE=/dev/null AWS_SHARED_CREDENTIALS_FILE=/dev/null AWS_DEFAULT_REGION={REGION}
-printf '%s\n' {tables} | xargs -P "$(nproc)" -I '{{}}' {aws} ec2 replace-route --endpoint-url http://{EC2_ADDRESS}:{EC2_PORT} \
-    --route-table-id '{{}}' --destination-cidr-block {vip} --network-interface-id {eni} >>{dir}/notify.log 2>&1
+exec >>{dir}/notify.log 2>&1
+{calls}"#,
+        dir = spec.member_dir(zone).display(),
+    )
+}
+
+/// Makes as many calls at a time as there are cores, because a call is mostly the CLI's own start. More calls would
+/// delay the first table and not speed up the last.
+fn replace_routes(ec2: &str, spec: &Spec, zone: &Zone) -> String {
+    let tables: Vec<_> = spec.tables.iter().map(|table| table.id.as_str()).collect();
+    format!(
+        r#"printf '%s\n' {tables} | xargs -P "$(nproc)" -I '{{}}' {ec2} replace-route \
+    --route-table-id '{{}}' --destination-cidr-block {vip} --network-interface-id {eni}
 "#,
-        dir = dir.display(),
         tables = tables.join(" "),
-        aws = aws.display(),
         vip = spec.vips.join(" "),
+        eni = zone.eni,
+    )
+}
+
+/// The usual script for an Elastic IP: it disassociates the address, and then associates it. The first of these calls
+/// needs the id of the association.
+fn move_elastic_ip(ec2: &str, allocation: &str, zone: &Zone, private_ip: Ipv4Addr) -> String {
+    format!(
+        r#"old=$({ec2} describe-addresses --allocation-ids {allocation} --query 'Addresses[0].AssociationId' --output text)
+[ "$old" = None ] || {ec2} disassociate-address --association-id "$old"
+{ec2} associate-address --allocation-id {allocation} --network-interface-id {eni} --private-ip-address {private_ip}
+"#,
         eni = zone.eni,
     )
 }

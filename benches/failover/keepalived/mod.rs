@@ -7,6 +7,7 @@
 //!          |   '----- haproxy.down (track_file, written by `watcher` when HAProxy's process ends)
 //!          |   '----- check.sh     (track_script: does HAProxy answer?)
 //!          '--> notify.sh master --> aws ec2 replace-route, as many at a time as cores
+//!                                or, for an Elastic IP, disassociate-address and associate-address
 //! ```
 
 mod files;
@@ -65,7 +66,9 @@ impl Keepalived {
             let dir = bed.spec.member_dir(zone);
             watchers.push(Watcher::start(dir.join("haproxy.sock"), dir.join(files::HAPROXY_DOWN)));
             // The VIP is on every member all the time, so that the member to which the routes point always answers.
-            let vip = bed.spec.vips.first().context("the lab has no VIP")?;
+            // An Elastic IP arrives at the member's secondary address instead.
+            let secondary = zone.secondary_ips.first().map(|ip| format!("{ip}/32"));
+            let vip = bed.spec.vips.first().cloned().or(secondary).context("the lab has no VIP")?;
             ns::ip(Some(&zone.ns), &format!("address add {vip} dev lo\n"))?;
         }
         let mut this = Self { children: BTreeMap::new(), _watchers: watchers, mended: 0 };

@@ -13,7 +13,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, ConfigError};
-use crate::model::{Name, RouteTableId, Vip};
+use crate::model::{AllocationId, Name, RouteTableId, Vip};
 
 /// The longest bundle. One with a thousand revoked certificates takes 60 KiB.
 pub const MAX_BYTES: u64 = 1 << 20;
@@ -47,6 +47,11 @@ pub struct Group {
     pub route_tables: Vec<RouteTableId>,
     /// Whether operators may use `vipctl` over the network.
     pub has_admin_port: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub elastic_ips: Vec<AllocationId>,
+    /// Whether `vip.routing` is `zonal`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_zonal: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -129,8 +134,10 @@ impl Group {
             let witness = if *is_witness { "\nwitness = true" } else { "" };
             format!("[[members]]\nname = \"{name}\"\npeer = \"{address}:{PEER_PORT}\"{witness}")
         }));
-        sections.push(format!("[vip]\naddresses = {}", list(&self.vips)));
-        sections.push(format!("[aws]\nroute_tables = {}", list(&self.route_tables)));
+        sections.push(self.vip_section());
+        if !self.route_tables.is_empty() {
+            sections.push(format!("[aws]\nroute_tables = {}", list(&self.route_tables)));
+        }
         // A JSON string is a TOML string.
         let quoted = haproxy_socket.map(serde_json::Value::from);
         sections.extend(quoted.map(|path| format!("[health]\nhaproxy_socket = {path}")));
@@ -141,6 +148,16 @@ impl Group {
             tls.map(|(key, file)| format!("{key} = \"/etc/vipd/{file}\"\n")).concat()
         ));
         sections.join("\n\n")
+    }
+
+    fn vip_section(&self) -> String {
+        let mut lines = vec!["[vip]".to_owned()];
+        lines.extend((!self.vips.is_empty()).then(|| format!("addresses = {}", list(&self.vips))));
+        lines.extend(
+            (!self.elastic_ips.is_empty()).then(|| format!("elastic_ips = {}", list(&self.elastic_ips))),
+        );
+        lines.extend(self.is_zonal.then(|| "routing = \"zonal\"".to_owned()));
+        lines.join("\n")
     }
 }
 
@@ -164,7 +181,9 @@ pub(crate) mod tests {
     ],
     "vips": ["192.168.77.10/32"],
     "route_tables": ["rtb-0a"],
-    "has_admin_port": true
+    "has_admin_port": true,
+    "elastic_ips": ["eipalloc-01"],
+    "is_zonal": true
   },
   "ca": "", "crl": "", "cert": "", "key": "secret"
 }"#;
@@ -207,7 +226,7 @@ pub(crate) mod tests {
     #[test]
     fn a_value_cannot_add_text_to_the_configuration() {
         let more = r#"\"\n[health.checks.x]\n#"#;
-        for value in ["edge", "az-b", "10.0.2.10", "192.168.77.10/32", "rtb-0a"] {
+        for value in ["edge", "az-b", "10.0.2.10", "192.168.77.10/32", "rtb-0a", "eipalloc-01"] {
             let why = refusal(&seal(&BODY.replace(value, &format!("{value}{more}"))));
             assert!(why.contains("invalid value") && !why.contains("health"), "{value}: {why}");
         }

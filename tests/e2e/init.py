@@ -1,6 +1,6 @@
 """Three hosts in moto, and what the script of vipctl init has made of them.
 
-usage: init.py ENDPOINT make|show
+usage: init.py ENDPOINT make|show|targets|allocate
 
 make: az-a has a role and a security group of its own. The two others share a group and have no role.
 """
@@ -54,13 +54,35 @@ def show() -> dict[str, Any]:
     tables = ec2.describe_route_tables()["RouteTables"]
     instances = [one for some in ec2.describe_instances()["Reservations"] for one in some["Instances"]]
     roles = [role["RoleName"] for role in iam.list_roles()["Roles"]]
+    enis = ec2.describe_network_interfaces()["NetworkInterfaces"]
     return {
+        "secondary": [len(eni["PrivateIpAddresses"]) - 1 for eni in enis],
         "routed": [t["RouteTableId"] for t in tables if any(r.get("NetworkInterfaceId") for r in t["Routes"])],
-        "checks": [eni["SourceDestCheck"] for eni in ec2.describe_network_interfaces()["NetworkInterfaces"]],
-        "profiles": [one["IamInstanceProfile"]["Arn"].split("/")[-1] for one in instances],
+        "checks": [eni["SourceDestCheck"] for eni in enis],
+        "profiles": [one.get("IamInstanceProfile", {}).get("Arn", "").split("/")[-1] for one in instances],
         "rules": {group["GroupName"]: rules(group) for group in ec2.describe_security_groups()["SecurityGroups"]},
         "policies": {role: policies(role) for role in roles},
     }
 
 
-print(json.dumps({"make": make, "show": show}[verb]()))
+def targets() -> dict[str, str]:
+    """The host to which each table's route leads."""
+    enis = ec2.describe_network_interfaces()["NetworkInterfaces"]
+    hosts = {eni["NetworkInterfaceId"]: eni["PrivateIpAddress"] for eni in enis}
+    return {
+        table["RouteTableId"]: hosts[route["NetworkInterfaceId"]]
+        for table in ec2.describe_route_tables()["RouteTables"]
+        for route in table["Routes"]
+        if route.get("NetworkInterfaceId")
+    }
+
+
+def allocate() -> list[str]:
+    """Makes two Elastic IPs, and gives az-a one secondary address."""
+    own = [{"Name": "private-ip-address", "Values": ["10.0.1.10"]}]
+    eni = ec2.describe_network_interfaces(Filters=own)["NetworkInterfaces"][0]["NetworkInterfaceId"]
+    ec2.assign_private_ip_addresses(NetworkInterfaceId=eni, SecondaryPrivateIpAddressCount=1)
+    return [ec2.allocate_address(Domain="vpc")["AllocationId"] for _ in range(2)]
+
+
+print(json.dumps({"make": make, "show": show, "targets": targets, "allocate": allocate}[verb]()))

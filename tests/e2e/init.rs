@@ -5,21 +5,26 @@ use serde_json::json;
 use crate::lab::{Lab, text};
 use crate::moto::{ENDPOINT, Moto};
 
+const HOSTS: [&str; 3] = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
+const INIT: [&str; 2] = [env!("CARGO_BIN_EXE_vipctl"), "init"];
+
+/// Runs a command on the operator's machine, and returns what it printed.
+fn operate(lab: &Lab, command: &[&str]) -> String {
+    let mut inside = lab.command(&["ns", "router", "--", "env", "-i"]);
+    inside.args(crate::pilot::environment(lab)).arg(format!("AWS_ENDPOINT_URL={ENDPOINT}"));
+    let output = inside.args(command).current_dir(&lab.dir).output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", text(&output.stderr));
+    text(&output.stdout)
+}
+
 #[test]
 fn the_script_prepares_what_init_has_found_and_can_be_run_twice() {
     let lab = Lab::up_with("init", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let made = moto.script("init.py", &["make"]);
-    let run = |command: &[&str]| {
-        let mut inside = lab.command(&["ns", "router", "--", "env", "-i"]);
-        inside.args(crate::pilot::environment(&lab)).arg(format!("AWS_ENDPOINT_URL={ENDPOINT}"));
-        let output = inside.args(command).current_dir(&lab.dir).output().unwrap();
-        assert!(output.status.success(), "{command:?}: {}", text(&output.stderr));
-        text(&output.stdout)
-    };
-    let hosts = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
+    let run = |command: &[&str]| operate(&lab, command);
     let options = ["--port", "80", "--operators", "10.0.9.0/24"];
-    let said = run(&[&[env!("CARGO_BIN_EXE_vipctl"), "init"], &hosts[..], &options].concat());
+    let said = run(&[&INIT[..], &HOSTS, &options].concat());
     assert!(
         said.contains("192.168.77.10/32") && said.contains("az-c at 10.0.3.10") && !said.contains("warning"),
         "{said}"
@@ -52,4 +57,43 @@ fn the_script_prepares_what_init_has_found_and_can_be_run_twice() {
     }
     run(&["sh", "edge/aws.sh"]);
     assert_eq!(moto.script("init.py", &["show"]), seen);
+}
+
+#[test]
+fn a_zonal_route_starts_at_the_member_in_its_zone() {
+    let lab = Lab::up_with("initzonal", &["--no-vipd"]);
+    let moto = Moto::start(&lab);
+    let made = moto.script("init.py", &["make"]);
+    let used = made["used"].as_str().unwrap();
+    let said = operate(&lab, &[&INIT[..], &HOSTS, &["--routing", "zonal"]].concat());
+    assert!(said.contains(&format!("{used} is in eu-west-1c, with az-c")), "{said}");
+    assert!(said.contains("its subnets are in eu-west-1a and eu-west-1b"), "{said}");
+    operate(&lab, &["sh", "edge/aws.sh"]);
+    let targets = moto.script("init.py", &["targets"]);
+    assert!(targets[used] == "10.0.3.10" && targets.to_string().contains("10.0.1.10"), "{targets}");
+}
+
+#[test]
+fn the_script_for_elastic_ips_assigns_only_the_missing_addresses() {
+    let lab = Lab::up_with("initeip", &["--no-vipd"]);
+    let moto = Moto::start(&lab);
+    moto.script("init.py", &["make"]);
+    let ids = moto.script("init.py", &["allocate"]);
+    let [first, second] = [0, 1].map(|at| ids[at].as_str().unwrap());
+    let hosts = [HOSTS[0], HOSTS[1], "--witness", HOSTS[2]];
+    let options = ["--elastic-ip", first, "--elastic-ip", second, "--port", "443", "--clients", "0.0.0.0/0"];
+    // The script has to find the VPC by itself.
+    operate(&lab, &[&INIT[..], &hosts, &options, &["--offline"]].concat());
+    operate(&lab, &["sh", "edge/aws.sh"]);
+    let seen = moto.script("init.py", &["show"]);
+    assert_eq!((&seen["secondary"], &seen["routed"]), (&json!([2, 2, 0]), &json!([])), "{seen}");
+    assert_eq!(seen["checks"], json!([true, true, true]));
+    assert!(seen["rules"]["x"].to_string().contains("tcp 443 0.0.0.0/0"), "{seen}");
+    assert!(seen["policies"]["proxy"].to_string().contains(&format!("elastic-ip/{second}")), "{seen}");
+
+    let said = operate(&lab, &[&INIT[..], &options].concat());
+    assert!(!said.contains("VIP") && !said.contains("warning"), "{said}");
+    operate(&lab, &["sh", "edge/aws.sh"]);
+    let again = moto.script("init.py", &["show"]);
+    assert_eq!((&again["secondary"], &again["rules"]), (&seen["secondary"], &seen["rules"]));
 }

@@ -23,7 +23,7 @@ impl Machine {
 
     /// Each VPC has the hosts in these zones, and a route table with `routed` beside the local route.
     fn has_vpcs(self, vpcs: &[&str], zones: &str, routed: &str) -> Self {
-        let interface = |vpc, (host, zone)| json!({"PrivateIpAddress": host, "AvailabilityZone": format!("eu-west-1{zone}"), "VpcId": vpc});
+        let interface = |vpc, (host, zone)| json!({"NetworkInterfaceId": format!("eni-0{zone}"), "PrivateIpAddress": host, "AvailabilityZone": format!("eu-west-1{zone}"), "VpcId": vpc});
         let interfaces: Value = vpcs
             .iter()
             .flat_map(|vpc| HOSTS.iter().zip(zones.chars()).map(move |host| interface(vpc, host)))
@@ -33,13 +33,19 @@ impl Machine {
             |id, association| json!({"RouteTableId": id, "Routes": routes, "Associations": [association]});
         let tables =
             json!([table("rtb-0a", json!({"Main": true})), table("rtb-0b", json!({"GatewayId": "igw-1"}))]);
-        let script =
-            format!("#!/bin/sh\ncase $2 in *-tables) echo '{tables}' ;; *) echo '{interfaces}' ;; esac\n");
+        let script = format!(
+            "#!/bin/sh\ncase $2 in *-tables) echo '{tables}' ;; *-interfaces) echo '{interfaces}' ;; *) . ./$2 ;; esac\n"
+        );
         // This process must not have the file open while another test forks, or it could not be executed.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", "printf %s \"$0\" >aws && chmod +x aws", &script]).current_dir(self.0.path());
         assert!(write.status().unwrap().success());
         self
+    }
+
+    /// Lets `aws ec2 COMMAND` print this. Without it, the command fails.
+    fn answers(&self, command: &str, answer: &Value) {
+        std::fs::write(self.0.path().join(command), format!("echo '{answer}'\n")).unwrap();
     }
 
     async fn init(&self, arguments: &[&[&str]]) -> (i32, Value) {
@@ -52,6 +58,15 @@ impl Machine {
         let (code, page) = self.init(arguments).await;
         assert!(code != 0 && !self.0.path().join("edge").exists(), "{page}");
         page["error"].to_string()
+    }
+
+    fn configuration(&self, member: &str) -> vipd::config::Config {
+        let bundle = self.bundle(member);
+        bundle.group.check(&bundle.member).unwrap()
+    }
+
+    fn script(&self) -> String {
+        std::fs::read_to_string(self.0.path().join("edge/aws.sh")).unwrap()
     }
 
     fn bundle(&self, member: &str) -> Bundle {
@@ -124,4 +139,80 @@ async fn a_group_that_was_installed_by_hand_only_gets_new_certificates() {
     let (_, page) = machine.init(&[&HOSTS, &["--dir", "pki"], &OFFLINE[1..]]).await;
     assert_eq!(page["next"][0], "ssh 10.0.1.10 sudo vipctl install --replace - < pki/az-a.bundle");
     assert_eq!(page["group"]["cluster"], "old");
+}
+
+#[tokio::test]
+async fn zonal_routing_names_the_tables_that_cross_zones() {
+    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    let zonal: &[&str] = &["--routing", "zonal", "--port", "80"];
+    assert!(machine.refusal(&[&HOSTS, &["--routing", "local"]]).await.contains("single or zonal"));
+    let (code, page) = machine.init(&[&HOSTS, zonal]).await;
+    assert!(code == 0 && page["warnings"].to_string().contains("zones are not known"), "{page}");
+    for (zones, words) in
+        [("ab", "are in eu-west-1a and eu-west-1b"), ("d", "no member in eu-west-1d"), ("b", "[]")]
+    {
+        let subnet = |zone| json!({"SubnetId": format!("subnet-{zone}"), "AvailabilityZone": format!("eu-west-1{zone}")});
+        machine.answers("describe-subnets", &zones.chars().map(subnet).collect());
+        let (_, page) = machine.init(&[zonal]).await;
+        assert!(page["warnings"].to_string().contains(words), "{page}");
+    }
+
+    let (_, page) = machine.init(&[]).await;
+    assert_eq!(page["homes"], json!({"rtb-0a": {"zone": "eu-west-1b", "member": "az-b"}}));
+    assert_eq!(machine.configuration("az-a").vip.routing.word(), "zonal");
+    assert!(
+        machine.script().contains("ec2:DescribeSubnets") && machine.script().contains("rtb-0a=10.0.2.10")
+    );
+    let (_, page) = machine.init(&[&["--routing", "single"]]).await;
+    assert!(page["homes"].is_null() && page["next"][1].to_string().contains("--replace-all"), "{page}");
+    assert_eq!(machine.configuration("az-a").vip.routing.word(), "single");
+}
+
+#[tokio::test]
+async fn elastic_ips_alone_need_no_vip_and_survive_further_runs() {
+    let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
+    let address = |id, eni, ip| json!({"AllocationId": id, "PublicIp": "203.0.113.10", "NetworkInterfaceId": eni, "PrivateIpAddress": ip});
+    let addresses = [
+        address("eipalloc-01", "eni-0a", "10.0.1.10"),
+        address("eipalloc-02", "eni-0f", "10.0.1.99"),
+        address("eipalloc-03", "eni-0a", "10.0.1.11"),
+    ];
+    machine.answers("describe-addresses", &json!(addresses));
+    let three =
+        ["--elastic-ip=eipalloc-01", "--elastic-ip=eipalloc-02", "--elastic-ip=eipalloc-03", "--port=443"];
+    assert!(machine.refusal(&[&HOSTS, &["--elastic-ip", "203.0.113.10"]]).await.contains("eipalloc-"));
+    assert!(
+        machine
+            .refusal(&[&HOSTS, &["--elastic-ip", "eipalloc-04"]])
+            .await
+            .contains("eipalloc-04 does not exist")
+    );
+    assert!(machine.refusal(&[&HOSTS, &three]).await.contains("--clients 0.0.0.0/0"));
+
+    let (_, page) = machine.init(&[&HOSTS, &three, &["--clients", "0.0.0.0/0"]]).await;
+    assert_eq!(page["warnings"].as_array().map(Vec::len), Some(2), "{page}");
+    let (primary, foreign) = (&page["warnings"][0], &page["warnings"][1]);
+    assert!(
+        primary.to_string().contains("primary address 10.0.1.10") && foreign.to_string().contains("eni-0f")
+    );
+    for again in [&[][..], &["lb-4=10.0.4.10", "--offline"]] {
+        assert_eq!(machine.init(&[again]).await.0, 0);
+        let config = machine.configuration("az-a");
+        assert!(config.vip.addresses.is_empty() && config.aws.route_tables.is_empty());
+        assert_eq!(config.vip.elastic_ips.len(), 3);
+        assert!(
+            machine.script().contains("elastic-ip/eipalloc-03") && !machine.script().contains("ReplaceRoute")
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_elastic_ip_beside_a_vip_opens_no_port_to_the_internet() {
+    let machine = Machine::new();
+    let options = ["--elastic-ip", "eipalloc-01", "--port", "80", "--clients", "10.0.0.0/16"];
+    let (_, page) = machine.init(&[&HOSTS, &OFFLINE, &options]).await;
+    assert!(page["warnings"][0].to_string().contains("--clients 0.0.0.0/0"), "{page}");
+    let vip = machine.configuration("host-1").vip;
+    assert_eq!((vip.addresses.len(), vip.elastic_ips.len()), (1, 1));
+    assert!(!machine.script().contains("0.0.0.0/0"));
 }

@@ -39,7 +39,27 @@ give_role() {
 
 role_of() { aws iam get-instance-profile --instance-profile-name "$1" --query 'InstanceProfile.Roles[0].RoleName'; }
 
-vpc=$(aws ec2 describe-route-tables --route-table-ids "${tables%% *}" --query 'RouteTables[0].VpcId')
+count() { echo $#; }
+
+# give_addresses INTERFACE: one secondary address for each Elastic IP.
+give_addresses() {
+    present=$(aws ec2 describe-network-interfaces --network-interface-ids "$1" \
+        --query 'NetworkInterfaces[0].PrivateIpAddresses[].PrivateIpAddress')
+    missing=$(($(count $elastic_ips) + 1 - $(count $present)))
+    [ "$missing" -le 0 ] ||
+        add ec2 assign-private-ip-addresses --network-interface-id "$1" --secondary-private-ip-address-count "$missing"
+}
+
+if [ -n "$tables" ]; then
+    vpc=$(aws ec2 describe-route-tables --route-table-ids "${tables%% *}" --query 'RouteTables[0].VpcId')
+elif [ -z "$vpc" ]; then
+    vpc=$(aws ec2 describe-network-interfaces --filters "Name=private-ip-address,Values=${hosts%% *}" \
+        --query 'NetworkInterfaces[].VpcId')
+    [ "$(count $vpc)" = 1 ] ||
+        fail "$(count $vpc) VPCs have the address ${hosts%% *}: check the region, or run vipctl init again with --vpc ID"
+fi
+# This fails before the first change if an allocation does not exist.
+[ -z "$elastic_ips" ] || aws ec2 describe-addresses --allocation-ids $elastic_ips >/dev/null
 # IAM is global, and another VPC may have a group of the same name.
 name=$(printf %.42s "$name")-$vpc
 groups='' outside='' first=''
@@ -49,8 +69,14 @@ for host in $hosts; do
     [ "$found" != None ] || fail "$vpc has no network interface with the address $host"
     set -- $found
     groups="$groups $2" first=${first:-$1}
-    echo "$host: source/dest check off, and permission to change the routes"
-    aws ec2 modify-network-interface-attribute --network-interface-id "$1" --no-source-dest-check
+    if [ -n "$vips" ]; then
+        echo "$host: source/dest check off, and permission to change the routes"
+        aws ec2 modify-network-interface-attribute --network-interface-id "$1" --no-source-dest-check
+    fi
+    if [ -n "$elastic_ips" ]; then
+        echo "$host: a secondary address for each Elastic IP, and permission to move the Elastic IPs"
+        give_addresses "$1"
+    fi
     profile=$(aws ec2 describe-instances --instance-ids "$3" --query 'Reservations[0].Instances[0].IamInstanceProfile.Arn')
     if [ "$profile" = None ]; then give_role "$3"; profile=$name; fi
     # Every instance with this role gets the permission.
@@ -79,9 +105,17 @@ for group in $groups; do
 done
 
 for table in $tables; do
+    target=$first
+    # With zonal routing, a route starts at the member in its table's zone.
+    for home in $homes; do
+        [ "${home%=*}" = "$table" ] || continue
+        found=$(interface "${home#*=}")
+        set -- $found
+        target=$1
+    done
     for vip in $vips; do
         echo "$table: a route for $vip"
         case $vip in *:*) destination=--destination-ipv6-cidr-block ;; *) destination=--destination-cidr-block ;; esac
-        add ec2 create-route --route-table-id "$table" "$destination" "$vip" --network-interface-id "$first"
+        add ec2 create-route --route-table-id "$table" "$destination" "$vip" --network-interface-id "$target"
     done
 done

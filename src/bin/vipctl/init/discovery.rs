@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use vipd::config::region_of_zone;
-use vipd::model::RouteTableId;
+use vipd::model::{AllocationId, RouteTableId};
 
 use crate::error::{Error, Kind};
 
@@ -23,11 +23,31 @@ pub struct Vpc {
     pub cidrs: Vec<IpNet>,
     /// The destinations of all routes but the default ones.
     pub routed: Vec<IpNet>,
+    /// The primary address of each host, by the id of its interface.
+    pub interfaces: BTreeMap<String, Ipv4Addr>,
+    tables: Vec<Table>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ElasticIp {
+    pub allocation_id: AllocationId,
+    pub public_ip: Ipv4Addr,
+    pub network_interface_id: Option<String>,
+    pub private_ip_address: Option<Ipv4Addr>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Subnet {
+    subnet_id: String,
+    availability_zone: String,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Interface {
+    network_interface_id: String,
     private_ip_address: Ipv4Addr,
     availability_zone: String,
     vpc_id: String,
@@ -54,6 +74,9 @@ struct Route {
 #[serde(rename_all = "PascalCase")]
 struct Association {
     gateway_id: Option<String>,
+    subnet_id: Option<String>,
+    #[serde(default)]
+    main: bool,
 }
 
 /// Finds the VPC of these hosts, each with whether it is a witness.
@@ -70,7 +93,7 @@ pub fn find(hosts: &[(Ipv4Addr, bool)], vpc: Option<&str>, region: Option<&str>)
 
     let in_vpc = interfaces.iter().filter(|interface| interface.vpc_id == id);
     let zones: BTreeMap<_, _> =
-        in_vpc.map(|one| (one.private_ip_address, one.availability_zone.clone())).collect();
+        in_vpc.clone().map(|one| (one.private_ip_address, one.availability_zone.clone())).collect();
     let routes = || tables.iter().flat_map(|table| &table.routes);
     let local = routes().filter(|route| route.gateway_id.as_deref() == Some("local"));
     // A gateway's table accepts no destination outside the VPC.
@@ -83,8 +106,36 @@ pub fn find(hosts: &[(Ipv4Addr, bool)], vpc: Option<&str>, region: Option<&str>)
         route_tables: tables.iter().filter(is_used).map(|table| table.route_table_id.clone()).collect(),
         cidrs: Vec::from_iter(local.filter_map(Route::destination).collect::<BTreeSet<_>>()),
         routed: routes().filter_map(Route::destination).filter(|net| net.prefix_len() > 1).collect(),
+        interfaces: in_vpc.map(|one| (one.network_interface_id.clone(), one.private_ip_address)).collect(),
         zones,
+        tables,
     })
+}
+
+impl Vpc {
+    /// Reads those of the allocations that exist.
+    pub fn elastic_ips(&self, allocations: &[AllocationId]) -> Result<Vec<ElasticIp>, Error> {
+        let ids: Vec<&str> = allocations.iter().map(AllocationId::as_str).collect();
+        let filter = format!("Name=allocation-id,Values={}", ids.join(","));
+        describe(self.region.as_deref(), "addresses", &[filter], "Addresses")
+    }
+
+    /// Reads the zones of each table's subnets. The main table has every subnet that no other table names.
+    pub fn table_zones(&self) -> Result<BTreeMap<RouteTableId, BTreeSet<String>>, Error> {
+        let filter = format!("Name=vpc-id,Values={}", self.id);
+        let subnets: Vec<Subnet> = describe(self.region.as_deref(), "subnets", &[filter], "Subnets")?;
+        let main = self.tables.iter().find(|table| table.associations.iter().any(|one| one.main));
+        let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
+        for Subnet { subnet_id, availability_zone } in subnets {
+            let names_it = |table: &&Table| {
+                table.associations.iter().any(|one| one.subnet_id.as_ref() == Some(&subnet_id))
+            };
+            if let Some(table) = self.tables.iter().find(names_it).or(main) {
+                zones.entry(table.route_table_id.clone()).or_default().insert(availability_zone);
+            }
+        }
+        Ok(zones)
+    }
 }
 
 /// The one VPC that has all these addresses. Several VPCs of an account often have the same CIDR.
@@ -126,7 +177,7 @@ fn describe<T: DeserializeOwned>(
     query: &str,
 ) -> Result<T, Error> {
     let failed = |why: String| {
-        let next = "install the AWS CLI and log in, or name everything yourself: --offline --vip ADDRESS --route-table ID";
+        let next = "install the AWS CLI and log in, or name everything yourself: --offline, with --vip and --route-table or with --elastic-ip";
         Error::new(Kind::Failed, format!("aws ec2 describe-{what} failed: {}", why.trim()), next)
     };
     let mut aws = Command::new("aws");

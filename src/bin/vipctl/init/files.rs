@@ -103,12 +103,19 @@ fn script(setup: &Setup) -> Result<String, Error> {
     let first = group.hosts.first().map_or(&group.cluster, |host| &host.name);
     let at = Whereabouts { region: setup.region.clone(), account: setup.account.clone(), enis: Vec::new() };
     let policy = group.check(first).map_err(|error| bug(&error))?.iam_policies(&at).instance;
+    let homes = setup
+        .homes
+        .iter()
+        .filter_map(|(table, home)| Some(format!("{table}={}", group.host(&home.member)?.address)));
     let variables = [
         ("name", format!("vipd-{}", group.cluster)),
+        ("vpc", setup.vpc.clone().unwrap_or_default()),
         ("hosts", hosts(false)),
         ("witnesses", hosts(true)),
         ("vips", words(&group.vips)),
         ("tables", words(&group.route_tables)),
+        ("homes", words(&homes.collect::<Vec<_>>())),
+        ("elastic_ips", words(&group.elastic_ips)),
         ("ports", words(&setup.ports)),
         ("clients", cidrs(&setup.clients)),
         ("operators", cidrs(&setup.operators)),

@@ -5,8 +5,10 @@
 //! ```
 
 mod discovery;
+mod elastic;
 mod files;
 mod setup;
+mod zonal;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -15,7 +17,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use vipd::bundle::{Group, Host, PEER_PORT};
-use vipd::model::{Name, RouteTableId, Vip};
+use vipd::model::{AllocationId, Name, RouteTableId, Routing, Vip};
 
 use self::setup::{Cidr, HostArgument, Setup};
 use crate::error::{Error, Kind};
@@ -30,6 +32,7 @@ use crate::{Output, certs, render};
 #[command(after_help = "\
 Examples:
   vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --port 443
+  vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 443 --elastic-ip eipalloc-0a1b2c3d --clients 0.0.0.0/0
   vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a")]
 pub struct Arguments {
     /// The private IPv4 addresses of the hosts with HAProxy. Without a name, a member is named after its zone
@@ -44,10 +47,16 @@ pub struct Arguments {
     /// A route table of the clients [default: all of the VPC that subnets use]
     #[arg(long = "route-table", value_name = "ID")]
     route_tables: Vec<RouteTableId>,
+    /// An Elastic IP for clients on the internet. Without --vip and --route-table the group has only Elastic IPs
+    #[arg(long = "elastic-ip", value_name = "ALLOCATION_ID")]
+    elastic_ips: Vec<AllocationId>,
+    /// single: one member serves all clients. zonal: each zone's member serves that zone [default: as before, or single]
+    #[arg(long, value_name = "MODE", value_parser = routing)]
+    routing: Option<Routing>,
     /// A port of HAProxy that the script opens for the clients
     #[arg(long = "port", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     ports: Vec<u16>,
-    /// Where the clients are [default: the VPC's CIDRs]
+    /// Where the clients are; 0.0.0.0/0 is the internet [default for a VIP: the VPC's CIDRs]
     #[arg(long, value_name = "CIDR")]
     clients: Vec<Cidr>,
     /// From where operators use vipctl over the network, as drill does. It also issues an operator's certificate
@@ -56,7 +65,7 @@ pub struct Arguments {
     /// The VPC, if several have hosts with these addresses
     #[arg(long, value_name = "ID", value_parser = vpc)]
     vpc: Option<String>,
-    /// Do not ask AWS. It then needs --vip and --route-table
+    /// Do not ask AWS. It then needs --vip and --route-table, or --elastic-ip
     #[arg(long)]
     offline: bool,
     /// The group's name [default: that of the directory's CA, or edge]
@@ -76,6 +85,10 @@ fn vip(text: &str) -> Result<Vip, String> {
         Err(_) => text.to_owned(),
     };
     whole.parse().map_err(|error: vipd::model::ParseError| error.to_string())
+}
+
+fn routing(text: &str) -> Result<Routing, &'static str> {
+    Routing::of_word(text).ok_or("write single or zonal")
 }
 
 fn vpc(text: &str) -> Result<String, &'static str> {
@@ -99,12 +112,17 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let before = files::read_setup(&dir)?;
     // A CA of `vipctl certs` belongs to a group that runs. Guessed routes would not match its configuration.
     let is_adopted = before.is_none() && files::has_ca(&dir);
-    if is_adopted && (arguments.vips.is_empty() || arguments.route_tables.is_empty()) {
+    let names_addresses = match (arguments.vips.is_empty(), arguments.route_tables.is_empty()) {
+        (false, false) => true,
+        (true, true) => !arguments.elastic_ips.is_empty(),
+        (true, false) | (false, true) => false,
+    };
+    if is_adopted && !names_addresses {
         let cause = format!("{} has the CA of a group that vipctl init has not made", dir.display());
         return Err(Error::new(
             Kind::Usage,
             cause,
-            "name each NAME=ADDRESS, --vip and --route-table of its vipd.toml",
+            "name each NAME=ADDRESS, --vip, --route-table and --elastic-ip of its vipd.toml",
         ));
     }
     let (setup, warnings) = Setup::complete(cluster, before.as_ref(), arguments)?;
@@ -154,11 +172,18 @@ fn next_steps(dir: &str, setup: &Setup, before: Option<&Setup>) -> Vec<String> {
 
 fn summary(dir: &str, setup: &Setup, warnings: &[String], next: &[String]) -> String {
     let group = &setup.group;
-    let mut lines = vec![
-        format!("group         {}", group.cluster),
-        format!("VIP           {}", words(&group.vips)),
-        format!("route tables  {}", words(&group.route_tables)),
+    let facts = [
+        ("group", group.cluster.to_string()),
+        ("VIP", words(&group.vips)),
+        ("Elastic IPs", words(&group.elastic_ips)),
+        ("route tables", words(&group.route_tables)),
+        ("routing", if group.is_zonal { Routing::Zonal.word() } else { "" }.to_owned()),
     ];
+    let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
+    let mut lines: Vec<String> = facts.map(|(label, value)| format!("{label:14}{value}")).collect();
+    for (table, zonal::Home { zone, member }) in &setup.homes {
+        lines.push(format!("{:14}{table} is in {}, with {member}", "", render::clean(zone)));
+    }
     for host in &group.hosts {
         let role = if host.is_witness { "witness" } else { "member" };
         lines.push(format!("{role:14}{} at {}", host.name, host.address));

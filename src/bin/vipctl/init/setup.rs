@@ -1,16 +1,17 @@
 //! Decides what the group looks like, from the arguments, an earlier run and the VPC.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use vipd::bundle::{Group, Host};
-use vipd::model::{Name, Vip};
+use vipd::model::{Name, RouteTableId, Routing, Vip};
 
-use super::Arguments;
 use super::discovery::{self, Vpc};
+use super::zonal::{self, Home};
+use super::{Arguments, elastic};
 use crate::error::{Error, Kind};
 
 /// The VIPs to propose: one of each range that a private network may use, in the order of how rarely VPCs do.
@@ -28,6 +29,9 @@ pub struct Setup {
     pub ports: Vec<u16>,
     pub clients: Vec<Cidr>,
     pub operators: Vec<Cidr>,
+    /// With zonal routing: the tables that have one zone, and a member in it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub homes: BTreeMap<RouteTableId, Home>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -48,23 +52,16 @@ impl Setup {
         arguments: &Arguments,
     ) -> Result<(Self, Vec<String>), Error> {
         let mut setup = before.cloned().unwrap_or_else(|| Self::empty(cluster));
-        add(&mut setup.group.vips, &arguments.vips);
-        add(&mut setup.group.route_tables, &arguments.route_tables);
-        add(&mut setup.ports, &arguments.ports);
-        add(&mut setup.clients, &arguments.clients);
-        add(&mut setup.operators, &arguments.operators);
-        setup.group.has_admin_port = !setup.operators.is_empty();
-
+        setup.take_options(arguments);
         let new = setup.new_hosts(arguments)?;
-        let is_complete = new.is_empty() && arguments.vips.is_empty() && setup.missing().is_none();
+        let is_complete = new.is_empty() && !setup.has_news_for_aws(arguments) && setup.missing().is_none();
         let mut warnings = Vec::new();
         let vpc = if arguments.offline || is_complete {
             None
         } else {
             let known = setup.group.hosts.iter().map(|host| (host.address, host.is_witness));
             let all = known.chain(new.iter().map(|(host, is_witness)| (host.address, *is_witness)));
-            let id = arguments.vpc.as_ref().or(setup.vpc.as_ref());
-            Some(discovery::find(&all.collect::<Vec<_>>(), id.map(String::as_str), setup.region.as_deref())?)
+            Some(discovery::find(&all.collect::<Vec<_>>(), setup.vpc.as_deref(), setup.region.as_deref())?)
         };
         for (host, is_witness) in new {
             let name = host.name.clone().map_or_else(|| setup.free_name(vpc.as_ref(), host.address), Ok)?;
@@ -73,8 +70,11 @@ impl Setup {
         if let Some(vpc) = &vpc {
             setup.take_from(vpc)?;
             warnings.extend(setup.warnings_about(vpc));
+            warnings.extend(elastic::check(&setup.group, vpc)?);
+            warnings.extend(zonal::find_homes(&mut setup, vpc));
         }
         setup.check()?;
+        warnings.extend(elastic::closed_ports(&setup));
         if setup.ports.is_empty() {
             warnings.push(
                 "without --port, the script opens no port for the clients. Allow them by CIDR: a security group as the source may not match"
@@ -85,8 +85,15 @@ impl Setup {
     }
 
     fn empty(cluster: Name) -> Self {
-        let group =
-            Group { cluster, hosts: vec![], vips: vec![], route_tables: vec![], has_admin_port: false };
+        let group = Group {
+            cluster,
+            hosts: vec![],
+            vips: vec![],
+            route_tables: vec![],
+            has_admin_port: false,
+            elastic_ips: vec![],
+            is_zonal: false,
+        };
         Self {
             group,
             region: None,
@@ -95,7 +102,40 @@ impl Setup {
             ports: vec![],
             clients: vec![],
             operators: vec![],
+            homes: BTreeMap::new(),
         }
+    }
+
+    fn take_options(&mut self, arguments: &Arguments) {
+        add(&mut self.group.vips, &arguments.vips);
+        add(&mut self.group.elastic_ips, &arguments.elastic_ips);
+        add(&mut self.group.route_tables, &arguments.route_tables);
+        add(&mut self.ports, &arguments.ports);
+        add(&mut self.clients, &arguments.clients);
+        add(&mut self.operators, &arguments.operators);
+        self.group.has_admin_port = !self.operators.is_empty();
+        self.vpc = arguments.vpc.clone().or(self.vpc.take());
+        if let Some(routing) = arguments.routing {
+            self.group.is_zonal = routing == Routing::Zonal;
+        }
+        // The user may have deleted a member or a table from setup.json.
+        let group = &self.group;
+        self.homes.retain(|table, home| {
+            group.is_zonal && group.route_tables.contains(table) && group.host(&home.member).is_some()
+        });
+    }
+
+    /// Whether the options name something that has to be looked up in AWS.
+    fn has_news_for_aws(&self, arguments: &Arguments) -> bool {
+        let needs_zones =
+            self.group.is_zonal && (arguments.routing.is_some() || !arguments.route_tables.is_empty());
+        needs_zones || !arguments.vips.is_empty() || !arguments.elastic_ips.is_empty()
+    }
+
+    /// False only for a group with Elastic IPs alone.
+    fn has_overlay(&self) -> bool {
+        let group = &self.group;
+        group.elastic_ips.is_empty() || !group.vips.is_empty() || !group.route_tables.is_empty()
     }
 
     /// The hosts of the arguments that the group does not have yet, each with whether it is a witness.
@@ -154,6 +194,9 @@ impl Setup {
     fn take_from(&mut self, vpc: &Vpc) -> Result<(), Error> {
         (self.vpc, self.region, self.account) =
             (Some(vpc.id.clone()), vpc.region.clone(), vpc.account.clone());
+        if !self.has_overlay() {
+            return Ok(());
+        }
         if self.group.route_tables.is_empty() {
             self.group.route_tables.clone_from(&vpc.route_tables);
         }
@@ -200,14 +243,21 @@ impl Setup {
     /// The option that is still needed.
     fn missing(&self) -> Option<&'static str> {
         let needs = [
-            (self.group.vips.is_empty(), "--vip ADDRESS"),
-            (self.group.route_tables.is_empty(), "--route-table ID"),
+            (self.has_overlay() && self.group.vips.is_empty(), "--vip ADDRESS"),
+            (self.has_overlay() && self.group.route_tables.is_empty(), "--route-table ID"),
             (self.clients.is_empty() && !self.ports.is_empty(), "--clients CIDR"),
         ];
         needs.into_iter().find_map(|(is_missing, option)| is_missing.then_some(option))
     }
 
     fn check(&self) -> Result<(), Error> {
+        if !self.has_overlay() && self.clients.is_empty() && !self.ports.is_empty() {
+            return Err(Error::new(
+                Kind::Usage,
+                "--clients CIDR is missing, and vipctl opens no port to the internet by default",
+                "add --clients 0.0.0.0/0, or name your clients' networks",
+            ));
+        }
         if let Some(option) = self.missing() {
             return Err(Error::new(
                 Kind::Usage,

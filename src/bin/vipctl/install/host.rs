@@ -70,6 +70,18 @@ pub fn check_service(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Err
     Ok(warnings)
 }
 
+/// Warns if HAProxy would not answer on an arbitrary address. Only vipd finds out which secondary addresses receive the
+/// Elastic IPs, and HAProxy may bind exactly those, so this is no reason to refuse the bundle.
+pub fn missing_wildcard(network: &Network) -> Option<String> {
+    let arbitrary: Vip = "192.0.2.1/32".parse().ok()?;
+    let findings = haproxy::bind(&Root::new("/"), network, &[arbitrary]);
+    findings.iter().any(|found| found.level == Level::Fail).then(|| {
+        "HAProxy binds no wildcard address, and the Elastic IPs arrive on this host's secondary addresses: write \
+         bind *:PORT in haproxy.cfg"
+            .to_owned()
+    })
+}
+
 /// The first runtime socket that answers, and that vipd's unit may open.
 pub async fn haproxy_socket(named: Option<&str>) -> Result<String, Error> {
     let candidates = named.map_or_else(|| haproxy::sockets(&Root::new("/")), |path| vec![path.to_owned()]);

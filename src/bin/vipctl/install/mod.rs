@@ -144,6 +144,8 @@ fn difference(kept: &Config, wanted: &Config) -> Option<String> {
     let keys = [
         ("[[members]]", peers(kept) != peers(wanted)),
         ("vip.addresses", kept.vip.addresses != wanted.vip.addresses),
+        ("vip.elastic_ips", kept.vip.elastic_ips != wanted.vip.elastic_ips),
+        ("vip.routing", kept.vip.routing != wanted.vip.routing),
         ("aws.route_tables", kept.aws.route_tables != wanted.aws.route_tables),
         ("admin.listen", kept.admin_listen.is_none() && wanted.admin_listen.is_some()),
     ];
@@ -171,6 +173,9 @@ async fn configuration_files(
         None
     } else {
         warnings.extend(host::check_service(network, &config.vip.addresses)?);
+        if !config.vip.elastic_ips.is_empty() {
+            warnings.extend(host::missing_wildcard(network));
+        }
         Some(host::haproxy_socket(arguments.haproxy_socket.as_deref()).await?)
     };
     changes

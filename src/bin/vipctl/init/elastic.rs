@@ -1,0 +1,53 @@
+//! Checks the Elastic IPs of a set-up.
+
+use std::net::IpAddr;
+
+use vipd::bundle::Group;
+
+use super::discovery::{ElasticIp, Vpc};
+use super::setup::{Cidr, Setup};
+use crate::error::{Error, Kind};
+
+/// Fails if an allocation does not exist. Returns a warning for each one whose first move will disturb something.
+pub fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
+    if group.elastic_ips.is_empty() {
+        return Ok(Vec::new());
+    }
+    let found = vpc.elastic_ips(&group.elastic_ips)?;
+    let mut warnings = Vec::new();
+    for id in &group.elastic_ips {
+        let Some(ip) = found.iter().find(|ip| ip.allocation_id == *id) else {
+            return Err(Error::new(
+                Kind::Usage,
+                format!("the Elastic IP {id} does not exist in the hosts' region and account"),
+                "aws ec2 describe-addresses lists the allocations, and aws ec2 allocate-address makes one",
+            ));
+        };
+        warnings.extend(in_use(ip, vpc));
+    }
+    Ok(warnings)
+}
+
+fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
+    let (id, public_ip, eni) =
+        (&ip.allocation_id, ip.public_ip, ip.network_interface_id.as_ref().filter(|eni| !eni.is_empty())?);
+    match vpc.interfaces.get(eni) {
+        None => Some(format!(
+            "{id} ({public_ip}) is associated with {eni}, which is not a member's. vipd takes that traffic over"
+        )),
+        Some(primary) if ip.private_ip_address == Some(*primary) => Some(format!(
+            "{id} ({public_ip}) is on the primary address {primary}, so that host may lose its path to EC2 when vipd \
+             moves it. Create a VPC endpoint for EC2 first: docs/MIGRATION-ELASTIC-IP.md"
+        )),
+        Some(_) => None,
+    }
+}
+
+/// Warns if the script opens the ports only for networks that cannot be clients of an Elastic IP.
+pub fn closed_ports(setup: &Setup) -> Option<String> {
+    let is_public = |cidr: &Cidr| matches!(cidr.0.addr(), IpAddr::V4(ip) if !ip.is_private());
+    let needs_rules = !setup.group.elastic_ips.is_empty() && !setup.ports.is_empty();
+    (needs_rules && !setup.clients.iter().any(is_public)).then(|| {
+        "the script opens no port for clients of the Elastic IPs. To allow the internet, add --clients 0.0.0.0/0".to_owned()
+    })
+}

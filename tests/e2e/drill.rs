@@ -1,15 +1,25 @@
 //! `vipctl drill` on the client's host, with an EC2 whose delays are known.
 
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::lab::{Lab, text};
+use crate::lab::{BOUND, Lab, holds, text, until};
 use crate::status::others;
 
+fn command(lab: &Lab, on: &str, more: &[&str]) -> Command {
+    // The lab's gateway passes only the Elastic IPs.
+    let socket = format!("unix:{}", lab.dir.join("az-a/admin.sock").display());
+    let endpoint = if on == "internet" { socket.as_str() } else { "https://10.0.1.10:7401" };
+    let mut command = Command::new(env!("CARGO_BIN_EXE_vipctl"));
+    command.args(["-o", "json", "--endpoint", endpoint, "--ca", "ca.pem"]).current_dir(lab.dir.join("pki"));
+    command.args(["--cert", "operator-lab.pem", "--key", "operator-lab.key", "drill"]).args(more);
+    command
+}
+
 fn drill(lab: &Lab, on: &str, more: &[&str]) -> (Option<i32>, Value) {
-    let mut command = lab.command(&["ns", on, "--", env!("CARGO_BIN_EXE_vipctl"), "-o", "json"]);
-    command.args(["--endpoint", "https://10.0.1.10:7401", "--ca", "ca.pem"]).current_dir(lab.dir.join("pki"));
-    command.args(["--cert", "operator-lab.pem", "--key", "operator-lab.key", "drill"]);
-    let output = command.args(more).output().unwrap();
+    let output = lab.within(on, || command(lab, on, more).output().unwrap());
     let page = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output.stderr)));
     (output.status.code(), page)
 }
@@ -57,14 +67,102 @@ fn a_drill_reports_the_connections_that_a_move_breaks() {
         lab.inside(member, &["nft", rule]);
     }
     let owner = lab.steady();
-    crate::lab::until("the closed port is known", crate::lab::BOUND, || {
+    until("the closed port is known", BOUND, || {
         let (_, would) = lab.vipctl_json(&owner, &["transfer-leader", "--dry-run"]);
-        crate::lab::holds(would["warnings"][0].is_string(), || would.to_string())
+        holds(would["warnings"][0].is_string(), || would.to_string())
     });
     assert!(refusal(&lab, "client", &["--port", "8080"]).contains("UDP"));
     for protocol in [&["--path", "/"][..], &["--tcp"]] {
         lab.steady();
         let (code, page) = drill(&lab, "client", &[&["--port", "8080", "--force"], protocol].concat());
         assert_eq!((code, &page["moves"][0]["held_broken"]), (Some(1), &10.into()), "{page}");
+    }
+}
+
+/// Waits until the group is steady and each zone serves itself. Returns the owner.
+fn zones_serve_themselves(lab: &Lab) -> String {
+    for member in crate::lab::MEMBERS {
+        until(&format!("{member} serves its zone"), BOUND, || {
+            let (_, body) = lab.get(&member.replace("az", "client"), "192.168.77.10:8080", "/")?;
+            holds(body.trim() == member, || body)
+        });
+    }
+    let owner = lab.says("az-a", "steady", |status| status.state == "steady").owner.unwrap();
+    lab.targets_keep_connections(&owner);
+    owner
+}
+
+#[test]
+fn a_zonal_drill_drains_the_clients_member_and_brings_it_back() {
+    let lab = Lab::up_with("drillzonal", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
+    let owner = zones_serve_themselves(&lab);
+    for (option, words) in [("--to=az-b", "--from"), ("--from=az-x", "az-b for rtb-0b in eu-west-1b")] {
+        let (code, page) = drill(&lab, "client", &["--port", "8080", option]);
+        assert!(code == Some(2) && page["error"]["next"].to_string().contains(words), "{page}");
+    }
+    lab.ok(&["ec2", "delay", "200"]);
+    lab.ok(&["ec2", "lag", "1000"]);
+    let follower = others(&owner)[0];
+    for (member, more) in [(owner.as_str(), &["--from", &owner][..]), (follower, &[])] {
+        lab.says("az-a", "no client is left", |status| {
+            let is_quiet = status.members.iter().all(|member| !member.relay.as_ref().unwrap().has_traffic);
+            status.state == "steady" && (is_quiet || !more.is_empty())
+        });
+        let (code, page) =
+            drill(&lab, &member.replace("az", "client"), &[&["--port", "8080"], more].concat());
+        assert_eq!(code, Some(0), "{page}");
+        let (away, back) = (&page["moves"][0], &page["moves"][1]);
+        assert!(away["move"]["from"] == member && back["move"]["to"] == member, "{page}");
+        assert!(away["held_kept"] == 10 && back["held_kept"] == 10, "{page}");
+        assert!(away["ec2_ms"].as_f64().unwrap() >= 200.0, "{page}");
+        crate::lab::measured(&page.to_string());
+        assert_eq!(zones_serve_themselves(&lab), owner);
+    }
+}
+
+#[test]
+fn an_interrupted_zonal_drill_undrains_the_member() {
+    let lab = Lab::up_with("drillint", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
+    let owner = zones_serve_themselves(&lab);
+    let member = others(&owner)[0];
+    // The order to drain still waits for EC2 when the signal arrives.
+    lab.ok(&["ec2", "deny", "ReplaceRoute"]);
+    let mut command = command(&lab, "client", &["--port", "8080", "--from", member]);
+    let child = lab.within("client", || command.stdout(Stdio::piped()).spawn().unwrap());
+    lab.says(&owner, "the member is drained", |status| status.member(member).drained);
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let said = text(&output.stdout);
+    assert!(
+        output.status.code() == Some(1) && said.contains("interrupted") && said.contains("is undrained"),
+        "{said}"
+    );
+    assert!(!lab.status(&owner).unwrap().member(member).drained);
+}
+
+#[test]
+fn a_drill_of_an_elastic_ip_needs_force_and_measures_its_lag() {
+    for (routing, moves) in [("single", 2), ("zonal", 1)] {
+        let options =
+            ["--elastic-ips", "1", "--no-overlay", "--routing", routing, "--set", "policy.min_hold_s=1"];
+        let lab = Lab::up_with("drilleip", &options);
+        lab.says("az-a", "steady", |status| status.state == "steady");
+        until("the Elastic IP has arrived", BOUND, || {
+            let address = &lab.json(&["addresses"])[0];
+            holds(address["member"].is_string() && address["member"] == address["effective_member"], || {
+                address.to_string()
+            })
+        });
+        lab.says("az-a", "steady", |status| status.state == "steady");
+        assert!(
+            refusal(&lab, "internet", &["--port", "8080"]).contains("connections are reset: 203.0.113.10")
+        );
+        let (code, page) = drill(&lab, "internet", &["--port", "8080", "--force"]);
+        let legs = page["moves"].as_array().map(Vec::as_slice).unwrap_or_default();
+        // With zonal routing a single Elastic IP has no reason to return.
+        assert_eq!((code, legs.len()), (Some(0), moves), "{page}");
+        for leg in legs {
+            assert!(leg["held_broken"] == 10 && leg["route_lag_ms"].as_u64().unwrap() >= 500, "{leg}");
+        }
     }
 }

@@ -60,8 +60,16 @@ enum Fate {
     Closed,
 }
 
+/// The held connections so far.
+#[derive(Default)]
+struct Held {
+    ended: usize,
+    first_break: Option<Instant>,
+}
+
 pub struct Clients {
     stop: watch::Sender<()>,
+    held: watch::Sender<Held>,
     tasks: JoinSet<Vec<Outcome>>,
 }
 
@@ -70,11 +78,26 @@ impl Clients {
         let (stop, stopped) = watch::channel(());
         let mut tasks = JoinSet::new();
         tasks.spawn(service.clone().open_connections(stopped.clone()));
+        let held = watch::Sender::new(Held::default());
         for _ in 0..HELD {
-            let (service, stopped) = (service.clone(), stopped.clone());
-            tasks.spawn(async move { vec![Outcome::Held(service.hold(stopped).await)] });
+            let (service, stopped, held) = (service.clone(), stopped.clone(), held.clone());
+            tasks.spawn(async move {
+                let fate = service.hold(stopped).await;
+                held.send_modify(|held| {
+                    held.ended += 1;
+                    held.first_break = held.first_break.or(fate.is_err().then(Instant::now));
+                });
+                vec![Outcome::Held(fate)]
+            });
         }
-        Self { stop, tasks }
+        Self { stop, held, tasks }
+    }
+
+    /// Waits until a held connection breaks, and returns when it did. `None` if the service has closed them all.
+    pub async fn first_break(&self) -> Option<Instant> {
+        let mut held = self.held.subscribe();
+        let held = held.wait_for(|held| held.first_break.is_some() || held.ended == HELD).await;
+        held.ok()?.first_break
     }
 
     /// Waits for the connections that are under way.

@@ -1,17 +1,20 @@
 //! `vipctl drill`: moves the VIP away and back, and shows what a client saw.
 
 mod clients;
+mod signals;
+mod zonal;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use hyper::http::uri::PathAndQuery;
 use serde::Serialize;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use vipd::model::Vip;
-use vipd::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse};
+use vipd::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse, VipRoutes};
+use vipd::rpc::status::routes::{elastic_ips_move, is_zonal};
 
 use self::clients::{Clients, Seen, Service};
 use crate::client::Client;
@@ -23,17 +26,23 @@ use crate::{Output, duration};
 const LEAD_IN: Duration = Duration::from_secs(1);
 const LEAD_OUT: Duration = Duration::from_secs(3);
 
+/// How long the clients run after the move of an Elastic IP if no held connection shows its arrival. AWS takes seconds.
+const ASSOCIATION_WAIT: Duration = Duration::from_secs(10);
+
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Move the VIP away and back, and show what a client sees
 ///
 /// Run it on a client's host, with an operator's certificate. It opens 50 connections a second and holds 10, as further
 /// clients of the real service. It exits with 1 if one of them fails or breaks.
+///
+/// With zonal routing it drains the member that serves this host, and undrains it again, also after an error or ^C. A move
+/// of an Elastic IP resets all connections, so it needs --force, and only has to arrive.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
   vipctl drill --port 80 --endpoint https://10.0.1.10:7401 --ca ca.pem --cert operator.pem --key operator.key
-  vipctl drill --port 443 --tcp")]
+  vipctl drill --port 443 --tcp --from az-a")]
 pub struct Arguments {
     /// HAProxy's port
     #[arg(long, default_value_t = 80, value_parser = clap::value_parser!(u16).range(1..))]
@@ -44,12 +53,15 @@ pub struct Arguments {
     /// Only connect, for a service with TLS or without HTTP
     #[arg(long)]
     tcp: bool,
-    /// The VIP to ask [default: the group's first]
+    /// The VIP or Elastic IP to ask [default: the group's first]
     #[arg(long, value_name = "ADDRESS")]
-    vip: Option<std::net::IpAddr>,
+    vip: Option<IpAddr>,
     /// The member to move to [default: the best one]
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
+    /// With zonal routing: the member that serves this host [default: the only one that has clients]
+    #[arg(long, value_name = "NAME")]
+    from: Option<String>,
     /// How long to wait for EC2, and then for packets to follow the routes
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = duration::parse)]
     wait: Duration,
@@ -76,66 +88,80 @@ struct Leg {
 #[derive(Serialize)]
 struct Page<'a> {
     service: SocketAddr,
+    is_elastic_ip: bool,
     moves: &'a [Leg],
 }
 
 struct Drill<'a> {
     client: &'a Client,
+    output: Output,
     service: Service,
+    is_elastic_ip: bool,
     wait: Duration,
+    force: bool,
 }
 
 pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
     let status = client.connect(client.deadline()).await?.status(client.deadline()).await?;
-    let address = SocketAddr::new(vip(&status, &arguments)?, arguments.port);
+    let (ip, is_elastic_ip) = vip(&status, &arguments)?;
+    check_options(&status, &arguments)?;
+    let address = SocketAddr::new(ip, arguments.port);
     let service = Service { address, path: (!arguments.tcp).then_some(arguments.path) };
-    let drill = Drill { client, service, wait: arguments.wait };
-    let (there, back) = drill.plan(&status, arguments.to, arguments.force).await?;
+    let drill =
+        Drill { client, output, service, is_elastic_ip, wait: arguments.wait, force: arguments.force };
+    let owner = drill.check(&status).await?;
 
     let mut legs = Vec::new();
-    let mut outcome = Ok(());
-    for to in [there, back.clone()] {
-        if output == Output::Table {
-            render::complain(&format!("moving the VIP to {}\n", render::clean(&to)));
-        }
-        match drill.leg(to).await {
-            Ok(leg) => legs.push(leg),
-            Err(error) => {
-                outcome = Err(Error {
-                    next: format!("{}; {back} owned the VIP before the drill", error.next),
-                    ..error
-                });
-                break;
-            }
-        }
-    }
+    let outcome = if is_zonal(&status) {
+        zonal::run(&drill, &status, arguments.from, &mut legs).await
+    } else {
+        drill.there_and_back(&status, arguments.to, owner, &mut legs).await
+    };
     match output {
         // A program reads one value.
         Output::Json if outcome.is_ok() => {
-            render::print(&render::json(&Page { service: address, moves: &legs })?)?
+            render::print(&render::json(&Page { service: address, is_elastic_ip, moves: &legs })?)?
         }
-        Output::Table if !legs.is_empty() => render::print(&table(&legs))?,
+        Output::Table if !legs.is_empty() => render::print(&table(&legs, is_elastic_ip))?,
         Output::Json | Output::Table => {}
     }
-    let is_clean = legs.iter().all(|leg| leg.seen.new_failed + leg.seen.held_broken == 0 && leg.has_followed);
-    outcome.map(|()| if is_clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    // No move of an Elastic IP keeps a connection, so it only has to arrive.
+    let is_clean =
+        |leg: &Leg| leg.has_followed && (is_elastic_ip || leg.seen.new_failed + leg.seen.held_broken == 0);
+    outcome.map(|()| if legs.iter().all(is_clean) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn vip(status: &Status, arguments: &Arguments) -> Result<std::net::IpAddr, Error> {
-    let mut vips = status.vips.iter().filter_map(|vip| vip.address.parse::<Vip>().ok()).map(|vip| vip.ip());
-    vips.find(|vip| arguments.vip.is_none_or(|asked| asked == *vip)).ok_or_else(|| {
+/// The address to ask, and whether it is an Elastic IP.
+fn vip(status: &Status, arguments: &Arguments) -> Result<(IpAddr, bool), Error> {
+    let mut vips = status.vips.iter().filter_map(|vip| Some((address_of(vip)?, vip.allocation.is_some())));
+    vips.find(|(ip, _)| arguments.vip.is_none_or(|asked| asked == *ip)).ok_or_else(|| {
         Error::new(Kind::Usage, "the group does not have this VIP", "vipctl routes shows its VIPs")
     })
 }
 
+/// `None` for an Elastic IP that the group has not read yet.
+fn address_of(vip: &VipRoutes) -> Option<IpAddr> {
+    vip.address.parse::<Vip>().ok().map(|vip| vip.ip())
+}
+
+fn check_options(status: &Status, arguments: &Arguments) -> Result<(), Error> {
+    let (cause, next) = match (is_zonal(status), &arguments.to, &arguments.from) {
+        (true, Some(_), _) => (
+            "with zonal routing the drill drains a member, and the group chooses where its clients go",
+            "leave --to out; --from NAME names the member to drain",
+        ),
+        (false, _, Some(_)) => (
+            "--from is for zonal routing, and this group has one owner for all clients",
+            "leave --from out; --to NAME names the member to move to",
+        ),
+        _ => return Ok(()),
+    };
+    Err(Error::new(Kind::Usage, cause, next))
+}
+
 impl Drill<'_> {
-    /// Checks that the drill is safe and would measure something. Returns the member to move to, and the owner.
-    async fn plan(
-        &self,
-        status: &Status,
-        to: Option<String>,
-        force: bool,
-    ) -> Result<(String, String), Error> {
+    /// Checks that the drill would measure something. Returns the owner.
+    async fn check(&self, status: &Status) -> Result<String, Error> {
         let refused = |cause: String, next| Err(Error::new(Kind::Refused, cause, next));
         let own = vipd::net::survey::network().await.map(|network| network.addresses).unwrap_or_default();
         let is_here = |peer: &str| peer.parse::<SocketAddr>().is_ok_and(|peer| own.contains(&peer.ip()));
@@ -156,11 +182,46 @@ impl Drill<'_> {
                 "check --port, --path and --tcp, and this host's route table and security group",
             );
         }
-        let would = self.transfer(to, true).await?;
-        if !would.warnings.is_empty() && !force {
-            return refused(would.warnings.join("; "), "vipctl doctor says what to change; or add --force");
+        Ok(owner)
+    }
+
+    /// Refuses a move away from `member` that resets the connections of real clients, unless it is forced.
+    fn check_resets(&self, status: &Status, member: &str, resets: &[String]) -> Result<(), Error> {
+        if resets.is_empty() || self.force {
+            return Ok(());
         }
-        Ok((would.last_move.unwrap_or_default().to, owner))
+        let next = match elastic_ips_move(status, member) {
+            Some(_) => "add --force at a time when your clients tolerate two resets",
+            None => "vipctl doctor says what to change; or add --force",
+        };
+        Err(Error::new(Kind::Refused, resets.join("; "), next))
+    }
+
+    fn tell(&self, progress: &str) {
+        if self.output == Output::Table {
+            render::complain(&format!("{}\n", render::clean(progress)));
+        }
+    }
+
+    /// The drill with single routing: two transfers of the leadership.
+    async fn there_and_back(
+        &self,
+        status: &Status,
+        to: Option<String>,
+        owner: String,
+        legs: &mut Vec<Leg>,
+    ) -> Result<(), Error> {
+        let would = self.transfer(to, true).await?;
+        self.check_resets(status, &owner, &would.warnings)?;
+        for to in [would.last_move.unwrap_or_default().to, owner.clone()] {
+            self.tell(&format!("moving the VIP to {to}"));
+            let leg = self.leg(to).await;
+            legs.push(leg.map_err(|error| Error {
+                next: format!("{}; {owner} owned the VIP before the drill", error.next),
+                ..error
+            })?);
+        }
+        Ok(())
     }
 
     async fn leg(&self, to: String) -> Result<Leg, Error> {
@@ -168,23 +229,45 @@ impl Drill<'_> {
         sleep(LEAD_IN).await;
         let moved = match self.transfer(Some(to), false).await {
             Ok(answer) => answer.last_move.unwrap_or_default(),
-            Err(error) => {
-                let Seen { new_failed, held_broken, .. } = clients.finish().await;
-                let cause = format!(
-                    "{error}; meanwhile {new_failed} new connections failed, and {held_broken} held ones broke"
-                );
-                return Err(Error { cause, ..error });
-            }
+            Err(error) => return Err(with_damage(error, clients).await),
         };
-        let following = timeout(
-            self.wait + LEAD_OUT,
-            self.until_packets_follow(moved.from.as_deref().unwrap_or_default()),
-        )
-        .await;
-        let (has_followed, route_lag_ms) = (following.is_ok(), following.ok().flatten());
         let ec2_ms =
             moved.phases_ms.as_ref().and_then(|phases| Some(phases.route? + phases.verify.unwrap_or(0.0)));
-        Ok(Leg { moved, seen: clients.finish().await, ec2_ms, route_lag_ms, has_followed })
+        let former = moved.from.clone().unwrap_or_default();
+        Ok(self.finish(clients, moved, ec2_ms, self.until_packets_leave(&former)).await)
+    }
+
+    /// Lets the clients run until packets follow a move that EC2 has just shown. `until_routed` waits for that if the
+    /// address is a VIP, and returns the lag.
+    async fn finish(
+        &self,
+        clients: Clients,
+        moved: Move,
+        ec2_ms: Option<f64>,
+        until_routed: impl Future<Output = Option<u64>>,
+    ) -> Leg {
+        let following = if self.is_elastic_ip {
+            timeout(self.wait + ASSOCIATION_WAIT, self.until_associated(&clients)).await
+        } else {
+            timeout(self.wait + LEAD_OUT, until_routed).await
+        };
+        let (has_followed, route_lag_ms) = (following.is_ok(), following.ok().flatten());
+        Leg { moved, seen: clients.finish().await, ec2_ms, route_lag_ms, has_followed }
+    }
+
+    /// Waits until the Elastic IP answers from its new place. The held connections break when packets follow it, which
+    /// gives the lag.
+    async fn until_associated(&self, clients: &Clients) -> Option<u64> {
+        let shown = Instant::now();
+        let broken = clients.first_break().await;
+        if broken.is_none() {
+            sleep_until(shown + ASSOCIATION_WAIT).await;
+        }
+        while self.service.try_once().await.is_err() {
+            sleep(STATUS_INTERVAL).await;
+        }
+        sleep(LEAD_OUT).await;
+        u64::try_from(broken?.saturating_duration_since(shown).as_millis()).ok()
     }
 
     async fn transfer(&self, to: Option<String>, dry_run: bool) -> Result<TransferLeaderResponse, Error> {
@@ -195,7 +278,7 @@ impl Drill<'_> {
     }
 
     /// Waits until no packet enters at the former owner any more. Returns the lag that it has measured.
-    async fn until_packets_follow(&self, former: &str) -> Option<u64> {
+    async fn until_packets_leave(&self, former: &str) -> Option<u64> {
         let mut session = None;
         sleep(LEAD_OUT).await;
         loop {
@@ -210,7 +293,15 @@ impl Drill<'_> {
     }
 }
 
-fn table(legs: &[Leg]) -> String {
+/// Stops the clients, and adds what they have seen to the error of a move.
+async fn with_damage(error: Error, clients: Clients) -> Error {
+    let Seen { new_failed, held_broken, .. } = clients.finish().await;
+    let cause =
+        format!("{error}; meanwhile {new_failed} new connections failed, and {held_broken} held ones broke");
+    Error { cause, ..error }
+}
+
+fn table(legs: &[Leg], is_elastic_ip: bool) -> String {
     let heads = ["NEW", "FAILED", "SLOWEST MS", "HELD", "BROKEN", "EC2 MS", "ROUTE LAG MS"];
     let columns: Vec<Column> = [Column::left("MOVE")].into_iter().chain(heads.map(Column::right)).collect();
     let row = |Leg { moved, seen, ec2_ms, route_lag_ms, has_followed }: &Leg| {
@@ -235,7 +326,9 @@ fn table(legs: &[Leg]) -> String {
             render::connections(closed)
         );
     }
-    if let Some(why) = legs.iter().find_map(|leg| leg.seen.first_failure.as_ref()) {
+    if is_elastic_ip {
+        text += "Every move of an Elastic IP resets the open connections, so broken ones are expected.\n";
+    } else if let Some(why) = legs.iter().find_map(|leg| leg.seen.first_failure.as_ref()) {
         text += &format!(
             "The first failure: {}. See docs/FORWARDING.md, \"What it needs\".\n",
             render::clean(why)

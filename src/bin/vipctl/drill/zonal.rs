@@ -1,0 +1,253 @@
+//! The drill with zonal routing. A transfer of the leadership moves no client there, so the drill drains the member that
+//! serves this host, and undrains it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use vipd::proto::{Member, Move, OrderRequest, Route, Status};
+use vipd::rpc::status::relay::targets;
+use vipd::rpc::status::routes::elastic_ips_move;
+
+use super::clients::Clients;
+use super::signals::Signals;
+use super::{Drill, LEAD_IN, LEAD_OUT, Leg, STATUS_INTERVAL, address_of, with_damage};
+use crate::error::{Error, Kind};
+use crate::order::{self, Order};
+use crate::status::{self, View};
+
+/// How long the leader keeps the order to drain. It is short, because the undrain after ^C must not overtake it.
+const DRAIN_WAIT: Duration = Duration::from_secs(3);
+
+/// How long the undrain is repeated. That is enough for an election.
+const UNDRAIN_WAIT: Duration = Duration::from_secs(30);
+
+/// How long after `policy.min_hold_s` the leader may take to give routes back.
+const RETURN_MARGIN: Duration = Duration::from_secs(3);
+
+/// How often the status is read while routes move.
+const MOVE_INTERVAL: Duration = Duration::from_millis(100);
+
+pub async fn run(
+    drill: &Drill<'_>,
+    before: &Status,
+    from: Option<String>,
+    legs: &mut Vec<Leg>,
+) -> Result<(), Error> {
+    let member = serving_member(drill, before, from).await?;
+    let resets = targets(&before.members).filter(|(_, why)| !why.is_empty());
+    let resets = resets
+        .map(|(target, why)| format!("a planned move to {} resets the open connections: {why}", target.name));
+    let resets: Vec<String> = resets.chain(elastic_ips_move(before, &member)).collect();
+    drill.check_resets(before, &member, &resets)?;
+
+    let mut signals = Signals::catch()?;
+    let drain = Drain { drill, before, member: &member };
+    let Err(error) = drain.there_and_back(&mut signals, legs).await else { return Ok(()) };
+    Err(match drain.undrain().await {
+        Ok(()) => Error { cause: format!("{error}; {member} is undrained"), ..error },
+        Err(stuck) => Error {
+            kind: stuck.kind,
+            cause: format!("{error}; {member} may still be drained: {stuck}"),
+            next: format!("vipctl undrain {member}"),
+        },
+    })
+}
+
+/// The member to drain. The group does not know this host's route table, but it sees where packets enter.
+async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>) -> Result<String, Error> {
+    let routes = routes(drill, status);
+    // The undrain must not end the drain of an operator.
+    let is_drained = |name: &&str| member_of(status, name).is_some_and(|member| member.drained);
+    let mut servers = members(routes.iter());
+    servers.retain(|name| !is_drained(name));
+    let cause = match from {
+        Some(name) if servers.contains(name.as_str()) => return Ok(name),
+        Some(name) => format!("{name} serves no client of {}", drill.service.address.ip()),
+        None => {
+            if servers.len() > 1 {
+                let clients = Clients::start(&drill.service);
+                sleep(LEAD_OUT).await;
+                let busy = status::look(drill.client, &mut None).await?.status;
+                clients.finish().await;
+                servers.retain(|name| has_traffic(&busy, name));
+            }
+            if let [name] = Vec::from_iter(servers)[..] {
+                return Ok(name.to_owned());
+            }
+            "vipctl cannot tell which member serves this host".to_owned()
+        }
+    };
+    let in_words = |route: &Route| {
+        let zone = route.zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
+        format!("{} for {}{zone}", route.member.as_deref().unwrap_or("nobody"), route.route_table)
+    };
+    let choices: Vec<String> = routes.iter().map(in_words).collect();
+    Err(Error::new(
+        Kind::Usage,
+        cause,
+        format!("name this host's member with --from: {}", choices.join(", ")),
+    ))
+}
+
+struct Drain<'a> {
+    drill: &'a Drill<'a>,
+    before: &'a Status,
+    member: &'a str,
+}
+
+impl Drain<'_> {
+    async fn there_and_back(&self, signals: &mut Signals, legs: &mut Vec<Leg>) -> Result<(), Error> {
+        let (drill, member) = (self.drill, self.member);
+        drill.tell(&format!("draining {member}"));
+        let clients = Clients::start(&drill.service);
+        signals.unless_received(sleep(LEAD_IN)).await?;
+        let began = Instant::now();
+        self.drain().await?;
+        let (leg, drained) = signals.unless_received(self.away(clients, began)).await??;
+        legs.push(leg);
+        drill.tell(&format!("undraining {member}"));
+        legs.extend(signals.unless_received(self.back(&drained)).await??);
+        Ok(())
+    }
+
+    /// Returns when the group has the order. The routes may still be moving.
+    async fn drain(&self) -> Result<(), Error> {
+        let client = self.drill.client;
+        let Err(error) = order::ask(client, self.request(Order::Drain), Some(DRAIN_WAIT)).await else {
+            return Ok(());
+        };
+        let view = status::look(client, &mut None).await;
+        let is_drained =
+            view.is_ok_and(|view| member_of(&view.status, self.member).is_some_and(|member| member.drained));
+        if is_drained { Ok(()) } else { Err(error) }
+    }
+
+    async fn undrain(&self) -> Result<(), Error> {
+        let deadline = Instant::now() + UNDRAIN_WAIT;
+        loop {
+            match order::ask(self.drill.client, self.request(Order::Undrain), None).await {
+                Err(_) if Instant::now() < deadline => sleep(STATUS_INTERVAL).await,
+                outcome => return outcome.map(drop),
+            }
+        }
+    }
+
+    fn request(&self, order: Order) -> OrderRequest {
+        OrderRequest { order: order.into(), member: self.member.to_owned(), ..OrderRequest::default() }
+    }
+
+    /// Watches the routes leave the drained member. Returns the status after that too.
+    async fn away(&self, clients: Clients, began: Instant) -> Result<(Leg, Status), Error> {
+        let drill = self.drill;
+        let has_left = |status: &Status| self.own_routes(status).is_empty() && self.is_in_sync(status);
+        let Ok(after) = timeout(drill.wait, self.until(MOVE_INTERVAL, has_left)).await else {
+            return Err(with_damage(self.late("left"), clients).await);
+        };
+        let ec2_ms = Some(began.elapsed().as_secs_f64() * 1e3);
+        let resources = self.own_routes(self.before);
+        let to = self.servers_of(&resources, &after);
+        let moved = reassignment(self.member.to_owned(), to, resources);
+        // A member measures the lag only when the ownership leaves it, so its figure may be that of an earlier move.
+        let until_routed = async {
+            drill.until_packets_leave(self.member).await;
+            None
+        };
+        Ok((drill.finish(clients, moved, ec2_ms, until_routed).await, after))
+    }
+
+    /// Undrains the member, and watches its routes return. `None` if the group has no reason to move them again.
+    async fn back(&self, drained: &Status) -> Result<Option<Leg>, Error> {
+        let (drill, member) = (self.drill, self.member);
+        let clients = Clients::start(&drill.service);
+        sleep(LEAD_IN).await;
+        self.undrain().await?;
+        // The tables without a zone follow the leadership.
+        if self.before.owner.as_deref() == Some(member) && drained.owner != self.before.owner {
+            drill.transfer(Some(member.to_owned()), false).await?;
+        }
+        let hold_s = self.before.members.iter().filter_map(|member| member.min_hold_s).max().unwrap_or(0);
+        let patience = Duration::from_secs(hold_s).min(drill.wait) + RETURN_MARGIN;
+        let count = self.own_routes(self.before).len();
+        let has_all = |status: &Status| self.own_routes(status).len() >= count;
+        // Which of the routes have returned by then is read below.
+        let _ = timeout(patience, self.until(MOVE_INTERVAL, has_all)).await;
+        let Ok(after) =
+            timeout(drill.wait, self.until(MOVE_INTERVAL, |status| self.is_in_sync(status))).await
+        else {
+            return Err(with_damage(self.late("returned to"), clients).await);
+        };
+        let resources = self.own_routes(&after);
+        if resources.is_empty() {
+            drill.tell(&format!(
+                "nothing has returned to {member} within {} s; see vipctl routes",
+                patience.as_secs()
+            ));
+            return Ok(None);
+        }
+        let moved = reassignment(self.servers_of(&resources, drained), member.to_owned(), resources);
+        // The substitute has clients of its own, so only the arrival of packets can be seen.
+        let until_routed = async {
+            self.until(STATUS_INTERVAL, |status| has_traffic(status, member)).await;
+            sleep(LEAD_OUT).await;
+            None
+        };
+        Ok(Some(drill.finish(clients, moved, None, until_routed).await))
+    }
+
+    /// Reads the leader's status until it is as wanted.
+    async fn until(&self, interval: Duration, is_wanted: impl Fn(&Status) -> bool) -> Status {
+        let mut session = None;
+        loop {
+            match status::look(self.drill.client, &mut session).await {
+                Ok(View { status, short: None }) if is_wanted(&status) => return status,
+                Ok(_) | Err(_) => sleep(interval).await,
+            }
+        }
+    }
+
+    /// The tables, or the Elastic IP, that are to lead to the member.
+    fn own_routes(&self, status: &Status) -> Vec<String> {
+        let own =
+            routes(self.drill, status).iter().filter(|route| route.member.as_deref() == Some(self.member));
+        own.map(|route| route.route_table.clone()).collect()
+    }
+
+    fn servers_of(&self, resources: &[String], status: &Status) -> String {
+        let meant = routes(self.drill, status).iter().filter(|route| resources.contains(&route.route_table));
+        Vec::from_iter(members(meant)).join(",")
+    }
+
+    fn is_in_sync(&self, status: &Status) -> bool {
+        let routes = routes(self.drill, status);
+        !routes.is_empty() && routes.iter().all(|route| route.in_sync)
+    }
+
+    fn late(&self, verb: &str) -> Error {
+        let cause = format!("the routes have not {verb} {} within --wait", self.member);
+        Error::new(Kind::Failed, cause, "vipctl status says why")
+    }
+}
+
+/// The routes of the address that the drill asks.
+fn routes<'a>(drill: &Drill<'_>, status: &'a Status) -> &'a [Route] {
+    let vip = status.vips.iter().find(|vip| address_of(vip) == Some(drill.service.address.ip()));
+    vip.map(|vip| vip.routes.as_slice()).unwrap_or_default()
+}
+
+fn members<'a>(routes: impl Iterator<Item = &'a Route>) -> BTreeSet<&'a str> {
+    routes.filter_map(|route| route.member.as_deref()).collect()
+}
+
+fn member_of<'a>(status: &'a Status, name: &str) -> Option<&'a Member> {
+    status.members.iter().find(|member| member.name == name)
+}
+
+/// A member without a relay does not count packets, so it may have some.
+fn has_traffic(status: &Status, name: &str) -> bool {
+    member_of(status, name).is_some_and(|member| member.relay.as_ref().is_none_or(|relay| relay.has_traffic))
+}
+
+fn reassignment(from: String, to: String, resources: Vec<String>) -> Move {
+    Move { kind: "reassignment".to_owned(), from: Some(from), to, resources, ..Move::default() }
+}

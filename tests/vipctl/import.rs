@@ -11,6 +11,8 @@ use super::*;
 
 #[path = "import/checks.rs"]
 mod checks;
+#[path = "import/elastic.rs"]
+mod elastic;
 #[path = "import/hosts.rs"]
 mod hosts;
 #[path = "import/notify.rs"]

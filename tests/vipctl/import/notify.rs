@@ -12,14 +12,14 @@ const ROUTE: &str = "aws ec2 replace-route --route-table-id rtb-0a1b2c3d --desti
 #[tokio::test]
 async fn what_a_script_does_besides_moving_the_route_is_named() {
     let dir = tempfile::tempdir().unwrap();
-    let inner = put(&dir, "inner.py", "ec2.associate_address(AllocationId=allocation)\n");
+    let inner = put(&dir, "inner.py", "ec2.attach_network_interface(NetworkInterfaceId=eni)\n");
     let settings = put(&dir, "settings", "CIDR=10.9.0.0/16\n");
     for (script, finding) in [
         (format!("{ROUTE} 192.168.77.10/32"), None),
         ("# aws ec2 associate-address\necho start haproxy; systemctl reload haproxy".to_owned(), None),
         ("/etc/keepalived/cron stop".to_owned(), None),
-        (format!("{ROUTE} 192.168.77.10/32; aws ec2 associate-address"), Some("does not move an Elastic IP")),
-        (format!("python3 {inner}"), Some("does not move an Elastic IP")),
+        (format!("{ROUTE} 192.168.77.10/32; aws ec2 disassociate-address"), Some("moves an Elastic IP")),
+        (format!("python3 {inner}"), Some("does not move a network interface")),
         ("aws ec2 assign-private-ip-addresses".to_owned(), Some("does not move a secondary private address")),
         ("aws ec2 attach-network-interface".to_owned(), Some("does not move a network interface")),
         (format!("CIDR=${{1:-0.0.0.0/0}}\n{ROUTE} $CIDR"), Some("names 0.0.0.0/0")),

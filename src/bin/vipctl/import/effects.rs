@@ -16,8 +16,7 @@ const FILES_MAX: usize = 32;
 const SCRIPT_ENDINGS: [&str; 5] = [".sh", ".bash", ".py", ".rb", ".pl"];
 
 /// EC2's and Route 53's calls, in lower case and without `-` and `_`, and what they move.
-const MOVES: [(&[&str], &str); 5] = [
-    (&["associateaddress", "eipalloc"], "an Elastic IP"),
+const MOVES: [(&[&str], &str); 4] = [
     (&["assignprivateipaddresses", "assignipv6addresses"], "a secondary private address"),
     (&["attachnetworkinterface", "detachnetworkinterface"], "a network interface"),
     (&["replaceroutetableassociation", "associateroutetable"], "a subnet to another route table"),
@@ -26,6 +25,8 @@ const MOVES: [(&[&str], &str); 5] = [
 
 pub enum Effect {
     Moves(&'static str),
+    /// Associates or disassociates an Elastic IP.
+    ElasticIp,
     /// Changes routes, and names this destination, which is not a VIP.
     OtherRoute(String),
     ControlsHaproxy,
@@ -41,6 +42,7 @@ impl Effect {
     pub fn summary(&self) -> String {
         match self {
             Self::Moves(what) => format!("moves {what}"),
+            Self::ElasticIp => "moves an Elastic IP".to_owned(),
             Self::OtherRoute(destination) => format!("changes routes, and names {destination}"),
             Self::ControlsHaproxy => "starts or stops HAProxy".to_owned(),
             Self::ControlsKeepalived => "starts or stops keepalived".to_owned(),
@@ -55,7 +57,11 @@ impl Effect {
         const KEEP: &str = "vipctl follow can go on running that call, but neither retries it nor keeps two hosts from \
                             making it";
         match self {
-            Self::Moves(what) => format!("vipd does not move {what}, only the routes of its VIPs. {KEEP}"),
+            Self::Moves(what) => format!("vipd does not move {what}, only routes and Elastic IPs. {KEEP}"),
+            Self::ElasticIp => format!(
+                "if clients use this Elastic IP, list it in vip.elastic_ips and take the call out, or the script and vipd \
+                 undo each other's changes. Otherwise {KEEP}"
+            ),
             Self::OtherRoute(_) => format!(
                 "vipd changes only the routes of vip.addresses, and not this one. If it is the VIP, add it there. \
                  Otherwise remove from aws.route_tables each table that the script uses only for this destination, or \
@@ -70,7 +76,8 @@ impl Effect {
             }
             Self::Unknown(_) => {
                 "vipctl cannot read it as a script, so check what it moves: vipd moves the routes of \
-                                 its VIPs, and no Elastic IP, secondary private address or network interface"
+                                 its VIPs and the addresses of vip.elastic_ips, but no secondary private address or network \
+                                 interface"
                     .to_owned()
             }
         }
@@ -121,11 +128,11 @@ impl Scripts {
 
     pub fn effects(&self, vips: &[IpAddr]) -> Vec<Effect> {
         let text = self.text();
-        let letters = text.to_ascii_lowercase().replace(['-', '_'], "");
-        let calls = |names: &[&str]| names.iter().any(|name| letters.contains(name));
-        let moves = MOVES.iter().filter(|(names, _)| calls(names));
-        let mut effects: Vec<_> = moves.map(|(_, what)| Effect::Moves(what)).collect();
-        if calls(&["replaceroute", "createroute"]) {
+        let mut effects =
+            Vec::from_iter(calls(&text, &["associateaddress", "eipalloc"]).then_some(Effect::ElasticIp));
+        let moves = MOVES.iter().filter(|(names, _)| calls(&text, names));
+        effects.extend(moves.map(|(_, what)| Effect::Moves(what)));
+        if self.changes_routes() {
             effects.extend(other_destinations(&text, vips).map(Effect::OtherRoute));
         }
         let controls_haproxy =
@@ -134,6 +141,10 @@ impl Scripts {
         effects.extend(controls(&text, "keepalived").then_some(Effect::ControlsKeepalived));
         effects.extend(commands(&text).any(|words| sends_signal_0(&words)).then_some(Effect::Signals));
         effects
+    }
+
+    pub fn changes_routes(&self) -> bool {
+        calls(&self.text(), &["replaceroute", "createroute"])
     }
 
     /// Returns each `rtb-` that has eight or more hexadecimal digits, with the origin of its text.
@@ -145,6 +156,12 @@ impl Scripts {
             ids.filter(|digits| digits.len() >= 8).map(|digits| (format!("rtb-{digits}"), origin.as_str()))
         })
     }
+}
+
+/// Tells whether the text has one of these names, which are in lower case and without `-` and `_`.
+fn calls(text: &str, names: &[&str]) -> bool {
+    let letters = text.to_ascii_lowercase().replace(['-', '_'], "");
+    names.iter().any(|name| letters.contains(name))
 }
 
 /// Returns the networks and prefix lists in the text, apart from the VIPs.
@@ -206,7 +223,7 @@ pub fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
 }
 
 /// Splits a text into words that consist of letters, digits and `signs`.
-fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = &'a str> {
+pub fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = &'a str> {
     text.split(move |c: char| !c.is_ascii_alphanumeric() && !signs.contains(c))
         .filter(|word| !word.is_empty())
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use super::account::Account;
 use super::blocks::Statement;
 use super::checks::{self, Health};
+use super::elastic::{Elastic, ElasticIp};
 use super::instances::{self, Hosts};
 use super::notify::{self, RouteTables};
 use super::source::Place;
@@ -29,6 +30,7 @@ pub struct Group {
     pub home: Home,
     pub hosts: Hosts,
     pub vips: Vec<IpAddr>,
+    pub elastic_ips: Vec<ElasticIp>,
     pub priority: Option<u32>,
     pub failback: bool,
     pub health: Health,
@@ -131,9 +133,10 @@ pub fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) ->
         let name = unique(head.word(1), &groups);
         let hosts = instances::hosts(instances, account);
         let of_others: Vec<_> = groups.iter().flat_map(|group| group.vips.iter().copied()).collect();
-        let vips = instances::vips(instances, &hosts, &of_others, account);
         let mut blocks = instances.clone();
         blocks.extend((head.keyword() == "vrrp_sync_group").then_some(head));
+        let elastic = Elastic::find(&blocks);
+        let vips = instances::vips(instances, &hosts, &elastic, &of_others, account);
         let context = Context { file, blocks: &blocks, vips: &vips, hosts: &hosts.seen };
         // All groups of a host share /etc/vipd/checks.
         let (folder, check_prefix) = match parts.len() {
@@ -146,14 +149,27 @@ pub fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) ->
             priority: instances::priority(instances, &hosts, account),
             failback: instances::failback(instances, account),
             health: checks::health(&context, &check_prefix, account),
-            tables: notify::advise(&context, &folder, account),
+            tables: notify::advise(&context, &elastic, &folder, account),
             home: Home { folder, port, is_named: parts.len() > 1 },
             name,
             hosts,
             vips,
+            elastic_ips: elastic.ips,
         });
     }
+    forget_shared_allocations(&mut groups);
     groups
+}
+
+/// One script may serve several instances, and choose by their names. Two groups would take an address from each other.
+fn forget_shared_allocations(groups: &mut [Group]) {
+    let all: Vec<ElasticIp> = groups.iter().flat_map(|group| group.elastic_ips.clone()).collect();
+    for ip in groups.iter_mut().flat_map(|group| &mut group.elastic_ips) {
+        if all.iter().filter(|other| **other == *ip).count() > 1 {
+            *ip = ElasticIp::Unknown;
+        }
+    }
+    groups.iter_mut().for_each(|group| group.elastic_ips.dedup());
 }
 
 /// Makes a name that vipd accepts: lower case letters, digits and hyphens.

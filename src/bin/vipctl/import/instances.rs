@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use super::account::Account;
 use super::blocks::Statement;
+use super::elastic::Elastic;
 use super::reasons;
 
 /// The longest prefixes that AWS allows for a subnet. Addresses that share one are in the same subnet.
@@ -81,6 +82,7 @@ fn peers<'a>(instance: &'a Statement, account: &mut Account) -> Vec<Named<'a>> {
 pub fn vips(
     instances: &[&Statement],
     hosts: &Hosts,
+    elastic: &Elastic,
     of_others: &[IpAddr],
     account: &mut Account,
 ) -> Vec<IpAddr> {
@@ -94,7 +96,11 @@ pub fn vips(
                     continue;
                 }
             };
-            if let Some(host) = hosts.seen.iter().find(|host| share_subnet(ip, prefix, **host)) {
+            if elastic.is_placeholder(ip) {
+                let why = "clients use the Elastic IP, and vipd needs no address beside it. If clients in the VPC use this \
+                           address too, give them a VIP: add vip.addresses and aws.route_tables";
+                account.leave_out(entry, why);
+            } else if let Some(host) = hosts.seen.iter().find(|host| share_subnet(ip, prefix, **host)) {
                 let why = format!(
                     "it lies in the subnet of {host}. vipd does not move a secondary private address: choose a VIP \
                      outside every CIDR of the VPC"

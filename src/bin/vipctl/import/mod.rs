@@ -4,6 +4,7 @@
 //! source (lines) -> blocks (statements) -> groups -> page (vipd.toml)
 //!                                            instances    hosts, VIPs, priority
 //!                                            checks       [health], with probe, trackers and command
+//!                                            elastic      Elastic IPs
 //!                                            notify       advice for vipctl follow, with effects
 //! ```
 //!
@@ -14,6 +15,7 @@ mod blocks;
 mod checks;
 pub mod command;
 mod effects;
+mod elastic;
 mod groups;
 mod instances;
 mod notify;
@@ -43,7 +45,7 @@ use crate::render;
 /// with the reason. For a check that vipd has not built in, vipctl prints the commands that install it. The instances
 /// of a vrrp_sync_group become one group with several VIPs, and each other instance becomes a group of its own. If
 /// there are several groups, each gets a folder, as the unit vipd@NAME expects it. vipctl reads the scripts to find
-/// route tables and what else they change, but runs none of them. It never overwrites a file.
+/// route tables, Elastic IPs and what else they change, but runs none of them. It never overwrites a file.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:

@@ -4,9 +4,13 @@ use super::account::Account;
 use super::blocks::Statement;
 use super::command;
 use super::effects::{Effect, Scripts};
+use super::elastic::Elastic;
 use super::groups::Context;
 
 const KEYWORDS: [&str; 4] = ["notify", "notify_master", "notify_backup", "notify_fault"];
+
+const REPLACED: &str =
+    "vip.elastic_ips replaces its calls for the Elastic IP, so take them out. If the script does more,";
 
 /// The route tables that a group's notify scripts name.
 #[derive(Default)]
@@ -17,7 +21,7 @@ pub struct RouteTables {
 }
 
 /// Lists the group's notify scripts. `folder` is the place of its `notify.conf`.
-pub fn advise(context: &Context<'_>, folder: &str, account: &mut Account) -> RouteTables {
+pub fn advise(context: &Context<'_>, elastic: &Elastic, folder: &str, account: &mut Account) -> RouteTables {
     let mut tables = RouteTables::default();
     let mut followed: Vec<&str> = Vec::new();
     for block in context.blocks {
@@ -31,7 +35,9 @@ pub fn advise(context: &Context<'_>, folder: &str, account: &mut Account) -> Rou
             in_block.push(keyword);
             let words = command::split(line.word(1));
             let scripts = Scripts::read(line, words.as_deref().unwrap_or_default());
-            let effects = scripts.effects(context.vips);
+            let is_replaced = elastic.comes_from(line);
+            let mut effects = scripts.effects(context.vips);
+            effects.retain(|effect| !(is_replaced && matches!(effect, Effect::ElasticIp)));
             for (id, origin) in scripts.route_tables() {
                 if !tables.ids.contains(&id) {
                     tables.ids.push(id);
@@ -40,16 +46,20 @@ pub fn advise(context: &Context<'_>, folder: &str, account: &mut Account) -> Rou
             }
             let why = match words {
                 Err(error) => format!("vipctl follow can run it, but not as it is written: {error}"),
-                Ok(words) if is_route_call(line, &words) && effects.is_empty() => {
+                Ok(words) if is_one_call(line, &words, "replace-route") && effects.is_empty() => {
                     "vipd changes the routes of vip.addresses itself: aws.route_tables lists their tables"
                         .to_owned()
+                }
+                Ok(words) if is_one_call(line, &words, "associate-address") && is_replaced => {
+                    "vipd moves the addresses of vip.elastic_ips itself".to_owned()
                 }
                 Ok(_) if followed.contains(&keyword) => {
                     format!("vipctl follow runs one {keyword} for the group: call both from one script")
                 }
                 Ok(words) => {
                     followed.push(keyword);
-                    follow(context, block, line, &words, folder)
+                    let advice = follow(context, block, line, &words, folder);
+                    if is_replaced { format!("{REPLACED} {advice}") } else { advice }
                 }
             };
             account.take(line, line.words.len());
@@ -63,14 +73,11 @@ pub fn advise(context: &Context<'_>, folder: &str, account: &mut Account) -> Rou
     tables
 }
 
-/// Tells whether the command is one call of the AWS CLI that replaces a route.
-fn is_route_call(line: &Statement, words: &[String]) -> bool {
+/// Tells whether the command is one call of the AWS CLI with this action.
+fn is_one_call(line: &Statement, words: &[String], action: &str) -> bool {
     let is_cli = words.first().is_some_and(|program| program.rsplit('/').next() == Some("aws"));
     let text = line.word(1);
-    is_cli
-        && words.iter().any(|word| word == "replace-route")
-        && !command::needs_shell(text)
-        && !text.contains(';')
+    is_cli && words.iter().any(|word| word == action) && !command::needs_shell(text) && !text.contains(';')
 }
 
 /// Explains how to keep the notify script in `line` of `block`.

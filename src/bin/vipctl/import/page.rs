@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::checks::Timings;
+use super::elastic::ElasticIp;
 use super::groups::Group;
 
 /// The mark for a missing value. `vipd --check` refuses it.
@@ -46,8 +47,12 @@ pub fn page(group: &Group) -> String {
         }],
     );
     members(&mut page, group);
-    table(&mut page, "[vip]", vec![vips(group)]);
-    table(&mut page, "[aws]", vec![route_tables(group)]);
+    let has_overlay = !group.vips.is_empty() || group.elastic_ips.is_empty();
+    let addresses = has_overlay.then(|| vips(group)).into_iter().chain(elastic_ips(group));
+    table(&mut page, "[vip]", addresses.collect());
+    if has_overlay {
+        table(&mut page, "[aws]", vec![route_tables(group)]);
+    }
     table(&mut page, "[health]", health(group));
     for check in &group.health.external {
         let comment = "FILL IN: the check sends signal 0, which vipd-check may not. Rewrite it with pgrep, and delete \
@@ -116,6 +121,28 @@ fn vips(group: &Group) -> Entry {
     }
     let vips = group.vips.iter().map(|ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
     Entry("addresses", list(vips), "they have to be outside every CIDR of the VPC".to_owned())
+}
+
+fn elastic_ips(group: &Group) -> Option<Entry> {
+    let (mut values, mut public_ips) = (Vec::new(), String::new());
+    for ip in &group.elastic_ips {
+        values.push(match ip {
+            ElasticIp::Allocation(id) => id.to_string(),
+            ElasticIp::Public(_) | ElasticIp::Unknown => MARK.to_owned(),
+        });
+        if let ElasticIp::Public(ip) = ip {
+            public_ips.push_str(&format!(" {ip}"));
+        }
+    }
+    let comment = if !public_ips.is_empty() {
+        format!("FILL IN: the allocation ids, from aws ec2 describe-addresses --public-ips{public_ips}")
+    } else if group.elastic_ips.contains(&ElasticIp::Unknown) {
+        "FILL IN: this group's allocation ids, as eipalloc-0a1b2c3d; aws ec2 describe-addresses lists them"
+            .to_owned()
+    } else {
+        "from the notify script: remove those that are not the service's".to_owned()
+    };
+    (!values.is_empty()).then(|| Entry("elastic_ips", list(values), comment))
 }
 
 fn route_tables(group: &Group) -> Entry {

@@ -26,6 +26,8 @@ struct Written {
     from: String,
     /// The lines with a missing value.
     fill_in: Vec<usize>,
+    /// What the group's Elastic IPs need apart from the file.
+    needs: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -69,6 +71,7 @@ impl Report {
             group: group.name.clone(),
             from: group.was.clone(),
             fill_in: marked.map(|(number, _)| number).collect(),
+            needs: needs(group),
         });
         let drop_in = group.home.is_named.then(|| {
             let name = &group.name;
@@ -91,6 +94,13 @@ impl Report {
             let lines = file.fill_in.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             let path = tone(Tone::Bold, &file.path);
             page.push_str(&format!("{path}  from {}; fill in lines {lines}\n", clean(&file.from)));
+        }
+        for file in self.files.iter().filter(|file| !file.needs.is_empty()) {
+            page.push_str(&format!(
+                "\nThe Elastic IPs of {} still need (docs/MIGRATION-ELASTIC-IP.md):\n\n",
+                file.group
+            ));
+            page.extend(file.needs.iter().map(|need| format!("  - {need}\n")));
         }
         if !self.left_out.is_empty() {
             page.push_str("\nNot taken over:\n");
@@ -123,6 +133,34 @@ impl Report {
         }
         page
     }
+}
+
+fn needs(group: &Group) -> Vec<String> {
+    let count = group.elastic_ips.len();
+    if count == 0 {
+        return Vec::new();
+    }
+    let mut needs = vec![
+        format!(
+            "a secondary address for each Elastic IP on every host with HAProxy: aws ec2 assign-private-ip-addresses \
+             --network-interface-id ENI --secondary-private-ip-address-count {count}"
+        ),
+        "a path to EC2 that does not depend on an Elastic IP, such as a VPC endpoint".to_owned(),
+        "the permissions that vipctl iam-policy prints".to_owned(),
+    ];
+    if group.hosts.all.len() < 3 {
+        needs.push(
+            "a third member, if there are only two hosts. A witness only votes: write witness = true"
+                .to_owned(),
+        );
+    }
+    if group.failback {
+        needs.push(
+            "a decision on policy.failback: each return resets the open connections, and false avoids that"
+                .to_owned(),
+        );
+    }
+    needs
 }
 
 fn script(External { command, sends_signal_0, .. }: &External) -> String {

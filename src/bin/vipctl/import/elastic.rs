@@ -1,0 +1,159 @@
+//! Finds the Elastic IPs that a group's notify scripts associate, for `vip.elastic_ips`.
+//!
+//! The search follows shell variables by their names. It runs nothing, so a variable has all values that any line gives it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use vipd::model::AllocationId;
+
+use super::blocks::Statement;
+use super::command;
+use super::effects::{Scripts, addresses_in, words_of};
+
+/// The scripts that run on a new MASTER. What the others associate is not the address of the service.
+const KEYWORDS: [&str; 2] = ["notify", "notify_master"];
+
+/// The most calls that are followed in the scripts of one command. A group has far fewer Elastic IPs.
+const CALLS_MAX: usize = 64;
+
+/// An Elastic IP, as far as a script names it.
+#[derive(Clone, PartialEq, Eq)]
+pub enum ElasticIp {
+    Allocation(AllocationId),
+    Public(Ipv4Addr),
+    /// The script gets it when it runs.
+    Unknown,
+}
+
+/// What a group's notify scripts do with Elastic IPs.
+#[derive(Default)]
+pub struct Elastic {
+    pub ips: Vec<ElasticIp>,
+    /// The ids of the statements whose scripts associate them.
+    lines: Vec<usize>,
+    changes_routes: bool,
+}
+
+impl Elastic {
+    pub fn find(blocks: &[&Statement]) -> Self {
+        let mut found = Self::default();
+        // keepalived ignores a block's second script for the same event.
+        let lines =
+            blocks.iter().flat_map(|block| KEYWORDS.map(|keyword| block.all(&[keyword]).first().copied()));
+        for line in lines.flatten() {
+            let scripts = Scripts::read(line, &command::split(line.word(1)).unwrap_or_default());
+            found.changes_routes |= scripts.changes_routes();
+            for ip in associated(&scripts.text().replace("\\\n", " "), line.word(1)) {
+                found.lines.push(line.id);
+                if !found.ips.contains(&ip) {
+                    found.ips.push(ip);
+                }
+            }
+        }
+        found
+    }
+
+    pub fn comes_from(&self, line: &Statement) -> bool {
+        self.lines.contains(&line.id)
+    }
+
+    /// Whether VRRP has this address only because it needs one. No packet reaches it unless a script routes it.
+    pub fn is_placeholder(&self, address: IpAddr) -> bool {
+        let is_public_ip = |ip: &ElasticIp| matches!(ip, ElasticIp::Public(ip) if IpAddr::V4(*ip) == address);
+        !self.ips.is_empty() && (!self.changes_routes || self.ips.iter().any(is_public_ip))
+    }
+}
+
+/// The Elastic IPs of all calls in `text`. `arguments` are the values of `$1` and the like.
+fn associated(text: &str, arguments: &str) -> Vec<ElasticIp> {
+    let lines = text.lines().map(|line| line.split(" #").next().unwrap_or(line));
+    let commands: Vec<&str> =
+        lines.flat_map(|line| line.split([';', '&'])).flat_map(|part| part.split("||")).collect();
+    let variables = Variables::of(&commands, arguments);
+    let all_ids = allocations(&commands.join("\n"));
+    let mut found = Vec::new();
+    for operand in commands.iter().filter_map(|command| operand(command)).take(CALLS_MAX) {
+        let values = variables.expand(&operand);
+        // A program, or a list on several lines, has its ids where no variable leads.
+        let candidates = [allocations(&values), public_ips(&values), all_ids.clone()];
+        found.extend(candidates.into_iter().find(|ips| !ips.is_empty()).unwrap_or(vec![ElasticIp::Unknown]));
+    }
+    found
+}
+
+/// If the command calls AssociateAddress: the part of it that names the Elastic IP.
+fn operand(command: &str) -> Option<String> {
+    let words: Vec<&str> = command.split_whitespace().collect();
+    if words.iter().take(2).any(|word| ["echo", "printf", "logger"].contains(word)) {
+        return None;
+    }
+    let at = words.iter().position(|word| {
+        let is_method = word.contains(".associate_address(") || word.contains(".associateAddress(");
+        is_method || *word == "associate-address" || word.ends_with("ec2-associate-address")
+    })?;
+    let (before, call) = words.split_at(at);
+    let is_quoted = before.concat().matches(['"', '\'']).count() % 2 == 1;
+    let is_message = is_quoted && call.first() == Some(&"associate-address") && !before.contains(&"ec2");
+    if is_message {
+        return None;
+    }
+    let parts = call.iter().flat_map(|word| word.splitn(2, '='));
+    let value = parts.skip_while(|part| !["--allocation-id", "-a", "--public-ip"].contains(part)).nth(1);
+    Some(value.map_or_else(|| call.join(" "), str::to_owned))
+}
+
+fn allocations(text: &str) -> Vec<ElasticIp> {
+    // A shell's default value is written as ${NAME:-VALUE}.
+    let ids = words_of(text, "-").filter_map(|word| word.trim_start_matches('-').parse().ok());
+    ids.collect::<BTreeSet<_>>().into_iter().map(ElasticIp::Allocation).collect()
+}
+
+fn public_ips(text: &str) -> Vec<ElasticIp> {
+    let is_local =
+        |ip: Ipv4Addr| ip.is_private() || ip.is_link_local() || ip.is_loopback() || ip.is_unspecified();
+    let public = addresses_in(text).into_iter().filter_map(|ip| match ip {
+        IpAddr::V4(ip) if !is_local(ip) => Some(ElasticIp::Public(ip)),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
+    });
+    public.collect()
+}
+
+/// The texts that are assigned to each shell variable.
+struct Variables<'a> {
+    values: BTreeMap<&'a str, Vec<&'a str>>,
+    arguments: &'a str,
+}
+
+impl<'a> Variables<'a> {
+    fn of(commands: &[&'a str], arguments: &'a str) -> Self {
+        let mut values = BTreeMap::<_, Vec<_>>::new();
+        for command in commands {
+            let in_loop = command.trim_start().strip_prefix("for ").and_then(|rest| rest.split_once(" in "));
+            if let Some((left, value)) = in_loop.or_else(|| command.split_once('='))
+                && let Some(name) = words_of(left, "_").last()
+            {
+                values.entry(name).or_default().push(value);
+            }
+        }
+        Self { values, arguments }
+    }
+
+    /// `text`, followed by the values of the variables that it names, and of those that they name.
+    fn expand(&self, text: &str) -> String {
+        let (mut expanded, mut waiting, mut seen) = (Vec::new(), vec![text], BTreeSet::new());
+        while let Some(text) = waiting.pop() {
+            expanded.push(text);
+            let names = text.split('$').skip(1).filter_map(|rest| {
+                rest.trim_start_matches('{').split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next()
+            });
+            for name in names.filter(|name| seen.insert(*name)) {
+                if name.parse::<u8>().is_ok() {
+                    waiting.push(self.arguments);
+                }
+                waiting.extend(self.values.get(name).into_iter().flatten());
+            }
+        }
+        expanded.join("\n")
+    }
+}

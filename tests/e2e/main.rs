@@ -61,6 +61,7 @@ mod late;
 mod lifeline;
 mod membership;
 mod metrics;
+mod migration;
 mod monitoring;
 mod moto;
 mod orders;

@@ -54,9 +54,10 @@ terraform show -json plan | python check.py plan
 step "a fourth member" plan -refresh=false -var members=4
 grep -q 'An even number' "$work/step.log"
 echo "terraform: wrong arguments"
-{ terraform plan -json -refresh=false -var mistakes=true -var bare_host=11 || true; } | python check.py refused
-step "a new address, by -replace" plan -refresh=false -var bare_host=11 -replace 'module.vipd.aws_network_interface.member["bare"]'
-grep -q '"10.0.3.11"' "$work/step.log"
+{ terraform plan -json -refresh=false -var mistakes=true || true; } | python check.py refused
+step "a new address" plan -refresh=false -var bare_host=11
+grep -qF 'module.vipd.aws_network_interface.member["bare"] will be replaced' "$work/step.log"
+sed -n '/module.vipd.aws_network_interface.member\["bare"\] will/,/^$/p' "$work/step.log" | grep -q '"10.0.3.11"'
 cp terraform.tfstate earlier.json
 step "a second Elastic IP" apply -auto-approve -var elastic_ip_count=2 -target module.public.aws_network_interface.member
 python check.py kept earlier.json 2

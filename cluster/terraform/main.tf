@@ -57,12 +57,15 @@ resource "aws_network_interface" "member" {
   lifecycle {
     # The provider adds the secondary addresses to private_ips, so the next plan would remove them. private_ip_list is no
     # alternative: each change of it unassigns all secondary addresses, and the Elastic IPs with them.
-    ignore_changes = [private_ips]
-    postcondition {
-      condition     = self.private_ip == each.value.private_ip
-      error_message = "The interface of ${each.key} has the address ${self.private_ip}, which cannot change to ${each.value.private_ip}. Restore private_ip, or replace the interface and its host: run terraform apply with -replace for this module's aws_network_interface.member[\"${each.key}\"]."
-    }
+    ignore_changes       = [private_ips]
+    replace_triggered_by = [terraform_data.private_ip[each.key]]
   }
+}
+
+# A new private_ip replaces the interface, because EC2 cannot change a primary address.
+resource "terraform_data" "private_ip" {
+  for_each = var.members
+  input    = each.value.private_ip
 }
 
 resource "aws_instance" "member" {

@@ -21,7 +21,7 @@ NOT_STORED = {
     "aws_autoscaling_group": {"instance_maintenance_policy", "capacity_reservation_specification"},
 }
 
-# How the errors begin: one for each case of mistakes.tf, and one for a changed private_ip.
+# How the errors begin: one for each case of mistakes.tf.
 REFUSALS = [
     "table_zones has no effect",
     "table_zones names unknown tables: rtb-0b.",
@@ -31,7 +31,6 @@ REFUSALS = [
     "vips has no route table",
     "internet_cidrs is for the clients of Elastic IPs",
     "internet_ports opens no port",
-    "The interface of bare has the address 10.0.3.10, which cannot change to 10.0.3.11.",
 ]
 
 session = boto3.Session("test", "test", region_name="eu-west-1")

@@ -14,6 +14,7 @@ mod faults;
 mod health;
 mod iam;
 mod reload;
+mod routing;
 mod values;
 
 /// What operators may rely on. The tests put the TLS files elsewhere.

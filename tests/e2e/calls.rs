@@ -32,9 +32,9 @@ pub struct Call {
 }
 
 impl Call {
-    /// Changes a route, or would.
+    /// Changes a route or moves an Elastic IP, or would.
     pub fn swaps(&self) -> bool {
-        matches!(self.action.as_str(), "ReplaceRoute" | "CreateRoute") && !self.dry_run
+        matches!(self.action.as_str(), "ReplaceRoute" | "CreateRoute" | "AssociateAddress") && !self.dry_run
     }
 
     pub fn is_of(&self, member: &str) -> bool {
@@ -159,7 +159,8 @@ impl Lab {
             if !history.status.success() {
                 continue;
             }
-            for one in serde_json::from_slice::<Vec<Move>>(&history.stdout).unwrap() {
+            let history: Vec<Move> = serde_json::from_slice(&history.stdout).unwrap();
+            for one in history.into_iter().filter(|one| one.kind != "reassignment") {
                 match all.get_mut(&one.epoch) {
                     Some(known) => {
                         assert_eq!((known.term, &known.to), (one.term, &one.to), "two histories: {one:?}");

@@ -16,7 +16,11 @@ impl Lab {
     }
 
     pub fn clients_at(&self, address: &str, count: usize) -> Clients {
-        let namespace = format!("{}-client", self.name);
+        self.clients_from("client", address, count)
+    }
+
+    pub fn clients_from(&self, host: &str, address: &str, count: usize) -> Clients {
+        let namespace = format!("{}-{host}", self.name);
         let plan = Plan { target: address.parse().unwrap(), count, every: EVERY };
         Clients::open(move || vip_lab::ns::enter(&namespace), plan).unwrap()
     }

@@ -19,19 +19,19 @@ impl Lab {
     }
 
     /// vipctl doctor: its exit code, and its findings.
-    fn doctor(&self, ask: &str) -> (i32, Vec<Value>) {
+    pub fn doctor(&self, ask: &str) -> (i32, Vec<Value>) {
         let (code, page) = self.vipctl_json(ask, &["doctor"]);
         (code, page["findings"].as_array().unwrap_or_else(|| panic!("{page}")).clone())
     }
 }
 
 /// The findings of one member and check that are not ok.
-fn bad<'a>(found: &'a [Value], member: &str, check: &str) -> Vec<&'a Value> {
+pub fn bad<'a>(found: &'a [Value], member: &str, check: &str) -> Vec<&'a Value> {
     let fits = |f: &&Value| f["member"] == member && f["check"] == check && f["level"] != "ok";
     found.iter().filter(fits).collect()
 }
 
-fn fails(found: &[Value]) -> Vec<&Value> {
+pub fn fails(found: &[Value]) -> Vec<&Value> {
     found.iter().filter(|f| f["level"] == "fail").collect()
 }
 

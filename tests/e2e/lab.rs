@@ -145,8 +145,12 @@ impl Lab {
     }
 
     pub fn client_reaches_at(&self, vip: &str, member: &str) {
-        until(&format!("the client reaches {member} at {vip}"), BOUND, || {
-            let (_, body) = self.get("client", &format!("{vip}:8080"), "/")?;
+        self.reaches("client", vip, member);
+    }
+
+    pub fn reaches(&self, client: &str, vip: &str, member: &str) {
+        until(&format!("{client} reaches {member} at {vip}"), BOUND, || {
+            let (_, body) = self.get(client, &format!("{vip}:8080"), "/")?;
             holds(body.trim() == member, || format!("{body:?} answers"))
         });
     }

@@ -14,6 +14,7 @@ use crate::lab::{BOUND, Lab, VIP, holds, measured, until};
 pub struct Load {
     child: Child,
     out: PathBuf,
+    client: String,
     vip: String,
 }
 
@@ -52,28 +53,32 @@ impl Lab {
 
     /// Of a lab whose first VIP is that.
     pub fn load_at(&self, vip: &str, owner: &str) -> Load {
-        let out = self.dir.join("load.json");
-        let on = self.dir.join("load.json.on");
+        self.load_from("client", vip, owner)
+    }
+
+    pub fn load_from(&self, client: &str, vip: &str, owner: &str) -> Load {
+        let out = self.dir.join(format!("load-{client}.json"));
+        let on = out.with_extension("json.on");
         let _ = std::fs::remove_file(&on);
         // Longer than a thousand transfers take: the test ends it.
-        let mut command = self.command(&["load", "--seconds", "3600", "--out"]);
+        let mut command = self.command(&["load", "--from", client, "--seconds", "3600", "--out"]);
         let child = command.arg(&out).stdout(Stdio::null()).spawn().unwrap();
-        let load = Load { child, out, vip: vip.to_owned() };
+        let load = Load { child, out, client: client.to_owned(), vip: vip.to_owned() };
         until("the client's first answer", BOUND, || holds(on.exists(), || "none".into()));
-        self.client_sees(vip, owner);
+        self.client_sees(client, vip, owner);
         load
     }
 
     /// As long as some dozen requests of the load's.
-    fn client_sees(&self, vip: &str, owner: &str) {
-        (0..50).for_each(|_| self.client_reaches_at(vip, owner));
+    fn client_sees(&self, client: &str, vip: &str, owner: &str) {
+        (0..50).for_each(|_| self.reaches(client, vip, owner));
     }
 }
 
 impl Load {
     /// What the client saw until now, some answers of the new owner among it.
     pub fn end(mut self, lab: &Lab, owner: &str) -> Report {
-        lab.client_sees(&self.vip, owner);
+        lab.client_sees(&self.client, &self.vip, owner);
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::TERM).unwrap();
         let status = self.child.wait().unwrap();

@@ -1,8 +1,9 @@
 """A VPC in moto, and what its route tables say.
 
-usage: moto.py ENDPOINT make|bare|routes [--role ARN] [VIP...]
+usage: moto.py ENDPOINT make|bare|public|routes|associated [--role ARN] [VIP...]
 
 make: three subnets, each with an ENI and a route table; the VIPs' routes name the first ENI; bare: no such routes.
+public: as bare, with a secondary address on each ENI, and one Elastic IP. associated: the ENI of each Elastic IP.
 routes: the ENI of each VIP's route in each table. With --role in the account of that role.
 """
 
@@ -66,10 +67,22 @@ def make():
     return made
 
 
+def public() -> dict[str, object]:
+    made = bare()
+    for eni in made["enis"]:
+        ec2.assign_private_ip_addresses(NetworkInterfaceId=eni, SecondaryPrivateIpAddressCount=1)
+    return {**made, "allocation": ec2.allocate_address(Domain="vpc")["AllocationId"]}
+
+
+def associated() -> list[str | None]:
+    return [address.get("NetworkInterfaceId") for address in ec2.describe_addresses()["Addresses"]]
+
+
 def routes():
     tables = ec2.describe_route_tables()["RouteTables"]
     found = [route for table in tables for route in table["Routes"] for vip in vips if route.get(key(vip)) == vip]
     return [route.get("NetworkInterfaceId") for route in found]
 
 
-print(json.dumps({"make": make, "bare": bare, "routes": routes}[verb]()))
+verbs = {"make": make, "bare": bare, "public": public, "routes": routes, "associated": associated}
+print(json.dumps(verbs[verb]()))

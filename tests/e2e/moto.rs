@@ -27,7 +27,9 @@ impl<'a> Moto<'a> {
         assert!(program.exists(), "{} is missing: ./cluster/setup.sh python3-venv moto", program.display());
         let log = std::fs::File::create(lab.dir.join("moto.log")).unwrap();
         let mut command = lab.command(&["ns", "router", "--"]);
-        command.arg(&program).args(["-H", "10.0.0.2", "-p", PORT]);
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/moto_server.py");
+        // -I keeps moto.py of that directory from hiding the package.
+        command.arg(bin.join("python")).args(["-I", script, "-H", "10.0.0.2", "-p", PORT]);
         let server = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let moto = Self { lab, server, python: bin.join("python") };
         // Python takes its time.
@@ -110,6 +112,45 @@ fn moto_shows_the_new_owner_in_every_table() {
     let (code, moved) = lab.vipctl_json(ask, &["transfer-leader", "--to", to]);
     assert_eq!((code, &moved["to"]), (0, &to.into()), "{moved}");
     moto.routes_come_to(eni(&made, to), 3, &[]);
+}
+
+/// moto has its own idea of subnets, zones and associations.
+#[test]
+fn moto_shows_each_table_in_its_zone() {
+    let lab = Lab::up_with("motozones", &["--no-vipd"]);
+    let moto = Moto::start(&lab);
+    let made = moto.python(&["make"]);
+    start(&lab, &made, &[&tables(&made), "vip.routing=zonal"]);
+    until("each table leads to its zone", BOUND * 2, || {
+        let routes = moto.python(&["routes"]);
+        holds(routes == made["enis"], || routes.to_string())
+    });
+}
+
+#[test]
+fn moto_shows_the_elastic_ip_on_each_new_owner() {
+    let lab = Lab::up_with("motoeip", &["--no-vipd"]);
+    let moto = Moto::start(&lab);
+    let made = moto.python(&["public"]);
+    let elastic_ips = format!("vip.elastic_ips=[{}]", made["allocation"]);
+    start(&lab, &made, &["vip.addresses=", "aws.route_tables=", &elastic_ips]);
+    let owner_after = |old: &str| {
+        until("moto shows the Elastic IP on a new owner", BOUND * 2, || {
+            let owner =
+                lab.status(others(old)[0])?.owner.filter(|owner| owner != old).ok_or("no new owner")?;
+            let found = moto.python(&["associated"]);
+            holds(found[0] == *eni(&made, &owner), || found.to_string()).map(|()| owner)
+        })
+    };
+    let first = owner_after("nobody");
+    lab.make_move(others(&first)[0]);
+    let second = owner_after(&first);
+    lab.ok(&["kill", &second]);
+    let third = owner_after(&second);
+    lab.ok(&["start", &second]);
+    lab.is_back_in_service(&second);
+    lab.ok(&["cut", &third]);
+    owner_after(&third);
 }
 
 /// Two IPv4 and one IPv6 VIP, tables by tag alone, and no route at the start.

@@ -18,6 +18,8 @@ pub struct Status {
     /// A member of an earlier version does not say.
     #[serde(default)]
     pub clients: String,
+    #[serde(default)]
+    pub routing: String,
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
     pub changing: bool,

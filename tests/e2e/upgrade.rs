@@ -9,7 +9,7 @@ use crate::rolling::owner_last;
 use crate::status::others;
 
 /// Where `cluster/setup.sh released` has put it.
-fn released(version: &str) -> PathBuf {
+pub fn released(version: &str) -> PathBuf {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
     let vipd = cache.join("vipd/released").join(version).join("vipd");
@@ -47,7 +47,7 @@ impl Lab {
     }
 
     /// As docs/UPGRADE.md has it: install, restart, wait. A member that goes back removes its relay first.
-    fn runs_from_now_on(&self, member: &str, vipd: &Path) {
+    pub fn runs_from_now_on(&self, member: &str, vipd: &Path) {
         self.ok(&["install", member, vipd.to_str().unwrap()]);
         let ended = self.json(&["stop", member, "--only", "vipd"]);
         assert_eq!(ended[0]["exit_code"], 0, "{ended}");

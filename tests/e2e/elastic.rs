@@ -1,0 +1,195 @@
+//! Elastic IPs, as a client on the internet sees them.
+
+use serde_json::Value;
+
+use crate::doctor::{bad, fails};
+use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::status::others;
+
+const FIRST: &str = "eipalloc-01";
+const PUBLIC: [&str; 3] = ["203.0.113.10", "203.0.113.11", "203.0.113.12"];
+
+impl Lab {
+    /// One Elastic IP and no overlay address. Returns the owner too, once it answers.
+    fn public(name: &str, options: &[&str]) -> (Self, String) {
+        let lab = Self::up_with(name, &[&["--elastic-ips", "1", "--no-overlay"], options].concat());
+        let is_claimed = |s: &crate::status::Status| s.state != "moving" && s.vips[0].routes[0].in_sync;
+        let owner = lab.says("az-a", "the Elastic IP is associated", is_claimed).owner.unwrap();
+        lab.reaches("internet", PUBLIC[0], &owner);
+        (lab, owner)
+    }
+
+    /// Waits until another member than `old` answers at `address`, and returns it.
+    fn answers_instead_of(&self, address: &str, old: &str) -> String {
+        until(&format!("{address} leaves {old}"), BOUND * 2, || {
+            let (_, body) = self.get("internet", &format!("{address}:8080"), "/")?;
+            holds(body.trim() != old, || format!("{old} answers")).map(|()| body.trim().to_owned())
+        })
+    }
+
+    pub fn is_back_in_service(&self, member: &str) {
+        self.says(member, "it answers", |_| true);
+        self.ok(&["vipctl", member, "--", "in-service", "--wait", "20s"]);
+    }
+
+    fn allocation(&self, id: &str) -> Value {
+        self.json(&["addresses"])
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|found| found["allocation"] == id)
+            .unwrap()
+            .clone()
+    }
+}
+
+/// The address on which the lab's `member` receives the first Elastic IP.
+fn secondary(member: &str) -> String {
+    format!("10.0.{}.11", MEMBERS.iter().position(|known| *known == member).unwrap() + 1)
+}
+
+#[test]
+fn the_address_follows_a_planned_move_a_kill_and_a_zone_loss() {
+    let (lab, first) = Lab::public("eip", &[]);
+    lab.says(&first, "steady", |s| s.state == "steady" && s.clients == "served" && s.warnings.is_empty());
+    let second = others(&first)[0];
+    let (_, would) = lab.vipctl_json(&first, &["transfer-leader", "--to", second, "--dry-run"]);
+    assert!(would["warnings"][0].as_str().unwrap().contains("open connections are reset"), "{would}");
+    lab.make_move(second);
+    lab.reaches("internet", PUBLIC[0], second);
+    assert_eq!(lab.allocation(FIRST)["private_ip"], secondary(second));
+
+    lab.ok(&["kill", second]);
+    let third = lab.answers_instead_of(PUBLIC[0], second);
+    lab.ok(&["start", second]);
+    lab.is_back_in_service(second);
+    lab.ok(&["cut", &third]);
+    lab.answers_instead_of(PUBLIC[0], &third);
+    let calls: Vec<String> = lab.swaps().iter().map(|call| call.action.clone()).collect();
+    assert_eq!(calls, ["AssociateAddress"; 4], "one call for each owner");
+    lab.assert_fenced();
+}
+
+#[test]
+fn a_frozen_former_owner_sends_no_call() {
+    let (lab, first) = Lab::public("eipfrozen", &[]);
+    lab.ok(&["freeze", &first, "--only", "vipd"]);
+    let second = lab.answers_instead_of(PUBLIC[0], &first);
+    let since = lab.now_ns();
+    lab.ok(&["continue", &first, "--only", "vipd"]);
+    lab.says(&first, "it follows", |s| s.state == "steady" && s.owner.as_ref() == Some(&second));
+    until("it has read the address", BOUND * 3, || {
+        let is_read = |call: &crate::calls::Call| {
+            call.is_of(&first) && call.action == "DescribeAddresses" && call.received_boot_ns > since
+        };
+        holds(lab.calls().iter().any(is_read), || "no read".into())
+    });
+    assert!(lab.swaps_since(since).is_empty());
+    lab.assert_fenced();
+}
+
+#[test]
+fn an_address_that_is_moved_or_deleted_by_hand_comes_back() {
+    let (lab, owner) = Lab::public("eiphand", &["--set", "aws.reconcile_s=1"]);
+    let other = others(&owner)[0];
+    lab.ok(&[
+        "ec2",
+        "associate",
+        "--allocation",
+        FIRST,
+        "--member",
+        other,
+        "--private-ip",
+        &secondary(other),
+    ]);
+    lab.reaches("internet", PUBLIC[0], other);
+    // For 15 s after its own call, the owner takes such a read for one that lags.
+    assert_eq!(lab.answers_instead_of(PUBLIC[0], other), owner);
+    assert_eq!(lab.status(&owner).unwrap().route_repairs, 1);
+    lab.inside(&owner, &["ip", "address", "delete", &format!("{}/32", secondary(&owner)), "dev", "lo"]);
+    lab.reaches("internet", PUBLIC[0], &owner);
+}
+
+#[test]
+fn a_member_without_a_free_secondary_address_is_no_target() {
+    let (lab, owner) = Lab::public("eipunfit", &["--secondary-ips", "az-c=0"]);
+    let (code, refused) = lab.vipctl_json(&owner, &["transfer-leader", "--to", "az-c"]);
+    assert!(code == 4 && refused.to_string().contains("assign-private-ip-addresses"), "{refused}");
+
+    let other = if owner == "az-a" { "az-b" } else { "az-a" };
+    lab.ok(&[
+        "ec2",
+        "associate",
+        "--allocation",
+        "eipalloc-0other",
+        "--member",
+        other,
+        "--private-ip",
+        &secondary(other),
+    ]);
+    let (_, found) = lab.doctor(&owner);
+    assert_eq!(
+        [other, "az-c", &owner].map(|member| bad(&found, member, "secondary-address").len()),
+        [1, 1, 0],
+        "{found:#?}"
+    );
+    // The other member may not have read the foreign address yet, and may even be elected.
+    lab.ok(&["kill", &owner, "--only", "vipd"]);
+    lab.says(other, "nobody may own", |s| {
+        s.problems.iter().any(|problem| problem.contains("eipalloc-0other"))
+    });
+    assert_eq!(
+        [&lab.allocation("eipalloc-0other")["member"], &lab.allocation(FIRST)["member"]],
+        [other, &owner]
+    );
+}
+
+#[test]
+fn doctor_finds_a_missing_gateway_and_the_primary_address() {
+    let (lab, owner) = Lab::public("eipdoctor", &[]);
+    let (_, found) = lab.doctor(&owner);
+    assert!(fails(&found).is_empty(), "{found:#?}");
+    for check in ["elastic-ip", "internet-gateway", "secondary-address", "ec2-path", "haproxy-bind"] {
+        assert_eq!(
+            found.iter().filter(|f| f["check"] == check && f["level"] == "ok").count(),
+            3,
+            "{check}: {found:#?}"
+        );
+    }
+    let policy = text(&lab.vipctl(&owner, &["iam-policy"]).stdout);
+    for resource in ["123456789012:elastic-ip/eipalloc-01", "network-interface/eni-0c"] {
+        assert!(policy.contains(resource) && !policy.contains("ReplaceRoute"), "{policy}");
+    }
+    let other = others(&owner)[0];
+    lab.ok(&["ec2", "gateway", "off"]);
+    lab.configure(&[&format!(r#"{other}:aws.private_ips=["{}"]"#, secondary(other).replace(".11", ".10"))]);
+    lab.reload(other);
+    lab.says(&owner, "the primary address is refused", |s| {
+        s.problems.iter().any(|p| p.contains("the primary address"))
+    });
+    let (_, found) = lab.doctor(&owner);
+    assert_eq!(
+        (bad(&found, &owner, "internet-gateway").len(), bad(&found, other, "secondary-address").len()),
+        (1, 1)
+    );
+}
+
+#[test]
+fn zonal_routing_gives_each_member_one_address_and_gives_it_back() {
+    let lab = Lab::up_with(
+        "eipzonal",
+        &["--elastic-ips", "3", "--routing", "zonal", "--set", "policy.min_hold_s=2"],
+    );
+    let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
+    PUBLIC.into_iter().zip(MEMBERS).for_each(|(address, member)| lab.reaches("internet", address, member));
+    let (at, failed) = MEMBERS.into_iter().enumerate().find(|(_, member)| *member != owner).unwrap();
+    let since = lab.now_ns();
+    lab.ok(&["kill", failed, "--only", "haproxy"]);
+    lab.answers_instead_of(PUBLIC[at], failed);
+    lab.ok(&["start", failed, "--only", "haproxy"]);
+    lab.reaches("internet", PUBLIC[at], failed);
+    let associated = lab.swaps_since(since).into_iter().filter(|call| call.action == "AssociateAddress");
+    let own = format!("eipalloc-0{}", at + 1);
+    assert_eq!(associated.filter_map(|call| call.table).collect::<Vec<_>>(), [own.as_str(); 2]);
+    lab.assert_fenced();
+}

@@ -1,0 +1,286 @@
+//! With zonal routing every zone serves itself. Each zone has a client, which sees whose HAProxy answers.
+
+use serde_json::Value;
+use vip_lab::load::held::Clients;
+
+use crate::clients::Expect as _;
+use crate::doctor::{bad, fails};
+use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, programs, text, until};
+use crate::load::Load;
+use crate::relay::end_later;
+use crate::status::others;
+use crate::upgrade::released;
+
+/// How many connections each zone's client holds.
+const HELD: usize = 30;
+
+const SHORT_HOLD: [&str; 2] = ["--set", "policy.min_hold_s=2"];
+
+fn client(member: &str) -> String {
+    member.replace("az-", "client-")
+}
+
+fn table(member: &str) -> String {
+    member.replace("az-", "rtb-0")
+}
+
+/// New and held connections from one zone.
+struct Traffic {
+    zone: String,
+    load: Load,
+    held: Clients,
+}
+
+impl Traffic {
+    fn assert_undisturbed(self, lab: &Lab, what: &str, server: &str) {
+        let what = format!("{what}, in the zone of {}", self.zone);
+        self.load.end(lab, server).assert_none_failed(&what, server);
+        self.held.end().unwrap().assert_none_broke(&what);
+    }
+}
+
+impl Lab {
+    /// A lab at rest, and its owner.
+    fn zonal(name: &str, options: &[&str]) -> (Self, String) {
+        let lab = Self::up_with(name, &[&["--routing", "zonal"], &SHORT_HOLD[..], options].concat());
+        let owner = lab.serves_in_zones();
+        (lab, owner)
+    }
+
+    fn serves_in_zones(&self) -> String {
+        MEMBERS.into_iter().for_each(|member| self.zone_reaches(member, member));
+        let is_ready = |s: &crate::status::Status| {
+            let is_linked =
+                s.members.iter().all(|m| m.resets_connections.as_deref().is_none_or(str::is_empty));
+            s.state == "steady" && s.routing == "zonal" && s.warnings.is_empty() && is_linked
+        };
+        self.says("az-a", "zonal routing is at rest", is_ready).owner.unwrap()
+    }
+
+    fn zone_reaches(&self, zone: &str, server: &str) {
+        self.reaches(&client(zone), VIP, server);
+    }
+
+    /// Waits until another member answers the clients in the zone of `member`, and returns it.
+    fn substitute_for(&self, member: &str) -> String {
+        until(&format!("another member serves the zone of {member}"), BOUND * 2, || {
+            let (_, body) = self.get(&client(member), &format!("{VIP}:8080"), "/")?;
+            holds(body.trim() != member, || format!("{member} answers")).map(|()| body.trim().to_owned())
+        })
+    }
+
+    fn hold_from(&self, zone: &str) -> Clients {
+        self.clients_from(&client(zone), &format!("{VIP}:8080"), HELD)
+    }
+
+    fn traffic(&self, zone: &str, server: &str) -> Traffic {
+        Traffic {
+            zone: zone.to_owned(),
+            load: self.load_from(&client(zone), VIP, server),
+            held: self.hold_from(zone),
+        }
+    }
+
+    /// Waits until the packets of a zone enter at a member that is `wanted`.
+    fn packets_enter(&self, zone: &str, wanted: impl Fn(&str) -> bool) {
+        until(&format!("the packets of {zone} follow the route"), BOUND, || {
+            let routes = self.json(&["routes"]);
+            let route =
+                routes.as_array().unwrap().iter().find(|route| route["table"] == table(zone)).unwrap();
+            holds(wanted(route["effective_member"].as_str().unwrap()), || route.to_string())
+        });
+    }
+
+    fn tables_swapped_since(&self, since: u64) -> Vec<String> {
+        let mut tables: Vec<String> =
+            self.swaps_since(since).into_iter().filter_map(|call| call.table).collect();
+        tables.dedup();
+        tables
+    }
+
+    fn route_by(&self, routing: &str) {
+        self.configure(&[&format!("vip.routing={routing}")]);
+        MEMBERS.into_iter().for_each(|member| self.reload(member));
+        self.says("az-a", routing, |s| s.routing == routing && s.state == "steady");
+    }
+}
+
+#[test]
+fn no_byte_crosses_a_zone_and_operators_see_who_serves() {
+    let (lab, owner) = Lab::zonal("zones", &[]);
+    let before = lab.json(&["crossed"]);
+    for traffic in MEMBERS.map(|member| lab.traffic(member, member)) {
+        let zone = traffic.zone.clone();
+        traffic.assert_undisturbed(&lab, "at rest", &zone);
+    }
+    assert_eq!(lab.json(&["crossed"]), before);
+
+    let (_, routes) = lab.vipctl_json("az-b", &["routes"]);
+    assert_eq!([&routes[0]["routes"][2]["member"], &routes[0]["routes"][2]["zone"]], ["az-c", "eu-west-1c"]);
+    assert!(lab.ok(&["vipctl", "az-b", "--", "status"]).contains("routing zonal"));
+    lab.gauge_is(
+        &owner,
+        r#"vipd_route_server{route_table="rtb-0b",server="az-b",zone="eu-west-1b"}"#,
+        Some("1"),
+    );
+    for member in MEMBERS {
+        let code = |path| lab.get(member, "127.0.0.1:9407", path).unwrap().0;
+        assert_eq!((code("/server"), code("/leader") == 200), (200, member == owner));
+    }
+    let (_, found) = lab.doctor("az-a");
+    assert!(fails(&found).is_empty() && bad(&found, "", "zonal-routing").is_empty(), "{found:#?}");
+    assert!(text(&lab.vipctl("az-a", &["iam-policy"]).stdout).contains("ec2:DescribeSubnets"));
+}
+
+#[test]
+fn a_table_of_several_zones_follows_the_leader_and_no_other_does() {
+    // The first table has the subnets of az-a and az-c.
+    let lab = Lab::up_with("zonemix", &["--routing", "zonal", "--tables", "2"]);
+    let owner = lab.says("az-a", "zonal", |s| s.routing == "zonal" && s.state == "steady").owner.unwrap();
+    let (since, to) = (lab.now_ns(), others(&owner)[0]);
+    lab.make_move(to);
+    for (zone, server) in [("az-a", to), ("az-b", "az-b"), ("az-c", to)] {
+        lab.zone_reaches(zone, server);
+    }
+    assert_eq!(lab.tables_swapped_since(since), ["rtb-0a"]);
+    until("doctor says why", BOUND, || {
+        let (_, found) = lab.doctor(to);
+        let crossing = bad(&found, "", "zonal-routing");
+        let says_why =
+            |found: &&Value| found["finding"].as_str().unwrap().contains("eu-west-1a and eu-west-1c");
+        holds(crossing.len() == 1 && crossing.iter().all(says_why), || format!("{crossing:?}"))
+    });
+    lab.configure(&[r#"aws.table_zones={ rtb-0a = "eu-west-1c" }"#]);
+    MEMBERS.into_iter().for_each(|member| lab.reload(member));
+    until("aws.table_zones counts", BOUND * 2, || {
+        let (_, body) = lab.get("client-a", &format!("{VIP}:8080"), "/")?;
+        holds(body.trim() == "az-c", || body)
+    });
+}
+
+#[test]
+fn the_loss_of_the_leaders_zone_disturbs_no_other_zone() {
+    let (lab, lost) = Lab::zonal("zonelost", &[]);
+    let traffic: Vec<Traffic> = others(&lost).into_iter().map(|member| lab.traffic(member, member)).collect();
+    let since = lab.now_ns();
+    lab.ok(&["cut", &lost]);
+    lab.substitute_for(&lost);
+    let meanwhile = lab.hold_from(&lost);
+    lab.ok(&["heal", &lost]);
+    lab.zone_reaches(&lost, &lost);
+    end_later(meanwhile).assert_none_broke("opened at the substitute");
+    for traffic in traffic {
+        let zone = traffic.zone.clone();
+        traffic.assert_undisturbed(&lab, "the leader's zone is lost", &zone);
+    }
+    assert_eq!(lab.tables_swapped_since(since), [table(&lost)]);
+    let (_, history) = lab.vipctl_json(&lost, &["history", "-n", "2"]);
+    assert_eq!(
+        [&history[0]["to"], &history[1]["from"], &history[1]["resources"][0]],
+        [&lost, &lost, &table(&lost)]
+    );
+    lab.assert_fenced();
+}
+
+#[test]
+fn a_killed_haproxy_is_replaced_by_the_kernel_alone() {
+    let (lab, _) = Lab::zonal("zonekernel", &[]);
+    // No vipd can notice it, so there is neither a majority nor a call to EC2.
+    lab.ok(&["freeze", "all", "--only", "vipd"]);
+    lab.ok(&["kill", "az-b", "--only", "haproxy"]);
+    let (_, substitute) = lab.get("client-b", &format!("{VIP}:8080"), "/").unwrap();
+    let traffic = lab.traffic("az-b", substitute.trim());
+    lab.ok(&["start", "az-b", "--only", "haproxy"]);
+    lab.zone_reaches("az-b", "az-b");
+    traffic.assert_undisturbed(&lab, "HAProxy is back", "az-b");
+}
+
+#[test]
+fn a_frozen_haproxy_is_replaced_while_ec2_is_down() {
+    let (lab, owner) = Lab::zonal("zonefrozen", &[]);
+    let frozen = others(&owner)[0];
+    lab.ok(&["ec2", "error", "Unavailable"]);
+    let lost = lab.hold_from(frozen);
+    lab.ok(&["freeze", frozen, "--only", "haproxy"]);
+    let substitute = lab.substitute_for(frozen);
+    let traffic = lab.traffic(frozen, &substitute);
+    lab.says(&owner, "clients are served", |s| s.clients == "served" && s.state == "degraded");
+    end_later(lost).assert_all_were_told("HAProxy is frozen");
+    lab.ok(&["ec2", "clear"]);
+    until("the table moves", BOUND * 2, || {
+        holds(lab.routes().contains(&(table(frozen), Some(crate::status::eni(&substitute)))), || {
+            format!("{:?}", lab.routes())
+        })
+    });
+    traffic.assert_undisturbed(&lab, "EC2 is back", &substitute);
+}
+
+#[test]
+fn a_drain_and_a_restart_fail_no_request() {
+    let (lab, owner) = Lab::zonal("zonedrain", &[]);
+    lab.routes_lag(&[1_500; 3]);
+    let member = others(&owner)[0];
+    let traffic = lab.traffic(member, member);
+    let mut idle = lab.command(&["vipctl", &owner, "--", "drain", member, "--until-idle"]);
+    let mut idle =
+        idle.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null()).spawn().unwrap();
+    lab.packets_enter(member, |entry| entry != member);
+    let substitute = lab.substitute_for(member);
+    lab.still_serves(&owner, member, HELD);
+    assert_eq!(idle.try_wait().unwrap(), None, "connections are open");
+    traffic.assert_undisturbed(&lab, "a drain", &substitute);
+    assert!(
+        until("the member is idle", BOUND, || idle.try_wait().unwrap().ok_or("it waits".to_owned()))
+            .success()
+    );
+
+    let traffic = lab.traffic(member, &substitute);
+    lab.ok(&["vipctl", &owner, "--", "undrain", member]);
+    lab.zone_reaches(member, member);
+    let held = lab.hold_from(member);
+    assert_eq!(lab.json(&["stop", member, "--only", "vipd"])[0]["exit_code"], 0);
+    assert!(
+        !lab.routes().contains(&(table(member), Some(crate::status::eni(member)))),
+        "it waits for its table"
+    );
+    lab.packets_enter(member, |entry| entry != member);
+    lab.ok(&["start", member, "--only", "vipd"]);
+    lab.packets_enter(member, |entry| entry == member);
+    end_later(held).assert_none_broke("a restart of vipd");
+    traffic.assert_undisturbed(&lab, "a return and a restart", member);
+}
+
+#[test]
+fn the_routing_changes_in_both_directions_without_a_failed_request() {
+    let lab = Lab::up_with("zonemode", &[&["--zone-clients"], &SHORT_HOLD[..]].concat());
+    let owner = lab.relay_is_ready();
+    lab.routes_lag(&[1_500; 3]);
+    let zone = others(&owner)[0];
+    let traffic = lab.traffic(zone, &owner);
+    lab.route_by("zonal");
+    lab.zone_reaches(zone, zone);
+    let held = lab.hold_from(zone);
+    lab.route_by("single");
+    lab.packets_enter(zone, |entry| entry == owner);
+    end_later(held).assert_none_broke("opened with zonal routing");
+    traffic.assert_undisturbed(&lab, "two changes of the routing", &owner);
+    others(&owner).into_iter().for_each(|member| lab.address_goes(member));
+}
+
+#[test]
+fn zonal_routing_waits_until_the_last_member_is_upgraded() {
+    let older =
+        ["--no-vipd", "--routing", "zonal", "--set", "az-c:vip.routing=", "--set", "members.az-c.priority=1"];
+    let lab = Lab::up_with("zoneold", &[&older[..], &SHORT_HOLD].concat());
+    lab.ok(&["install", "az-c", released("0.2").to_str().unwrap()]);
+    lab.ok(&["start", "all", "--only", "vipd"]);
+    if lab.says("az-a", "an owner", |s| s.owner.is_some() && s.state != "moving").owner.unwrap() == "az-c" {
+        lab.make_move("az-a");
+    }
+    let says_why = |s: &crate::status::Status| s.problems.iter().any(|p| p.contains("upgrade or start az-c"));
+    let owner = lab.says("az-a", "zonal routing is off", says_why).owner.unwrap();
+    lab.zone_reaches("az-c", &owner);
+    lab.configure(&["az-c:vip.routing=zonal"]);
+    lab.runs_from_now_on("az-c", &programs().join("vipd"));
+    lab.serves_in_zones();
+}

@@ -12,6 +12,9 @@ use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
 use crate::status::others;
 use crate::tool::tool;
 
+/// This metric has no series with single routing. `zonal.rs` checks it.
+const ONLY_ZONAL: &str = "vipd_served_from_other_zone";
+
 /// The names that operators rely on.
 const CONTRACT: [&str; 17] = [
     "vipd_build_info",
@@ -135,6 +138,6 @@ fn promtool_takes_the_metrics_and_none_is_missing() {
     assert!(used.len() >= 12, "{used:?}");
     let rules = read("cluster/deploy/prometheus/vipd-alerts.yml");
     used.extend(rules.lines().filter_map(|l| l.trim().strip_prefix("expr: ")).flat_map(named));
-    let absent: Vec<_> = used.difference(&there).collect();
+    let absent: Vec<_> = used.difference(&there).filter(|name| *name != ONLY_ZONAL).collect();
     assert!(absent.is_empty(), "named, but not there: {absent:?}");
 }

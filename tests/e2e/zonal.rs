@@ -123,6 +123,7 @@ fn no_byte_crosses_a_zone_and_operators_see_who_serves() {
         r#"vipd_route_server{route_table="rtb-0b",server="az-b",zone="eu-west-1b"}"#,
         Some("1"),
     );
+    lab.gauge_is(&owner, r#"vipd_served_from_other_zone{route_table="rtb-0b",zone="eu-west-1b"}"#, Some("0"));
     for member in MEMBERS {
         let code = |path| lab.get(member, "127.0.0.1:9407", path).unwrap().0;
         assert_eq!((code("/server"), code("/leader") == 200), (200, member == owner));

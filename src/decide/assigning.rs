@@ -216,10 +216,8 @@ impl Engine {
 
     /// A member whose file lacks an Elastic IP may still serve tables.
     fn assign_elastic_ips(&self, members: &[Candidate]) -> Servers {
-        let can_receive = |member: &&Candidate| {
-            !member.standing.takes()
-                || self.elastic_ips().iter().all(|ip| self.private_ip(&member.name, ip).is_some())
-        };
+        let can_receive =
+            |member: &&Candidate| !member.standing.takes() || self.can_receive_elastic_ips(&member.name);
         let members: Vec<Candidate> = members.iter().filter(can_receive).cloned().collect();
         let pool = Pool {
             resources: self.elastic_ips().iter().cloned().map(Resource::ElasticIp).collect(),

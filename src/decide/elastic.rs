@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::Engine;
+use super::plan::is_free;
 use crate::model::route::Destination;
-use crate::model::{AllocationId, Name};
+use crate::model::{AllocationId, Name, RouteKey};
 
 /// This member's address for each Elastic IP, or why it has too few.
 #[derive(Debug)]
@@ -37,6 +38,15 @@ impl Engine {
             peer => &peer?.private_ips,
         };
         addresses.get(allocation).copied()
+    }
+
+    /// Whether every Elastic IP could be associated with `member`. The local member's read counts too, because `member` may
+    /// be unable to read that a foreign Elastic IP is on its address.
+    pub(super) fn can_receive_elastic_ips(&self, member: &Name) -> bool {
+        self.elastic_ips().iter().all(|allocation| {
+            let destination = self.destination(&RouteKey::Elastic { allocation: allocation.clone() }, member);
+            destination.is_some_and(|to| self.observed().is_none_or(|observed| is_free(observed, &to)))
+        })
     }
 
     /// Why this member cannot receive every Elastic IP.

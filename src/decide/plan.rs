@@ -64,14 +64,18 @@ pub(super) fn swap(
 ) -> Option<Swap> {
     let verb = match destination.private_ip {
         Some(private_ip) => {
-            let is_free =
-                observed?.foreign_ip_on(&destination).is_none() || mutant::on(Mutant::DisplaceForeignIp);
-            (is_free && !observed?.is_absent(route)).then_some(Verb::Associate(private_ip))?
+            let is_possible = is_free(observed?, &destination) && !observed?.is_absent(route);
+            is_possible.then_some(Verb::Associate(private_ip))?
         }
         None if create && observed.is_some_and(|observed| is_missing(observed, route)) => Verb::Create,
         None => Verb::Replace,
     };
     Some(Swap { route: route.clone(), eni: destination.eni, verb })
+}
+
+/// Whether an association with `destination` would displace no foreign Elastic IP.
+pub(super) fn is_free(observed: &ObservedRoutes, destination: &Destination) -> bool {
+    observed.foreign_ip_on(destination).is_none() || mutant::on(Mutant::DisplaceForeignIp)
 }
 
 /// Whether a table lacks this entry.

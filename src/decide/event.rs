@@ -477,6 +477,8 @@ pub enum Refusal {
     StillOwns(Name, String),
     #[error("{0} is drained, but routes still lead to it")]
     StillServes(Name),
+    #[error("{0} was undrained before its routes had moved away, so it still serves")]
+    Undrained(Name),
     #[error("the order was not committed in time, but may still take effect")]
     NotLogged,
     #[error("{0} is a member already")]
@@ -547,6 +549,7 @@ impl Refusal {
             | Refusal::Elsewhere(..)
             | Refusal::StillOwns(..)
             | Refusal::StillServes(_)
+            | Refusal::Undrained(_)
             | Refusal::NotLogged
             | Refusal::Unchanged(_)
             | Refusal::NotInSync(_) => false,
@@ -590,6 +593,7 @@ impl Refusal {
             Refusal::StillServes(_) => {
                 "vipctl routes shows which have not moved, and why; vipctl undrain NAME takes the order back"
             }
+            Refusal::Undrained(_) => "find out who ran vipctl undrain before you drain it again",
             Refusal::NotLogged => "vipctl status shows whether it is in force; you may repeat it",
             Refusal::Lagging(..) => "wait until it has caught up; vipctl status shows the lag",
             Refusal::Quarantined(_) => "wait for one lease (vipd --check shows it) and ask again",

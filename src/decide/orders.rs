@@ -13,13 +13,15 @@ use crate::model::Name;
 /// The most orders that may wait for the log. People give them, and each waits for one round trip.
 const PENDING_MAX: usize = 16;
 
-/// An order that the ledger does not show yet.
+/// An order that the ledger does not show yet, or a drain that waits for its routes to move.
 #[derive(Debug)]
 pub(super) struct Pending {
     request: Request,
     directive: Directive,
     command: Command,
     proposal: Proposal,
+    /// The ledger has shown the order. Proposing it again would undo a later one.
+    was_in_force: bool,
 }
 
 impl Directive {
@@ -55,6 +57,7 @@ impl Engine {
             directive: directive.clone(),
             command: directive.command(now),
             proposal: Proposal::new(now.time),
+            was_in_force: false,
         });
         Ok(())
     }
@@ -99,10 +102,14 @@ impl Engine {
                 if now.time >= pending.request.deadline {
                     out.push(Effect::Answer(id, Err(Refusal::StillServes(name.clone()))));
                 } else {
-                    self.pending.push(pending);
+                    self.pending.push(Pending { was_in_force: true, ..pending });
                 }
             } else if pending.directive.is_in_force(&self.ledger) {
                 self.complete_order(now, &pending.request, &pending.directive, out);
+            } else if let Directive::Drain(name) = &pending.directive
+                && pending.was_in_force
+            {
+                out.push(Effect::Answer(id, Err(Refusal::Undrained(name.clone()))));
             } else if now.time >= pending.request.deadline {
                 out.push(Effect::Answer(id, Err(Refusal::NotLogged)));
             } else {

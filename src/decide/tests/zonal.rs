@@ -211,6 +211,18 @@ fn a_drain_is_answered_when_a_read_shows_the_table_elsewhere() {
 }
 
 #[test]
+fn a_waiting_drain_does_not_undo_an_undrain() {
+    let mut w = World::in_zones();
+    w.hands.fresh = false;
+    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.run(secs(1));
+    w.order(2, Directive::Undrain(name("b")), WhilePaused::Refuse);
+    w.run(secs(2));
+    assert!(w.engine.ledger().drained.is_empty());
+    assert!(w.answers.contains(&(RequestId(1), Err(Refusal::Undrained(name("b"))))));
+}
+
+#[test]
 fn zones_are_read_once_and_remembered() {
     let mut w = World::zonal_with(|setup| setup.table_zones = [(table("rtb-3"), Some(name("zb")))].into());
     w.lead(1);

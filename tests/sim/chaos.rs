@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
+use vipd::model::Routing;
 
 use crate::conditions::Trouble;
 use crate::disk::{DiskWeather, Unsaved};
@@ -141,6 +142,12 @@ pub enum Act {
     },
     /// What is to outlast the faults begins.
     Begin(Trouble),
+    /// Operators begin to put this routing into each member's file.
+    Routing(Routing),
+    /// They have come to the file of that seat.
+    Reload {
+        seat: usize,
+    },
 }
 
 impl Act {
@@ -175,6 +182,7 @@ impl Act {
             Act::StepWall { .. } => "wall clock stepped",
             Act::DeleteAddress { .. } => "address deleted",
             Act::RestartAll { .. } => "restart of all",
+            Act::Routing(_) => "change of routing",
             Act::SplitNow => "leader and newcomer cut off",
             Act::CrashOthers { .. } => "quorum lost for long",
             Act::Begin(Trouble::WithoutEc2 { .. }) => "EC2 out of reach for long",
@@ -185,6 +193,7 @@ impl Act {
             // Counted where they hit a lifeline.
             Act::EndFalsely { .. } | Act::ResetLifelines => return None,
             Act::Start { .. }
+            | Act::Reload { .. }
             | Act::Thaw { .. }
             | Act::HealWires
             | Act::FindEc2 { .. }
@@ -271,6 +280,11 @@ pub const KINDS: &[&str] = &[
     "address expired",
     "several VIPs",
     "a witness among the voters",
+    "zonal routing",
+    "change of routing",
+    "Elastic IPs",
+    "Elastic IPs alone",
+    "foreign Elastic IP",
     "older copy of a disk",
     "gray failure",
     "gray failure, nobody can serve",

@@ -63,6 +63,8 @@ pub struct Seen {
     pub forwarded: u64,
     /// The longest time that an open connection had no answer.
     pub longest_wait: Duration,
+    /// For the clients of each table: failed attempts, resets, and packets without an answer.
+    pub hurt: [u64; 3],
 }
 
 /// One member's host, at this moment.
@@ -114,6 +116,13 @@ impl Clients {
     /// What clients have seen since the last call.
     pub fn take_seen(&self) -> Seen {
         std::mem::take(&mut self.lock().seen)
+    }
+
+    /// All clients close their connections, and forget what they have seen.
+    pub fn begin_again(&self) {
+        let mut book = self.lock();
+        book.connections.clear();
+        book.seen = Seen::default();
     }
 
     /// Whether any client believes that `seat` has its connection.
@@ -175,6 +184,7 @@ impl Connection {
         let since = *self.unanswered_since.get_or_insert(true_now());
         seen.longest_wait = seen.longest_wait.max(true_now() - since);
         let Some((entry, end)) = network.send(self.table, self.vip, Packet::Following(socket)) else {
+            seen.hurt[self.table] += 1;
             return true;
         };
         if Some(end) != socket {
@@ -183,6 +193,7 @@ impl Connection {
                 self.at
             ));
             seen.resets += 1;
+            seen.hurt[self.table] += 1;
             return false;
         }
         self.unanswered_since = None;
@@ -213,7 +224,11 @@ impl Book {
                     unanswered_since: None,
                 });
             }
-            None => self.seen.failed += 1,
+            None => {
+                network.referee.say(&format!("a connection by table {table} fails"));
+                self.seen.failed += 1;
+                self.seen.hurt[table] += 1;
+            }
         }
     }
 }

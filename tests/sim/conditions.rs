@@ -5,9 +5,13 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use vipd::model::Routing;
+
 use crate::chaos::{Act, Schedule};
 use crate::disk::Unsaved;
+use crate::elastic::ELASTIC_IPS;
 use crate::gray::Scenario;
+use crate::layout::Layout;
 use crate::seat::{TABLES, VIPS};
 
 /// What kind of group it is, for the whole of a run.
@@ -21,16 +25,51 @@ pub struct Setup {
     pub lifetime_s: u32,
     /// The member with the highest priority. With one, `policy.failback` is on.
     pub preferred: Option<usize>,
+    /// `vip.routing` at the start.
+    pub routing: Routing,
+    /// Whether operators change the routing while the faults happen.
+    pub changes_routing: bool,
+    pub layout: Layout,
+    /// `policy.min_hold_s`.
+    pub min_hold_s: u32,
+    pub elastic_ips: usize,
+    /// The member that has a foreign Elastic IP on its first secondary address.
+    pub occupied: Option<usize>,
 }
 
 impl Setup {
     /// One VIP without a lifetime, and everybody may own.
     pub fn plain(founders: usize) -> Self {
-        Self { founders, witnesses: 0, vips: 1, lifetime_s: 0, preferred: None }
+        Self {
+            founders,
+            witnesses: 0,
+            vips: 1,
+            lifetime_s: 0,
+            preferred: None,
+            routing: Routing::Single,
+            changes_routing: false,
+            layout: Layout::OneEach,
+            min_hold_s: 10,
+            elastic_ips: 0,
+            occupied: None,
+        }
     }
 
     pub fn vips(&self) -> &'static [&'static str] {
         &VIPS[..self.vips]
+    }
+
+    /// A group with Elastic IPs alone has no tables.
+    pub fn tables(&self) -> &'static [&'static str] {
+        if self.vips == 0 { &[] } else { &TABLES }
+    }
+
+    pub fn elastic_ips(&self) -> &'static [&'static str] {
+        &ELASTIC_IPS[..self.elastic_ips]
+    }
+
+    pub fn may_serve(&self, seat: usize) -> bool {
+        !self.is_witness(seat) && self.occupied != Some(seat)
     }
 
     pub fn is_witness(&self, seat: usize) -> bool {
@@ -164,6 +203,36 @@ impl Conditions {
         conditions
     }
 
+    /// Gives zonal routing to a third of the groups, and Elastic IPs to a sixth. The other draws of the seed stay as they are.
+    pub fn draw_routing(&mut self, seed: u64, newcomers: usize) {
+        let rng = &mut SmallRng::seed_from_u64(seed ^ 0x7a6f_6e65);
+        let setup = &mut self.setup;
+        if rng.random_range(0..3) == 0 {
+            setup.layout = Layout::ALL[rng.random_range(0..Layout::ALL.len())];
+            setup.changes_routing = rng.random_range(0..4) == 0;
+            if !setup.changes_routing || rng.random() {
+                setup.routing = Routing::Zonal;
+            }
+            // With a short hold, tables return while the faults still happen.
+            if rng.random() {
+                setup.min_hold_s = 3;
+            }
+        }
+        if rng.random_range(0..6) > 0 {
+            return;
+        }
+        setup.elastic_ips = rng.random_range(1..=ELASTIC_IPS.len());
+        if setup.vips == 1 && rng.random() {
+            setup.vips = 0;
+        }
+        // Two members have to be left that can serve.
+        let has_spare =
+            newcomers == 0 && setup.witnesses == 0 && self.troubles.is_empty() && self.gray.is_none();
+        if has_spare && rng.random_range(0..3) == 0 {
+            setup.occupied = Some(rng.random_range(0..setup.founders));
+        }
+    }
+
     fn draw_troubles(&mut self, rng: &mut SmallRng) {
         let (seat, table) = (rng.random_range(0..self.setup.founders), rng.random_range(0..TABLES.len()));
         match rng.random_range(0..8) {
@@ -216,6 +285,14 @@ impl Conditions {
         if let Some(seat) = self.restored {
             let at = from + (to - from) * rng.random_range(0..1_000) / 1_000;
             schedule.add(at, Act::CopyDisk { seat });
+        }
+        if self.setup.changes_routing {
+            let (mut at, mut routing) = (from, self.setup.routing);
+            for _ in 0..rng.random_range(1..=3) {
+                at += (to - at) * rng.random_range(0..700) / 1_000;
+                routing = if routing == Routing::Single { Routing::Zonal } else { Routing::Single };
+                schedule.add(at, Act::Routing(routing));
+            }
         }
         // Only where an address expires does a lost quorum come to more than a cut.
         if self.setup.lifetime_s > 0 {

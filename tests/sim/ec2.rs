@@ -16,13 +16,17 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use vipd::clock;
 use vipd::decide::{Gate, Permit};
-use vipd::model::route::{CloudError, Fenced, ObservedRoutes, Outcome, Stamp, Swap};
-use vipd::model::{EniId, Epoch, Observed, RouteKey, RouteMap, RouteTableId};
+use vipd::model::route::{
+    CloudError, Destination, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb,
+};
+use vipd::model::{EniId, Epoch, Observed, Resource, RouteKey, RouteMap, RouteTableId};
 use vipd::runtime;
 use vipd::runtime::simulated::{Host, Simulation, true_now};
 use vipd::vpc::Cloud;
 use vipd::vpc::door::Door;
 
+use crate::elastic;
+use crate::invariants::Seen;
 use crate::referee::{Referee, Sent};
 
 /// How EC2 fares, in parts of a thousand calls.
@@ -115,7 +119,15 @@ pub struct Ec2Faults {
 /// How many changes are remembered for those who look at old routes.
 const PAST: usize = 64;
 
+/// How long after EC2's answer packets follow an association, in milliseconds.
+const ASSOCIATION_LAG_MS: std::ops::RangeInclusive<u64> = 1_000..=4_000;
+
 struct Account {
+    subnets: SubnetZones,
+    /// The address with which a foreign Elastic IP is associated.
+    foreign_ip: Option<Destination>,
+    /// When each Elastic IP was last associated by a call.
+    associated_at: BTreeMap<RouteKey, Duration>,
     routes: RouteMap,
     past: VecDeque<(Duration, RouteMap)>,
     /// Where packets go. They follow each change after a delay of up to `route_lag`, in the order of the changes.
@@ -136,8 +148,8 @@ struct Account {
     unreachable: BTreeSet<usize>,
     /// ... and will not be able to when the faults have ended.
     without_ec2: BTreeSet<usize>,
-    /// The tables that EC2 denies, each with the member.
-    denied: BTreeSet<(RouteTableId, usize)>,
+    /// The tables and Elastic IPs that EC2 denies, each with the member.
+    denied: BTreeSet<(Resource, usize)>,
     /// The tables fill many pages.
     many_pages: bool,
     swap_troubles: BTreeMap<usize, SwapTrouble>,
@@ -169,10 +181,19 @@ const BURST: u32 = 50;
 const REFILL: Duration = Duration::from_millis(200);
 
 impl Ec2 {
-    pub fn new(seed: u64, routes: RouteMap, route_lag: Duration, referee: Referee) -> Self {
-        let tables: BTreeSet<_> = routes.keys().map(|r| r.table.clone()).collect();
+    pub fn new(
+        seed: u64,
+        routes: RouteMap,
+        subnets: SubnetZones,
+        route_lag: Duration,
+        referee: Referee,
+    ) -> Self {
+        let tables: BTreeSet<_> = routes.keys().filter_map(table_of).cloned().collect();
         referee.routes_begin(&routes);
         let account = Account {
+            subnets,
+            foreign_ip: None,
+            associated_at: BTreeMap::new(),
             effective: routes.clone(),
             coming: Vec::new(),
             route_lag,
@@ -247,7 +268,7 @@ impl Ec2 {
     }
 
     /// EC2 lets `seat` change no route of `table` any more.
-    pub fn deny(&self, table: &RouteTableId, seat: usize) {
+    pub fn deny(&self, table: &Resource, seat: usize) {
         self.lock().denied.insert((table.clone(), seat));
     }
 
@@ -256,9 +277,23 @@ impl Ec2 {
         let table: RouteTableId = table.parse().expect("a table's id");
         let mut a = self.lock();
         a.tables.retain(|other| *other != table);
-        a.routes.retain(|route, _| route.table != table);
+        a.routes.retain(|route, _| table_of(route) != Some(&table));
         self.referee.table_is_deleted(&table);
         a.deleted.insert(table);
+    }
+
+    /// Somebody associates an Elastic IP that is not the group's.
+    pub fn associate_foreign_ip(&self, destination: Destination) {
+        self.lock().foreign_ip = Some(destination);
+    }
+
+    pub fn has_foreign_ip_on(&self, destination: &Destination) -> bool {
+        self.lock().foreign_ip.as_ref() == Some(destination)
+    }
+
+    /// When a call last associated this Elastic IP.
+    pub fn associated_at(&self, route: &RouteKey) -> Option<Duration> {
+        self.lock().associated_at.get(route).copied()
     }
 
     /// To read all tables takes many pages from now on.
@@ -299,31 +334,31 @@ impl Ec2 {
     }
 
     /// Whether `seat` could change the routes of `table` now.
-    pub fn may_change(&self, seat: usize, table: &RouteTableId) -> bool {
+    pub fn may_change(&self, seat: usize, table: &Resource) -> bool {
         let a = self.lock();
         !a.is_lost(seat) && !a.swap_troubles.contains_key(&seat) && !a.denied.contains(&(table.clone(), seat))
     }
 
     /// Whether somebody may not change that table.
-    pub fn is_denied(&self, table: &RouteTableId) -> bool {
+    pub fn is_denied(&self, table: &Resource) -> bool {
         self.lock().denied.iter().any(|(denied, _)| denied == table)
     }
 
     /// Why EC2 refuses `seat` this swap, if it does.
     fn refusal(&self, seat: usize, swap: &Swap) -> Option<CloudError> {
-        let table = &swap.route.table;
+        let (table, action) = (&swap.route.resource(), swap.verb.action());
         let mut a = self.lock();
-        if a.deleted.contains(table) {
+        if table_of(&swap.route).is_some_and(|table| a.deleted.contains(table)) {
             a.faults.not_found += 1;
             let (code, message) = ("InvalidRouteTableID.NotFound".to_owned(), table.to_string());
-            return Some(CloudError::NotFound { action: SWAP, code, message });
+            return Some(CloudError::NotFound { action, code, message });
         }
         if !a.denied.contains(&(table.clone(), seat)) {
             return None;
         }
         a.faults.denied += 1;
         let (resource, message) = (table.to_string(), "the policy does not list it".to_owned());
-        Some(CloudError::Unauthorized { action: SWAP, resource, message })
+        Some(CloudError::Unauthorized { action, resource, message })
     }
 
     /// Changes one route: by a call, or by somebody's hand.
@@ -337,7 +372,13 @@ impl Ec2 {
         let target = Observed::Active(Some(eni.clone()));
         if a.routes.insert(route.clone(), target.clone()).as_ref() != Some(&target) {
             let most = a.route_lag;
-            let lag = if most.is_zero() { most } else { a.rng.random_range(Duration::ZERO..=most) };
+            let lag = if route.is_elastic() {
+                Duration::from_millis(a.rng.random_range(ASSOCIATION_LAG_MS))
+            } else if most.is_zero() {
+                most
+            } else {
+                a.rng.random_range(Duration::ZERO..=most)
+            };
             let earlier = a.coming.iter().filter(|(_, other, _)| other == route).map(|(at, ..)| *at);
             let at = earlier.fold(true_now() + lag, Duration::max);
             a.coming.push((at, route.clone(), target));
@@ -456,7 +497,18 @@ impl Ec2 {
         self.referee.executed(&sent);
         let misleads = self.referee.misleads(&swap, self.lock().routes.get(&swap.route));
         self.lock().faults.misled += u64::from(misleads);
+        if swap.route.is_elastic() {
+            self.lock().associated_at.insert(swap.route.clone(), true_now());
+        }
         self.set(&swap.route, &swap.eni);
+    }
+
+    /// Tells the referee what an association meets as its bytes leave.
+    fn association_leaves(&self, swap: &Swap, epoch: Epoch) {
+        let private_ip = if let Verb::Associate(ip) = swap.verb { Some(ip) } else { None };
+        let displaces = self.has_foreign_ip_on(&Destination { eni: swap.eni.clone(), private_ip });
+        let is_right = self.lock().routes.get(&swap.route) == Some(&Observed::Active(Some(swap.eni.clone())));
+        self.referee.see(&Seen::Associates { swap, epoch, is_right, displaces });
     }
 }
 
@@ -540,6 +592,9 @@ impl SimCloud {
             };
         }
         let sent = self.ec2.referee.bytes_leave(self.seat, number, swap, permit, gate, began);
+        if swap.route.is_elastic() {
+            self.ec2.association_leaves(swap, permit.epoch());
+        }
         let there = self.ec2.one_way();
         if there > SLOW {
             self.ec2.lock().faults.slow += 1;
@@ -659,13 +714,29 @@ impl Cloud for SimCloud {
         for page in 0..pages {
             // Each page shows its tables as they are when it is read.
             let seen = self.page(pages).await?;
-            let here = |table: &RouteTableId| tables.iter().position(|t| t == table).map(|at| at % pages);
-            routes.extend(seen.into_iter().filter(|(route, _)| here(&route.table) == Some(page)));
+            let page_of = |route: &RouteKey| match table_of(route) {
+                Some(table) => tables.iter().position(|t| t == table).map(|at| at % pages),
+                None => Some(0),
+            };
+            routes.extend(seen.into_iter().filter(|(route, _)| page_of(route) == Some(page)));
         }
         self.ec2.lock().faults.long_reads += u64::from(pages > 1);
         self.ec2.referee.has_read(self.seat, &routes);
         let absent = self.ec2.lock().deleted.clone();
-        Ok(ObservedRoutes { routes, tables, absent, ..ObservedRoutes::default() })
+        let mut observed = ObservedRoutes { routes, tables, absent, ..ObservedRoutes::default() };
+        if observed.routes.keys().any(RouteKey::is_elastic) {
+            let all = elastic::described(&observed.routes, self.ec2.lock().foreign_ip.clone());
+            observed.set_elastic_ips(
+                &elastic::ELASTIC_IPS.map(|id| id.parse().expect("an allocation's id")),
+                all,
+            );
+        }
+        Ok(observed)
+    }
+
+    async fn read_zones(&self, _: Stamp) -> Result<SubnetZones, CloudError> {
+        self.page(1).await?;
+        Ok(self.ec2.lock().subnets.clone())
     }
 
     async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {
@@ -677,6 +748,9 @@ impl Cloud for SimCloud {
         let attempt = self.attempt(number, &swap, permit, &gate, &door);
         let outcome = runtime::timeout(self.attempt_timeout, attempt).await;
         shut.ended = true;
+        if swap.route.is_elastic() && matches!(outcome, Ok(Outcome::Done { .. })) {
+            self.ec2.referee.see(&Seen::Associated { swap: &swap, epoch: permit.epoch() });
+        }
         match outcome {
             Ok(outcome) => outcome,
             Err(_) if door.shut() => Outcome::Refused(self.timed_out(SWAP)),
@@ -709,5 +783,12 @@ pub fn routes(tables: &[&str], vips: &[&str], eni: &str) -> RouteMap {
 }
 
 pub fn route(table: &str, vip: &str) -> RouteKey {
-    RouteKey { table: table.parse().expect("a table's id"), vip: vip.parse().expect("a VIP") }
+    RouteKey::Overlay { table: table.parse().expect("a table's id"), vip: vip.parse().expect("a VIP") }
+}
+
+pub fn table_of(route: &RouteKey) -> Option<&RouteTableId> {
+    match route {
+        RouteKey::Overlay { table, .. } => Some(table),
+        RouteKey::Elastic { .. } => None,
+    }
 }

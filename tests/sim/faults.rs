@@ -17,7 +17,7 @@ const SEEDS: u64 = 40;
 
 /// Every seed holds.
 pub fn hold(seeds: u64, plan: &Plan) -> Tally {
-    let tally = many(0, seeds, plan, &[], After::GoOn);
+    let tally = many(0, crate::setting("VIPD_SIM_SEEDS").unwrap_or(seeds), plan, &[], After::GoOn);
     assert!(tally.failed.is_empty(), "{tally}");
     tally
 }

@@ -12,6 +12,7 @@ use crate::disk::Unsaved;
 use crate::ec2::{Ec2Weather, Reach};
 use crate::moves::{LONG, ROUTE_LAG};
 use crate::runner::{After, many};
+use crate::seat::KILLED;
 use crate::stories::{Broken, Notice, none};
 use crate::world::{Plan, World};
 
@@ -71,7 +72,7 @@ impl World {
         }
         match fault {
             Fault::Haproxy | Fault::HaproxyWithoutEc2 | Fault::DaemonAndHaproxy => {
-                self.seats[owner].set_health(Health::Unhealthy("killed".to_owned()));
+                self.seats[owner].set_health(Health::Unhealthy(KILLED.to_owned()));
             }
             Fault::DaemonCrashes => {}
             Fault::DaemonFreezes => self.act(Act::Freeze { seat: owner }),

@@ -149,7 +149,7 @@ impl World {
         let owner = self.until_settled().await?;
         self.begin_all(owner, &scenario.troubles).await?;
         self.pass(true_now() + scenario.lead).await;
-        let victim = self.routed_to().unwrap_or(owner);
+        let victim = self.victim(self.routed_to().unwrap_or(owner));
         self.strike(victim, scenario);
         let (began, within) = (true_now(), scenario.served_within);
         let is_possible = self.could_serve_without(None);

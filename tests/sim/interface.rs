@@ -30,6 +30,8 @@ struct Kernel {
     lifetime: Option<Duration>,
     /// The kernel sets no IPv6 address.
     ipv6_off: bool,
+    /// No program listens for the clients.
+    is_deaf: bool,
     /// The living daemon's view, made anew for each life.
     shown: Option<watch::Sender<BTreeSet<Vip>>>,
     /// When an address was last added.
@@ -100,6 +102,14 @@ impl SimInterface {
                 present.len() != before
             });
         }
+    }
+
+    pub fn set_listener(&self, listens: bool) {
+        self.lock().is_deaf = !listens;
+    }
+
+    pub fn has_listener(&self) -> bool {
+        !self.lock().is_deaf
     }
 
     pub fn refuses(&self, vip: Vip) -> bool {

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use vipd::model::{Health, Observed, RouteKey, RouteMap, Vip};
+use vipd::model::{Health, Observed, RouteKey, RouteMap, Routing, Vip};
 use vipd::runtime::simulated::true_now;
 
+use crate::elastic;
 use crate::invariants::served::{Server, served};
 use crate::kernels::Packet;
-use crate::seat::{Seat, TABLES, eni, seat_behind};
+use crate::seat::{Seat, eni, seat_behind};
 use crate::stories::Broken;
 use crate::world::World;
 
@@ -83,22 +84,33 @@ impl World {
 
     /// Whether the clients of each route reach a member that serves, if any could: else what is wrong.
     pub fn served(&self) -> Result<(), String> {
-        self.served_by(&self.around.ec2.routes())
+        self.served_by(&self.judged_routes())
+    }
+
+    /// The routes as EC2 shows them, and the Elastic IPs where their packets really go.
+    fn judged_routes(&self) -> RouteMap {
+        let mut routes = self.around.ec2.routes();
+        if self.around.setup.elastic_ips > 0 {
+            routes.extend(
+                self.around.ec2.effective_routes().into_iter().filter(|(route, _)| route.is_elastic()),
+            );
+        }
+        routes
     }
 
     /// The same for the tables that EC2 denies to nobody.
     fn served_where_allowed(&self) -> Result<(), String> {
-        let mut routes = self.around.ec2.routes();
-        routes.retain(|route, _| !self.around.ec2.is_denied(&route.table));
+        let mut routes = self.judged_routes();
+        routes.retain(|route, _| !self.around.ec2.is_denied(&route.resource()));
         self.served_by(&routes)
     }
 
     fn served_by(&self, routes: &RouteMap) -> Result<(), String> {
-        if self.are_answered(routes) || self.is_held_by_pause() {
+        if self.are_answered(routes) {
             return Ok(());
         }
         let mut routes = routes.clone();
-        routes.retain(|route, seen| !self.is_answered(route, seen));
+        routes.retain(|route, seen| !self.is_answered(route, seen) && !self.is_held_by_pause(seen));
         served(&self.servers(None), &routes)
     }
 
@@ -113,14 +125,19 @@ impl World {
 
     /// Whether a new connection by this route is accepted, where it enters or after it was forwarded.
     fn is_answered(&self, route: &RouteKey, seen: &Observed) -> bool {
+        let Some(vip) = route.vip() else {
+            return seat_behind(seen).is_some_and(|seat| self.has_haproxy(&self.seats[seat]));
+        };
         let end = seat_behind(seen).and_then(|entry| self.around.kernels.path(entry, Packet::Opening));
         let seat = end.map(|seat| &self.seats[seat]);
-        seat.is_some_and(|seat| self.has_haproxy(seat) && seat.interface.present().contains(&route.vip))
+        seat.is_some_and(|seat| self.has_haproxy(seat) && seat.interface.present().contains(&vip))
     }
 
-    /// A pause holds the VIP on a dead HAProxy, if all routes lead there and that member's daemon runs.
-    fn is_held_by_pause(&self) -> bool {
-        let holder = self.routed_to().filter(|_| self.is_paused);
+    /// A pause holds the VIP on a dead HAProxy, if all routes lead there and that member's daemon runs. With zonal routing
+    /// it holds each route by itself.
+    fn is_held_by_pause(&self, seen: &Observed) -> bool {
+        let holder = if self.routing == Routing::Zonal { seat_behind(seen) } else { self.routed_to() };
+        let holder = holder.filter(|_| self.is_paused);
         holder.is_some_and(|seat| self.seats[seat].living.is_some() && !self.has_haproxy(&self.seats[seat]))
     }
 
@@ -135,6 +152,11 @@ impl World {
     pub fn could_serve_without(&self, lost: Option<usize>) -> bool {
         let can = |s: &Server| s.answers && s.may_own && s.refused.is_empty() && !s.tables.is_empty();
         self.servers(lost).iter().any(can)
+    }
+
+    fn has_foreign_ip(&self, seat: usize) -> bool {
+        let mut routes = (0..self.around.setup.elastic_ips).map(elastic::route);
+        routes.any(|route| self.around.ec2.has_foreign_ip_on(&elastic::destination(&route, seat)))
     }
 
     fn has_haproxy(&self, seat: &Seat) -> bool {
@@ -153,13 +175,15 @@ impl World {
     /// Every host from outside.
     fn servers(&self, lost: Option<usize>) -> Vec<Server> {
         let vips: Vec<Vip> = self.around.setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
-        let tables = TABLES.map(|table| table.parse().expect("a table's id"));
+        let tables: Vec<_> = self.around.ec2.routes().keys().map(RouteKey::resource).collect();
         let server = |seat: &Seat| Server {
             name: self.around.names[seat.index].clone(),
             eni: eni(seat.index),
             answers: self.has_haproxy(seat),
             addresses: seat.interface.present(),
-            may_own: self.around.wires.hears(seat.index) && self.has_majority(seat.index, lost),
+            may_own: self.around.wires.hears(seat.index)
+                && !self.has_foreign_ip(seat.index)
+                && self.has_majority(seat.index, lost),
             is_known: seat.health == Health::Healthy,
             refused: vips.iter().filter(|vip| seat.interface.refuses(**vip)).copied().collect(),
             tables: tables

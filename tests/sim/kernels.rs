@@ -35,6 +35,7 @@ struct Gates {
     new: Duration,
     holds: Duration,
     last: Duration,
+    spare: Duration,
 }
 
 /// One kernel. It outlives the daemon.
@@ -49,7 +50,7 @@ struct Kernel {
 }
 
 enum Message {
-    Directions { about: usize, gates: [bool; 3], is_by_owner: bool },
+    Directions { about: usize, gates: [bool; 4], is_by_owner: bool },
     Answer { from: usize, state: HostState },
 }
 
@@ -121,7 +122,12 @@ impl Kernels {
     /// The same, without a trace.
     pub fn path(&self, entry: usize, packet: Packet) -> Option<usize> {
         let hosts = self.lock();
-        let next = |here: usize, leg| hosts.kernels[here].next_hop(here, leg, packet);
+        let next = |here: usize, leg| {
+            let kernel = &hosts.kernels[here];
+            let is_unheard =
+                (packet, leg) == (Packet::Opening, Leg::Outside) && !self.interfaces[here].has_listener();
+            kernel.next_hop(here, leg, packet).or_else(|| kernel.spare().filter(|_| is_unheard))
+        };
         let passes =
             |from, to: usize| self.wires.passes(from, to) && hosts.kernels[to].gates.contains_key(&from);
         follow(entry, next, passes).unwrap_or_else(|path| {
@@ -172,17 +178,23 @@ impl Kernel {
         }
     }
 
+    /// Where this kernel passes a new connection on to if no program listens for it.
+    fn spare(&self) -> Option<(usize, Leg)> {
+        self.gates.iter().find(|(_, gates)| true_now() < gates.spare).map(|(seat, _)| (*seat, Leg::First))
+    }
+
     fn receive(&mut self, at: Duration, message: Message) {
         match message {
             Message::Answer { from, state } => drop(self.answers.insert(from, (at, state))),
             Message::Directions { is_by_owner: false, .. } if at < self.directed_until => {}
-            Message::Directions { about, gates: [new, holds, last], is_by_owner } => {
+            Message::Directions { about, gates: [new, holds, last, spare], is_by_owner } => {
                 let Some(gates) = self.gates.get_mut(&about) else { return };
                 let until = |is_open, lifetime| if is_open { at + lifetime } else { Duration::ZERO };
                 *gates = Gates {
                     new: until(new, NEW_GATE_LIFETIME),
                     holds: until(holds, HOLDER_GATE_LIFETIME),
                     last: until(last, HOLDER_GATE_LIFETIME),
+                    spare: until(spare, HOLDER_GATE_LIFETIME),
                 };
                 if is_by_owner {
                     self.directed_until = at + OWNER_PRECEDENCE;
@@ -236,7 +248,12 @@ impl SimRelay {
         {
             let name = &self.kernels.names[about];
             let is = |one: &Option<Name>| one.as_ref() == Some(name);
-            let gates = [is(&directions.new), directions.holders.contains(name), is(&directions.last)];
+            let gates = [
+                is(&directions.new),
+                directions.holders.contains(name),
+                is(&directions.last),
+                is(&directions.spare),
+            ];
             if let Some(delay) = self.delay(&hosts, self.seat, to) {
                 hosts.send(to, delay, Message::Directions { about, gates, is_by_owner });
             }
@@ -342,8 +359,9 @@ fn no_disagreement_makes_a_packet_circle() {
             let mut until = || if rng.random() { Duration::MAX } else { Duration::ZERO };
             let kernels = [0, 1, 2, 3].map(|me| {
                 let others = (0..4).filter(|other| *other != me);
-                let gates =
-                    others.map(|other| (other, Gates { new: until(), holds: until(), last: until() }));
+                let gates = others.map(|other| {
+                    (other, Gates { new: until(), holds: until(), last: until(), ..Gates::default() })
+                });
                 Kernel { gates: gates.collect(), ..Kernel::default() }
             });
             let next = |here: usize, leg| kernels[here].next_hop(here, leg, Packet::Following(None));

@@ -10,6 +10,7 @@ mod clients;
 mod conditions;
 mod disk;
 mod ec2;
+mod elastic;
 mod faults;
 mod forwarding;
 mod gray;
@@ -18,6 +19,7 @@ mod interface;
 mod invariants;
 mod judge;
 mod kernels;
+mod layout;
 mod lifelines;
 mod members;
 mod moves;
@@ -31,6 +33,9 @@ mod stories;
 mod upkeep;
 mod wires;
 mod world;
+mod zonal;
+
+use vipd::model::Routing;
 
 use crate::conditions::{ALL_KNOWN, Conditions};
 use crate::referee::Transcript;
@@ -114,12 +119,33 @@ fn many_seeds_hold() {
 fn known_denials_hold() {
     let plan = |seed: u64| {
         let is_denied = |plan: &Plan| plan.conditions.as_ref().is_some_and(Conditions::has_unknown_denial);
-        let mut plan = (seed * 1_000..).map(Plan::of_seed).find(is_denied).expect("a plan with a denial");
+        let mut plan =
+            (seed * 1_000..).map(Plan::single_of_seed).find(is_denied).expect("a plan with a denial");
         plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = ALL_KNOWN);
         plan
     };
     let tally = many_by(0, setting("VIPD_SIM_SEEDS").unwrap_or(40), &plan, &[], After::GoOn);
     assert!(tally.failed.is_empty(), "{tally}");
+}
+
+#[test]
+#[ignore = "for a search: those of the many seeds that have zonal routing or Elastic IPs"]
+fn assigned_seeds_hold() {
+    let is_assigned = |conditions: &Conditions| {
+        let setup = conditions.setup;
+        setup.routing == Routing::Zonal || setup.changes_routing || setup.elastic_ips > 0
+    };
+    let is_wanted = |seed: u64| Plan::of_seed(seed).conditions.as_ref().is_some_and(is_assigned);
+    let from = setting("VIPD_SIM_FROM").unwrap_or(0);
+    let seeds = (from..from + setting("VIPD_SIM_SEEDS").unwrap_or(2_000)).filter(|seed| is_wanted(*seed));
+    let mut failed = Vec::new();
+    for seed in seeds {
+        if let Some(v) = run(seed, &Plan::of_seed(seed), Transcript::None).violations.first() {
+            println!("seed {seed} at {:?}: {}: {}", v.at, v.property, v.words);
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "seeds with a violation: {failed:?}");
 }
 
 #[test]

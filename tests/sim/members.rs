@@ -84,6 +84,7 @@ impl World {
                 eni: eni(seat.index),
                 applied,
                 leads: role == Role::Leader,
+                is_witness: self.around.setup.is_witness(seat.index),
                 addresses: seat.interface.present(),
                 serves_former_clients: self.may_serve_former_clients(seat.index)
                     && self.around.clients.seem_served_by(seat.index),
@@ -110,7 +111,7 @@ impl World {
                 return Err(format!("{name} is no member and has the address"));
             }
         }
-        let place = healed(&members, &self.around.ec2.routes(), self.around.founders)?;
+        let place = healed(&members, &self.around.ec2.routes(), self.around.founders, self.routing)?;
         self.seat_of(&members[place].name).ok_or_else(|| "nobody's name".to_owned())
     }
 

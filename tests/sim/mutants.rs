@@ -8,8 +8,11 @@ use vipd::mutant::Mutant;
 use crate::chaos;
 use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
 use crate::ec2::SwapTrouble;
+use crate::elastic;
 use crate::forwarding::{self, Fault};
 use crate::gray::findings;
+use crate::invariants::associated_once::ASSOCIATED_ONCE;
+use crate::invariants::free_address::FREE_ADDRESS;
 use crate::judge::{AT_REST, SERVED};
 use crate::kernels::LEASED_DIRECTIONS;
 use crate::moves;
@@ -19,6 +22,7 @@ use crate::staying;
 use crate::stories::{self, Notice};
 use crate::upkeep;
 use crate::world::{Faults, Plan, Report};
+use crate::zonal::{self, Story};
 
 /// How many seeds a mutant may take to be caught.
 const WITHIN: u64 = 1_000;
@@ -152,6 +156,12 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::FailbackBackoff
         | Mutant::GiveBack
         | Mutant::RestoreAddress => unreachable!("{mutant:?} has a plan in `gray_case`"),
+        Mutant::SilenceWithoutLease
+        | Mutant::SwapRightRoutes
+        | Mutant::Spare
+        | Mutant::ServeAfterZonal
+        | Mutant::AssociateAgain
+        | Mutant::DisplaceForeignIp => unreachable!("{mutant:?} has a plan in `routing_case`"),
         Mutant::RelayLimit => (stories::none, &["after healing route = owner = address"]),
         Mutant::OwnerKeepsLimit => (stories::none, &["an owner's address has no limit"]),
         Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),
@@ -186,10 +196,23 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     })
 }
 
+/// The guards of zonal routing and of Elastic IPs are caught by the stories of `zonal.rs` and `elastic.rs`.
+fn routing_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
+    Some(match mutant {
+        Mutant::SilenceWithoutLease => (zonal::plan(Story::LeaderStalls), &[zonal::UNTOUCHED]),
+        Mutant::SwapRightRoutes => (zonal::plan(Story::LeaderChanges), &[zonal::UNTOUCHED]),
+        Mutant::Spare => (zonal::plan(Story::HaproxyIsKilled), &[zonal::SPARED]),
+        Mutant::ServeAfterZonal => (zonal::plan(Story::RoutingChanges), &[zonal::SEAMLESS]),
+        Mutant::AssociateAgain => (elastic::plan(Notice::AssociationsLag), &[ASSOCIATED_ONCE]),
+        Mutant::DisplaceForeignIp => (elastic::plan(Notice::ForeignIp), &[FREE_ADDRESS]),
+        _ => return None,
+    })
+}
+
 /// The plan by which a guard is caught alone, and the properties; `None`: it is the second of a [`Pair`].
 fn trial(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
-    if let Some(gray) = gray_case(mutant) {
-        return Some(gray);
+    if let Some(directed) = gray_case(mutant).or_else(|| routing_case(mutant)) {
+        return Some(directed);
     }
     let Case { faults, story, profile, caught_by } = case(mutant)?;
     // Only where one member takes another's place can the old voters do without any of the new majority.

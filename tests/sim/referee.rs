@@ -10,14 +10,18 @@ use tokio::sync::watch;
 
 use vipd::config::Timing;
 use vipd::decide::{Gate, Permit, RaftView, Role};
+use vipd::ledger::Assignment;
 use vipd::model::route::Swap;
-use vipd::model::{EniId, Incarnation, Observed, RouteKey, RouteMap, RouteTableId, Term, Time, Vip};
+use vipd::model::{
+    EniId, Incarnation, Name, Observed, Resource, RouteKey, RouteMap, RouteTableId, Term, Time, Vip,
+};
 use vipd::proto;
 use vipd::raft::direct::{Request, Response};
 use vipd::raft::store::Applied;
 use vipd::runtime::simulated::{Host, true_now};
 
 use crate::disk::Disk;
+use crate::ec2::table_of;
 use crate::invariants::{AddressLost, Call, InTheAir, Invariants, Lost, Seen};
 use crate::seat::{EVENT_DELAY_MAX, eni};
 
@@ -96,6 +100,12 @@ struct Book {
     owned_since: Duration,
     /// When each member lost the VIP last.
     lost: BTreeMap<usize, Duration>,
+    /// The newest assignment that was applied anywhere, and when it was first seen.
+    assignment: (Assignment, Duration),
+    /// When each member last lost a resource that was assigned to it.
+    unassigned: BTreeMap<(Name, Resource), Duration>,
+    /// When zonal routing last ended.
+    zonal_ended: Option<Duration>,
     /// What each member's newest reads of the route tables showed, with the moment.
     reads: BTreeMap<usize, [(Duration, RouteMap); 2]>,
     /// Where each route truly leads, and since when.
@@ -159,6 +169,9 @@ impl Referee {
             owner_eni: None,
             owned_since: Duration::ZERO,
             lost: BTreeMap::new(),
+            assignment: Default::default(),
+            unassigned: BTreeMap::new(),
+            zonal_ended: None,
             reads: BTreeMap::new(),
             routes: BTreeMap::new(),
             counts: BTreeMap::new(),
@@ -185,6 +198,11 @@ impl Referee {
     /// Notes a broken property that somebody else has found.
     pub fn violated(&self, property: &'static str, words: String) {
         self.lock().violated(property, words);
+    }
+
+    /// Shows the properties what somebody else has seen.
+    pub fn see(&self, seen: &Seen<'_>) {
+        self.lock().see(seen);
     }
 
     /// Counts one effect of a trouble.
@@ -335,6 +353,7 @@ impl Referee {
         book.look_at_attempts();
         for (seat, applied, disk) in applied {
             book.see(&Seen::Applied { seat, applied: &applied, disk: &disk });
+            book.follow_assignment(&applied.ledger.assignment);
             let epoch = applied.ledger.claim.as_ref().map_or(0, |c| c.epoch.0);
             if epoch > book.invariants.newest_epoch {
                 book.invariants.newest_epoch = epoch;
@@ -489,7 +508,7 @@ impl Referee {
         let words = format!(
             "{} calls {} -> {}, term {} epoch {}",
             book.names[seat],
-            swap.route.table,
+            swap.route,
             swap.eni,
             permit.term(),
             permit.epoch()
@@ -544,9 +563,10 @@ impl Referee {
         self.lock().owned_since
     }
 
-    /// When that member lost the VIP last.
+    /// When that member lost the VIP last. Every member loses it when zonal routing ends.
     pub fn lost_at(&self, seat: usize) -> Option<Duration> {
-        self.lock().lost.get(&seat).copied()
+        let book = self.lock();
+        book.lost.get(&seat).copied().max(book.zonal_ended)
     }
 
     /// A read of the route tables by `seat` has ended.
@@ -569,7 +589,7 @@ impl Referee {
         let owns = claim.is_some_and(|c| c.member.as_str() == name && c.epoch.0 == newest);
         let now = true_now();
         // The new owner has read back that every route leads to it, later than this member's own read.
-        let has_moved = !owns && !applied.ledger.is_out_of_sync();
+        let has_moved = !owns && applied.ledger.owner_has_every_route();
         // What came a moment ago came too late for the removal.
         let reads = book.reads.get(&seat).into_iter().flatten();
         let read = reads.rev().find(|(at, _)| *at + A_MOMENT < now && !has_moved);
@@ -580,20 +600,34 @@ impl Referee {
         let read = read.filter(|_| !(is_claim_unseen && had_moved));
         let here = Observed::Active(Some(eni(seat).parse().expect("an ENI's id")));
         let leads_here = |(route, seen): (&RouteKey, &Observed)| {
-            (route.vip == vip && *seen == here).then(|| route.table.clone())
+            table_of(route).filter(|_| route.vip() == Some(vip) && *seen == here).cloned()
         };
         // No member can know in time of a route that somebody turns to it after it has lost the VIP.
-        let owned_until = book.lost.get(&seat).copied().filter(|_| !owns).unwrap_or(book.owned_since);
-        let has_stayed = |(route, (target, since)): (&RouteKey, &(EniId, Duration))| {
-            (route.vip == vip && target.as_str() == eni(seat) && *since < owned_until)
-                .then(|| route.table.clone())
+        let is_owner = book.owner_eni.as_ref().is_some_and(|target| target.as_str() == eni(seat));
+        let owned_until = match book.lost.get(&seat).filter(|_| !owns) {
+            Some(lost) => *lost,
+            None if owns || is_owner => book.owned_since,
+            // It has never owned, and has the address because of zonal routing. The routes from the start count.
+            None => Duration::from_nanos(1),
         };
+        let (me, (assignment, assigned_since)): (Name, _) = (name.parse().expect("a name"), &book.assignment);
+        let served_until = |resource: Resource| match assignment.servers.get(&resource) {
+            Some(server) if *server == me => now,
+            _ => book.unassigned.get(&(me.clone(), resource)).map_or(owned_until, |at| owned_until.max(*at)),
+        };
+        let has_stayed = |(route, (target, since)): (&RouteKey, &(EniId, Duration))| {
+            let is_here = route.vip() == Some(vip) && target.as_str() == eni(seat);
+            table_of(route).filter(|_| is_here && *since < served_until(route.resource())).cloned()
+        };
+        let is_server = applied.ledger.assignment.version == assignment.version
+            && assignment.has_server(&me)
+            && life.view.removed.is_none();
         let lost = AddressLost {
             has_route_in: book.routes.iter().find_map(has_stayed),
             name: &name,
             vip,
             how,
-            owned_for: owns.then(|| now - book.owned_since),
+            owned_for: owns.then(|| now - book.owned_since).max(is_server.then(|| now - *assigned_since)),
             runs_for: life.applied.as_ref().map_or(Duration::ZERO, |_| now - life.applies_since),
             is_frozen: life.host.is_frozen(),
             is_removed: life.view.removed.is_some(),
@@ -604,7 +638,7 @@ impl Referee {
 
     pub fn route_is(&self, route: &RouteKey, eni: &EniId) {
         let mut book = self.lock();
-        book.say(&format!("{} is {eni}", route.table));
+        book.say(&format!("{route} is {eni}"));
         if book.routes.get(route).is_none_or(|(target, _)| target != eni) {
             book.routes.insert(route.clone(), (eni.clone(), true_now()));
         }
@@ -619,7 +653,7 @@ impl Referee {
     }
 
     pub fn table_is_deleted(&self, table: &RouteTableId) {
-        self.lock().routes.retain(|route, _| route.table != *table);
+        self.lock().routes.retain(|route, _| table_of(route) != Some(table));
     }
 
     /// From here on the world is whole ...
@@ -638,6 +672,23 @@ impl Book {
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>13.6} {words}", true_now().as_secs_f64()));
         }
+    }
+
+    fn follow_assignment(&mut self, newer: &Assignment) {
+        if newer.version <= self.assignment.0.version {
+            return;
+        }
+        let (before, _) = std::mem::replace(&mut self.assignment, (newer.clone(), true_now()));
+        self.unassigned
+            .extend(before.servers.into_iter().map(|(resource, server)| ((server, resource), true_now())));
+        if !newer.is_zonal {
+            self.zonal_ended = Some(true_now());
+        }
+        let servers: Vec<String> =
+            newer.servers.iter().map(|(resource, server)| format!("{resource} {server}")).collect();
+        let news = newer.history.iter().filter(|entry| entry.version == newer.version);
+        let reasons: Vec<&str> = news.map(|entry| entry.reason.as_str()).collect();
+        self.say(&format!("assignment {}, zonal {}: {servers:?} {reasons:?}", newer.version, newer.is_zonal));
     }
 
     /// The calls of `seat` in `term` whose bytes have left and whose time is not over.

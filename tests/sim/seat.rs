@@ -12,7 +12,7 @@ use vipd::decide::{Engine, Event, Gate, Now, RelayPlan, RelayView};
 use vipd::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
 use vipd::metrics::Metrics;
 use vipd::model::route::Stamp;
-use vipd::model::{Checkup, EniId, Health, Observed, Vip};
+use vipd::model::{Checkup, EniId, Health, Observed, Routing, Vip};
 use vipd::net::relay::Relay as _;
 use vipd::raft::Starting;
 use vipd::raft::direct::Port;
@@ -30,8 +30,10 @@ use crate::clients::Clients;
 use crate::conditions::Setup;
 use crate::disk::{Disk, Unsaved};
 use crate::ec2::Ec2;
+use crate::elastic::private_ip;
 use crate::interface::SimInterface;
 use crate::kernels::Kernels;
+use crate::layout::Layout;
 use crate::referee::{Life, Referee};
 use crate::wires::Wires;
 
@@ -45,6 +47,9 @@ pub const EVENT_DELAY_MAX: Duration = Duration::from_millis(2);
 /// The VIPs of a group: the first one, two or all three.
 pub const VIPS: [&str; 3] = ["192.168.77.10/32", "fd00:77::10/128", "192.168.77.11/32"];
 pub const TABLES: [&str; 3] = ["rtb-0a", "rtb-0b", "rtb-0c"];
+
+/// Why an HAProxy is unhealthy that no longer listens. With any other reason it hangs, and keeps its listeners.
+pub const KILLED: &str = "killed";
 
 /// One of the three values of `raft.profile`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,6 +99,8 @@ pub struct Seat {
     pub fast_ppm: i64,
     pub base: Duration,
     pub health: Health,
+    /// `vip.routing` in its file.
+    pub routing: Routing,
     /// Its host runs, whether or not its daemon does.
     pub has_power: bool,
     pub living: Option<Living>,
@@ -108,6 +115,7 @@ pub struct Living {
     pub handler: AdminHandler,
     metrics: Metrics,
     health: watch::Sender<Checkup>,
+    config: watch::Sender<InForce>,
     stop: watch::Sender<bool>,
 }
 
@@ -127,25 +135,38 @@ pub fn seat_behind(route: &Observed) -> Option<usize> {
 
 /// Founders list each other when they found the group, and `listed` is that many; whoever comes later is in its own
 /// file then, and by the next start in everybody's, as operators are told to see to.
-fn config(around: &Around, listed: usize, seat: usize, profile: Profile) -> Config {
+fn config(around: &Around, listed: usize, seat: usize, profile: Profile, routing: Routing) -> Config {
     let (names, setup) = (&around.names, &around.setup);
     let mut text = format!(
         "cluster = \"edge\"\nmember = \"{}\"\ndata_dir = \"/nowhere\"\n[peer]\nlisten = \"{}\"\n\
-         [vip]\naddresses = {:?}\nlifetime_s = {}\n[aws]\nroute_tables = {TABLES:?}\neni = \"{}\"\n\
-         [raft]\nprofile = \"{}\"\n[relay]\nlimit_s = {}\n[policy]\nfailback = {}\n[tls]\ninsecure = true\n",
+         [vip]\naddresses = {:?}\nelastic_ips = {:?}\nrouting = \"{}\"\nlifetime_s = {}\n\
+         [aws]\nroute_tables = {:?}\neni = \"{}\"\n\
+         [raft]\nprofile = \"{}\"\n[relay]\nlimit_s = {}\n[policy]\nfailback = {}\nmin_hold_s = {}\n\
+         [tls]\ninsecure = true\n",
         names[seat],
         address(seat),
         setup.vips(),
+        setup.elastic_ips(),
+        routing.word(),
         setup.lifetime_s,
+        setup.tables(),
         eni(seat),
         profile.name(),
         around.relay_limit.as_secs(),
         setup.preferred.is_some(),
+        setup.min_hold_s,
     );
+    if setup.layout == Layout::Configured {
+        text += "[aws.table_zones]\n";
+        for (table, id) in setup.tables().iter().enumerate() {
+            text += &format!("{id} = {:?}\n", setup.layout.zone_of_table(table).expect("a zone"));
+        }
+    }
     for (index, name) in names.iter().enumerate().filter(|(index, _)| *index < listed || *index == seat) {
-        let (peer, witness) = (address(index), setup.is_witness(index));
+        let (peer, zone, witness) =
+            (address(index), setup.layout.zone_of_seat(index), setup.is_witness(index));
         text += &format!(
-            "[[members]]\nname = \"{name}\"\npeer = \"{peer}\"\nzone = \"z{index}\"\nwitness = {witness}\n"
+            "[[members]]\nname = \"{name}\"\npeer = \"{peer}\"\nzone = \"{zone}\"\nwitness = {witness}\n"
         );
         if setup.preferred == Some(index) {
             text += "priority = 200\n";
@@ -162,6 +183,7 @@ impl Seat {
         fast_ppm: i64,
         base: Duration,
         interface: SimInterface,
+        routing: Routing,
     ) -> Self {
         Self {
             index,
@@ -171,6 +193,7 @@ impl Seat {
             fast_ppm,
             base,
             health: Health::Healthy,
+            routing,
             has_power: true,
             living: None,
             lives: 0,
@@ -187,7 +210,8 @@ impl Seat {
         }
         let host = Host::new(self.fast_ppm, self.base);
         let listed = if self.lives == 0 { around.founders } else { around.names.len() };
-        let config = Arc::new(config(around, listed, self.index, self.profile));
+        let config = Arc::new(config(around, listed, self.index, self.profile, self.routing));
+        let (config_tx, reloads) = watch::channel(InForce::new(Arc::clone(&config)));
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let (group_tx, group_rx) = watch::channel(None);
         let (health_tx, health) = watch::channel(self.health.clone().into());
@@ -205,6 +229,7 @@ impl Seat {
             index,
             life,
             config,
+            reloads,
             host: host.clone(),
             handler: handler.clone(),
             metrics: metrics.clone(),
@@ -222,7 +247,8 @@ impl Seat {
         });
         // Whoever is asked passes it on in the operator's name.
         let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }));
-        self.living = Some(Living { host, handler, metrics, health: health_tx, stop: stop_tx });
+        self.living =
+            Some(Living { host, handler, metrics, health: health_tx, config: config_tx, stop: stop_tx });
         self.lives += 1;
     }
 
@@ -286,7 +312,27 @@ impl Seat {
         if let Some(living) = &self.living {
             living.health.send_replace(health.clone().into());
         }
+        let is_gone = matches!(health, Health::Absent(_)) || health == Health::Unhealthy(KILLED.to_owned());
+        self.interface.set_listener(!is_gone);
         self.health = health;
+    }
+
+    /// HAProxy is killed, and the daemon's checks have yet to notice it.
+    pub fn kill_haproxy_unnoticed(&mut self) {
+        self.interface.set_listener(false);
+        self.health = Health::Unhealthy(KILLED.to_owned());
+    }
+
+    /// Puts `routing` into its file, and reloads its daemon if the file has changed.
+    pub fn reload(&mut self, routing: Routing) {
+        let has_changed = std::mem::replace(&mut self.routing, routing) != routing;
+        if let Some(living) = self.living.as_ref().filter(|_| has_changed) {
+            living.config.send_modify(|in_force| {
+                let mut newer = Config::clone(&in_force.config);
+                newer.vip.routing = routing;
+                *in_force = in_force.reload(newer);
+            });
+        }
     }
 }
 
@@ -301,6 +347,7 @@ struct Daemon {
     index: usize,
     life: u64,
     config: Arc<Config>,
+    reloads: watch::Receiver<InForce>,
     host: Host,
     handler: AdminHandler,
     metrics: Metrics,
@@ -337,6 +384,10 @@ impl Daemon {
         );
         let (seen_tx, seen) = mpsc::channel(EVENTS_MAX);
         let (events_tx, events) = mpsc::channel(EVENTS_MAX);
+        if around.setup.elastic_ips > 0 && !around.setup.is_witness(index) {
+            let found = (0..around.setup.elastic_ips).map(|number| private_ip(number, index)).collect();
+            let _ = events_tx.try_send(Event::PrivateIps(Ok(found)));
+        }
         runtime::spawn(pass_on(index, referee.clone(), seen, events_tx));
         runtime::spawn(watch_ipv6(self.interface.clone(), config.vip.addresses.clone(), seen_tx.clone()));
         let dial = around.wires.dialer(index);
@@ -363,7 +414,7 @@ impl Daemon {
         self.group.send_replace(Some(group.clone()));
         let eni: EniId = eni(index).parse().expect("an ENI's id");
         let eni = Some(eni).filter(|_| !around.setup.is_witness(index));
-        let local_host = LocalHost { zone: format!("z{index}"), eni };
+        let local_host = LocalHost { zone: around.setup.layout.zone_of_seat(index), zone_id: None, eni };
         let (stamp, _) = watch::channel(Stamp::default());
         let (readiness, _) = watch::channel(Readiness::default());
         let now = Now { time: clock::now(), wall: clock::wall() };
@@ -377,9 +428,8 @@ impl Daemon {
             let (group, kernel, plan) = (group.clone(), kernel.clone(), plan.clone());
             runtime::spawn(relay::Task { me, address, group, gate, kernel, plan, view }.run());
         }
-        let config = InForce::new(config);
         let adapters = Adapters {
-            config: config.clone(),
+            config: InForce::new(config),
             local_host,
             group: group.clone(),
             gate,
@@ -401,7 +451,7 @@ impl Daemon {
             present: self.interface.watch(),
             interface: watch::channel(true).1,
             relay: relay_view,
-            config: watch::channel(config).1,
+            config: self.reloads,
             stop: self.stop,
         };
         tokio::select! {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::{Observed, RouteMap};
+use vipd::model::{Observed, RouteMap, Routing};
 use vipd::proto;
 use vipd::runtime::simulated::{Simulation, true_now};
 
@@ -13,8 +13,9 @@ use crate::conditions::{ALL_KNOWN, LastFault, Trouble};
 use crate::disk::Unsaved;
 use crate::ec2::Ec2Weather;
 use crate::gray::SHORT_REST;
+use crate::invariants::associated_once::READ_LAG;
 use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
-use crate::seat::{TABLES, eni};
+use crate::seat::{TABLES, eni, seat_behind};
 use crate::world::{LOOK_EVERY, Plan, World};
 
 /// A property's name, and how it was broken.
@@ -47,6 +48,11 @@ pub enum Notice {
     Moves,
     /// One fault that leaves the routed host alive (`forwarding.rs`).
     Forwarding(crate::forwarding::Fault),
+    /// A promise of zonal routing (`zonal.rs`).
+    Zonal(crate::zonal::Story),
+    /// These two are in `elastic.rs`.
+    AssociationsLag,
+    ForeignIp,
     /// These seven are in `staying.rs`.
     Pauses,
     PolicyIsCorrected,
@@ -166,6 +172,7 @@ impl World {
     }
 
     async fn story(&mut self, plan: &Plan) -> Result<Option<Failover>, Broken> {
+        self.around.referee.say(&format!("{:?}", self.conditions));
         for seat in &mut self.seats[..plan.seats] {
             seat.start(&self.around);
         }
@@ -191,6 +198,9 @@ impl World {
             Notice::Lossy => self.lossy(plan).await.map(|()| None),
             Notice::Moves => self.moves().await.map(|()| None),
             Notice::Forwarding(fault) => self.forwards_after(fault).await.map(|()| None),
+            Notice::Zonal(story) => self.zonal(story).await,
+            Notice::AssociationsLag => self.associations_lag().await.map(|()| None),
+            Notice::ForeignIp => self.foreign_ip().await.map(|()| None),
             Notice::Pauses => self.pauses().await.map(|()| None),
             Notice::PolicyIsCorrected => self.policy_is_corrected().await.map(|()| None),
             Notice::OnlyOneServes => self.only_one_serves().await.map(|()| None),
@@ -254,13 +264,23 @@ impl World {
         self.whole("a late write is repaired").await?;
         self.around.referee.calm();
         self.pass(true_now() + CALM).await;
-        let owner = self.healed().map_err(|e| ("in calm nothing moves", e))?;
-        let table = self.rng.random_range(0..TABLES.len());
-        self.act(Act::RouteByHand { table, seat: (owner + 1) % self.seats.len() });
-        let repaired = self.until_healed(R_SLOW).await;
+        self.healed().map_err(|e| ("in calm nothing moves", e))?;
+        let within = self.misdirect_a_route(R_SLOW);
+        let repaired = self.until_healed(within).await;
         repaired.map_err(|e| ("a wrong route is right again within R", e))?;
         self.around.referee.stir();
         Ok(())
+    }
+
+    /// Somebody turns a route to the next seat. Returns how long its repair may take: `within`, but an Elastic IP is not
+    /// associated again before reads must show its last association.
+    fn misdirect_a_route(&mut self, within: Duration) -> Duration {
+        let table = self.rng.random_range(0..TABLES.len());
+        let route = self.route(table, 0);
+        let server = seat_behind(&self.around.ec2.routes()[&route]).expect("a route to a member");
+        self.act(Act::RouteByHand { table, seat: (server + 1) % self.seats.len() });
+        let shown = self.around.ec2.associated_at(&route).map(|at| at + READ_LAG + R);
+        within.max(shown.unwrap_or_default().saturating_sub(true_now()))
     }
 
     /// The faults end, what is to outlast them goes on, and the clients are served: before the last fault, and after it.
@@ -281,17 +301,18 @@ impl World {
             self.is_at_rest().await?;
         }
         let owner = self.until_owned().await?;
+        let victim = self.victim(owner);
         match self.conditions.last {
             LastFault::None => {}
-            LastFault::Haproxy => self.act(Act::Sick { seat: owner }),
-            LastFault::Power => self.act(Act::Crash { seat: owner, unsaved: Unsaved::Lost, profile: None }),
+            LastFault::Haproxy => self.act(Act::Sick { seat: victim }),
+            LastFault::Power => self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None }),
         }
         let began = true_now();
         self.until_served().await?;
         self.served_after = Some(true_now() - began);
         if self.conditions.last == LastFault::Power {
             // Without the address, which a denied route may still lead to.
-            self.act(Act::Start { seat: owner });
+            self.act(Act::Start { seat: victim });
             self.until_served().await?;
         }
         self.comes_to_rest(SHORT_REST, SERVED_WITHIN).await
@@ -410,7 +431,10 @@ impl World {
             self.lift_orders().await?;
             self.settle_members().await?;
             match self.until_healed(HEALS_WITHIN).await {
-                Ok(_) => return Ok(()),
+                Ok(_) => match self.until_home().await {
+                    Err(_) if again > 0 && !self.is_whole() => again -= 1,
+                    outcome => return outcome.map(drop),
+                },
                 Err(_) if again > 0 && !self.is_whole() => again -= 1,
                 Err(why) => return Err((property, why)),
             }
@@ -428,18 +452,16 @@ impl World {
     async fn by_hand(&mut self, claimed: Duration) -> Result<(), Broken> {
         let broken = "a wrong route is right again within R of fast reading";
         let routes = self.around.ec2.routes();
-        let owns = |seat: &usize| routes.values().all(|seen| points_at(seen, &eni(*seat)));
-        let owner = (0..self.seats.len()).find(owns).ok_or((broken, "nobody owns".to_owned()))?;
+        if self.routing == Routing::Single && self.routed_to().is_none() {
+            return Err((broken, "nobody owns".to_owned()));
+        }
         let most = (FAST - R) / 2;
         let wait = Duration::from_millis(self.rng.random_range(1_000..=most.as_millis() as u64));
         self.pass(claimed + wait).await;
-        let (changed, table) = (true_now(), self.rng.random_range(0..TABLES.len()));
-        self.act(Act::RouteByHand { table, seat: (owner + 1) % self.seats.len() });
+        let (changed, within) = (true_now(), self.misdirect_a_route(R));
         *self.faults.entry("route changed by hand, read fast").or_default() += 1;
-        let target = eni(owner);
-        let right = |routes: &RouteMap| routes.values().all(|seen| points_at(seen, &target));
-        let took = self.routes_are(changed, right).await.map_err(|e| (broken, e))?;
-        if took > R { Err((broken, format!("{took:?}, {wait:?} after the claim"))) } else { Ok(()) }
+        let took = self.routes_are(changed, |now| *now == routes).await.map_err(|e| (broken, e))?;
+        if took > within { Err((broken, format!("{took:?}, {wait:?} after the claim"))) } else { Ok(()) }
     }
 
     /// Operators take back what they ordered, asking one member after the other for as long as it takes.
@@ -472,7 +494,12 @@ impl World {
         }
         let target = eni(owner);
         let left = |routes: &RouteMap| routes.values().all(|seen| !points_at(seen, &target));
-        let took = self.routes_are(died, left).await.map_err(|e| (broken, e))?;
+        self.routes_are(died, left).await.map_err(|e| (broken, e))?;
+        // With zonal routing the owner may have had no route.
+        while self.around.referee.owns(owner) && true_now() < died + HEALS_WITHIN {
+            self.pass(true_now() + LOOK_EVERY).await;
+        }
+        let took = true_now() - died;
         // A member may have been in that term before, cut off.
         let elections = ((self.around.referee.newest_term() - term) as u32).max(1);
         let bound = self.failover_bound(elections);

@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 
-use vipd::model::{EniId, Health, Observed, RouteKey, Vip};
+use vipd::model::{EniId, Health, Observed, RouteKey, Routing, Vip};
 use vipd::proto::{self, TransferLeaderRequest};
 use vipd::runtime::simulated::{Simulation, true_now};
 
@@ -17,12 +17,13 @@ use crate::clients::{Clients, Host, Network};
 use crate::conditions::{Conditions, Trouble};
 use crate::disk::{DiskWeather, Unsaved};
 use crate::ec2::{self, Ec2, Ec2Faults, Ec2Weather, Reach};
+use crate::elastic;
 use crate::interface::SimInterface;
 use crate::invariants::healed::Member;
 use crate::kernels::Kernels;
 use crate::members::Changes;
 use crate::referee::{Referee, Transcript, Violation};
-use crate::seat::{Around, Profile, Seat, TABLES, eni, seat_behind};
+use crate::seat::{Around, KILLED, Profile, Seat, TABLES, eni, seat_behind};
 use crate::stories::{Failover, Notice};
 use crate::wires::{Mail, Weather, Wires};
 
@@ -40,7 +41,7 @@ pub struct Report {
     pub moves: u64,
     /// When the owner was lost in calm.
     pub failover: Option<Failover>,
-    /// A witness may have been elected, and have handed over.
+    /// A witness, or a member with a foreign Elastic IP, may have been elected, and have handed over.
     pub has_witness: bool,
     /// From the last fault until the clients were served, although something went on to be wrong.
     pub served: Option<Duration>,
@@ -116,9 +117,22 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// The plan of one of many seeds: one in eight with five founders, one in five with members that come and go,
-    /// and of the rarer stories a fixed share. What costs much is rare.
+    /// The plan of one of many seeds.
     pub fn of_seed(seed: u64) -> Self {
+        let mut plan = Self::single_of_seed(seed);
+        // The late call has to land on a route that follows the owner.
+        if let Some(conditions) = plan.conditions.as_mut().filter(|_| plan.story != Notice::HealingThenLate) {
+            conditions.draw_routing(seed, plan.newcomers);
+            if conditions.setup.vips == 0 {
+                plan.relay_limit = Duration::ZERO;
+            }
+        }
+        plan
+    }
+
+    /// The same with single routing and without Elastic IPs: one in eight with five founders, one in five with members that come and go,
+    /// and of the rarer stories a fixed share. What costs much is rare.
+    pub fn single_of_seed(seed: u64) -> Self {
         let comes = seed % 5 == 3;
         let seats = if seed % 8 == 4 { 5 } else { 3 };
         let newcomers = usize::from(comes);
@@ -149,6 +163,9 @@ impl Plan {
 /// How long a member is down whose directory is emptied on the way.
 const WIPED_FOR: Duration = Duration::from_millis(20);
 
+/// How long operators take to change the file of every member.
+const RELOADED_WITHIN: Duration = Duration::from_millis(1_500);
+
 /// How often the referee looks at everything.
 pub const LOOK_EVERY: Duration = Duration::from_millis(1);
 
@@ -160,6 +177,8 @@ pub struct World {
     pub rng: SmallRng,
     profile: Profile,
     pub conditions: Conditions,
+    /// The routing that operators want.
+    pub routing: Routing,
     pub schedule: Schedule,
     pub faults: BTreeMap<&'static str, u64>,
     pub healing: Option<Duration>,
@@ -202,10 +221,23 @@ impl World {
         let wires = Wires::new(rng.random(), referee.clone(), &names);
         let conditions = plan.conditions.clone().unwrap_or_else(|| Conditions::none(plan.seats));
         let setup = conditions.setup;
-        let first = ec2::routes(&TABLES, setup.vips(), &eni(rng.random_range(0..plan.seats)));
+        let routed = rng.random_range(0..plan.seats);
+        let mut first = ec2::routes(&TABLES, setup.vips(), &eni(routed));
+        let associated = setup.occupied.map_or(routed, |seat| (seat + 1) % plan.seats);
+        let associated = Observed::Active(Some(eni(associated).parse().expect("an ENI's id")));
+        first.extend((0..setup.elastic_ips).map(|number| (elastic::route(number), associated.clone())));
         // Short lags meet more races, so they are drawn more often.
         let share: f64 = SmallRng::seed_from_u64(seed ^ 0x6c61_6773).random();
-        let ec2 = Ec2::new(rng.random(), first, plan.route_lag.mul_f64(share * share), referee.clone());
+        let ec2 = Ec2::new(
+            rng.random(),
+            first,
+            setup.layout.subnets(),
+            plan.route_lag.mul_f64(share * share),
+            referee.clone(),
+        );
+        if let Some(seat) = setup.occupied {
+            ec2.associate_foreign_ip(elastic::destination(&elastic::route(0), seat));
+        }
         let (exits_tx, exits) = mpsc::unbounded_channel();
         let profile = plan.profile.unwrap_or(Profile::ALL[rng.random_range(0..3)]);
         let ppm = RATES_APART_PPM / 2;
@@ -220,7 +252,7 @@ impl World {
                     drawn => drawn,
                 };
                 let interface = SimInterface::new(index, referee.clone(), setup.lifetime());
-                Seat::new(index, rng.random(), profile, fast_ppm, base, interface)
+                Seat::new(index, rng.random(), profile, fast_ppm, base, interface, setup.routing)
             })
             .collect();
         let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
@@ -243,6 +275,10 @@ impl World {
         let off = seats.iter().filter(|s| s.fast_ppm != 0).count();
         let faults = BTreeMap::from([
             ("clock of another rate", off as u64),
+            ("zonal routing", u64::from(setup.routing == Routing::Zonal)),
+            ("Elastic IPs", u64::from(setup.elastic_ips > 0)),
+            ("Elastic IPs alone", u64::from(setup.vips == 0)),
+            ("foreign Elastic IP", u64::from(setup.occupied.is_some())),
             ("several VIPs", u64::from(setup.vips > 1)),
             ("a witness among the voters", u64::from(setup.witnesses > 0)),
         ]);
@@ -253,6 +289,7 @@ impl World {
             rng,
             profile,
             conditions,
+            routing: setup.routing,
             schedule: Schedule::default(),
             faults,
             healing: None,
@@ -314,8 +351,8 @@ impl World {
         let hosts: Vec<Host> = self.seats.iter().map(host).collect();
         let vips: Vec<Vip> = setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
         let target = |(route, seen): (RouteKey, Observed)| {
-            let table = TABLES.iter().position(|table| *table == route.table.as_str())?;
-            Some(((table, route.vip), seat_behind(&seen)?))
+            let table = TABLES.iter().position(|table| *table == route.id())?;
+            Some(((table, route.vip()?), seat_behind(&seen)?))
         };
         let targets: Vec<_> = ec2.effective_routes().into_iter().filter_map(target).collect();
         let leads_to =
@@ -444,7 +481,20 @@ impl World {
             Act::Ec2(weather) => around.ec2.set_weather(weather),
             Act::LoseEc2 { seat } => around.ec2.reach(seat, Reach::No),
             Act::FindEc2 { seat } => around.ec2.reach(seat, Reach::Yes),
-            Act::Sick { seat } => self.seats[seat].set_health(Health::Unhealthy("no answer".to_owned())),
+            Act::Sick { seat } => {
+                // Only with zonal routing does a kernel tell a killed HAProxy from one that hangs.
+                let is_killed = self.routing == Routing::Zonal && self.rng.random();
+                let why = if is_killed { KILLED } else { "no answer" };
+                self.seats[seat].set_health(Health::Unhealthy(why.to_owned()));
+            }
+            Act::Routing(routing) => {
+                self.routing = routing;
+                for seat in 0..self.seats.len() {
+                    let at = true_now() + self.rng.random_range(Duration::ZERO..RELOADED_WITHIN);
+                    self.schedule.add(at, Act::Reload { seat });
+                }
+            }
+            Act::Reload { seat } => self.seats[seat].reload(self.routing),
             Act::Well { seat } => self.seats[seat].set_health(Health::Healthy),
             Act::Transfer { via, to } => self.transfer(via, to),
             Act::Order { via, what } => self.order(via, what),
@@ -452,15 +502,19 @@ impl World {
             Act::RouteByHand { table, seat } => {
                 let (route, target) =
                     (self.route(table, seat), eni(seat).parse::<EniId>().expect("an ENI's id"));
-                around.ec2.set(&route, &target);
+                if !around.ec2.has_foreign_ip_on(&elastic::destination(&route, seat)) {
+                    around.ec2.set(&route, &target);
+                }
             }
             Act::Members { via, roster } => self.change_members(via, roster),
             Act::SplitAtNewcomer { after } => self.split = Some(after),
             Act::SplitNow => self.split_now(),
             Act::StepWall { seat, by_ms } => self.each(seat, |living| living.host.step_wall(by_ms)),
             Act::DeleteAddress { seat } => {
-                let vip = self.route(0, seat).vip;
-                self.seats[seat].interface.delete(vip);
+                let vips = around.setup.vips();
+                if let Some(vip) = vips.get(seat % vips.len().max(1)) {
+                    self.seats[seat].interface.delete(vip.parse().expect("a VIP"));
+                }
             }
             Act::CrashOthers { unsaved, down } => {
                 let owner = self.owner();
@@ -509,16 +563,29 @@ impl World {
         }
     }
 
-    /// One route of that table; which, where there are several, depends on the seat.
-    fn route(&self, table: usize, seat: usize) -> RouteKey {
-        let vips = self.around.setup.vips();
+    /// One route of that table; which, where there are several, depends on the seat. An Elastic IP stands in for the second
+    /// table, and for every table of a group that has none.
+    pub fn route(&self, table: usize, seat: usize) -> RouteKey {
+        let (vips, elastic_ips) = (self.around.setup.vips(), self.around.setup.elastic_ips);
+        if elastic_ips > 0 && (table == 1 || vips.is_empty()) {
+            return elastic::route(table % elastic_ips);
+        }
         ec2::route(TABLES[table], vips[(table + seat) % vips.len()])
+    }
+
+    /// The member that a blow is to hit. With zonal routing it is any member to which a route leads.
+    pub fn victim(&mut self, owner: usize) -> usize {
+        if self.routing == Routing::Single {
+            return owner;
+        }
+        let servers: Vec<usize> = self.around.ec2.routes().values().filter_map(seat_behind).collect();
+        servers[self.rng.random_range(0..servers.len())]
     }
 
     fn begin(&mut self, trouble: Trouble) {
         match trouble {
             Trouble::Denied { table, seat } => {
-                self.around.ec2.deny(&TABLES[table].parse().expect("a table's id"), seat);
+                self.around.ec2.deny(&self.route(table, seat).resource(), seat);
             }
             Trouble::WithoutEc2 { seat } => self.around.ec2.lose_for_long(seat),
             Trouble::Ipv6Off { seat } => self.seats[seat].interface.switch_ipv6(true),
@@ -632,6 +699,7 @@ impl World {
             let seat = &mut self.seats[index];
             seat.disk.set_weather(DiskWeather::default());
             seat.set_health(Health::Healthy);
+            seat.reload(self.routing);
             if let Some(living) = &seat.living {
                 living.host.thaw();
             }
@@ -682,7 +750,7 @@ impl World {
             claims: referee.claims(),
             moves: referee.moves(),
             failover,
-            has_witness: self.around.setup.witnesses > 0,
+            has_witness: self.around.setup.witnesses > 0 || self.around.setup.occupied.is_some(),
             served: self.served_after,
             healing: self.healing,
             snapshots,

@@ -23,6 +23,6 @@ impl Invariant for ClaimedCall {
             return Some(format!("{}: the newest claim is {claim:?}", call.words()));
         }
         let intended = call.ledger.unsettled.contains_key(&call.swap.route);
-        (!intended).then(|| format!("{}: no intent covers {}", call.words(), call.swap.route.table))
+        (!intended).then(|| format!("{}: no intent covers {}", call.words(), call.swap.route))
     }
 }

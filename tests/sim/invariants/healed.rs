@@ -1,8 +1,9 @@
-//! What the whole shows once all faults are over: one owner, and route = owner = address.
+//! What the whole shows once all faults are over: one owner, and route = owner = address. With zonal routing each
+//! route leads to the member to which it is assigned, and every member has the address.
 
 use std::collections::BTreeSet;
 
-use vipd::model::{Observed, RouteMap, Vip};
+use vipd::model::{Observed, RouteKey, RouteMap, Routing, Vip};
 use vipd::raft::store::Applied;
 
 /// One living member from outside.
@@ -11,13 +12,19 @@ pub struct Member {
     pub eni: String,
     pub applied: Applied,
     pub leads: bool,
+    pub is_witness: bool,
     pub addresses: BTreeSet<Vip>,
     /// It is a former owner within its limit, and has connections as far as it knows.
     pub serves_former_clients: bool,
 }
 
 /// The owner's place among `members`, or what is not right yet.
-pub fn healed(members: &[Member], routes: &RouteMap, seats: usize) -> Result<usize, String> {
+pub fn healed(
+    members: &[Member],
+    routes: &RouteMap,
+    seats: usize,
+    routing: Routing,
+) -> Result<usize, String> {
     if members.len() < seats {
         return Err(format!("{} of {seats} members run", members.len()));
     }
@@ -35,18 +42,31 @@ pub fn healed(members: &[Member], routes: &RouteMap, seats: usize) -> Result<usi
     if !members[owner].leads {
         return Err(format!("{} owns and does not lead", claim.member));
     }
+    let (ledger, is_zonal) = (&members[owner].applied.ledger, routing == Routing::Zonal);
+    if ledger.assignment.is_zonal != is_zonal {
+        return Err(format!("the routing is not {} yet", routing.word()));
+    }
+    if members.iter().any(|m| m.applied.ledger.assignment.version != ledger.assignment.version) {
+        return Err("the members know different assignments".to_owned());
+    }
+    if routes.keys().any(RouteKey::is_elastic) && !ledger.all_upgraded {
+        return Err("the group does not move its Elastic IPs yet".to_owned());
+    }
     for (route, seen) in routes {
-        let right = matches!(seen, Observed::Active(Some(eni)) if eni.as_str() == members[owner].eni);
+        let name = ledger.server_of(&route.resource()).unwrap_or(&claim.member);
+        let server = members.iter().find(|m| m.name == name.as_str());
+        let right = matches!((seen, server), (Observed::Active(Some(eni)), Some(m)) if eni.as_str() == m.eni);
         if !right {
-            return Err(format!("{} is {seen:?}, the owner is {}", route.table, claim.member));
+            return Err(format!("{route} is {seen:?}, its server is {name}"));
         }
     }
-    let vips: BTreeSet<Vip> = routes.keys().map(|route| route.vip).collect();
+    let vips: BTreeSet<Vip> = routes.keys().filter_map(RouteKey::vip).collect();
     for (place, member) in members.iter().enumerate() {
-        if place == owner && member.addresses != vips {
-            return Err(format!("{} owns without every address", member.name));
+        let serves = place == owner || (is_zonal && !member.is_witness);
+        if serves && member.addresses != vips {
+            return Err(format!("{} serves without every address", member.name));
         }
-        if place != owner && !member.addresses.is_empty() && !member.serves_former_clients {
+        if !serves && !member.addresses.is_empty() && !member.serves_former_clients {
             return Err(format!("{} does not own and has an address", member.name));
         }
     }

@@ -18,6 +18,8 @@
 //! | nothing acknowledged is lost: what is applied stays, and every later leader has it | Raft paper, section 5.4.3 | `nothing_lost` |
 //! | equal applied index means equal ledger; a snapshot and its tail equal a replay | Raft paper, section 7 | `same_ledger` |
 //! | a route is rewritten at most once a second | EC2's budget (FENCING.md, section 1) | `no_storm` |
+//! | a right association is not written again | AWS may bill each call | `associated_once` |
+//! | an Elastic IP goes to a free secondary address | it would displace another public address | `free_address` |
 //! | in calm, nothing moves | FAULTS 28, 29 | `no_flapping` |
 //! | a working owner keeps its address, with a quorum or without | CONFIGURATION.md, `on_quorum_loss` | `owner_keeps_address` |
 //! | a member removes no address that a route leads to | its clients have nobody else | `routed_keeps_address` |
@@ -27,10 +29,12 @@
 //! `healed`; that clients are served whatever goes on to be wrong, in `served`, which `judge.rs` asks.
 
 mod acknowledged_saved;
+pub mod associated_once;
 mod bounded_attempt;
 mod claimed_call;
 mod deaf_to_the_dead;
 mod fit_caller;
+pub mod free_address;
 pub mod healed;
 mod leased_call;
 mod no_call_after_transfer;
@@ -55,7 +59,7 @@ use std::time::Duration;
 use vipd::decide::{Fenced, Permit, RaftView};
 use vipd::ledger::Ledger;
 use vipd::model::route::Swap;
-use vipd::model::{Incarnation, Name, RouteTableId, Term, Time, Vip};
+use vipd::model::{Epoch, Incarnation, Name, RouteTableId, Term, Time, Vip};
 use vipd::raft::store::Applied;
 
 use crate::disk::Disk;
@@ -136,6 +140,20 @@ pub enum Seen<'a> {
         disk: &'a Disk,
     },
     Called(Call<'a>),
+    /// The call that leaves is an association.
+    Associates {
+        swap: &'a Swap,
+        epoch: Epoch,
+        /// The Elastic IP is there already.
+        is_right: bool,
+        /// A foreign one is there.
+        displaces: bool,
+    },
+    /// Its caller learns that EC2 has accepted an association.
+    Associated {
+        swap: &'a Swap,
+        epoch: Epoch,
+    },
     /// The leader begins to change the voters.
     Changes {
         leader: Incarnation,
@@ -165,7 +183,7 @@ pub struct AddressLost<'a> {
     pub name: &'a str,
     pub vip: Vip,
     pub how: Lost,
-    /// Since when it has known that it owns by the newest claim of all; `None`: it does not.
+    /// Since when it has known that it owns by the newest claim of all, or serves by the newest assignment.
     pub owned_for: Option<Duration>,
     /// For how long its group has run in this life.
     pub runs_for: Duration,
@@ -245,6 +263,8 @@ pub struct Invariants {
     nothing_lost: nothing_lost::NothingLost,
     same_ledger: same_ledger::SameLedger,
     no_storm: no_storm::NoStorm,
+    associated_once: associated_once::AssociatedOnce,
+    free_address: free_address::FreeAddress,
     no_flapping: no_flapping::NoFlapping,
     owner_keeps_address: owner_keeps_address::OwnerKeepsAddress,
     routed_keeps_address: routed_keeps_address::RoutedKeepsAddress,
@@ -271,6 +291,8 @@ impl Invariants {
         ask(&mut self.nothing_lost, at, seen, &mut wrong);
         ask(&mut self.same_ledger, at, seen, &mut wrong);
         ask(&mut self.no_storm, at, seen, &mut wrong);
+        ask(&mut self.associated_once, at, seen, &mut wrong);
+        ask(&mut self.free_address, at, seen, &mut wrong);
         ask(&mut self.no_flapping, at, seen, &mut wrong);
         ask(&mut self.owner_keeps_address, at, seen, &mut wrong);
         ask(&mut self.routed_keeps_address, at, seen, &mut wrong);

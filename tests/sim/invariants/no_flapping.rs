@@ -1,4 +1,4 @@
-//! Once all faults are over and an owner stands, it goes on to stand: no new term, no new claim.
+//! Once all faults are over and an owner stands, it goes on to stand: no new term, claim or assignment.
 
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ pub struct NoFlapping {
     calm: Option<(Term, Epoch)>,
     newest: Term,
     epoch: Epoch,
+    /// The version of the newest assignment.
+    assigned: u64,
 }
 
 impl Invariant for NoFlapping {
@@ -33,6 +35,16 @@ impl Invariant for NoFlapping {
                 Some(format!("term {term} after {before}"))
             }
             Seen::Applied { applied, .. } => {
+                let version = applied.ledger.assignment.version;
+                if version > self.assigned {
+                    self.assigned = version;
+                    if self.calm.is_some() {
+                        return Some(format!(
+                            "a new assignment: {:?}",
+                            applied.ledger.assignment.history.back()
+                        ));
+                    }
+                }
                 let claim = applied.ledger.claim.as_ref()?;
                 self.epoch = self.epoch.max(claim.epoch);
                 let (_, before) = self.calm.filter(|(_, calm)| claim.epoch > *calm)?;

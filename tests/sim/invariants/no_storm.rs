@@ -1,15 +1,15 @@
 //! One route is rewritten at most once a second under one claim, however old the routes are that a look
-//! shows.
+//! shows. A call that gives the route another target than the call before is no rewrite.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::{Epoch, RouteKey, Time};
+use vipd::model::{EniId, Epoch, RouteKey, Time};
 
 use super::{Invariant, Seen};
 
 #[derive(Default)]
-pub struct NoStorm(BTreeMap<(RouteKey, Epoch), Time>);
+pub struct NoStorm(BTreeMap<(RouteKey, Epoch), (Time, EniId)>);
 
 /// By when the judgement handed them out; how long a connection then takes is not its doing.
 const APART: Duration = Duration::from_secs(1);
@@ -20,8 +20,9 @@ impl Invariant for NoStorm {
     fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
         let Seen::Called(call) = seen else { return None };
         let key = (call.swap.route.clone(), call.permit.epoch());
-        let before = self.0.insert(key, call.began)?;
+        let (before, target) = self.0.insert(key, (call.began, call.swap.eni.clone()))?;
         let gap = call.began.since(before);
-        (gap < APART).then(|| format!("{}: {} again after {gap:?}", call.words(), call.swap.route.table))
+        (gap < APART && target == call.swap.eni)
+            .then(|| format!("{}: {} again after {gap:?}", call.words(), call.swap.route))
     }
 }

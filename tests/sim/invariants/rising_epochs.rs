@@ -38,8 +38,10 @@ mod tests {
     fn a_call_of_an_earlier_claim_behind_a_later_ones_is_seen() {
         let mut i = RisingEpochs::default();
         let (view, ledger) = (RaftView::default(), Ledger::default());
-        let route =
-            RouteKey { table: TABLES[0].parse().expect("an id"), vip: VIPS[0].parse().expect("a VIP") };
+        let route = RouteKey::Overlay {
+            table: TABLES[0].parse().expect("an id"),
+            vip: VIPS[0].parse().expect("a VIP"),
+        };
         let swap = Swap { route, eni: eni(0).parse().expect("an id"), verb: Verb::Replace };
         let mut calls = |seat, epoch| {
             let call = Call {

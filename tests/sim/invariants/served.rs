@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use vipd::model::{Observed, RouteMap, RouteTableId, Vip};
+use vipd::model::{Observed, Resource, RouteMap, Vip};
 
 /// One host from outside.
 pub struct Server {
@@ -20,13 +20,14 @@ pub struct Server {
     pub is_known: bool,
     /// Addresses that its kernel refuses.
     pub refused: BTreeSet<Vip>,
-    /// Tables that it can change.
-    pub tables: BTreeSet<RouteTableId>,
+    /// Tables and Elastic IPs that it can change.
+    pub tables: BTreeSet<Resource>,
 }
 
 impl Server {
-    fn serves(&self, vip: Vip) -> bool {
-        self.answers && self.addresses.contains(&vip)
+    /// `None` stands for an Elastic IP, whose secondary address a host always has.
+    fn serves(&self, vip: Option<Vip>) -> bool {
+        self.answers && vip.is_none_or(|vip| self.addresses.contains(&vip))
     }
 
     fn could_own(&self) -> bool {
@@ -42,7 +43,7 @@ pub fn served(servers: &[Server], routes: &RouteMap) -> Result<(), String> {
             Observed::Blackhole(_) | Observed::Missing => None,
         };
         let target = servers.iter().find(|s| eni.is_some_and(|eni| eni.as_str() == s.eni));
-        if target.is_some_and(|target| target.serves(route.vip)) {
+        if target.is_some_and(|target| target.serves(route.vip())) {
             continue;
         }
         let leads_to = |server: &Server| target.is_some_and(|target| target.eni == server.eni);
@@ -50,18 +51,17 @@ pub fn served(servers: &[Server], routes: &RouteMap) -> Result<(), String> {
             servers.iter().any(|s| s.could_own() && s.refused.is_empty() && !s.tables.is_empty());
         let one_is_known = servers.iter().any(|s| s.could_own() && s.is_known && !s.tables.is_empty());
         let could = |s: &&Server| {
-            let has_address =
-                if one_has_all { s.refused.is_empty() } else { !s.refused.contains(&route.vip) };
-            let is_reached = s.tables.contains(&route.table) || (leads_to(s) && !s.tables.is_empty());
+            let has_address = if one_has_all {
+                s.refused.is_empty()
+            } else {
+                route.vip().is_none_or(|vip| !s.refused.contains(&vip))
+            };
+            let is_reached = s.tables.contains(&route.resource()) || (leads_to(s) && !s.tables.is_empty());
             s.could_own() && (s.is_known || !one_is_known) && has_address && is_reached
         };
         if let Some(better) = servers.iter().find(could) {
             let target = target.map_or("nobody", |target| &target.name);
-            let (table, vip) = (&route.table, route.vip);
-            return Err(format!(
-                "{vip} in {table} leads to {target}, which does not serve; {} could",
-                better.name
-            ));
+            return Err(format!("{route} leads to {target}, which does not serve; {} could", better.name));
         }
     }
     Ok(())
@@ -81,11 +81,11 @@ mod tests {
             name: name.to_owned(),
             eni: format!("eni-{name}"),
             answers,
-            addresses: one(has_address).map(|r| r.vip).into_iter().collect(),
+            addresses: one(has_address).and_then(|r| r.vip()).into_iter().collect(),
             may_own: true,
             is_known: true,
             refused: BTreeSet::new(),
-            tables: one(may_change).map(|r| r.table).into_iter().collect(),
+            tables: one(may_change).map(|r| r.resource()).into_iter().collect(),
         }
     }
 
@@ -102,10 +102,10 @@ mod tests {
         let denied = server("0b", true, false, false);
         assert!(holds(&[server("0a", false, true, true), denied]), "nobody else may change the table");
         let mut restarted = server("0a", true, false, false);
-        restarted.tables.insert(route("rtb-2", VIP).table);
+        restarted.tables.insert(route("rtb-2", VIP).resource());
         let all = [restarted, server("0b", true, false, false)];
         assert!(!holds(&all), "as the owner it would have the address");
-        let refuses = Server { refused: [route(TABLE, VIP).vip].into(), ..well() };
+        let refuses = Server { refused: route(TABLE, VIP).vip().into_iter().collect(), ..well() };
         assert!(holds(&[server("0a", false, true, true), refuses]), "nobody else can have the address");
     }
 }

@@ -1,0 +1,108 @@
+//! Elastic IPs: the addresses that receive them, and two stories.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use rand::RngExt as _;
+use vipd::model::route::{Destination, ElasticIp};
+use vipd::model::{AllocationId, RouteKey, RouteMap, Routing};
+use vipd::runtime::simulated::true_now;
+
+use crate::chaos::Act;
+use crate::conditions::Conditions;
+use crate::ec2::{Reach, ReadTrouble};
+use crate::faults::hold;
+use crate::invariants::associated_once::{ASSOCIATED_ONCE, READ_LAG};
+use crate::seat::{eni, seat_behind};
+use crate::stories::{Broken, Notice, none};
+use crate::world::{Plan, World};
+
+/// The Elastic IPs of a group: none, or the first one, two or all three.
+pub const ELASTIC_IPS: [&str; 3] = ["eipalloc-0a", "eipalloc-0b", "eipalloc-0c"];
+const FOREIGN: &str = "eipalloc-0f";
+
+/// The owner has read the routes by then: `aws.reconcile_s`, and a moment.
+const OWNER_HAS_READ: Duration = Duration::from_secs(11);
+
+pub fn route(number: usize) -> RouteKey {
+    RouteKey::Elastic { allocation: ELASTIC_IPS[number].parse().expect("an allocation's id") }
+}
+
+/// The secondary address on which `seat` receives an Elastic IP. Its primary address ends in 10.
+pub fn private_ip(number: usize, seat: usize) -> Ipv4Addr {
+    Ipv4Addr::new(10, 0, seat as u8, 20 + number as u8)
+}
+
+pub fn destination(route: &RouteKey, seat: usize) -> Destination {
+    let number = ELASTIC_IPS.iter().position(|id| *id == route.id());
+    let private_ip = number.map(|number| private_ip(number, seat));
+    Destination { eni: eni(seat).parse().expect("an ENI's id"), private_ip }
+}
+
+/// What DescribeAddresses shows: the group's Elastic IPs, and a `foreign` one.
+pub fn described(routes: &RouteMap, foreign: Option<Destination>) -> BTreeMap<AllocationId, ElasticIp> {
+    let own = routes.iter().filter(|(route, _)| route.is_elastic());
+    let own = own.map(|(route, seen)| (route.id(), seat_behind(seen).map(|seat| destination(route, seat))));
+    let describe = |((id, association), host): ((&str, _), u8)| {
+        let public_ip = Ipv4Addr::new(203, 0, 113, host);
+        (id.parse().expect("an allocation's id"), ElasticIp { public_ip, association })
+    };
+    own.chain([(FOREIGN, foreign)]).zip(1..).map(describe).collect()
+}
+
+/// A group with Elastic IPs alone.
+pub fn plan(story: Notice) -> Plan {
+    let mut conditions = Conditions::none(Plan::default().seats);
+    (conditions.setup.vips, conditions.setup.elastic_ips) = (0, ELASTIC_IPS.len());
+    if story == Notice::ForeignIp {
+        conditions.setup.routing = Routing::Zonal;
+    }
+    Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() }
+}
+
+impl World {
+    /// The Elastic IPs move while reads show the associations of some seconds ago. Each takes one call.
+    pub async fn associations_lag(&mut self) -> Result<(), Broken> {
+        let owner = self.until_home().await?;
+        self.pass(true_now() + READ_LAG).await;
+        let lag = Duration::from_secs(self.rng.random_range(3..=12));
+        self.around.ec2.afflict_reads(ReadTrouble::Stale(lag));
+        let before = self.around.referee.calls();
+        self.act(Act::Sick { seat: owner });
+        self.until_served().await?;
+        self.pass(true_now() + READ_LAG).await;
+        match self.around.referee.calls() - before {
+            calls if calls == ELASTIC_IPS.len() as u64 => Ok(()),
+            calls => Err((ASSOCIATED_ONCE, format!("{calls} calls for {} Elastic IPs", ELASTIC_IPS.len()))),
+        }
+    }
+
+    /// A foreign Elastic IP takes a secondary address of a follower that cannot read that. Then the Elastic IP for which
+    /// that address is meant needs another member.
+    pub async fn foreign_ip(&mut self) -> Result<(), Broken> {
+        // Among equals the first name gets an Elastic IP, so the owner has to be the last.
+        let via = self.until_home().await?;
+        self.act(Act::Transfer { via, to: Some(2) });
+        let follower = self.rng.random_range(0..2);
+        let victim = 1 - follower;
+        let routes = self.around.ec2.routes();
+        let moving = routes.iter().find(|(_, seen)| seat_behind(seen) == Some(victim));
+        let (route, _) = moving.expect("each member has one Elastic IP");
+        self.around.ec2.reach(follower, Reach::No);
+        self.around.ec2.associate_foreign_ip(destination(route, follower));
+        self.pass(true_now() + OWNER_HAS_READ).await;
+        self.act(Act::Sick { seat: victim });
+        self.until_served().await
+    }
+}
+
+#[test]
+fn lagging_reads_repeat_no_association() {
+    hold(8, &plan(Notice::AssociationsLag));
+}
+
+#[test]
+fn an_elastic_ip_avoids_a_member_with_a_foreign_one() {
+    hold(8, &plan(Notice::ForeignIp));
+}

@@ -1,0 +1,130 @@
+//! The zones of the members and of the route tables, and where the routes belong once all is well.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vipd::model::route::SubnetZones;
+use vipd::model::{RouteKey, Routing};
+use vipd::runtime::simulated::true_now;
+
+use crate::seat::{TABLES, seat_behind};
+use crate::stories::Broken;
+use crate::world::World;
+
+pub const AT_HOME: &str = "each table returns to its own zone";
+
+/// `policy.min_hold_s` after two relapses, and the time in which a group heals.
+const RETURNS_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Layout {
+    /// Each member has a zone of its own, and the first three zones have one table each.
+    OneEach,
+    /// Two members share each zone. The first zone has two tables.
+    Shared,
+    /// No member runs in the zone of the last table.
+    EmptyZone,
+    /// The last table has subnets in two zones.
+    Spanning,
+    /// `aws.table_zones` contradicts the subnets.
+    Configured,
+}
+
+impl Layout {
+    pub const ALL: [Self; 5] =
+        [Self::OneEach, Self::Shared, Self::EmptyZone, Self::Spanning, Self::Configured];
+
+    pub fn zone_of_seat(self, seat: usize) -> String {
+        zone(match self {
+            Self::OneEach => seat,
+            Self::Shared => seat / 2,
+            Self::EmptyZone | Self::Spanning | Self::Configured => seat % TABLES.len(),
+        })
+    }
+
+    pub fn zone_of_table(self, table: usize) -> Option<String> {
+        match (self, &self.subnets_of(table)[..]) {
+            (Self::Configured, _) => Some(zone((table + 1) % TABLES.len())),
+            (_, [only]) => Some(zone(*only)),
+            _ => None,
+        }
+    }
+
+    /// What EC2 says about the subnets.
+    pub fn subnets(self) -> SubnetZones {
+        let zones =
+            |table| self.subnets_of(table).into_iter().map(|z| zone(z).parse().expect("a name")).collect();
+        TABLES
+            .iter()
+            .enumerate()
+            .map(|(table, id)| (id.parse().expect("a table's id"), zones(table)))
+            .collect()
+    }
+
+    fn subnets_of(self, table: usize) -> Vec<usize> {
+        match (self, table) {
+            (Self::Shared, _) => vec![table / 2],
+            (Self::EmptyZone, 2) => vec![9],
+            (Self::Spanning, 2) => vec![1, 2],
+            _ => vec![table],
+        }
+    }
+}
+
+fn zone(number: usize) -> String {
+    format!("z{number}")
+}
+
+impl World {
+    /// Waits until the group has healed, and every route is where it belongs. Returns the owner.
+    pub async fn until_home(&mut self) -> Result<usize, Broken> {
+        let end = true_now() + RETURNS_WITHIN;
+        loop {
+            match self.healed().and_then(|owner| self.is_home(owner).map(|()| owner)) {
+                Ok(owner) => return Ok(owner),
+                Err(why) if true_now() >= end => {
+                    return Err((AT_HOME, format!("not within {RETURNS_WITHIN:?}: {why}")));
+                }
+                Err(_) => self.pass(true_now() + Duration::from_millis(200)).await,
+            }
+        }
+    }
+
+    /// The members of a zone share its tables evenly, and all members share the Elastic IPs evenly. A table without a zone
+    /// leads to the owner.
+    fn is_home(&self, owner: usize) -> Result<(), String> {
+        if self.routing == Routing::Single {
+            return Ok(());
+        }
+        let setup = self.around.setup;
+        let seats = self.members().into_iter().filter_map(|member| self.seat_of(&member.name));
+        let servers: Vec<usize> = seats.filter(|seat| setup.may_serve(*seat)).collect();
+        // The routes by the members that should share them. An Elastic IP counts apart from the tables.
+        let mut pools: BTreeMap<(bool, Vec<usize>), BTreeMap<_, usize>> = BTreeMap::new();
+        for (route, seen) in self.around.ec2.routes() {
+            let mut locals = servers.clone();
+            if let RouteKey::Overlay { table, .. } = &route {
+                let table = TABLES.iter().position(|id| *id == table.as_str()).expect("a managed table");
+                match setup.layout.zone_of_table(table) {
+                    Some(zone) => locals.retain(|seat| setup.layout.zone_of_seat(*seat) == zone),
+                    None if seat_behind(&seen) == Some(owner) => continue,
+                    None => return Err(format!("{route} has no zone, and is {seen:?}")),
+                }
+            }
+            match seat_behind(&seen) {
+                Some(seat) if locals.is_empty() && servers.contains(&seat) => {}
+                Some(seat) if locals.contains(&seat) => {
+                    pools.entry((route.is_elastic(), locals)).or_default().insert(route.resource(), seat);
+                }
+                _ => return Err(format!("{route} is {seen:?}, and belongs to one of the seats {locals:?}")),
+            }
+        }
+        for ((_, locals), pool) in &pools {
+            let loads = || locals.iter().map(|local| pool.values().filter(|seat| *seat == local).count());
+            if loads().max() > loads().min().map(|least| least + 1) {
+                return Err(format!("the seats {locals:?} do not share evenly: {pool:?}"));
+            }
+        }
+        Ok(())
+    }
+}

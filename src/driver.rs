@@ -32,9 +32,10 @@ use self::log::Lasting;
 use crate::clock;
 use crate::config::{Config, InForce};
 use crate::decide::cause::{self, Cause};
+use crate::decide::timing::{ADDRESS_LINGER, REPORT_TIMEOUT, STOP_DEADLINE};
 use crate::decide::{
-    ANSWERS_FOR, Answer, Change, Effect, Engine, Event, Gate, Now, Peer, Permit, Refusal, RelayPlan, Request,
-    RequestId, Requested, RequestedBy, Settings, TransferMode, Tunable, WhilePaused,
+    Answer, Change, Effect, Engine, Event, Gate, Now, Peer, Permit, Refusal, RelayPlan, Request, RequestId,
+    Requested, RequestedBy, Settings, TransferMode, Tunable, WhilePaused,
 };
 use crate::dns;
 use crate::metrics::Metrics;
@@ -42,7 +43,7 @@ use crate::model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRou
 use crate::model::{Incarnation, Member, Name, Vip};
 use crate::mutant::{self, Mutant};
 use crate::net::{Interface, NetError};
-use crate::raft::{Group, Heard, SILENT_AFTER};
+use crate::raft::{Group, Heard};
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
 use crate::rpc::status::{LocalHost, View};
@@ -198,9 +199,6 @@ pub const DROPPED: &str = "dropped";
 /// in them only this often, which is twice for each report that is sent.
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long SIGTERM waits for the handover.
-pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
-
 impl<C: Cloud, N: Interface> Driver<C, N> {
     pub fn new(adapters: Adapters<C, N>, engine: Engine, readiness: watch::Sender<Readiness>) -> Self {
         let [closed, superseded, lease_over] = Fenced::ALL.map(Fenced::label);
@@ -281,7 +279,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let now = clock::now();
         let mut is_news = !matches!(event, Event::Tick);
         if now >= self.reports_due {
-            let silences = self.heard.values().map(|(at, _)| *at + SILENT_AFTER);
+            let silences = self.heard.values().map(|(at, _)| *at + REPORT_TIMEOUT);
             self.reports_due = silences.filter(|at| *at > now).min().unwrap_or(crate::model::Time::MAX);
             for report in self.peers() {
                 is_news |= self.step(report);
@@ -633,7 +631,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     /// the second in which it answers.
     fn stop_ends(&self) -> Option<crate::model::Time> {
         let stopping = self.stopping.as_ref()?;
-        Some(stopping.by + if self.has_moved_away() { ANSWERS_FOR * 2 } else { Duration::ZERO })
+        Some(stopping.by + if self.has_moved_away() { ADDRESS_LINGER * 2 } else { Duration::ZERO })
     }
 
     /// Whether this member has handed over, and every route leads to the new owner.

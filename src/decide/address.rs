@@ -8,39 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::relay::ROUTE_LAG_MAX;
-use super::{Effect, Engine, Notice, Now, Stage};
+use super::timing::{
+    ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, QUORUM_WAIT, REFUSAL_PENALTY, ROUTE_LAG_MAX,
+};
+use super::{Effect, Engine, Notice, Now, Permit, Settings, Stage};
 use crate::model::{Epoch, Health, Observed, OnQuorumLoss, Routing, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
-
-/// How long an attempt may stay unanswered before the next one. netlink answers within microseconds, and its adapter
-/// gives up after a second.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
-
-/// The pause after an attempt that changed nothing. It doubles each time the kernel refuses, up to the longest.
-const TRY_FAILED: Duration = Duration::from_millis(100);
-const TRY_FAILED_LONGEST: Duration = Duration::from_secs(10);
 
 /// After this many refusals in a row this member counts as unhealthy, because clients would be led to an address that
 /// is not there.
 const REFUSALS: u32 = 3;
-
-/// How long a member counts as unhealthy after the kernel refused the address. Then it may try again, so a host that
-/// was repaired needs no operator. The time doubles with each refusal after that, up to the longest: otherwise the VIP
-/// would go back and forth between two hosts that both refuse it.
-const REFUSED_FOR: Duration = Duration::from_secs(600);
-const REFUSED_FOR_LONGEST: Duration = Duration::from_secs(3_600);
-
-/// How long a member keeps the address after the last route has moved away. It answers packets that arrived before
-/// that. The kernel drops answers from an address that is gone, and the client would wait in vain.
-pub const ANSWERS_FOR: Duration = Duration::from_secs(1);
-
-/// How long a member that has lost the VIP waits for the new owner's report before it reads the routes itself.
-const READS_FOR_ITSELF: Duration = Duration::from_secs(1);
-
-/// How long the last owner waits for a quorum before it restores its address without one. A member that has just
-/// started learns of a newer owner within this time.
-const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Attempt {
@@ -90,7 +67,7 @@ struct Refused {
 
 /// Another member owns the VIP, so this one gives up its address.
 #[derive(Debug)]
-struct Departure {
+pub(super) struct Departure {
     /// The other owner's claim.
     epoch: Option<Epoch>,
     /// When this member learned of the other owner.
@@ -110,16 +87,25 @@ enum Life {
     Limited,
 }
 
+/// What [`Addresses`] has to know of the rest of the engine.
+pub(super) struct Situation {
+    goal: AddressGoal,
+    is_owner: bool,
+    /// Every address was already present under this claim, so something has taken a missing one away.
+    had_addresses: bool,
+    has_interface: bool,
+}
+
 #[derive(PartialEq, Eq)]
 enum AddressGoal {
     /// All addresses must be present. Adding one needs a permit.
-    Have,
+    Have(Permit),
     /// All addresses must be present, and are added without a permit.
     HaveZonal,
     /// Present addresses stay, and none is added.
     Keep,
-    /// As `Keep`, but the missing addresses to which a route leads are added without a permit.
-    Restore,
+    /// As `Keep`, but these addresses are added without a permit, because a route leads to them.
+    Restore(BTreeSet<Vip>),
     /// As `Keep`, for connections that were opened here before a move, until the limit.
     Serve(Time),
     Remove,
@@ -161,72 +147,207 @@ impl Addresses {
     fn begin(&mut self, now: Now, vip: Vip, attempt: Attempt) {
         let before = self.attempts.get(&vip).filter(|trying| trying.attempt == attempt);
         let refusals = before.map_or(0, |trying| trying.refusals);
-        self.attempts.insert(vip, Trying { again: now.time + TRY_AGAIN, attempt, refusals });
+        self.attempts.insert(vip, Trying { again: now.time + ADDRESS_TIMEOUT, attempt, refusals });
     }
-}
 
-impl Engine {
-    pub(super) fn on_addresses(&mut self, now: Now, present: BTreeSet<Vip>, out: &mut Vec<Effect>) {
-        let goal = self.address_goal(now);
-        if (goal == AddressGoal::Have && self.had_address()) || goal == AddressGoal::HaveZonal {
-            let lost = self.addresses.present.difference(&present);
+    /// The kernel has reported its addresses.
+    pub(super) fn on_present(
+        &mut self,
+        present: BTreeSet<Vip>,
+        s: &Situation,
+        settings: &Settings,
+        out: &mut Vec<Effect>,
+    ) {
+        if (matches!(s.goal, AddressGoal::Have(_)) && s.had_addresses) || s.goal == AddressGoal::HaveZonal {
+            let lost = self.present.difference(&present);
             out.extend(lost.map(|vip| Effect::Report(Notice::AddressLost { vip: *vip })));
         }
-        for vip in present.difference(&self.addresses.present) {
-            if self.addresses.attempts.get(vip).is_some_and(|trying| trying.attempt == Attempt::Add) {
-                self.addresses.life.insert(*vip, Life::Lasting);
+        for vip in present.difference(&self.present) {
+            if self.attempts.get(vip).is_some_and(|trying| trying.attempt == Attempt::Add) {
+                self.life.insert(*vip, Life::Lasting);
             }
         }
-        self.addresses.life.retain(|vip, _| present.contains(vip));
+        self.life.retain(|vip, _| present.contains(vip));
         // An address that appeared or disappeared may be tried again at once.
-        let same = |v: &Vip| present.contains(v) == self.addresses.present.contains(v);
-        self.addresses.attempts.retain(|v, _| same(v));
-        self.addresses.present = present;
-        if self.settings.vips.iter().all(|vip| self.addresses.present.contains(vip)) {
-            self.addresses.refused = None;
+        let same = |v: &Vip| present.contains(v) == self.present.contains(v);
+        self.attempts.retain(|v, _| same(v));
+        self.present = present;
+        if settings.vips.iter().all(|vip| self.present.contains(vip)) {
+            self.refused = None;
         }
     }
 
     /// An attempt has ended. `error` is the kernel's reason if it refused.
-    pub(super) fn on_address_tried(&mut self, now: Now, vip: Vip, error: Option<String>) {
-        let Some(trying) = self.addresses.attempts.get_mut(&vip) else { return };
+    pub(super) fn on_tried(&mut self, now: Now, vip: Vip, error: Option<String>) {
+        let Some(trying) = self.attempts.get_mut(&vip) else { return };
         if error.is_none() {
-            trying.again = trying.again.min(now.time + TRY_FAILED);
+            trying.again = trying.again.min(now.time + ADDRESS_RETRY.first);
             trying.refusals = 0;
             match trying.attempt {
-                Attempt::Add => self.addresses.note_life(vip, Life::Lasting),
+                Attempt::Add => self.note_life(vip, Life::Lasting),
                 Attempt::Limit => {
-                    self.addresses.note_life(vip, Life::Limited);
+                    self.note_life(vip, Life::Limited);
                     // This member may be the owner again, and must add it at once.
-                    self.addresses.attempts.remove(&vip);
+                    self.attempts.remove(&vip);
                 }
                 Attempt::Remove => {}
             }
             return;
         }
-        let wait = TRY_FAILED * 2_u32.saturating_pow(trying.refusals.min(10));
-        trying.again = now.time + wait.min(TRY_FAILED_LONGEST);
         trying.refusals += 1;
+        trying.again = now.time + ADDRESS_RETRY.after(trying.refusals);
         if let Some(why) = error.filter(|_| trying.attempt == Attempt::Add && trying.refusals >= REFUSALS) {
-            let before = self.addresses.refused.take();
-            let lasts = before.as_ref().map_or(REFUSED_FOR, |before| match now.time.since(before.at) {
-                passed if passed < before.lasts => before.lasts,
-                _ => (before.lasts * 2).min(REFUSED_FOR_LONGEST),
-            });
+            let before = self.refused.take();
+            let lasts =
+                before.as_ref().map_or(REFUSAL_PENALTY.first, |before| match now.time.since(before.at) {
+                    passed if passed < before.lasts => before.lasts,
+                    _ => REFUSAL_PENALTY.next(before.lasts),
+                });
             let mut vips = before.map_or_else(BTreeSet::new, |before| before.vips);
             vips.insert(vip);
-            self.addresses.refused = Some(Refused { at: now.time, lasts, why, vips });
+            self.refused = Some(Refused { at: now.time, lasts, why, vips });
         }
     }
 
     /// A timeout counts as a refusal only if the address is missing, because only then do clients get no answer.
-    pub(super) fn on_address_timed_out(&mut self, now: Now, vip: Vip, error: String) {
-        if !self.addresses.present.contains(&vip) {
-            return self.on_address_tried(now, vip, Some(error));
+    pub(super) fn on_timed_out(&mut self, now: Now, vip: Vip, error: String) {
+        if !self.present.contains(&vip) {
+            return self.on_tried(now, vip, Some(error));
         }
-        if self.addresses.attempts.get(&vip).is_some_and(|trying| trying.attempt == Attempt::Limit) {
+        if self.attempts.get(&vip).is_some_and(|trying| trying.attempt == Attempt::Limit) {
             // The limit may still take effect, so an owner has to add the address again.
-            self.addresses.life.remove(&vip);
+            self.life.remove(&vip);
+        }
+    }
+
+    /// Takes the next step towards the goal.
+    pub(super) fn keep(&mut self, now: Now, s: &Situation, settings: &Settings, out: &mut Vec<Effect>) {
+        match &s.goal {
+            // A renamed interface still has its addresses.
+            AddressGoal::Have(_) | AddressGoal::HaveZonal if !s.has_interface => {
+                self.renew(now, s, settings, out)
+            }
+            AddressGoal::Have(permit) => self.add(now, settings, |vip| Effect::AddAddress(vip, *permit), out),
+            AddressGoal::HaveZonal => self.add(now, settings, Effect::RestoreAddress, out),
+            AddressGoal::Keep => self.renew(now, s, settings, out),
+            AddressGoal::Restore(routed) => {
+                self.renew(now, s, settings, out);
+                self.restore(now, routed, out);
+            }
+            AddressGoal::Serve(until) => {
+                // With `vip.lifetime_s` the address needs no limit, because it expires soon after vipd stops renewing it.
+                self.renew(now, s, settings, out);
+                if settings.refresh_address.is_none() {
+                    self.limit(now, *until, out);
+                }
+            }
+            AddressGoal::Remove => self.remove(now, out),
+        }
+    }
+
+    fn renew(&mut self, now: Now, s: &Situation, settings: &Settings, out: &mut Vec<Effect>) {
+        if self.is_refresh_due(now, settings) && !mutant::on(Mutant::RenewWithoutLease) {
+            out.extend(self.present.iter().map(|vip| Effect::RenewAddress(*vip)));
+        }
+        if s.is_owner {
+            self.lift_limits(out);
+        }
+    }
+
+    /// An owner that hands over at once, or loses its lease at once, adds no address. The addresses that it still has as a
+    /// former owner must not end at the relay's limit while routes lead here.
+    fn lift_limits(&mut self, out: &mut Vec<Effect>) {
+        for vip in self.present.clone() {
+            if self.may_be_limited(&vip) && self.life.get(&vip) != Some(&Life::Renewed) {
+                self.life.insert(vip, Life::Renewed);
+                out.push(Effect::RenewAddress(vip));
+            }
+        }
+    }
+
+    /// If vipd ends, the kernel removes the address at the limit.
+    fn limit(&mut self, now: Now, until: Time, out: &mut Vec<Effect>) {
+        for vip in self.present.clone() {
+            if self.life.get(&vip) != Some(&Life::Limited) && self.may_try(now, vip) {
+                self.begin(now, vip, Attempt::Limit);
+                out.push(Effect::LimitAddress(vip, until.since(now.time)));
+            }
+        }
+    }
+
+    fn add(&mut self, now: Now, settings: &Settings, add: impl Fn(Vip) -> Effect, out: &mut Vec<Effect>) {
+        let refresh = self.is_refresh_due(now, settings);
+        for vip in settings.vips.clone() {
+            // A present address may have a limit from when this member was a former owner.
+            let must_add = !self.present.contains(&vip) || self.may_be_limited(&vip);
+            if (must_add && self.may_try(now, vip)) || refresh {
+                self.begin(now, vip, Attempt::Add);
+                out.push(add(vip));
+            }
+        }
+    }
+
+    /// A host that restarts loses the address. Without a quorum nobody can move the routes, so clients behind a route
+    /// that leads here are served by this member or by nobody.
+    fn restore(&mut self, now: Now, routed: &BTreeSet<Vip>, out: &mut Vec<Effect>) {
+        for vip in routed - &self.present {
+            if self.may_try(now, vip) {
+                self.begin(now, vip, Attempt::Add);
+                out.push(Effect::RestoreAddress(vip));
+                out.push(Effect::Report(Notice::AddressRestored { vip }));
+            }
+        }
+    }
+
+    fn remove(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let present: Vec<Vip> = self.present.iter().copied().collect();
+        for vip in present.into_iter().filter(|vip| self.may_try(now, *vip)).collect::<Vec<_>>() {
+            self.begin(now, vip, Attempt::Remove);
+            out.push(Effect::RemoveAddress(vip));
+            out.push(Effect::Report(Notice::Released { vip }));
+        }
+    }
+
+    /// Whether the kernel lifetime (`vip.lifetime_s`) has to be renewed now. If so, notes the renewal. It is due at once
+    /// when this process has started, because nobody knows when an earlier one renewed it.
+    fn is_refresh_due(&mut self, now: Now, settings: &Settings) -> bool {
+        if mutant::on(Mutant::RenewAtStart) {
+            self.refreshed.get_or_insert(now.time);
+        }
+        let is_old = |every: Duration| self.refreshed.is_none_or(|at| now.time.since(at) >= every);
+        let due = !self.present.is_empty() && settings.refresh_address.is_some_and(is_old);
+        if due {
+            self.refreshed = Some(now.time);
+        }
+        due
+    }
+
+    /// Whether the kernel may remove the address at the relay's limit. An address of unknown life counts,
+    /// because an earlier process of this member may have set a limit.
+    fn may_be_limited(&self, vip: &Vip) -> bool {
+        self.life.get(vip) != Some(&Life::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
+    }
+
+    /// Adopts the next state of the departure. Returns whether this member should soon read the routes itself: when the
+    /// departure begins, in case the new owner does not report, and after a read that is older than the one before.
+    pub(super) fn depart(&mut self, next: Option<Departure>) -> bool {
+        let before = std::mem::replace(&mut self.departure, next);
+        let Some(next) = &self.departure else { return false };
+        let before = before.filter(|before| before.epoch == next.epoch);
+        let was_unrouted = before.as_ref().is_some_and(|before| before.unrouted.is_some());
+        let is_routed_again =
+            was_unrouted && next.unrouted.is_none() && !mutant::on(Mutant::ReadAfterOutdated);
+        (before.is_none() || is_routed_again) && !self.present.is_empty()
+    }
+}
+
+impl Engine {
+    pub(super) fn address_situation(&self, now: Now) -> Situation {
+        Situation {
+            goal: self.address_goal(now),
+            is_owner: self.is_owner(),
+            had_addresses: matches!(&self.stage, Stage::Owning(owning) if owning.had_address()),
+            has_interface: self.without_interface.is_none(),
         }
     }
 
@@ -288,137 +409,15 @@ impl Engine {
         };
         // Only the relay sets limits.
         let relays = !self.settings.relay_limit.is_zero();
-        let is_there = |vip| self.addresses.present.contains(vip) && !(relays && self.may_be_limited(vip));
+        let is_there =
+            |vip| self.addresses.present.contains(vip) && !(relays && self.addresses.may_be_limited(vip));
         self.settings.vips.iter().all(|vip| is_there(vip) && !is_going(vip))
-    }
-
-    /// Whether the kernel may remove the address at the relay's limit. An address of unknown life counts,
-    /// because an earlier process of this member may have set a limit.
-    fn may_be_limited(&self, vip: &Vip) -> bool {
-        self.addresses.life.get(vip) != Some(&Life::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
     }
 
     /// Whether the kernel certainly removes every address at the relay's limit, or earlier.
     pub(super) fn has_limited_addresses(&self) -> bool {
         let is_limited = |vip| self.addresses.life.get(vip) == Some(&Life::Limited);
         self.settings.refresh_address.is_some() || self.addresses.present.iter().all(is_limited)
-    }
-
-    pub(super) fn keep_address(&mut self, now: Now, out: &mut Vec<Effect>) {
-        match self.address_goal(now) {
-            AddressGoal::Have => {
-                if let Some(permit) = self.permit(now.time) {
-                    self.add_addresses(now, |vip| Effect::AddAddress(vip, permit), out);
-                }
-            }
-            AddressGoal::HaveZonal => self.add_addresses(now, Effect::RestoreAddress, out),
-            AddressGoal::Keep => self.renew_addresses(now, out),
-            AddressGoal::Restore => {
-                self.renew_addresses(now, out);
-                self.restore_addresses(now, out);
-            }
-            AddressGoal::Serve(until) => {
-                // A lifetime of `vip.lifetime_s` is shorter, and ends it by itself.
-                self.renew_addresses(now, out);
-                if self.settings.refresh_address.is_none() {
-                    self.limit_addresses(now, until, out);
-                }
-            }
-            AddressGoal::Remove => self.remove_addresses(now, out),
-        }
-    }
-
-    fn renew_addresses(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if self.is_refresh_due(now) && !mutant::on(Mutant::RenewWithoutLease) {
-            out.extend(self.addresses.present.iter().map(|vip| Effect::RenewAddress(*vip)));
-        }
-        if matches!(self.stage, Stage::Owning(_) | Stage::HandingOver(_)) {
-            self.lift_limits(out);
-        }
-    }
-
-    /// An owner that hands over at once, or loses its lease at once, adds no address. The addresses that it still has as a
-    /// former owner must not end at the relay's limit while routes lead here.
-    fn lift_limits(&mut self, out: &mut Vec<Effect>) {
-        for vip in self.addresses.present.clone() {
-            if self.may_be_limited(&vip) && self.addresses.life.get(&vip) != Some(&Life::Renewed) {
-                self.addresses.life.insert(vip, Life::Renewed);
-                out.push(Effect::RenewAddress(vip));
-            }
-        }
-    }
-
-    /// If vipd ends, the kernel removes the address at the limit.
-    fn limit_addresses(&mut self, now: Now, until: Time, out: &mut Vec<Effect>) {
-        for vip in self.addresses.present.clone() {
-            if self.addresses.life.get(&vip) != Some(&Life::Limited) && self.addresses.may_try(now, vip) {
-                self.addresses.begin(now, vip, Attempt::Limit);
-                out.push(Effect::LimitAddress(vip, until.since(now.time)));
-            }
-        }
-    }
-
-    fn add_addresses(&mut self, now: Now, add: impl Fn(Vip) -> Effect, out: &mut Vec<Effect>) {
-        if self.without_interface.is_some() {
-            // A renamed interface still has its addresses.
-            return self.renew_addresses(now, out);
-        }
-        let refresh = self.is_refresh_due(now);
-        for vip in self.settings.vips.clone() {
-            // A present address may have a limit from when this member was a former owner.
-            let must_add = !self.addresses.present.contains(&vip) || self.may_be_limited(&vip);
-            if (must_add && self.addresses.may_try(now, vip)) || refresh {
-                self.addresses.begin(now, vip, Attempt::Add);
-                out.push(add(vip));
-            }
-        }
-    }
-
-    /// A host that restarts loses the address. Without a quorum nobody can move the routes, so clients behind a route
-    /// that leads here are served by this member or by nobody.
-    fn restore_addresses(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let (Some(observed), None) = (self.observed(), &self.without_interface) else { return };
-        let routed = observed
-            .routes
-            .iter()
-            .filter(|(_, target)| self.is_own(target))
-            .filter_map(|(route, _)| route.vip());
-        let missing: BTreeSet<Vip> = routed.filter(|vip| !self.addresses.present.contains(vip)).collect();
-        for vip in missing {
-            if self.addresses.may_try(now, vip) {
-                self.addresses.begin(now, vip, Attempt::Add);
-                out.push(Effect::RestoreAddress(vip));
-                out.push(Effect::Report(Notice::AddressRestored { vip }));
-            }
-        }
-    }
-
-    fn remove_addresses(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let present: Vec<Vip> = self.addresses.present.iter().copied().collect();
-        for vip in present.into_iter().filter(|vip| self.addresses.may_try(now, *vip)).collect::<Vec<_>>() {
-            self.addresses.begin(now, vip, Attempt::Remove);
-            out.push(Effect::RemoveAddress(vip));
-            out.push(Effect::Report(Notice::Released { vip }));
-        }
-    }
-
-    /// Whether the kernel lifetime (`vip.lifetime_s`) has to be renewed now. If so, notes the renewal. It is due at once
-    /// when this process has started, because nobody knows when an earlier one renewed it.
-    fn is_refresh_due(&mut self, now: Now) -> bool {
-        if mutant::on(Mutant::RenewAtStart) {
-            self.addresses.refreshed.get_or_insert(now.time);
-        }
-        let is_old = |every: Duration| self.addresses.refreshed.is_none_or(|at| now.time.since(at) >= every);
-        let due = !self.addresses.present.is_empty() && self.settings.refresh_address.is_some_and(is_old);
-        if due {
-            self.addresses.refreshed = Some(now.time);
-        }
-        due
-    }
-
-    /// Whether every address was already present under this claim. If so, something took a missing one away.
-    fn had_address(&self) -> bool {
-        matches!(&self.stage, Stage::Owning(owning) if owning.had_address())
     }
 
     /// Whether this member has the address although it may not own the VIP. Its file is reason enough: after a restart it
@@ -444,7 +443,7 @@ impl Engine {
             };
         }
         if let Some(departure) = &self.addresses.departure {
-            let is_routed = departure.unrouted.is_none_or(|at| now.time < at + ANSWERS_FOR);
+            let is_routed = departure.unrouted.is_none_or(|at| now.time < at + ADDRESS_LINGER);
             let is_needed =
                 (is_routed || self.serves_late_clients()) && !mutant::on(Mutant::AddressWhileRouted);
             // A leader without a claim is about to make one, so it keeps its address.
@@ -458,8 +457,10 @@ impl Engine {
                 None => AddressGoal::Remove,
             };
         }
+        if let (Stage::Owning(_), Some(permit)) = (&self.stage, self.permit(now.time)) {
+            return AddressGoal::Have(permit);
+        }
         match (&self.stage, self.ledger.owner()) {
-            (Stage::Owning(_), _) if self.permit(now.time).is_some() => AddressGoal::Have,
             (_, None) => AddressGoal::Keep,
             (Stage::Claiming(_), _) if self.settings.on_quorum_loss != OnQuorumLoss::Hold => {
                 AddressGoal::Keep
@@ -473,41 +474,41 @@ impl Engine {
         if self.settings.on_quorum_loss == OnQuorumLoss::Hold {
             let has_waited = self.lease_end.is_some_and(|end| now.time.since(end) >= QUORUM_WAIT);
             let restores = has_waited && !mutant::on(Mutant::RestoreAddress);
-            return if restores { AddressGoal::Restore } else { AddressGoal::Keep };
+            return if restores { AddressGoal::Restore(self.routed_vips()) } else { AddressGoal::Keep };
         }
         let is_over = self.lease_end.is_some_and(|end| now.time > end + self.settings.election_max);
         let no_other_leads = self.raft.leader.is_none_or(|l| l == self.settings.my_incarnation);
         if is_over && no_other_leads { AddressGoal::Remove } else { AddressGoal::Keep }
     }
 
-    /// Tracks whether a route still leads here, by the ledger and by this member's reads. If none does, the address may
-    /// go.
-    pub(super) fn note_departure(&mut self, now: Time) {
+    /// The VIPs whose routes lead to this member, as long as it has their interface.
+    fn routed_vips(&self) -> BTreeSet<Vip> {
+        let observed = self.observed().filter(|_| self.without_interface.is_none());
+        let routes = observed.into_iter().flat_map(|observed| &observed.routes);
+        routes.filter(|(_, target)| self.is_own(target)).filter_map(|(route, _)| route.vip()).collect()
+    }
+
+    /// Whether a route still leads to this former owner, by the ledger and by its own reads. If none does, the address
+    /// may go. `None` if this member is to have the address.
+    pub(super) fn next_departure(&self, now: Time) -> Option<Departure> {
         let is_removed = self.raft.removed.is_some();
         let owns = self.ledger.owner().is_none_or(|owner| *owner == self.settings.me);
         if (owns && !is_removed) || self.has_zonal_address() {
-            self.addresses.departure = None;
-            return;
+            return None;
         }
         // A newer claim starts a new departure: a member that catches up may have owned the VIP in between.
         let epoch = self.ledger.claim.as_ref().map(|claim| claim.epoch);
-        self.addresses.departure.take_if(|departure| departure.epoch != epoch);
-        let since = self.addresses.departure.as_ref().map_or(now, |departure| departure.since);
-        let known = self.addresses.departure.as_ref().and_then(|departure| departure.unrouted);
+        let before = self.addresses.departure.as_ref().filter(|departure| departure.epoch == epoch);
+        let since = before.map_or(now, |departure| departure.since);
+        let known = before.and_then(|departure| departure.unrouted);
         let leads_here =
             if !owns && self.owner_has_every_route() { Some(false) } else { self.leads_here(since) };
-        // The new owner reports within a moment that every route has moved. If it does not, this member reads the routes
-        // itself, and does so again after a read that is older than the one before.
-        let was_free = known.is_some() && leads_here == Some(true) && !mutant::on(Mutant::ReadAfterOutdated);
-        if (self.addresses.departure.is_none() || was_free) && !self.addresses.present.is_empty() {
-            self.routes.read_by(now + READS_FOR_ITSELF);
-        }
         let unrouted = match leads_here {
             Some(true) => None,
             Some(false) => known.or(Some(now)),
             None => known,
         };
-        self.addresses.departure = Some(Departure { epoch, since, unrouted });
+        Some(Departure { epoch, since, unrouted })
     }
 
     /// Whether the ledger proves that every route leads to the owner. After a restart the stored ledger may end before

@@ -2,22 +2,14 @@
 //! for that. The swaps follow the ledger, never a proposal.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::assignment::{Candidate, Pool, Servers, assign};
-use super::claiming::OWNER_WAIT;
 use super::proposal::Proposal;
 use super::standing::{Record, Standing};
+use super::timing::{ASSIGNMENT_REVIEW_INTERVAL, FIRST_ASSIGNMENT_WAIT, OWNER_WAIT};
 use super::{Effect, Engine, Notice, Now};
 use crate::ledger::{Assignment, Command, Kind, Layout};
 use crate::model::{Epoch, Name, Resource, RouteTableId, Routing, Time, cut};
-
-/// How long the first owner of a group that wants zonal routing leaves the routes alone. They may be right already, and
-/// the assignment needs the members' reports and one read.
-const FIRST_ASSIGNMENT_WAIT: Duration = OWNER_WAIT.saturating_add(Duration::from_secs(1));
-
-/// How often the assignment is computed while no member changes, because tables and zones may have.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The longest reason in an assignment. One entry has a reason for each member beside all tables.
 const REASON_MAX: usize = 200;
@@ -121,8 +113,9 @@ impl Engine {
             return;
         }
         let members = self.candidates(now.time);
-        let is_reviewed =
-            |(at, seen): &(Time, Vec<Candidate>)| *seen == members && now.time.since(*at) < REVIEW_INTERVAL;
+        let is_reviewed = |(at, seen): &(Time, Vec<Candidate>)| {
+            *seen == members && now.time.since(*at) < ASSIGNMENT_REVIEW_INTERVAL
+        };
         let must_propose_again = assigner.is_outdated && assigner.assign.is_due(now.time);
         if assigner.reviewed.as_ref().is_some_and(is_reviewed) && !must_propose_again {
             return;

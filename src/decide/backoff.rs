@@ -15,6 +15,11 @@ impl Backoff {
         let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
         self.first.saturating_mul(2_u32.saturating_pow(doublings)).min(self.longest)
     }
+
+    /// The wait that follows `wait`.
+    pub(super) fn next(self, wait: Duration) -> Duration {
+        wait.saturating_mul(2).min(self.longest)
+    }
 }
 
 #[cfg(test)]

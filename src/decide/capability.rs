@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::reach::REPORT_AGE;
+use super::timing::REPORT_DEADLINE;
 use super::{Engine, Peer};
 use crate::model::{Health, Name, Resource};
 use crate::mutant::{self, Mutant};
@@ -131,7 +131,7 @@ impl Engine {
     /// The access that we credit `peer` with. We assume that it shares our problems with EC2, until EC2 has answered it
     /// more recently.
     fn proven_access(&self, peer: &Peer, doubts: Doubts) -> Access {
-        if self.reach.lost_at().is_some_and(|lost| peer.reached <= Some(lost + REPORT_AGE)) {
+        if self.reach.lost_at().is_some_and(|lost| peer.reached <= Some(lost + REPORT_DEADLINE)) {
             return Access::NoTable;
         }
         if !doubts.denial && self.permissions.are_granted_to(peer) {

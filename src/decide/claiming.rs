@@ -1,7 +1,6 @@
 //! A leader without a claim of its term. It claims the VIP, or hands the leadership to a better owner.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::candidates::TargetFilter;
 use super::capability::Doubts;
@@ -10,19 +9,11 @@ use super::elections::transfer_delay;
 use super::owning::{Marks, Owning};
 use super::plan::Budget;
 use super::proposal::Proposal;
+use super::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Stage};
 use crate::ledger::{Claim, Command, Handover};
 use crate::model::{DiskProblem, Name, Time};
 use crate::mutant::{self, Mutant};
-
-/// How long the leader of a group that has restarted waits for a report of the owner. The members report to each other
-/// once a second. Meanwhile the routes stay where they are.
-pub(super) const OWNER_WAIT: Duration = Duration::from_secs(2);
-
-/// How long a leader that would serve nobody waits for the previous owner, whose HAProxy may still serve clients: vipd
-/// restarts there within seconds. After that the owner's host counts as lost. This leader then claims the VIP all the
-/// same, because its health check may be wrong.
-const OWNER_RESTARTS: Duration = Duration::from_secs(5);
 
 /// Why a leader does not claim, and the members that it prefers as the owner.
 type Preference = (String, TargetFilter);
@@ -231,7 +222,7 @@ impl Engine {
     /// Whether to leave the routes to the previous owner: it still reports that it serves, or its vipd may be back soon.
     fn owner_may_return(&self, now: Time, claiming: &Claiming) -> bool {
         let is_expected = |owner: &Name| {
-            let may_restart = now.since(claiming.since) < OWNER_RESTARTS;
+            let may_restart = now.since(claiming.since) < OWNER_RESTART_WAIT;
             self.served_last(owner) && (may_restart || self.is_reachable(owner))
         };
         self.serves_nobody()
@@ -310,7 +301,7 @@ impl Engine {
 
     /// Passes a failure on to the current stage. A late failure of an earlier stage matches none of its proposals.
     pub(super) fn proposal_failed(&mut self, now: Now, command: &Command) {
-        self.order_failed(now, command);
+        self.orders.proposal_failed(now.time, command);
         match &mut self.stage {
             Stage::Claiming(claiming) => claiming.claim.failed(now.time, command),
             Stage::Owning(owning) => owning.proposal_failed(now, command),

@@ -11,14 +11,9 @@
 use std::time::Duration;
 
 use super::backoff::Backoff;
+use super::timing::{ELECTION_PAUSE_MAX, LONGEST_TRANSFER};
 use crate::model::{Term, Time};
 use crate::mutant::{self, Mutant};
-
-/// The longest pause. It delays the election when the trouble is over, so it stays short.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-
-/// The longest wait for the target of a transfer. The group has no leader meanwhile.
-pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 
 /// The extra time for a transfer: up to four syncs on the target (a probe, its vote for the leader, the last entry, its
 /// own vote), plus one as a margin.
@@ -45,7 +40,7 @@ pub struct Elections {
 impl Elections {
     /// The first pause is shorter than any election timeout, so it delays no election on a fast disk.
     pub fn new(election_min: Duration) -> Self {
-        let range = Backoff { first: election_min / 2, longest: LONGEST_PAUSE };
+        let range = Backoff { first: election_min / 2, longest: ELECTION_PAUSE_MAX };
         Self { range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
     }
 
@@ -74,7 +69,7 @@ impl Elections {
     /// Whether this member may ask a voter, whose syncs take `sync`, for another election. The voter may have to finish an
     /// earlier sync before that of its vote.
     pub fn may_ask(&self, now: Time, sync: Duration) -> bool {
-        let has_paused = self.pause_ends.is_none_or(|end| now >= end + sync.min(LONGEST_PAUSE) * 2);
+        let has_paused = self.pause_ends.is_none_or(|end| now >= end + sync.min(ELECTION_PAUSE_MAX) * 2);
         now >= self.transfer_ends && (has_paused || mutant::on(Mutant::ElectionPause))
     }
 }

@@ -9,14 +9,9 @@ use super::capability::Service;
 use super::cause::Cause;
 use super::leaving::Waits;
 use super::owning::Owning;
+use super::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST};
 use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
-
-/// The least wait after a failback that failed. `policy.min_hold_s` may be zero, and doubling that would not help.
-const FAILBACK_RETRY: Duration = Duration::from_secs(2);
-
-/// The longest wait, unless `policy.min_hold_s` is longer.
-const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
 
 /// How long a member has to be fit before routes return to it: `policy.min_hold_s`, doubled for each return that has
 /// failed in a row.

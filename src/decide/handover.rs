@@ -9,6 +9,7 @@ use super::claiming::Claiming;
 use super::elections::transfer_delay;
 use super::leaving::Departure;
 use super::owning::Owning;
+use super::timing::TRANSFER_INTERVAL;
 use super::{
     Answer, Effect, Engine, Notice, Now, RaftView, Refusal, Request, RequestId, RequestedBy, Stage,
     WhilePaused,
@@ -16,10 +17,6 @@ use super::{
 use crate::ledger::{Command, Kind};
 use crate::model::{DiskProblem, Epoch, Incarnation, Name, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
-
-/// The shortest time between two moves that operators ask for. A script that repeats itself must not disturb clients
-/// all the time (FAULTS 67).
-pub(super) const TRANSFER_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct HandingOver {
@@ -149,7 +146,7 @@ impl Engine {
             _ => None,
         };
         let last = self.transfers.requested.max(claimed);
-        last.map_or(Duration::ZERO, |at| TRANSFER_EVERY.saturating_sub(now.time.since(at)))
+        last.map_or(Duration::ZERO, |at| TRANSFER_INTERVAL.saturating_sub(now.time.since(at)))
     }
 
     /// The member to which a request would move the VIP, or why it cannot be done. Without a name in `to`, the best

@@ -5,15 +5,11 @@
 //! each other one a little later.
 
 use std::cmp::Reverse;
-use std::time::Duration;
 
 use super::capability::Service;
+use super::timing::CANDIDATE_STAGGER;
 use super::{Effect, Engine, Notice, Refusal, Role};
 use crate::model::{Member, Name, Term};
-
-/// The delay between two candidates: two round trips within a region and an fsync. The better one wins within that
-/// time.
-const STAGGER: Duration = Duration::from_millis(8);
 
 impl Engine {
     /// Asks for votes after a delay that depends on this member's place among the followers. A member that must not own
@@ -25,7 +21,7 @@ impl Engine {
         }
         let Some(place) = self.place_among_followers() else { return };
         out.push(Effect::Report(Notice::LeaderDied { term, place }));
-        out.push(Effect::Campaign { term, after: STAGGER * place });
+        out.push(Effect::Campaign { term, after: CANDIDATE_STAGGER * place });
         if place == 0 {
             self.preconnect(out);
         }

@@ -16,19 +16,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::cause::Cause;
-use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role, Stage};
+use super::timing::{JOINT_MEMBERSHIP_LIMIT, LEARNER_GRACE, MEMBERSHIP_CHECK_INTERVAL};
+use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role};
 use crate::ledger::Command;
 use crate::model::{Incarnation, Member, Name, Time};
 
 /// The most incarnations in the membership. A group has a handful of members, and each may be about to be replaced. The
 /// wire format allows 64 (`raft/codec.rs`).
 pub const MEMBERS_MAX: usize = 32;
-
-/// After this time a joint membership counts as abandoned: its two entries are normally a round trip apart.
-const HALF_DONE: Duration = Duration::from_secs(1);
-
-/// The pause after a change, and between two checks of the membership.
-const TEND_EVERY: Duration = Duration::from_secs(1);
 
 /// A change of the members that an operator wants.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,10 +68,6 @@ pub enum Change {
     Finish,
 }
 
-/// Only a learner that is older than this is reported. An operator who adds a member and promotes it at once gets no
-/// warning.
-const LINGERS: Duration = Duration::from_secs(10);
-
 /// The change of the membership that is under way, and the times that decide about the next one.
 #[derive(Debug)]
 pub(super) struct Changing {
@@ -96,24 +87,39 @@ impl Changing {
     pub(super) fn membership_came(&mut self, now: Now) {
         self.since = now.time;
     }
+
+    pub(super) fn begin(&mut self, change: Change, request: Option<RequestId>) -> Effect {
+        self.current = Some((change.clone(), request));
+        Effect::Change(change)
+    }
+
+    pub(super) fn on_ended(&mut self, now: Now, outcome: Result<(), Refusal>, out: &mut Vec<Effect>) {
+        let Some((change, ask)) = self.current.take() else { return };
+        self.next = now.time + MEMBERSHIP_CHECK_INTERVAL;
+        if let Some(id) = ask {
+            let answer = outcome.clone().map(|()| Answer::Kept);
+            out.push(Effect::Answer(id, answer));
+        }
+        out.push(Effect::Report(Notice::MembersChanged { change, outcome }));
+    }
+
+    /// Whether the leader should check the membership now. If so, the next check is planned.
+    pub(super) fn take_check(&mut self, now: Time) -> bool {
+        let is_due = self.current.is_none() && now >= self.next;
+        if is_due {
+            self.next = now + MEMBERSHIP_CHECK_INTERVAL;
+        }
+        is_due
+    }
 }
 
 impl Engine {
-    pub(super) fn on_members_requested(
-        &mut self,
+    pub(super) fn check_change(
+        &self,
         now: Now,
         request: &Request,
         change: &MemberChange,
-        out: &mut Vec<Effect>,
-    ) -> Result<(), Refusal> {
-        match self.check_change(now, request, change)? {
-            Next::Change(change) => self.change(change, Some(request.id), out),
-            Next::HandOver(transfer) => self.on_requested(now, &transfer, out),
-        }
-        Ok(())
-    }
-
-    fn check_change(&self, now: Now, request: &Request, change: &MemberChange) -> Result<Next, Refusal> {
+    ) -> Result<Next, Refusal> {
         if self.raft.role != Role::Leader {
             return Err(Refusal::NotLeader);
         }
@@ -279,48 +285,20 @@ impl Engine {
         id == self.settings.my_incarnation || (peer.is_some_and(speaks) && self.has_answered(id))
     }
 
-    fn change(&mut self, change: Change, ask: Option<RequestId>, out: &mut Vec<Effect>) {
-        out.push(Effect::Change(change.clone()));
-        self.changing.current = Some((change, ask));
+    /// The change that a leader makes by itself.
+    pub(super) fn due_change(&self, now: Time) -> Option<Change> {
+        if !self.raft.is_joint() {
+            return self.outdated_description().map(|(id, member)| Change::Describe(id, member));
+        }
+        // A leader that is not among the new voters hands over instead. It would lead a group to which it does not belong.
+        (!self.is_leaving_group() && now.since(self.changing.since) >= JOINT_MEMBERSHIP_LIMIT)
+            .then_some(Change::Finish)
     }
 
-    pub(super) fn on_members_changed(
-        &mut self,
-        now: Now,
-        outcome: Result<(), Refusal>,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some((change, ask)) = self.changing.current.take() else { return };
-        self.changing.next = now.time + TEND_EVERY;
-        if let Some(id) = ask {
-            let answer = outcome.clone().map(|()| Answer::Kept);
-            out.push(Effect::Answer(id, answer));
-        }
-        out.push(Effect::Report(Notice::MembersChanged { change, outcome }));
-    }
-
-    /// The changes that a leader makes by itself.
-    pub(super) fn maintain_members(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let leads = matches!(self.stage, Stage::Owning(_) | Stage::Claiming(_));
-        if !leads || self.changing.current.is_some() || now.time < self.changing.next {
-            return;
-        }
-        self.changing.next = now.time + TEND_EVERY;
-        if !self.has_lease(now.time) {
-            return;
-        }
-        if self.raft.is_joint() {
-            // A leader that is not among the new voters hands over instead. It would lead a group to which it does not
-            // belong.
-            if !self.is_leaving_group() && now.time.since(self.changing.since) >= HALF_DONE {
-                self.change(Change::Finish, None, out);
-            }
-        } else if let Some((id, member)) = self.outdated_description() {
-            self.change(Change::Describe(id, member), None, out);
-        } else if let Some(gone) = self.ledger.drained.iter().find(|n| self.raft.member(n).is_none()) {
-            // Another member that joins under this name must not be drained.
-            out.push(Effect::Propose(Command::Undrain { member: gone.clone() }));
-        }
+    /// Ends the drain of a member that has left, because another one may join under its name.
+    pub(super) fn due_undrain(&self) -> Option<Command> {
+        let gone = self.ledger.drained.iter().find(|name| self.raft.member(name).is_none())?;
+        (!self.raft.is_joint()).then(|| Command::Undrain { member: gone.clone() })
     }
 
     /// A member whose own file differs from its description in the membership, with the new description. Only a report
@@ -362,7 +340,7 @@ impl Engine {
     pub fn lingering(&self, now: Time) -> Option<(Duration, Vec<&Name>)> {
         let busy = self.changing.current.is_some() || self.raft.is_joint();
         let age = now.since(self.changing.since);
-        if self.raft.role != Role::Leader || busy || age < LINGERS {
+        if self.raft.role != Role::Leader || busy || age < LEARNER_GRACE {
             return None;
         }
         // A voter that was wiped is left out: it comes back by itself.
@@ -382,7 +360,7 @@ impl Engine {
 }
 
 /// The next step of a request to change the members.
-enum Next {
+pub(super) enum Next {
     Change(Change),
     HandOver(Request),
 }

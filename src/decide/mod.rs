@@ -14,6 +14,9 @@
 //! for the rest of the term, whatever happens (FENCING.md, hole 7).
 //!
 //! [`Engine::step`] knows no clock, IO or randomness. The driver carries out its [`Effect`]s.
+//!
+//! Each part of the engine is a struct with private fields in its own file. Beside it stand `&self` methods of the engine,
+//! which answer questions about the whole. Only `step.rs`, `dispatch.rs` and the three stages change the engine.
 
 mod address;
 mod assigning;
@@ -23,6 +26,7 @@ mod candidates;
 mod capability;
 pub mod cause;
 mod claiming;
+mod dispatch;
 mod elastic;
 mod elections;
 mod event;
@@ -48,9 +52,11 @@ mod service;
 mod shared_failure;
 mod silence;
 mod standing;
+mod step;
 mod stranded;
 #[cfg(test)]
 mod tests;
+pub mod timing;
 mod turns;
 mod unconfirmed;
 mod zones;
@@ -60,8 +66,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use crate::model::route::Fenced;
-pub use address::ANSWERS_FOR;
-pub use elections::{Elections, LONGEST_TRANSFER};
+pub use elections::Elections;
 pub use event::{
     Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
     RequestedBy, Role, Settings, TransferMode, Tunable, WhilePaused,
@@ -72,7 +77,7 @@ pub use permissions::{Denied, Permission};
 pub use permit::{Gate, Permit};
 pub use plan::{Fix, plan};
 pub use presence::absent_after;
-pub use promise::{AppendVerdict, GIVE_UP, Promise};
+pub use promise::{AppendVerdict, Promise};
 pub use relay::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayStatus, RelayView, Sockets};
 
 use crate::ledger::Ledger;
@@ -84,7 +89,7 @@ use elastic::PrivateIps;
 use handover::{HandingOver, Transfers};
 use lease::Lease;
 use membership::Changing;
-use orders::Pending;
+use orders::Orders;
 use owning::Owning;
 use past_owners::PastOwners;
 use permissions::Permissions;
@@ -128,8 +133,7 @@ pub struct Engine {
     stage: Stage,
     transfers: Transfers,
     published: Option<Permit>,
-    /// Orders that the ledger does not show yet.
-    pending: Vec<Pending>,
+    orders: Orders,
     changing: Changing,
     /// The epoch of this member's claim, until the end of its move has been reported.
     moving: Option<Epoch>,
@@ -183,7 +187,7 @@ impl Engine {
             stage: Stage::Idle,
             transfers: Transfers::default(),
             published: None,
-            pending: Vec::new(),
+            orders: Orders::default(),
             changing: Changing::new(now.time),
             moving: None,
             past_owners: PastOwners::default(),
@@ -195,49 +199,9 @@ impl Engine {
         }
     }
 
-    /// Processes one event and returns the actions that follow from it.
-    pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
-        let mut out = Vec::new();
-        self.now = now.time;
-        // Learn: the event, then the judgements of members that all decisions below read.
-        self.dispatch(now, event, &mut out);
-        self.compare_checkups(now.time);
-        self.judge_standings(now.time);
-        // Lead. Orders come first, because a drain starts a handover that the stage continues in the same step.
-        self.follow_orders(now, &mut out);
-        match std::mem::replace(&mut self.stage, Stage::Idle) {
-            Stage::Idle => self.stage = Stage::Idle,
-            Stage::Claiming(claiming) => self.stage = self.claim_or_yield(now, claiming, &mut out),
-            Stage::Owning(owning) => self.stage = self.own(now, owning, &mut out),
-            Stage::HandingOver(handover) => self.stage = self.continue_handover(now, handover, &mut out),
-            Stage::Transferred { since } => self.stage = self.wait_for_next_leader(now, since, &mut out),
-        }
-        self.let_others_elect(now.time, &mut out);
-        self.forget_failed_turns();
-        self.maintain_members(now, &mut out);
-        self.report_move_ended(&mut out);
-        self.watch(now, &mut out);
-        // Serve. The relay needs to know whether routes still lead here, and the address stays while the relay needs it.
-        self.lease_end = self.lease_deadline().or(self.lease_end);
-        self.note_departure(now.time);
-        self.follow_relay(now.time, &mut out);
-        self.keep_address(now, &mut out);
-        // Ask EC2. This comes last, because every pass above may make a read due.
-        self.schedule_read(now, &mut out);
-        self.schedule_zone_read(now.time, &mut out);
-        self.schedule_dry_run(now, &mut out);
-        // The gate comes first, because later effects depend on it.
-        let permit = self.permit(now.time);
-        if permit != self.published {
-            self.published = permit;
-            out.insert(0, Effect::Gate(permit));
-        }
-        out
-    }
-
     /// The latest time at which `step` needs the next event.
     pub fn wake(&self, now: Time) -> Time {
-        let busy = !self.pending.is_empty()
+        let busy = !self.orders.is_empty()
             || match &self.stage {
                 Stage::Idle => self.transfers.is_watching(),
                 Stage::Claiming(claiming) if claiming.claim_at() > now => {
@@ -250,118 +214,6 @@ impl Engine {
                 Stage::Owning(owning) => owning.is_busy() || !self.claim_done(),
             };
         now + if busy { Duration::from_millis(10) } else { Duration::from_millis(100) }
-    }
-
-    fn dispatch(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
-        match event {
-            Event::Tick => {}
-            Event::Raft(view) => self.on_raft_changed(now, view, out),
-            Event::Acknowledged { from, term, sent, granted } => {
-                if term == self.raft.term {
-                    self.past_leaders.on_acknowledged(from);
-                    self.transfers.on_answer_of(from);
-                }
-                self.lease.acknowledge(term, from, sent, granted);
-            }
-            Event::Applied { ledger, index } => self.on_applied(now, ledger, index, out),
-            Event::ProposalFailed(command) => self.proposal_failed(now, &command),
-            Event::Health(checkup) => self.checkup = checkup,
-            Event::Disk(disk) => self.disk = disk,
-            Event::Addresses(present) => self.on_addresses(now, present, out),
-            Event::AddressTried { vip, error } => self.on_address_tried(now, vip, error),
-            Event::AddressTimedOut { vip, error } => self.on_address_timed_out(now, vip, error),
-            Event::AddressesBlocked(why) => self.addresses.on_blocked(why),
-            Event::Relay(view) => self.relay.on_view(view, out),
-            Event::Peer(name, peer) => self.on_peer_report(now, name, peer),
-            Event::Ineligible(why) => {
-                // This answer is newer than what a swap or a read said about the interface.
-                self.reach.interface_read();
-                self.eni_problem = why;
-            }
-            Event::InterfaceGone(gone) => self.without_interface = gone,
-            Event::PrivateIps(found) => self.private_ips.on_found(found, &self.settings.elastic_ips),
-            Event::Stopping => self.stopping_since = self.stopping_since.or(Some(now.time)),
-            Event::ZonesRead(result) => self.zones.on_read(now.time, result),
-            Event::Configured(tunable) => self.on_configured(now, tunable),
-            Event::RoutesRead { asked, result } => self.on_routes_read(now, asked, result, out),
-            Event::Swapped { swap, epoch, outcome } => self.on_swapped(now, swap, epoch, outcome),
-            Event::DryRunEnded { swap, result } => self.on_dry_run_ended(now, &swap, result, out),
-            Event::LeaderDied { term } => self.on_leader_died(term, out),
-            Event::Requested(request) => self.on_requested(now, &request, out),
-            Event::MembersChanged(outcome) => self.on_members_changed(now, outcome, out),
-        }
-    }
-
-    fn on_applied(&mut self, now: Now, ledger: Arc<Ledger>, index: u64, out: &mut Vec<Effect>) {
-        if (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused) {
-            let (drained, paused) = (ledger.drained.clone(), ledger.paused.is_some());
-            out.push(Effect::Report(Notice::Orders { drained, paused }));
-        }
-        self.raft.last_index = self.raft.last_index.max(index);
-        self.routes.on_applied(now.time, &self.ledger, &ledger);
-        self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
-        self.relay.on_applied(now, &ledger, self.settings.relay_limit);
-        if ledger.owner() != Some(&self.settings.me) {
-            self.reach.lost_the_vip();
-        }
-        let routing = self.routing();
-        (self.ledger, self.applied) = (ledger, index);
-        if self.routing() != routing {
-            out.push(Effect::Report(Notice::Routing(self.routing())));
-        }
-    }
-
-    fn on_raft_changed(&mut self, now: Now, view: RaftView, out: &mut Vec<Effect>) {
-        let before = std::mem::replace(&mut self.raft, view);
-        if before.membership != self.raft.membership {
-            self.changing.membership_came(now);
-            self.transfers.forget_removed(&self.raft);
-            self.past_owners.forget_removed(&self.raft);
-        }
-        self.addresses.on_term(self.raft.term);
-        self.past_leaders.on_raft_changed(&before, &self.raft, now.time, &self.settings);
-        if let Some(leader) = self.raft.leader {
-            self.transfers.on_answer_of(leader);
-        }
-        if self.raft.role == Role::Candidate && self.raft.term != before.term {
-            self.preconnect(out);
-        }
-        if self.raft.role != Role::Leader {
-            self.stage = Stage::Idle;
-            self.routes.set_contended(BTreeMap::new());
-            self.lease = Lease::default();
-        } else if before.role != Role::Leader || before.term != self.raft.term {
-            self.lease = Lease::begin(self.raft.term, now.time);
-            self.stage = if self.transfers.were_triggered_in(self.raft.term) {
-                Stage::Transferred { since: now.time }
-            } else {
-                Stage::Claiming(Claiming::begin(now, &self.raft))
-            };
-        }
-    }
-
-    /// Begins what is requested, or answers at once why it is refused.
-    fn on_requested(&mut self, now: Now, request: &Request, out: &mut Vec<Effect>) {
-        let begun = match &request.what {
-            Requested::Transfer { to, mode: TransferMode::DryRun, .. } => {
-                self.dry_run_transfer(now, request, to.as_ref(), out)
-            }
-            Requested::Transfer { to, reason, mode: TransferMode::Do, by } => {
-                self.on_transfer_requested(now, request, to.as_ref(), reason, *by, out)
-            }
-            Requested::Order(directive) => self.on_order_requested(now, request, directive),
-            Requested::Members(change) => self.on_members_requested(now, request, change, out),
-        };
-        if let Err(refusal) = begun {
-            out.push(Effect::Answer(request.id, Err(refusal)));
-        }
-    }
-
-    /// The read in progress may cover other tables than the new settings, so a new one is started.
-    fn on_configured(&mut self, now: Now, tunable: Tunable) {
-        self.settings.tune(tunable);
-        self.routes.restart_read(now.time);
-        self.zones.read_again();
     }
 
     /// The proof that this member may change routes now. `None` in every stage but `Owning`, and outside the lease.

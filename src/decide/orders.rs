@@ -6,21 +6,26 @@
 
 use super::cause::Cause;
 use super::proposal::Proposal;
-use super::{Answer, Directive, Effect, Engine, Now, Refusal, Request, Role, WhilePaused};
+use super::{Directive, Effect, Engine, Now, Refusal, Request, Role, WhilePaused};
 use crate::ledger::{Command, Ledger};
-use crate::model::Name;
+use crate::model::{Name, Time};
 
 /// The most orders that may wait for the log. People give them, and each waits for one round trip.
 const PENDING_MAX: usize = 16;
 
-/// An order that the ledger does not show yet, or a drain that waits for its routes to move.
+/// The orders whose operators wait for an answer.
+#[derive(Debug, Default)]
+pub(super) struct Orders {
+    pending: Vec<Pending>,
+}
+
 #[derive(Debug)]
-pub(super) struct Pending {
+struct Pending {
     request: Request,
     directive: Directive,
     command: Command,
     proposal: Proposal,
-    /// The ledger has shown the order. Proposing it again would undo a later one.
+    /// The ledger has shown the order. It is never proposed again, because a later order may have ended it.
     was_in_force: bool,
 }
 
@@ -42,16 +47,21 @@ impl Directive {
             Directive::Resume => ledger.paused.is_none(),
         }
     }
+
+    /// The follower that this order has drained, while routes may still lead to it.
+    fn still_serves(&self, ledger: &Ledger, me: &Name) -> Option<&Name> {
+        let Directive::Drain(name) = self else { return None };
+        let is_drained = name != me && ledger.drained.contains(name);
+        (is_drained && ledger.assignment.may_lead_to(name)).then_some(name)
+    }
 }
 
-impl Engine {
-    pub(super) fn on_order_requested(
-        &mut self,
-        now: Now,
-        request: &Request,
-        directive: &Directive,
-    ) -> Result<(), Refusal> {
-        self.check_order(now, request, directive)?;
+impl Orders {
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    pub(super) fn add(&mut self, now: Now, request: &Request, directive: &Directive) {
         self.pending.push(Pending {
             request: request.clone(),
             directive: directive.clone(),
@@ -59,18 +69,68 @@ impl Engine {
             proposal: Proposal::new(now.time),
             was_in_force: false,
         });
-        Ok(())
     }
 
-    fn check_order(&self, now: Now, request: &Request, directive: &Directive) -> Result<(), Refusal> {
+    /// Proposes the orders that the ledger does not show, and refuses those that are late. Returns those that are in force.
+    pub(super) fn follow(
+        &mut self,
+        now: Time,
+        role: Role,
+        ledger: &Ledger,
+        me: &Name,
+        out: &mut Vec<Effect>,
+    ) -> Vec<(Request, Directive)> {
+        let mut in_force = Vec::new();
+        for mut pending in std::mem::take(&mut self.pending) {
+            let (id, is_late) = (pending.request.id, now >= pending.request.deadline);
+            pending.was_in_force |= pending.directive.is_in_force(ledger);
+            if role != Role::Leader {
+                // The operator may repeat the order to the next leader. If it is in force by then, it changes nothing.
+                out.push(Effect::Answer(id, Err(Refusal::NotLeader)));
+            } else if let Some(name) = pending.directive.still_serves(ledger, me) {
+                if is_late {
+                    out.push(Effect::Answer(id, Err(Refusal::StillServes(name.clone()))));
+                } else {
+                    self.pending.push(pending);
+                }
+            } else if pending.directive.is_in_force(ledger) {
+                in_force.push((pending.request, pending.directive));
+            } else if let (Directive::Drain(name), true) = (&pending.directive, pending.was_in_force) {
+                out.push(Effect::Answer(id, Err(Refusal::Undrained(name.clone()))));
+            } else if is_late {
+                out.push(Effect::Answer(id, Err(Refusal::NotLogged)));
+            } else {
+                if pending.proposal.is_due(now) {
+                    out.push(pending.proposal.propose(now, pending.command.clone()));
+                }
+                self.pending.push(pending);
+            }
+        }
+        in_force
+    }
+
+    pub(super) fn proposal_failed(&mut self, now: Time, command: &Command) {
+        for pending in &mut self.pending {
+            pending.proposal.failed(now, command);
+        }
+    }
+}
+
+impl Engine {
+    pub(super) fn check_order(
+        &self,
+        now: Now,
+        request: &Request,
+        directive: &Directive,
+    ) -> Result<(), Refusal> {
         if self.raft.role != Role::Leader {
             return Err(Refusal::NotLeader);
         }
         if !self.has_lease(now.time) {
             return Err(Refusal::NoQuorum);
         }
-        if self.pending.len() >= PENDING_MAX {
-            return Err(Refusal::TooMany(self.pending.len()));
+        if self.orders.pending.len() >= PENDING_MAX {
+            return Err(Refusal::TooMany(PENDING_MAX));
         }
         let known = |name: &Name| self.raft.member(name).is_some();
         match directive {
@@ -91,68 +151,23 @@ impl Engine {
         }
     }
 
-    /// Proposes the orders that the ledger does not show, and answers those that it does.
-    pub(super) fn follow_orders(&mut self, now: Now, out: &mut Vec<Effect>) {
-        for mut pending in std::mem::take(&mut self.pending) {
-            let id = pending.request.id;
-            if self.raft.role != Role::Leader {
-                // The operator may repeat the order to the next leader. If it is in force by then, it changes nothing.
-                out.push(Effect::Answer(id, Err(Refusal::NotLeader)));
-            } else if let Some(name) = self.still_serves(&pending.directive) {
-                if now.time >= pending.request.deadline {
-                    out.push(Effect::Answer(id, Err(Refusal::StillServes(name.clone()))));
-                } else {
-                    self.pending.push(Pending { was_in_force: true, ..pending });
-                }
-            } else if pending.directive.is_in_force(&self.ledger) {
-                self.complete_order(now, &pending.request, &pending.directive, out);
-            } else if let Directive::Drain(name) = &pending.directive
-                && pending.was_in_force
-            {
-                out.push(Effect::Answer(id, Err(Refusal::Undrained(name.clone()))));
-            } else if now.time >= pending.request.deadline {
-                out.push(Effect::Answer(id, Err(Refusal::NotLogged)));
-            } else {
-                if pending.proposal.is_due(now.time) {
-                    out.push(pending.proposal.propose(now.time, pending.command.clone()));
-                }
-                self.pending.push(pending);
-            }
-        }
-    }
-
-    /// The follower that `directive` has drained, while routes may still lead to it.
-    fn still_serves<'a>(&self, directive: &'a Directive) -> Option<&'a Name> {
-        let Directive::Drain(name) = directive else { return None };
-        let is_drained = *name != self.settings.me && self.ledger.drained.contains(name);
-        (is_drained && self.ledger.assignment.may_lead_to(name)).then_some(name)
-    }
-
-    fn complete_order(&mut self, now: Now, request: &Request, directive: &Directive, out: &mut Vec<Effect>) {
+    /// The transfer that has to follow an order that is in force: a drained owner hands over.
+    pub(super) fn transfer_after(
+        &self,
+        now: Now,
+        request: &Request,
+        directive: &Directive,
+    ) -> Result<Option<Request>, Refusal> {
         let me = &self.settings.me;
-        match directive {
-            Directive::Drain(name) if name == me && self.is_owner() => {
-                // Whether the group is paused was checked when the order came in.
-                let while_paused = WhilePaused::Move;
-                let refusal = match self.target(now, None, while_paused) {
-                    Ok(_) => {
-                        let transfer = request.as_transfer(Cause::Drain.words(name, ""));
-                        return self.on_requested(now, &Request { while_paused, ..transfer }, out);
-                    }
-                    Err(refusal @ Refusal::UnderWay(_)) => refusal,
-                    Err(refusal) => Refusal::StillOwns(name.clone(), refusal.to_string()),
-                };
-                out.push(Effect::Answer(request.id, Err(refusal)));
-            }
-            Directive::Drain(_) | Directive::Undrain(_) | Directive::Pause | Directive::Resume => {
-                out.push(Effect::Answer(request.id, Ok(Answer::Kept)));
-            }
+        if !matches!(directive, Directive::Drain(name) if name == me) || !self.is_owner() {
+            return Ok(None);
         }
-    }
-
-    pub(super) fn order_failed(&mut self, now: Now, command: &Command) {
-        for pending in &mut self.pending {
-            pending.proposal.failed(now.time, command);
+        // Whether the group is paused was checked when the order came in.
+        let while_paused = WhilePaused::Move;
+        match self.target(now, None, while_paused) {
+            Ok(_) => Ok(Some(Request { while_paused, ..request.as_transfer(Cause::Drain.words(me, "")) })),
+            Err(refusal @ Refusal::UnderWay(_)) => Err(refusal),
+            Err(refusal) => Err(Refusal::StillOwns(me.clone(), refusal.to_string())),
         }
     }
 }

@@ -4,45 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::assigning::Assigner;
-use super::backoff::Backoff;
 use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
+use super::timing::{
+    ADDRESS_WAIT, HANDOVER_RETRY, MOVE_LIMIT, MOVE_READ_LAG, READ_LAG, READ_WAIT, REFUSED_ADDRESS_WAIT,
+    SIGNATURE_LIFETIME,
+};
 use super::unconfirmed::{Progress, Unconfirmed};
 use super::{Effect, Engine, Notice, Now, Stage};
 use crate::ledger::{Claim, Command, Kind, Phases, REQUEST_IDS_KEPT};
 use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, create_command};
 use crate::model::{EniId, Epoch, Name, Resource, RouteKey, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
-
-/// How long the first swaps wait for the address. Adding it takes well under a millisecond, and 160 ms on a host that is
-/// overloaded. A member without the address serves nobody, and the former owner may still serve until the routes move.
-const ADDRESS_WAIT: Duration = Duration::from_secs(1);
-
-/// The same if only addresses are missing that the kernel refuses. To wait longer would not help.
-const REFUSED_ADDRESS_WAIT: Duration = Duration::from_millis(50);
-
-/// After this time a move counts as ended, even if a route table does not show it yet; `status` then says degraded.
-/// When all tables show it, the ledger gets a second entry.
-const MOVE_ENDS: Duration = Duration::from_secs(5);
-
-/// How long an earlier call may still take effect: EC2 accepts a signature for 15 minutes (AWS SigV4, request expiry).
-/// While there may be such a call, the routes are read often.
-pub(super) const SIGNATURE_LIVES: Duration = Duration::from_secs(15 * 60);
-
-/// How far a read may lag behind the true routes (FAULTS 42).
-pub(super) const READ_LAG: Duration = Duration::from_secs(15);
-
-/// How long after a move reads may still show the routes from before it: its swaps may take several attempts, and then
-/// the reads lag.
-const MOVE_SHOWS_WITHIN: Duration = READ_LAG.saturating_mul(4);
-
-/// How long a failed swap waits for a read before it is repeated without one. A read may show that the route has to be
-/// created, or needs no swap.
-const READ_WAIT: Duration = Duration::from_secs(1);
-
-/// How long an owner waits after a handover was called off, before it starts another one by itself. The pause grows,
-/// because each attempt adds entries to a log that may be slow, and those delay the next attempt.
-const LEAVE_AGAIN: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(3) };
 
 /// The state of an owner under one claim.
 #[derive(Debug)]
@@ -172,7 +145,7 @@ impl Owning {
             epoch: claim.epoch,
             term: claim.term,
             since: now.time,
-            follows_recent_move: engine.past_owners.earlier_move_within(now.time, MOVE_SHOWS_WITHIN),
+            follows_recent_move: engine.past_owners.earlier_move_within(now.time, MOVE_READ_LAG),
             marks: Marks { claimed: now.time, ..marks },
             to_swap: Vec::new(),
             in_flight: BTreeSet::new(),
@@ -191,7 +164,7 @@ impl Owning {
             moved: Proposal::new(now.time),
             outcome: Proposal::new(now.time),
             recall: Proposal::new(now.time),
-            calm_at: now.time + SIGNATURE_LIVES,
+            calm_at: now.time + SIGNATURE_LIFETIME,
             leave_at: now.time,
             call_offs: 0,
             backoff: RewriteBackoff::default(),
@@ -323,7 +296,7 @@ impl Owning {
     /// A handover was called off, so the next one has to wait.
     pub(super) fn stay_a_while(&mut self, now: Now) {
         self.call_offs = self.call_offs.saturating_add(1);
-        self.leave_at = now.time + LEAVE_AGAIN.after(self.call_offs);
+        self.leave_at = now.time + HANDOVER_RETRY.after(self.call_offs);
     }
 
     /// Drops the swaps that have not begun. No more calls are made under this claim.
@@ -476,7 +449,7 @@ impl Engine {
             out.push(o.recall(now, h.at));
         }
         if now.time >= o.calm_at && !o.is_busy() && (self.ledger.stray || !self.ledger.unsettled.is_empty()) {
-            o.calm_at = now.time + SIGNATURE_LIVES;
+            o.calm_at = now.time + SIGNATURE_LIFETIME;
             o.unknown.clear();
             out.push(Effect::Propose(Command::Calm { epoch: o.epoch }));
         }
@@ -484,7 +457,7 @@ impl Engine {
 
     fn record_move(&self, now: Now, claim: &Claim, o: &mut Owning, out: &mut Vec<Effect>) {
         let all_right = o.in_sync && !o.is_busy() && !o.assigner.is_outdated();
-        let has_ended = !claim.done && (all_right || now.time.since(o.since) >= MOVE_ENDS);
+        let has_ended = !claim.done && (all_right || now.time.since(o.since) >= MOVE_LIMIT);
         // The ledger has recorded the end of the move, but not yet that every route is right. Until it does,
         // the previous owner keeps its address.
         let is_right_late = claim.done && all_right && self.ledger.is_out_of_sync();
@@ -598,7 +571,7 @@ impl Engine {
                 self.routes.set_error(swap.route, why.to_string());
             }
             Outcome::Unknown(error) => {
-                o.calm_at = now.time + SIGNATURE_LIVES;
+                o.calm_at = now.time + SIGNATURE_LIFETIME;
                 o.unknown.insert(swap.route.clone());
                 self.routes.set_error(swap.route, error.to_string());
             }

@@ -8,11 +8,9 @@ use std::time::Duration;
 
 use super::RaftView;
 use super::cause::Cause;
+use super::timing::PROBATION;
 use crate::ledger::{Ledger, Move};
 use crate::model::{Name, Term, Time};
-
-/// A return to a member has failed if the member loses its routes within this time, unless an operator took them away.
-pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
 /// The turns in which a member did not bring the routes to itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

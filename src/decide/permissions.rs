@@ -7,27 +7,14 @@
 //! tables is a better owner than nobody.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use super::reach::REPORT_AGE;
+use super::timing::{
+    DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD, POLICY_LAG, REPORT_DEADLINE,
+};
 use super::{Effect, Engine, Notice, Now, Peer, Stage};
 use crate::model::route::{CloudError, Swap};
 use crate::model::{Resource, Time};
 use crate::mutant::{self, Mutant};
-
-/// How often a member sends a DryRun. It counts against the account's budget of changes, which a move needs.
-const EVERY: Duration = Duration::from_secs(60);
-
-/// How soon a denial is checked again if the policy may have been corrected since. Also the pause between the
-/// checks of tables that EC2 denies to the owner.
-const DOUBT_EVERY: Duration = Duration::from_secs(5);
-
-/// The delay between the owner's report of a denial and this member's check of that table. A change of policy
-/// takes some seconds to reach all members, and the owner trusts only answers from after its denial.
-const POLICY_SPREADS: Duration = Duration::from_secs(5);
-
-/// The time after a move, or after the start of this member, in which no DryRun is sent.
-const QUIET: Duration = Duration::from_secs(10);
 
 /// EC2's last answer about one table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -65,6 +52,13 @@ pub(super) struct Permissions {
     /// Whether the endpoint ignores the DryRun flag and carries the call out. Then no other DryRun is sent
     /// (FENCING.md, section 4).
     ignored: bool,
+}
+
+/// A DryRun that is due.
+pub(super) struct DryRun {
+    swap: Swap,
+    /// The next value of [`Permissions::hurried`].
+    is_hurried: bool,
 }
 
 impl Permissions {
@@ -122,12 +116,12 @@ impl Permissions {
     }
 
     /// Whether a table that EC2 denies to the owner needs an extra check: at once if it was never checked, and once
-    /// `POLICY_SPREADS` after the report. If EC2 does not answer the latter for a minute, the table waits for its turn.
+    /// `POLICY_LAG` after the report. If EC2 does not answer the latter for a minute, the table waits for its turn.
     fn needs_check(&self, now: Time, table: &Resource) -> bool {
         let Some(checked) = self.checked_at(table) else { return !mutant::on(Mutant::CheckInTurn) };
         let Some(reported) = self.denial_reported.get(table) else { return false };
-        let due = *reported + POLICY_SPREADS;
-        let is_due = checked < due && (due..due + EVERY).contains(&now);
+        let due = *reported + POLICY_LAG;
+        let is_due = checked < due && (due..due + DRY_RUN_INTERVAL).contains(&now);
         is_due && !self.is_denied(table) && !mutant::on(Mutant::RecheckInTurn)
     }
 
@@ -142,13 +136,61 @@ impl Permissions {
     /// Whether EC2 has allowed `peer` every table that it denies us, and has done so after the denial.
     pub(super) fn are_granted_to(&self, peer: &Peer) -> bool {
         let is_granted = |(table, denied): (&Resource, &Denied)| {
-            peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_AGE)
+            peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_DEADLINE)
         };
         self.denials().all(is_granted)
     }
 
     fn denials(&self) -> impl Iterator<Item = (&Resource, &Denied)> {
         self.known.iter().filter_map(|(table, right)| Some((table, right.denied.as_ref()?)))
+    }
+
+    pub(super) fn on_dry_run_ended(
+        &mut self,
+        now: Now,
+        swap: &Swap,
+        result: Result<(), CloudError>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.asked = None;
+        match result {
+            Ok(()) => self.record_allowed(now.time, &swap.route.resource()),
+            Err(error @ CloudError::Unauthorized { .. }) => {
+                let (table, why) = (swap.route.resource(), error.to_string());
+                if self.record_denied(now.time, &table, why.clone()) {
+                    out.push(Effect::Report(Notice::Denied { resource: table, why }));
+                }
+            }
+            Err(error @ CloudError::DryRunIgnored { .. }) => {
+                self.ignored = true;
+                let table = swap.route.resource();
+                out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
+            }
+            // There is nothing to change in this table, so EC2 cannot say whether it would allow that.
+            Err(CloudError::NotFound { .. }) if !mutant::on(Mutant::NotFoundIsChecked) => {
+                self.record_not_found(now.time, &swap.route.resource())
+            }
+            // Other errors say nothing about permissions.
+            Err(_) => {}
+        }
+    }
+
+    /// A move is under way or may begin.
+    pub(super) fn on_move(&mut self, now: Time) {
+        self.moved = now;
+    }
+
+    pub(super) fn send(&mut self, now: Time, dry_run: DryRun) -> Effect {
+        self.next = now + DRY_RUN_INTERVAL;
+        (self.asked, self.last, self.hurried) = (Some(now), Some(now), dry_run.is_hurried);
+        Effect::DryRun(dry_run.swap)
+    }
+
+    /// Forgets what EC2 said about tables that the group no longer manages.
+    pub(super) fn retain(&mut self, managed: &[Resource]) {
+        self.known.retain(|table, _| managed.contains(table));
+        self.not_found.retain(|table, _| managed.contains(table));
+        self.denial_reported.retain(|table, _| managed.contains(table));
     }
 }
 
@@ -197,68 +239,8 @@ impl Engine {
         unchecked.find(|table| self.managed_resources().contains(table))
     }
 
-    pub(super) fn on_dry_run_ended(
-        &mut self,
-        now: Now,
-        swap: &Swap,
-        result: Result<(), CloudError>,
-        out: &mut Vec<Effect>,
-    ) {
-        self.permissions.asked = None;
-        match result {
-            Ok(()) => self.permissions.record_allowed(now.time, &swap.route.resource()),
-            Err(error @ CloudError::Unauthorized { .. }) => {
-                let (table, why) = (swap.route.resource(), error.to_string());
-                if self.permissions.record_denied(now.time, &table, why.clone()) {
-                    out.push(Effect::Report(Notice::Denied { resource: table, why }));
-                }
-            }
-            Err(error @ CloudError::DryRunIgnored { .. }) => {
-                self.permissions.ignored = true;
-                let table = swap.route.resource();
-                out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
-            }
-            // There is nothing to change in this table, so EC2 cannot say whether it would allow that.
-            Err(CloudError::NotFound { .. }) if !mutant::on(Mutant::NotFoundIsChecked) => {
-                self.permissions.record_not_found(now.time, &swap.route.resource())
-            }
-            // Other errors say nothing about permissions.
-            Err(_) => {}
-        }
-    }
-
-    /// Sends a DryRun for the next table when it is time.
-    pub(super) fn schedule_dry_run(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if self.may_move() {
-            self.permissions.moved = now.time;
-        }
-        // A DryRun ends within the time of one attempt. If its answer is lost, the next one does not wait for it.
-        let lost = self.settings.attempt_timeout * 2;
-        let free = self.permissions.asked.is_none_or(|at| now.time.since(at) >= lost);
-        let may_hurry = self.permissions.last.is_none_or(|at| now.time.since(at) >= DOUBT_EVERY);
-        let out_of_turn =
-            self.doubted_denial().or_else(|| self.unchecked_denial()).filter(|_| may_hurry).cloned();
-        let is_due = now.time >= self.permissions.next || out_of_turn.is_some();
-        if !free || !is_due || now.time.since(self.permissions.moved) < QUIET {
-            return;
-        }
-        if self.permissions.ignored || self.is_witness(&self.settings.me) {
-            return;
-        }
-        let again = out_of_turn
-            .and_then(|table| self.managed_routes().into_iter().find(|route| route.resource() == table));
-        let Some(swap) =
-            again.and_then(|route| self.swap_to(&route, &self.settings.me)).or_else(|| self.next_dry_run())
-        else {
-            return;
-        };
-        self.permissions.next = now.time + EVERY;
-        (self.permissions.asked, self.permissions.last) = (Some(now.time), Some(now.time));
-        out.push(Effect::DryRun(swap));
-    }
-
     /// Whether a move is under way or may begin. It needs EC2's budget for itself.
-    fn may_move(&self) -> bool {
+    pub(super) fn may_move(&self) -> bool {
         let claimed = self.ledger.claim.as_ref().is_some_and(|claim| !claim.done);
         let is_changing_owner =
             matches!(self.stage, Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. });
@@ -267,18 +249,32 @@ impl Engine {
         claimed || will_move || self.raft.leader.is_none() || self.ledger.handover.is_some()
     }
 
-    /// Forgets what EC2 said about tables that the group no longer manages.
-    pub(super) fn forget_unmanaged_resources(&mut self) {
-        let routes = self.managed_routes();
-        let is_managed = |table: &Resource| routes.iter().any(|route| route.resource() == *table);
-        self.permissions.known.retain(|table, _| is_managed(table));
-        self.permissions.not_found.retain(|table, _| is_managed(table));
-        self.permissions.denial_reported.retain(|table, _| is_managed(table));
+    /// The DryRun to send now, if it is time for one.
+    pub(super) fn due_dry_run(&self, now: Time) -> Option<DryRun> {
+        let permissions = &self.permissions;
+        // A DryRun ends within the time of one attempt. If its answer is lost, the next one does not wait for it.
+        let is_waiting =
+            permissions.asked.is_some_and(|at| now.since(at) < self.settings.attempt_timeout * 2);
+        let is_near_move = now.since(permissions.moved) < DRY_RUN_QUIET_PERIOD;
+        if is_waiting || is_near_move || permissions.ignored || self.is_witness(&self.settings.me) {
+            return None;
+        }
+        let may_hurry = permissions.last.is_none_or(|at| now.since(at) >= DENIAL_RECHECK_INTERVAL);
+        let out_of_turn = self.doubted_denial().or_else(|| self.unchecked_denial()).filter(|_| may_hurry);
+        if out_of_turn.is_none() && now < permissions.next {
+            return None;
+        }
+        let route = out_of_turn
+            .and_then(|table| self.managed_routes().into_iter().find(|route| route.resource() == *table));
+        match route.and_then(|route| self.swap_to(&route, &self.settings.me)) {
+            Some(swap) => Some(DryRun { swap, is_hurried: permissions.hurried }),
+            None => self.dry_run_in_turn(),
+        }
     }
 
-    /// The next table to check: the one checked longest ago. Every second time, only tables denied to this member or to
-    /// the owner are considered.
-    fn next_dry_run(&mut self) -> Option<Swap> {
+    /// Checks the table that was checked longest ago. Every second time, only tables denied to this member or to the
+    /// owner are considered.
+    fn dry_run_in_turn(&self) -> Option<DryRun> {
         let mut routes = self.managed_routes();
         routes.retain(|route| self.swap_to(route, &self.settings.me).is_some());
         let owners = self.ledger.owner().and_then(|owner| self.peers.get(owner));
@@ -290,9 +286,7 @@ impl Engine {
             let fits = routes.iter().filter(|route| !hurry || urgent(&route.resource()));
             fits.min_by_key(|route| self.permissions.checked_at(&route.resource()))
         };
-        let hurry = !self.permissions.hurried && oldest(true).is_some();
-        let swap = oldest(hurry).and_then(|route| self.swap_to(route, &self.settings.me));
-        self.permissions.hurried = hurry;
-        swap
+        let is_hurried = !self.permissions.hurried && oldest(true).is_some();
+        Some(DryRun { swap: self.swap_to(oldest(is_hurried)?, &self.settings.me)?, is_hurried })
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use super::timing::{REWRITE_MEMORY, REWRITE_PAUSE};
 use crate::model::route::{Destination, ObservedRoutes, Swap, Verb};
 use crate::model::{AllocationId, Observed, RouteKey, RouteTableId, Time, Vip};
 use crate::mutant::{self, Mutant};
@@ -88,8 +89,7 @@ pub fn in_sync(fixes: &[(RouteKey, Fix)], observed: &ObservedRoutes) -> bool {
     observed.absent.is_empty() && !fixes.is_empty() && fixes.iter().all(|(_, fix)| *fix == Fix::None)
 }
 
-/// Limits how often a route is rewritten: once a second at first, then ever more slowly, down to every ten seconds.
-/// Reads may lag behind writes, and something else may keep changing the route.
+/// Limits how often a route is rewritten.
 #[derive(Debug, Default)]
 pub struct RewriteBackoff(BTreeMap<RouteKey, Step>);
 
@@ -101,11 +101,6 @@ struct Step {
 }
 
 impl RewriteBackoff {
-    const FIRST: Duration = Duration::from_secs(1);
-    const LONGEST: Duration = Duration::from_secs(10);
-    /// A route that was left alone for this long starts again with the first pause.
-    const FORGET: Duration = Duration::from_secs(60);
-
     /// Whether `route` may be written at `now`.
     pub fn allows(&self, route: &RouteKey, now: Time) -> bool {
         self.0.get(route).is_none_or(|s| now >= s.not_before) || mutant::on(Mutant::RewriteBackoff)
@@ -124,7 +119,7 @@ impl RewriteBackoff {
     /// EC2 refused to write `route`, because it was created or deleted after the last read. Nothing was written, so the
     /// next read may correct it at once. A second refusal waits.
     pub fn refused_as_outdated(&mut self, route: &RouteKey) {
-        if let Some(step) = self.0.get_mut(route).filter(|step| step.wait == Self::FIRST) {
+        if let Some(step) = self.0.get_mut(route).filter(|step| step.wait == REWRITE_PAUSE.first) {
             step.not_before = step.last;
         }
     }
@@ -137,8 +132,8 @@ impl RewriteBackoff {
     /// Notes that `route` is being written at `now`.
     pub fn wrote(&mut self, route: &RouteKey, now: Time) {
         let wait = match self.0.get(route) {
-            Some(s) if now.since(s.last) < Self::FORGET => (s.wait * 2).min(Self::LONGEST),
-            Some(_) | None => Self::FIRST,
+            Some(s) if now.since(s.last) < REWRITE_MEMORY => REWRITE_PAUSE.next(s.wait),
+            Some(_) | None => REWRITE_PAUSE.first,
         };
         self.0.insert(route.clone(), Step { not_before: now + wait, wait, last: now });
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::timing::REPORT_TIMEOUT;
 use super::{Engine, RaftView, Role, Settings};
 use crate::model::{DiskProblem, Incarnation, Name, Time};
 use crate::mutant::{self, Mutant};
@@ -20,9 +21,6 @@ pub(super) fn sync_allowance(disk: Option<DiskProblem>) -> Duration {
         Some(DiskProblem::Full(_) | DiskProblem::Stalled(_)) | None => Duration::ZERO,
     }
 }
-
-/// For how long a member counts as reachable after its last report (`raft/reports.rs`).
-const REPORT_COUNTS: Duration = Duration::from_millis(2_500);
 
 impl Engine {
     /// Whether `name` takes part in the group now: it reports, and acknowledges what this leader sends.
@@ -113,7 +111,7 @@ impl PastLeaders {
 
     /// Whether `id` led, and fell silent so short a time ago that its last report may still count.
     fn fell_silent(&self, id: Incarnation, now: Time) -> bool {
-        let is_known = self.silent.is_some_and(|(silent, at)| silent == id && now.since(at) < REPORT_COUNTS);
+        let is_known = self.silent.is_some_and(|(silent, at)| silent == id && now.since(at) < REPORT_TIMEOUT);
         is_known && !mutant::on(Mutant::SilentLeader)
     }
 

@@ -1,13 +1,8 @@
 //! The promise that this member made as a voter, and when it may break it (FENCING.md, section 2).
 
-use std::time::Duration;
-
+use super::timing::DEAD_LEADER_PERIOD;
 use crate::model::{Term, Time};
 use crate::mutant::{self, Mutant};
-
-/// How long a member ignores its leader after it has seen that leader's end. A leader that still speaks afterwards has
-/// not ended.
-pub const GIVE_UP: Duration = Duration::from_secs(1);
 
 /// The promise to the leader of one term. The term identifies the leader. Each append that this member acknowledges
 /// binds its vote for a lease.
@@ -45,7 +40,7 @@ impl Promise {
     pub fn hear(&mut self, term: Term, now: Time) -> AppendVerdict {
         match self.ended {
             Some((ended, _)) if ended != term || mutant::on(Mutant::DeafToTheDead) => AppendVerdict::Heard,
-            Some((_, at)) if now.since(at) < GIVE_UP => AppendVerdict::Ended,
+            Some((_, at)) if now.since(at) < DEAD_LEADER_PERIOD => AppendVerdict::Ended,
             Some((ended, _)) => {
                 (self.ended, self.wrong) = (None, ended);
                 AppendVerdict::Lives
@@ -116,10 +111,10 @@ impl Promise {
         self.ended.is_some_and(|(ended, _)| ended == term) || term == self.wrong
     }
 
-    /// The term whose leader has ended a moment ago; zero if there is none. After [`GIVE_UP`] it no longer counts. If
+    /// The term whose leader has ended a moment ago; zero if there is none. After [`DEAD_LEADER_PERIOD`] it no longer counts. If
     /// no new leader was elected by then, this member may be wrong, and the others' leases expire by themselves.
     pub fn ended_term(&self, now: Time) -> Term {
-        self.ended.filter(|(_, at)| now.since(*at) < GIVE_UP).map_or(Term(0), |(term, _)| term)
+        self.ended.filter(|(_, at)| now.since(*at) < DEAD_LEADER_PERIOD).map_or(Term(0), |(term, _)| term)
     }
 }
 

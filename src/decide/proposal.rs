@@ -3,19 +3,10 @@
 use std::time::Duration;
 
 use super::presence::sync_allowance;
+use super::timing::{PROPOSAL_RETRY, PROPOSAL_WAIT};
 use super::{Effect, Engine};
 use crate::ledger::Command;
 use crate::model::Time;
-
-/// How long a proposal may take before it is repeated.
-const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
-
-/// How long to wait after the first refusal. A new leader's log accepts nothing until its first append is acknowledged,
-/// which takes a round trip.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
-
-/// The longest wait. A log that keeps refusing, because there is no quorum, is asked ten times a second.
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Decides when a command is proposed again: after a second, or sooner if the log refused it. The pause doubles with
 /// each refusal.
@@ -29,7 +20,7 @@ pub(super) struct Proposal {
 
 impl Proposal {
     pub(super) fn new(now: Time) -> Self {
-        Self { newest: None, not_before: now, pause: FIRST_PAUSE }
+        Self { newest: None, not_before: now, pause: PROPOSAL_RETRY.first }
     }
 
     pub(super) fn not_before(&self) -> Time {
@@ -50,7 +41,7 @@ impl Proposal {
     pub(super) fn failed(&mut self, now: Time, command: &Command) {
         if self.newest.take_if(|c| c == command).is_some() {
             self.not_before = now + self.pause;
-            self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+            self.pause = PROPOSAL_RETRY.next(self.pause);
         }
     }
 }

@@ -1,21 +1,13 @@
 //! Whether this member can change a route at all: EC2 answers it (FAULTS 26), and its network interface exists (FAULTS
 //! 41). If not, it hands over to a member that can. If there is none, the VIP stays.
 
-use std::time::Duration;
-
-use super::{Engine, Now, Peer};
+use super::Engine;
+use super::timing::INTERFACE_GONE_PERIOD;
 use crate::model::route::{CloudError, ObservedRoutes};
-use crate::model::{EniId, Name, Observed, Time};
+use crate::model::{EniId, Observed, Time};
 
 /// How many reads in a row must fail before EC2 counts as lost. There is no hurry as long as the routes are right.
 const FAILED_READS: u32 = 3;
-
-/// How long a report may take to arrive (`raft/reports.rs`). So a fact in a report may be that much older
-/// than it seems.
-pub(super) const REPORT_AGE: Duration = Duration::from_millis(500);
-
-/// How long an interface counts as gone, unless a read shows it before. After that the next swap finds out.
-const GONE: Duration = Duration::from_secs(60);
 
 /// The state that this member derives from its own calls.
 #[derive(Debug, Default)]
@@ -99,7 +91,7 @@ impl Reach {
             self.no_interface = None;
         }
         self.is_led_to = is_led_to && owns;
-        self.no_interface.take_if(|(at, _)| now.since(*at) >= GONE);
+        self.no_interface.take_if(|(at, _)| now.since(*at) >= INTERFACE_GONE_PERIOD);
     }
 }
 
@@ -112,18 +104,5 @@ impl Engine {
     /// When EC2 last answered this member.
     pub fn reached(&self) -> Option<Time> {
         self.reach.seen
-    }
-
-    /// Notes the report of another member. An owner that has lost EC2 has to know which members reach it, so this
-    /// member reads the routes at once.
-    pub(super) fn on_peer_report(&mut self, now: Now, name: Name, peer: Peer) {
-        let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
-        if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
-            self.routes.read_by(now.time);
-        }
-        if let Some(before) = self.peers.get(&name) {
-            self.permissions.on_peer_report(now.time, before, &peer);
-        }
-        self.peers.insert(name, peer);
     }
 }

@@ -19,33 +19,15 @@ use std::time::Duration;
 use self::former_owners::{FormerOwner, FormerOwners};
 pub use self::status::RelayStatus;
 pub use self::view::{HostState, Probed, RelayReport, RelayView};
-use super::address::ANSWERS_FOR;
 use super::standing::Standings;
+use super::timing::{
+    ADDRESS_LINGER, CUT_OFF_GRACE, DIRECTIONS_LAG, FAILOVER_PROBE_WAIT, RELAY_START_WAIT, ROUTE_LAG_MAX,
+    STALL_GRACE,
+};
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Role};
 use crate::ledger::Ledger;
 use crate::model::{Epoch, Name, Routing, Time};
 use crate::mutant::{self, Mutant};
-
-/// How long a former owner keeps its connections after its HAProxy has stopped answering. A stall of half a second is
-/// enough for that verdict, and a closed connection does not come back.
-const STALL_GRACE: Duration = Duration::from_millis(1_500);
-
-/// How long a former owner keeps its connections while the owner's host does not answer probes.
-const CUT_OFF_GRACE: Duration = Duration::from_secs(15);
-
-/// How long after a failover the lost owner's kernel has to answer a probe. Otherwise its host counts as gone, and its
-/// clients get their resets.
-const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
-
-/// How long a new owner's directions take to reach every kernel, if several messages get lost.
-const DIRECTIONS_SPREAD: Duration = Duration::from_secs(1);
-
-/// How long a member that has just started waits for its relay before it offers to take the VIP. The set-up takes about
-/// 50 ms.
-const START_WAIT: Duration = Duration::from_secs(3);
-
-/// How long after a move packets may still follow the old route. AWS gives no bound.
-pub(super) const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
 
 /// What the relay's task is to do on this member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -87,20 +69,23 @@ pub enum Sockets {
 }
 
 /// What the relay reads of the rest of the engine.
-struct Situation<'a> {
-    now: Time,
-    me: &'a Name,
-    owner: Option<&'a Name>,
+pub(super) struct Situation<'a> {
+    pub(super) now: Time,
+    pub(super) me: &'a Name,
+    pub(super) owner: Option<&'a Name>,
     /// The claim of the open permit.
-    claim: Option<Epoch>,
-    raft: &'a RaftView,
-    peers: &'a BTreeMap<Name, Peer>,
-    ledger: &'a Ledger,
-    standings: &'a Standings,
+    pub(super) claim: Option<Epoch>,
+    pub(super) raft: &'a RaftView,
+    pub(super) peers: &'a BTreeMap<Name, Peer>,
+    pub(super) ledger: &'a Ledger,
+    pub(super) standings: &'a Standings,
     /// Whether any VIP is on the interface.
-    has_address: bool,
+    pub(super) has_address: bool,
     /// Whether this host would answer a new connection.
-    serves: bool,
+    pub(super) serves: bool,
+    pub(super) is_haproxy_lost: bool,
+    /// When this member, a former owner, learned that no route leads here any more.
+    pub(super) unrouted_since: Option<Time>,
 }
 
 /// What this member knows of the relay.
@@ -166,7 +151,7 @@ impl Relay {
         // A kernel that still follows the former owner has another last stop. Until all follow the new owner, it is
         // searched as a holder too.
         let is_settled =
-            self.former_owners.iter().all(|(_, former)| s.now.since(former.since) >= DIRECTIONS_SPREAD);
+            self.former_owners.iter().all(|(_, former)| s.now.since(former.since) >= DIRECTIONS_LAG);
         if is_settled {
             holders.retain(|name| Some(*name) != last);
         }
@@ -251,6 +236,20 @@ impl Relay {
     fn has_haproxy_failed(&self, now: Time) -> bool {
         self.haproxy_lost.is_some_and(|since| now.since(since) >= STALL_GRACE)
     }
+
+    /// Computes the plan, and publishes it if it has changed.
+    pub(super) fn follow(&mut self, s: &Situation<'_>, out: &mut Vec<Effect>) {
+        if s.raft.heard.is_some() || s.raft.role == Role::Leader {
+            self.former_owners.on_leader(s.raft.term);
+        }
+        self.haproxy_lost = s.is_haproxy_lost.then(|| self.haproxy_lost.unwrap_or(s.now));
+        self.measure_route_lag(s.me, s.unrouted_since);
+        let plan = if s.ledger.assignment.is_zonal { self.follow_zones(s) } else { self.plan(s) };
+        if plan != self.plan {
+            self.plan = plan.clone();
+            out.push(Effect::Relay(plan));
+        }
+    }
 }
 
 /// EC2 drops the responses of a member that is not eligible. A drain does not make it ineligible.
@@ -293,7 +292,7 @@ impl Relay {
         else {
             return;
         };
-        let had_traffic = entered + ANSWERS_FOR >= former.since;
+        let had_traffic = entered + ADDRESS_LINGER >= former.since;
         if had_traffic && entered.since(unrouted) < ROUTE_LAG_MAX {
             self.route_lag = Some((entered, entered.since(unrouted)));
         }
@@ -301,42 +300,10 @@ impl Relay {
 }
 
 impl Engine {
-    pub(super) fn follow_relay(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.settings.relay_limit.is_zero() {
-            return;
-        }
-        if self.raft.heard.is_some() || self.raft.role == Role::Leader {
-            self.relay.former_owners.on_leader(self.raft.term);
-        }
-        self.relay.haproxy_lost =
-            self.checkup.is_haproxy_lost().then(|| self.relay.haproxy_lost.unwrap_or(now));
-        let unrouted = self.unrouted_since();
-        self.relay.measure_route_lag(&self.settings.me, unrouted);
-        let situation = Situation {
-            now,
-            ledger: &self.ledger,
-            standings: &self.standings,
-            me: &self.settings.me,
-            owner: self.ledger.owner(),
-            claim: self.permit(now).map(|permit| permit.epoch()),
-            raft: &self.raft,
-            peers: &self.peers,
-            has_address: !self.addresses.is_empty(),
-            serves: !self.serves_nobody() && self.has_other_vips(),
-        };
-        let plan = match self.routing() {
-            Routing::Single => self.relay.plan(&situation),
-            Routing::Zonal => self.relay.follow_zones(&situation),
-        };
-        if plan != self.relay.plan {
-            self.relay.plan = plan.clone();
-            out.push(Effect::Relay(plan));
-        }
-    }
-
     /// Whether a planned move to this member has to wait, because the member could not forward yet.
     pub fn is_relay_starting(&self, now: Time) -> bool {
-        let is_expected = !self.settings.relay_limit.is_zero() && now.since(self.relay.started) < START_WAIT;
+        let is_expected =
+            !self.settings.relay_limit.is_zero() && now.since(self.relay.started) < RELAY_START_WAIT;
         is_expected && !self.relay.view.has_started && self.relay.view.problem.is_none()
     }
 
@@ -372,7 +339,7 @@ impl Engine {
             return !self.has_left_zone() || self.has_limited_addresses();
         }
         let is_counted = self.relay.connections(&self.settings.me).is_some();
-        let is_unrouted = self.unrouted_since().is_some_and(|since| now >= since + ANSWERS_FOR);
+        let is_unrouted = self.unrouted_since().is_some_and(|since| now >= since + ADDRESS_LINGER);
         is_unrouted && is_counted && self.relays_until(now).is_some() && self.has_limited_addresses()
     }
 

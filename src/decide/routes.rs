@@ -3,29 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::owning::{READ_LAG, SIGNATURE_LIVES};
-use super::plan::{self, in_sync, plan};
+use super::plan::{self, Fix, plan};
+use super::timing::{
+    CUT_OFF_READ_INTERVAL, FAST_READ_INTERVAL, FAST_READ_PERIOD, FOLLOWER_READ_INTERVAL, READ_LAG,
+    READ_TIMEOUT, SIGNATURE_LIFETIME,
+};
 use super::{Effect, Engine, Now, Stage};
 use crate::ledger::Ledger;
-use crate::model::route::{CloudError, Destination, ObservedRoutes, READ_DEADLINE, ROUTES_MAX, Swap};
+use crate::model::route::{CloudError, Destination, ObservedRoutes, ROUTES_MAX, Swap};
 use crate::model::{Name, Resource, RouteKey, RouteTableId, Time};
 use crate::mutant::{self, Mutant};
-
-/// How often a member that does not own the VIP reads the routes. The read shows whether EC2 answers, renews the
-/// credentials, and keeps a connection open.
-const FOLLOWER_READS: Duration = Duration::from_secs(20);
-
-/// The same while EC2 does not answer. A member that EC2 answers again may be the only one that can take over.
-const CUT_OFF_READS: Duration = Duration::from_secs(5);
-
-/// How long after a claim the routes are read often.
-const FAST: Duration = Duration::from_secs(15);
-
-/// The interval of these frequent reads, and the pause after a read that failed.
-const AGAIN: Duration = Duration::from_secs(1);
-
-/// How long a read may take before its answer counts as lost.
-const READ_LOST: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
 
 /// What this member knows of the managed routes.
 #[derive(Debug)]
@@ -129,6 +116,36 @@ impl Routes {
     pub(super) fn count_repair(&mut self) {
         self.repairs += 1;
     }
+
+    /// Starts a read if one is due. The adapter ends every read by its deadline, with an error if necessary. If its answer
+    /// is lost, the next read does not wait for it.
+    pub(super) fn read_if_due(&mut self, now: Time, attempt_timeout: Duration, out: &mut Vec<Effect>) {
+        let lost = if mutant::on(Mutant::WaitForWholeRead) { attempt_timeout * 3 } else { READ_TIMEOUT };
+        if now >= self.next && self.asked.is_none_or(|at| now.since(at) >= lost) {
+            (self.asked, self.next) = (Some(now), now);
+            out.push(Effect::ReadRoutes);
+        }
+    }
+
+    /// Ends the read that began at `asked`. Returns whether its answer is still wanted.
+    pub(super) fn end_read(&mut self, asked: Time) -> bool {
+        self.asked.take_if(|at| *at == asked).is_some()
+    }
+
+    pub(super) fn on_observed(&mut self, asked: Time, observed: ObservedRoutes) {
+        (self.observed, self.read_error) = (Some((asked, observed)), None);
+    }
+
+    pub(super) fn on_read_failed(&mut self, error: &CloudError) {
+        self.read_error = Some(error.to_string());
+    }
+
+    /// Makes the next read due `interval` after the one that began at `asked`, unless one was requested since.
+    pub(super) fn plan_next_read(&mut self, asked: Time, interval: Duration) {
+        if self.next <= asked {
+            self.next = asked + interval;
+        }
+    }
 }
 
 /// Read access for `status` and the metrics.
@@ -216,76 +233,31 @@ impl Engine {
         plan::swap(self.observed(), route, self.destination(route, member)?, self.settings.create_missing)
     }
 
-    pub(super) fn on_routes_read(
-        &mut self,
-        now: Now,
-        asked: Time,
-        result: Result<ObservedRoutes, CloudError>,
-        out: &mut Vec<Effect>,
-    ) {
-        if self.routes.asked.take_if(|at| *at == asked).is_none() {
-            return;
-        }
-        match result {
-            Ok(observed) => self.on_observed(now, asked, observed, out),
-            Err(error) => {
-                self.reach.failed(asked, &error);
-                self.routes.read_error = Some(error.to_string());
-            }
-        }
-        // If another read was requested since this one began, `next` is later than `asked`, and stays.
-        // Otherwise the routes just read determine when the next read is due.
-        if self.routes.next <= asked {
-            self.routes.next = asked + self.read_interval(now);
-        }
-    }
-
-    fn on_observed(&mut self, now: Now, asked: Time, observed: ObservedRoutes, out: &mut Vec<Effect>) {
-        self.routes.read_error = None;
-        self.reach.answered(now.time);
-        if let Some(eni) = &self.settings.eni {
-            let owns = self.ledger.owner() == Some(&self.settings.me);
-            self.reach.on_observed(now.time, eni, &observed, owns);
-        }
+    /// What each managed route needs, by this read.
+    pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
         let is_decided =
             matches!(&self.stage, Stage::Owning(o) if !self.awaits_first_assignment(&o.assigner));
         let destination =
             |route: &RouteKey| self.destination(route, self.server_of(route)).filter(|_| is_decided);
-        let fixes = plan(
-            &observed,
-            &self.settings.vips,
-            self.elastic_ips(),
-            self.settings.create_missing,
-            destination,
-        );
-        let all_right = in_sync(&fixes, &observed);
-        self.routes.observed = Some((asked, observed));
-        self.forget_unmanaged_resources();
-        self.stage = match std::mem::replace(&mut self.stage, Stage::Idle) {
-            Stage::Owning(mut o) => {
-                self.correct_routes(now, asked, &mut o, fixes, all_right, out);
-                Stage::Owning(o)
-            }
-            other
-            @ (Stage::Idle | Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. }) => other,
-        };
+        plan(observed, &self.settings.vips, self.elastic_ips(), self.settings.create_missing, destination)
     }
 
     /// How long after a read the next one is due (FENCING.md, F-c).
-    fn read_interval(&self, now: Now) -> Duration {
+    pub(super) fn read_interval(&self, now: Now) -> Duration {
         let Stage::Owning(o) = &self.stage else {
-            let may_lag = now.time < self.routes.own_swaps_show_from() + AGAIN;
-            let waits = self.waiting_to_remove(now.time).is_some_and(|waited| waited < FAST || may_lag);
+            let may_lag = now.time < self.routes.own_swaps_show_from() + FAST_READ_INTERVAL;
+            let waits =
+                self.waiting_to_remove(now.time).is_some_and(|waited| waited < FAST_READ_PERIOD || may_lag);
             return if waits || self.reach.is_uncertain() {
-                AGAIN
+                FAST_READ_INTERVAL
             } else if self.cut_off().is_some() {
-                CUT_OFF_READS
+                CUT_OFF_READ_INTERVAL
             } else {
-                FOLLOWER_READS
+                FOLLOWER_READ_INTERVAL
             };
         };
         if mutant::on(Mutant::ReadBack) {
-            return SIGNATURE_LIVES;
+            return SIGNATURE_LIFETIME;
         }
         let stray = self.ledger.stray && !mutant::on(Mutant::Stray);
         let failed = self.routes.read_error.is_some();
@@ -294,27 +266,14 @@ impl Engine {
             Duration::from_millis(250)
         } else if age < Duration::from_secs(1) {
             Duration::from_millis(500)
-        } else if age < FAST || (stray && age < SIGNATURE_LIVES) || o.has_to_correct() || failed {
-            AGAIN
+        } else if age < FAST_READ_PERIOD
+            || (stray && age < SIGNATURE_LIFETIME)
+            || o.has_to_correct()
+            || failed
+        {
+            FAST_READ_INTERVAL
         } else {
             self.settings.reconcile
-        }
-    }
-
-    pub(super) fn schedule_read(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let commit_wait = self.commit_wait();
-        if let Stage::Owning(o) = &mut self.stage {
-            o.drop_lost_intent(now, commit_wait);
-        }
-        // The adapter ends every read by its deadline, with an error if necessary. If its answer is lost, the next read
-        // does not wait for it.
-        let lost =
-            if mutant::on(Mutant::WaitForWholeRead) { self.settings.attempt_timeout * 3 } else { READ_LOST };
-        let free = self.routes.asked.is_none_or(|at| now.time.since(at) >= lost);
-        // A witness never owns the VIP, so nobody needs its view of the routes. It may have no AWS role at all.
-        if free && now.time >= self.routes.next && !self.is_witness(&self.settings.me) {
-            (self.routes.asked, self.routes.next) = (Some(now.time), now.time);
-            out.push(Effect::ReadRoutes);
         }
     }
 }

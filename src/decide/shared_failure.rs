@@ -18,16 +18,16 @@ pub(super) struct Differences {
 }
 
 impl Engine {
-    pub(super) fn compare_checkups(&mut self, now: Time) {
+    pub(super) fn next_differences(&self, now: Time) -> Differences {
         let may_be_shared = self.checkup.health.is_unhealthy() && !self.checkup.is_haproxy_lost();
-        self.differences.failing = may_be_shared.then(|| {
+        let failing = may_be_shared.then(|| {
             let another_passes =
                 self.rivals().any(|peer| self.peer_capability(peer).service < Service::Absent);
             let unchanged = self.differences.failing.filter(|(_, passed)| *passed == another_passes);
             unchanged.unwrap_or((now, another_passes))
         });
         let since = self.differences.more_proxies_down.unwrap_or(now);
-        self.differences.more_proxies_down = self.has_more_proxies_down().then_some(since);
+        Differences { failing, more_proxies_down: self.has_more_proxies_down().then_some(since) }
     }
 
     /// Whether this member's failing check is too new to tell if the other members share it.

@@ -6,13 +6,10 @@
 
 use std::time::Duration;
 
+use super::timing::LEASELESS_LIMIT;
 use super::{Effect, Engine, Notice, Role};
 use crate::model::{Term, Time};
 use crate::mutant::{self, Mutant};
-
-/// How long a leader may lack a lease before it falls silent. A voter acknowledges nothing while it syncs an entry, so
-/// this time has to outlast a few slow syncs in a row.
-const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// The length of a silence in election timeouts: one for the promises to expire, and three for elections.
 const SILENT_TIMEOUTS: u32 = 4;
@@ -25,29 +22,38 @@ pub(super) struct Silence {
     reported: Term,
 }
 
-impl Engine {
+impl Silence {
+    /// This member does not keep the others from electing.
+    pub(super) fn reset(&mut self) {
+        self.blocking_since = None;
+    }
+
     /// Falls silent when it is time. If the others elect nobody, the leader sends again, and so on in turns.
-    pub(super) fn let_others_elect(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if !self.may_block_election(now) {
-            self.silence.blocking_since = None;
-            return;
-        }
-        let length = self.settings.election_max * SILENT_TIMEOUTS;
-        let since = *self.silence.blocking_since.get_or_insert(now);
+    pub(super) fn on_blocking(
+        &mut self,
+        now: Time,
+        term: Term,
+        election_max: Duration,
+        out: &mut Vec<Effect>,
+    ) {
+        let length = election_max * SILENT_TIMEOUTS;
+        let since = *self.blocking_since.get_or_insert(now);
         if now < since + LEASELESS_LIMIT.max(length) || mutant::on(Mutant::Silence) {
             return;
         }
-        let (term, until) = (self.term(), now + length);
-        self.silence.blocking_since = Some(until);
+        let until = now + length;
+        self.blocking_since = Some(until);
         out.push(Effect::FallSilent { term, until });
-        if std::mem::replace(&mut self.silence.reported, term) != term {
+        if std::mem::replace(&mut self.reported, term) != term {
             out.push(Effect::Report(Notice::FallingSilent { term }));
         }
     }
+}
 
+impl Engine {
     /// Whether this leader has no lease, and may be what keeps the others from electing. A leader that is in touch with
     /// nobody binds nobody. It keeps sending, so that it still leads when the others are back and the VIP need not move.
-    fn may_block_election(&self, now: Time) -> bool {
+    pub(super) fn may_block_election(&self, now: Time) -> bool {
         if self.raft.role != Role::Leader
             || self.has_lease(now)
             || self.transfers.were_triggered_in(self.term())

@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use super::capability::Service;
 use super::cause::Cause;
-use super::claiming::OWNER_WAIT;
 use super::failback::return_wait;
-use super::past_owners::PROBATION;
 use super::presence::sync_allowance;
+use super::timing::{OWNER_WAIT, PROBATION};
 use super::{Engine, Role};
 use crate::ledger::Kind;
-use crate::model::{Health, Incarnation, Name, Routing, Time};
+use crate::model::{Health, Incarnation, Name, Time};
 use crate::mutant::{self, Mutant};
 
 /// The best comes first.
@@ -119,24 +118,21 @@ impl Standings {
         self.iter().any(|(other, record)| other != name && Standing::Leaving.gives_way_to(record.standing))
     }
 
-    fn on_lease(&mut self, now: Time, deadline: Option<Time>) {
+    pub(super) fn set(&mut self, records: BTreeMap<Name, Record>) {
+        self.records = records;
+    }
+
+    pub(super) fn on_lease(&mut self, now: Time, deadline: Option<Time>) {
         let since = self.lease.filter(|(_, until)| now < *until).map_or(now, |(since, _)| since);
         self.lease = deadline.filter(|deadline| now < *deadline).map(|deadline| (since, deadline));
     }
 }
 
 impl Engine {
-    pub(super) fn judge_standings(&mut self, now: Time) {
-        if self.routing() == Routing::Single && self.settings.routing == Routing::Single {
-            self.standings = Standings::default();
-            return;
-        }
-        self.standings.on_lease(now, self.lease_deadline());
+    pub(super) fn next_records(&self, now: Time) -> BTreeMap<Name, Record> {
         let voters =
             self.raft.members().filter(|(_, member)| !member.witness && self.raft.is_voter(&member.name));
-        let records =
-            voters.map(|(id, member)| (member.name.clone(), self.next_record(now, id, &member.name)));
-        self.standings.records = records.collect();
+        voters.map(|(id, member)| (member.name.clone(), self.next_record(now, id, &member.name))).collect()
     }
 
     fn next_record(&self, now: Time, id: Incarnation, name: &Name) -> Record {

@@ -4,29 +4,16 @@
 //! The owner usually cannot know whether the other member will do better. So a member whose turn has failed waits twice
 //! as long each time, and the VIP comes to rest if nobody can serve.
 
-use std::time::Duration;
-
-use super::backoff::Backoff;
 use super::candidates::TargetFilter;
 use super::capability::Service;
 use super::cause::Cause;
 use super::leaving::Departure;
-use super::owning::{Owning, READ_LAG};
+use super::owning::Owning;
 use super::stranded::{Stranded, Target};
+use super::timing::{COSTLY_TURN_RETRY, FREE_TURN_RETRY, READ_LAG, STRANDED_LIMIT};
 use super::{Engine, Peer};
 use crate::model::{Name, RouteKey, Routing, Time};
 use crate::mutant::{self, Mutant};
-
-/// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
-const STRANDED_LIMIT: Duration = Duration::from_secs(5);
-
-/// The wait after a failed turn, while no client is served or the member's prospect is proven. Another turn then costs
-/// nothing, or is worth its cost.
-const RETRY_FREE: Backoff = Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
-
-/// The same while some clients are served, who would be moved, or if the member itself reports that it does not reach
-/// EC2.
-const RETRY_COSTLY: Backoff = Backoff { first: Duration::from_secs(600), ..RETRY_FREE };
 
 /// How likely another member is to serve a stranded route. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -59,15 +46,10 @@ impl Engine {
             overdue.map(|Stranded { route, .. }| (route.clone(), since(&route))).collect();
     }
 
-    /// Resets the failed turns once all clients are served. Followers do this too, because any of them may own the VIP
-    /// next.
-    pub(super) fn forget_failed_turns(&mut self) {
-        if !self.past_owners.has_failed_turns() || self.ledger.is_out_of_sync() {
-            return;
-        }
-        if self.ledger.owner().is_some_and(|owner| self.capability(owner).service <= Service::Unknown) {
-            self.past_owners.on_all_served();
-        }
+    /// Whether the ledger and the owner's report show that all clients are served.
+    pub(super) fn are_all_served(&self) -> bool {
+        let serves = |owner| self.capability(owner).service <= Service::Unknown;
+        !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
     }
 
     /// The handover that gives another member its turn, if one is due.
@@ -143,7 +125,7 @@ impl Engine {
 
     fn has_waited(&self, now: Time, name: &Name, is_costly: bool) -> bool {
         let failed = self.past_owners.failed_turns(name);
-        let backoff = if is_costly { RETRY_COSTLY } else { RETRY_FREE };
+        let backoff = if is_costly { COSTLY_TURN_RETRY } else { FREE_TURN_RETRY };
         now.since(failed.last) >= backoff.after(failed.count) || mutant::on(Mutant::TurnBackoff)
     }
 

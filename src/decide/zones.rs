@@ -2,17 +2,11 @@
 //! remembers it for the next owner.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
+use super::timing::{ZONE_READ_INTERVAL, ZONE_RETRY_PAUSE};
 use super::{Effect, Engine, Stage};
 use crate::model::route::{CloudError, SubnetZones};
 use crate::model::{Name, Resource, RouteTableId, Routing, Time};
-
-/// How often the owner reads the subnets. A reload reads them at once.
-const READ_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The pause after a read that failed.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// What this member has read as the owner. It is dropped with the ownership, because the next owner may learn more.
 #[derive(Debug, Default)]
@@ -26,28 +20,28 @@ impl Zones {
     pub(super) fn on_read(&mut self, now: Time, result: Result<SubnetZones, CloudError>) {
         match result {
             Ok(subnets) => (self.subnets, self.error) = (Some(subnets), None),
-            Err(error) => (self.error, self.next_read) = (Some(error.to_string()), now + RETRY_PAUSE),
+            Err(error) => (self.error, self.next_read) = (Some(error.to_string()), now + ZONE_RETRY_PAUSE),
         }
     }
 
     pub(super) fn read_again(&mut self) {
         self.next_read = Time::default();
     }
+
+    pub(super) fn read(&mut self, now: Time) -> Effect {
+        self.next_read = now + ZONE_READ_INTERVAL;
+        Effect::ReadZones
+    }
 }
 
 impl Engine {
-    pub(super) fn schedule_zone_read(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if !self.is_owner() || self.settings.routing == Routing::Single {
-            self.zones = Zones::default();
-            return;
-        }
+    pub(super) fn is_zone_read_due(&self, now: Time) -> bool {
         // A failover has the zones in the ledger, and needs the connections to EC2 for its swaps.
         let is_moving = self.routing() == Routing::Zonal && !self.claim_done();
-        let is_due = now >= self.zones.next_read && matches!(self.stage, Stage::Owning(_)) && !is_moving;
-        if is_due && self.needs_subnets() {
-            self.zones.next_read = now + READ_INTERVAL;
-            out.push(Effect::ReadZones);
-        }
+        now >= self.zones.next_read
+            && matches!(self.stage, Stage::Owning(_))
+            && !is_moving
+            && self.needs_subnets()
     }
 
     fn needs_subnets(&self) -> bool {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::Driver;
 use crate::clock;
+use crate::decide::timing::REPORT_TIMEOUT;
 use crate::decide::{Event, Peer, RelayReport};
 use crate::model::{Name, Resource, Routing};
 use crate::net::Interface;
 use crate::proto;
-use crate::raft::SILENT_AFTER;
 use crate::rpc::status::{read_disk, read_health, read_member};
 use crate::vpc::Cloud;
 
@@ -25,7 +25,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
         for (name, (at, member)) in &self.heard {
             let peer = Peer {
-                reachable: now.since(*at) < SILENT_AFTER,
+                reachable: now.since(*at) < REPORT_TIMEOUT,
                 health: read_health(member),
                 applied: member.applied,
                 quarantined: member.quarantined,

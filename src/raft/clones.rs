@@ -25,8 +25,9 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::Shared;
 use super::types::Node;
-use super::{SILENT_AFTER, Shared};
+use crate::decide::timing::REPORT_TIMEOUT;
 use crate::model::{Incarnation, Time};
 use crate::proto;
 
@@ -190,7 +191,7 @@ fn is_successor(
         return true;
     }
     let has_moved = request.member.as_ref().is_some_and(|own| !own.peer.eq_ignore_ascii_case(&node.peer));
-    has_moved && resident.is_none_or(|resident| now.since(resident.asked) >= SILENT_AFTER)
+    has_moved && resident.is_none_or(|resident| now.since(resident.asked) >= REPORT_TIMEOUT)
 }
 
 impl Hosts {

@@ -53,7 +53,7 @@ pub use forwarded::{Forwarded, Unanswered, Who};
 pub use lifeline::{End, Held, Lifelines};
 #[cfg(test)]
 pub(crate) use reports::REPORT_MAX_BYTES;
-pub use reports::{Heard, Reports, SILENT_AFTER};
+pub use reports::{Heard, Reports};
 pub use serve::PeerService;
 
 use self::clones::Clones;

@@ -11,18 +11,10 @@ use super::Shared;
 use super::reverted::OLDER_COPY;
 use super::types::Node;
 use crate::clock;
+use crate::decide::timing::{REPORT_DEADLINE, REPORT_INTERVAL};
 use crate::model::{Incarnation, Name, Time, truncate};
 use crate::proto;
 use crate::runtime;
-
-/// How often a member reports to each other one.
-const EVERY: Duration = Duration::from_secs(1);
-
-/// A report is an exchange of two small messages within a region.
-const DEADLINE: Duration = Duration::from_millis(500);
-
-/// A member that has not reported for this time does not answer: two reports were lost.
-pub const SILENT_AFTER: Duration = Duration::from_millis(2500);
 
 /// The newest report of each member, with the round trip to it, and when the report arrived.
 pub type Heard = BTreeMap<Name, (Time, proto::Member)>;
@@ -235,7 +227,7 @@ fn millis(took: Duration) -> f64 {
 /// Reports to every other member of the group until the process ends.
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
-        let _ = runtime::timeout(EVERY, shared.reports.changed.notified()).await;
+        let _ = runtime::timeout(REPORT_INTERVAL, shared.reports.changed.notified()).await;
         fault!(wait "report.send");
         let others = shared.others();
         shared.reports.keep_only(&others);
@@ -256,10 +248,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
                     is_clone: shared.clones.is_clone(),
                 };
                 let asked = clock::now();
-                let answer = shared
-                    .links
-                    .call(&node.name, &node.peer, DEADLINE, |mut c| async move { c.report(request).await })
-                    .await;
+                let answer =
+                    shared
+                        .links
+                        .call(&node.name, &node.peer, REPORT_DEADLINE, |mut c| async move {
+                            c.report(request).await
+                        })
+                        .await;
                 if let Ok(answer) = &answer {
                     shared.compare_saved(answer.known);
                     if let Some(ago) = answer.other_answered_ms {

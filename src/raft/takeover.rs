@@ -11,7 +11,7 @@ use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 use super::Shared;
 use super::types::TypeConfig;
 use crate::clock;
-use crate::decide::LONGEST_TRANSFER;
+use crate::decide::timing::LONGEST_TRANSFER;
 use crate::runtime;
 
 /// The pause before each further attempt. With a fast disk the term has ended by then, and openraft ignores the repeat.

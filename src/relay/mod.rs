@@ -19,15 +19,13 @@ use tokio::sync::watch;
 pub use self::addresses::resolve_own;
 use self::addresses::{Addresses, lookup};
 use crate::clock;
+use crate::decide::timing::PROBE_INTERVAL;
 use crate::decide::{Gate, Permit, Probed, RelayPlan, RelayView, Sockets};
 use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 use crate::net::relay::{NEW_GATE_LIFETIME, OWNER_PRECEDENCE, Probes, Relay};
 use crate::raft::Group;
 use crate::runtime;
-
-/// How often directions, probes and counts are repeated.
-const INTERVAL: Duration = Duration::from_secs(1);
 
 /// For a short time after the plan has changed they are repeated sooner. A message may get lost, and after a failover the
 /// plan depends on the next answers.
@@ -36,8 +34,9 @@ const QUICK_PERIOD: Duration = Duration::from_millis(400);
 
 // A kernel keeps following the owner if one message is lost. If the owner falls silent, the host's own vipd takes over
 // before the gates close.
-const _: () = assert!(2 * INTERVAL.as_millis() < OWNER_PRECEDENCE.as_millis());
-const _: () = assert!(OWNER_PRECEDENCE.as_millis() + INTERVAL.as_millis() < NEW_GATE_LIFETIME.as_millis());
+const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < OWNER_PRECEDENCE.as_millis());
+const _: () =
+    assert!(OWNER_PRECEDENCE.as_millis() + PROBE_INTERVAL.as_millis() < NEW_GATE_LIFETIME.as_millis());
 
 /// A member of version 0.2 keeps an answer for a second.
 const GREETING_INTERVAL: Duration = Duration::from_millis(400);
@@ -142,7 +141,7 @@ impl<R: Relay> Task<R> {
                 Some(Err(error)) => tracing::warn!(%error, "the open connections could not be listed"),
                 Some(Ok(_)) | None => {}
             }
-            let pause = INTERVAL.max(clock::now().since(began) * COUNT_PAUSE_FACTOR);
+            let pause = PROBE_INTERVAL.max(clock::now().since(began) * COUNT_PAUSE_FACTOR);
             let pause = (wanted != Sockets::Ignore).then_some(pause);
             until(&mut plan, pause, |plan| plan.sockets != wanted).await;
         }
@@ -166,7 +165,7 @@ impl<R: Relay> Task<R> {
             let members = self.group.peer_addresses();
             let now = clock::now();
             if resolved.as_ref() == Some(&members) && now < resolve_at {
-                runtime::sleep(if members.is_empty() { QUICK_INTERVAL } else { INTERVAL }).await;
+                runtime::sleep(if members.is_empty() { QUICK_INTERVAL } else { PROBE_INTERVAL }).await;
                 continue;
             }
             let peers = addresses.resolve(&members, self.address, lookup).await;
@@ -228,7 +227,7 @@ async fn until(
     }
 }
 
-/// Times the rounds of a loop: one at once when the plan changes, a few quick ones, and then one each [`INTERVAL`].
+/// Times the rounds of a loop: one at once when the plan changes, a few quick ones, and then one each [`PROBE_INTERVAL`].
 struct Pace {
     plans: watch::Receiver<RelayPlan>,
     plan: RelayPlan,
@@ -253,7 +252,8 @@ impl Pace {
     }
 
     async fn next_round(&mut self) {
-        let pause = if clock::now().since(self.changed) < QUICK_PERIOD { QUICK_INTERVAL } else { INTERVAL };
+        let pause =
+            if clock::now().since(self.changed) < QUICK_PERIOD { QUICK_INTERVAL } else { PROBE_INTERVAL };
         until(&mut self.plans, Some(pause), |plan| *plan != self.plan).await;
         self.plan();
     }

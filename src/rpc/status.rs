@@ -18,12 +18,13 @@ pub use self::problems::disk_remedy;
 use self::problems::{expiry, held, lingers, names_a_command, of_its_file};
 use crate::clock;
 use crate::config::Config;
+use crate::decide::timing::REPORT_TIMEOUT;
 use crate::decide::{Engine, Permission, Role, Waits};
 use crate::dns::Unresolved;
 use crate::model::route::UnmanagedRoute;
 use crate::model::{Disk, EniId, Health, Incarnation, Member, Name, Resource, Time, WallMs, cut};
 use crate::proto;
-use crate::raft::{Heard, SILENT_AFTER, Stray};
+use crate::raft::{Heard, Stray};
 use crate::tls::Lifetime;
 
 pub mod unmanaged;
@@ -318,7 +319,7 @@ impl View<'_> {
             d.raft().leader.is_some() && self.leader_heard.is_some_and(|at| self.now.since(at) < patience);
         let report = d.raft().leader_name().and_then(|leader| self.heard.get(leader));
         let is_leader_alone = report
-            .is_some_and(|(at, leader)| leader.leads_without_quorum && self.now.since(*at) < SILENT_AFTER);
+            .is_some_and(|(at, leader)| leader.leads_without_quorum && self.now.since(*at) < REPORT_TIMEOUT);
         hears_leader && !is_leader_alone
     }
 

@@ -31,7 +31,7 @@ fn its_exposure_is_at_most_2() {
 
 #[test]
 fn a_stop_has_time_to_hand_over() {
-    let handover_s = vipd::driver::STOP_DEADLINE.as_secs();
+    let handover_s = vipd::decide::timing::STOP_DEADLINE.as_secs();
     assert!(number("TimeoutStopSec") >= handover_s + 5, "the handover may take {handover_s} s");
 }
 

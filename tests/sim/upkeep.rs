@@ -27,7 +27,7 @@ const READ_LAG_MS: u64 = 4_000;
 /// A former owner trusts no read until 15 s after its own last swap, because an earlier one may not show that swap.
 const SWAPS_SHOWN_AFTER: Duration = Duration::from_secs(16);
 
-/// The lag, the next read and `ANSWERS_FOR` fit into this time. A follower's regular read comes only after 20 s.
+/// The lag, the next read and `ADDRESS_LINGER` fit into this time. A follower's regular read comes only after 20 s.
 const RELEASES_WITHIN: Duration = Duration::from_secs(10);
 
 impl World {

@@ -3,13 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::decide::timing::{FIRST_PROBE_TIMEOUT, PROBE_TIMEOUT};
 use crate::model::{Name, Time};
-
-/// After this time without an answer, which is three probes, the tunnel to a member counts as broken.
-const SILENCE_LIMIT: Duration = Duration::from_millis(2_500);
-
-/// The same for a member that has never answered. It may still be starting.
-const FIRST_SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
 /// What the relay's task has found.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -83,7 +78,7 @@ impl Probed {
 
     /// Whether the member's host is gone, or UDP is blocked on the path.
     pub(super) fn is_silent(&self) -> bool {
-        self.silence() >= if self.state.is_some() { SILENCE_LIMIT } else { FIRST_SILENCE_LIMIT }
+        self.silence() >= if self.state.is_some() { PROBE_TIMEOUT } else { FIRST_PROBE_TIMEOUT }
     }
 }
 

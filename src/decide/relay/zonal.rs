@@ -8,9 +8,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{Directions, FAILOVER_PROBE_WAIT, Relay, RelayPlan, Situation, Sockets, cannot_serve};
+use super::{Directions, Relay, RelayPlan, Situation, Sockets, cannot_serve};
 use crate::decide::Peer;
 use crate::decide::standing::Standing;
+use crate::decide::timing::FAILOVER_PROBE_WAIT;
 use crate::model::Name;
 use crate::mutant::{self, Mutant};
 

@@ -91,7 +91,7 @@ fn a_moved_member_is_accepted_once_its_old_address_is_silent() {
     let member = proto::Member { peer: format!("{ELSEWHERE}:7400"), ..Default::default() };
     let moved = proto::ReportRequest { member: Some(member), ..observer.report(18) };
     assert!(!observer.accepts(&moved, ELSEWHERE));
-    observer.now = observer.now + SILENT_AFTER;
+    observer.now = observer.now + REPORT_TIMEOUT;
     assert!(observer.accepts(&moved, ELSEWHERE));
     assert!(!observer.names_a_clone());
 }

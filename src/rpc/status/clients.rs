@@ -104,7 +104,7 @@ pub(super) fn judge<'a>(vip: &proto::VipRoutes, target: Target<'a>) -> Verdict<'
         Target::Nothing => return Verdict::NoTarget,
         Target::Unknown => return Verdict::Unknown,
     };
-    let is_refused = member.refused_vips.iter().any(|refused| *refused == vip.address);
+    let is_refused = member.refused_vips.contains(&vip.address);
     // Such a member is unhealthy only for the VIPs that its kernel refuses.
     let serves_this_vip = member.serves_some_vips && !is_refused;
     if member.health == "unhealthy" && !serves_this_vip {

@@ -1,0 +1,288 @@
+//! The engine's timings, and the relations between them. Those that operators set are in `config/`.
+
+use std::time::Duration;
+
+use super::backoff::Backoff;
+use crate::model::route::READ_DEADLINE;
+
+// Reports between members
+
+/// How often a member reports to each other one.
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a report may take to arrive. So a fact in a report may be that much older than it seems.
+pub const REPORT_DEADLINE: Duration = Duration::from_millis(500);
+
+/// A member that has not reported for this long counts as unreachable.
+pub const REPORT_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+const _: () = {
+    assert!(ms(REPORT_TIMEOUT) >= 2 * ms(REPORT_INTERVAL) + ms(REPORT_DEADLINE), "one report may get lost");
+};
+
+// Elections and claims
+
+/// The delay between two candidates: two round trips within a region and an fsync. The better one wins within that
+/// time.
+pub(super) const CANDIDATE_STAGGER: Duration = Duration::from_millis(8);
+
+/// How long a member ignores its leader after it has seen that leader's process end. A leader that still sends afterwards
+/// is alive.
+pub const DEAD_LEADER_PERIOD: Duration = Duration::from_secs(1);
+
+/// The longest pause after a failed election. It delays the election when the trouble is over, so it stays short.
+pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The longest wait for the target of a transfer. The group has no leader meanwhile.
+pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
+
+/// How long a leader may lack a lease before it falls silent. A voter acknowledges nothing while it syncs an entry, so
+/// this time has to outlast a few slow syncs in a row.
+pub(super) const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
+
+/// How long the leader of a group that has restarted waits for a report of the owner. Meanwhile the routes stay where
+/// they are.
+pub(super) const OWNER_WAIT: Duration = Duration::from_secs(2);
+
+/// How long a leader that would serve nobody waits for the previous owner, whose HAProxy may still serve clients: vipd
+/// restarts there within seconds. After that the owner's host counts as lost. This leader then claims the VIP all the
+/// same, because its health check may be wrong.
+pub(super) const OWNER_RESTART_WAIT: Duration = Duration::from_secs(5);
+
+const _: () = {
+    assert!(ms(OWNER_WAIT) > ms(REPORT_INTERVAL) + ms(REPORT_DEADLINE), "a running owner reports in time");
+};
+
+// The log and the membership
+
+/// How long a proposal may take before it is repeated.
+pub(super) const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
+
+/// The pause after the log has refused a proposal. A new leader's log accepts nothing until its first append is
+/// acknowledged, which takes a round trip. A log without a quorum is asked ten times a second.
+pub(super) const PROPOSAL_RETRY: Backoff =
+    Backoff { first: Duration::from_millis(1), longest: Duration::from_millis(100) };
+
+/// After this time a joint membership counts as abandoned: its two entries are normally a round trip apart.
+pub(super) const JOINT_MEMBERSHIP_LIMIT: Duration = Duration::from_secs(1);
+
+/// The pause after a change of the membership, and between two checks of it.
+pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Only a learner that is older than this is reported. An operator who adds a member and promotes it at once gets no
+/// warning.
+pub(super) const LEARNER_GRACE: Duration = Duration::from_secs(10);
+
+// Moves
+
+/// How long the first swaps wait for the address. Adding it takes well under a millisecond, and 160 ms on a host that is
+/// overloaded. A member without the address serves nobody, and the former owner may still serve until the routes move.
+pub(super) const ADDRESS_WAIT: Duration = Duration::from_secs(1);
+
+/// The same if only addresses are missing that the kernel refuses. To wait longer would not help.
+pub(super) const REFUSED_ADDRESS_WAIT: Duration = Duration::from_millis(50);
+
+/// After this time a move counts as ended, even if a route table does not show it yet; `status` then says degraded.
+/// When all tables show it, the ledger gets a second entry.
+pub(super) const MOVE_LIMIT: Duration = Duration::from_secs(5);
+
+/// The shortest time between two moves that operators ask for. A script that repeats itself must not disturb clients
+/// all the time (FAULTS 67).
+pub(super) const TRANSFER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long an owner waits after a handover was called off, before it starts another one by itself. The pause grows,
+/// because each attempt adds entries to a log that may be slow, and those delay the next attempt.
+pub(super) const HANDOVER_RETRY: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(3) };
+
+/// How long SIGTERM waits for the handover.
+pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
+
+/// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
+pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
+
+/// The wait after a failed turn, while no client is served or the member's prospect is proven. Another turn then costs
+/// nothing, or is worth its cost.
+pub(super) const FREE_TURN_RETRY: Backoff =
+    Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
+
+/// The same while some clients are served, who would be moved, or if the member itself reports that it does not reach
+/// EC2.
+pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
+
+/// A return to a member has failed if the member loses its routes within this time, unless an operator took them away.
+pub(super) const PROBATION: Duration = Duration::from_secs(60);
+
+/// The least wait after a failback that failed. `policy.min_hold_s` may be zero, and doubling that would not help.
+pub(super) const FAILBACK_RETRY: Duration = Duration::from_secs(2);
+
+/// The longest wait, unless `policy.min_hold_s` is longer.
+pub(super) const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
+
+const _: () = {
+    assert!(ms(ADDRESS_WAIT) < ms(MOVE_LIMIT), "a move swaps before it ends");
+    assert!(ms(MOVE_LIMIT) + ms(PROPOSAL_WAIT) < ms(STOP_DEADLINE), "a stopping owner sees its move end");
+};
+
+// Zonal routing
+
+/// How long the first owner of a group that wants zonal routing leaves the routes alone. They may be right already, and
+/// the assignment needs the members' reports and one read.
+pub(super) const FIRST_ASSIGNMENT_WAIT: Duration = OWNER_WAIT.saturating_add(Duration::from_secs(1));
+
+/// How often the assignment is computed while no member changes, because tables and zones may have.
+pub(super) const ASSIGNMENT_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often the owner reads the subnets. A reload reads them at once.
+pub(super) const ZONE_READ_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The pause after a read of the subnets has failed.
+pub(super) const ZONE_RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+const _: () = {
+    assert!(ms(FIRST_ASSIGNMENT_WAIT) < ms(MOVE_LIMIT), "the first move waits for the first assignment");
+};
+
+// Reads and swaps
+
+/// How long an earlier call may still take effect: EC2 accepts a signature for 15 minutes (AWS SigV4, request expiry).
+/// While there may be such a call, the routes are read often.
+pub(super) const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
+
+/// How far a read may lag behind the true routes (FAULTS 42).
+pub(super) const READ_LAG: Duration = Duration::from_secs(15);
+
+/// How long after a move reads may still show the routes from before it: its swaps may take several attempts, and then
+/// the reads lag.
+pub(super) const MOVE_READ_LAG: Duration = READ_LAG.saturating_mul(4);
+
+/// How long a failed swap waits for a read before it is repeated without one. A read may show that the route has to be
+/// created, or needs no swap.
+pub(super) const READ_WAIT: Duration = Duration::from_secs(1);
+
+/// The pause between two writes of one route. Reads may lag behind writes, and something else may keep changing the route.
+pub(super) const REWRITE_PAUSE: Backoff =
+    Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
+
+/// A route that was left alone for this long starts again with the first pause.
+pub(super) const REWRITE_MEMORY: Duration = Duration::from_secs(60);
+
+/// How often a member that does not own the VIP reads the routes. The read shows whether EC2 answers, renews the
+/// credentials, and keeps a connection open.
+pub(super) const FOLLOWER_READ_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The same while EC2 does not answer. A member that EC2 answers again may be the only one that can take over.
+pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How long after a claim the routes are read often.
+pub(super) const FAST_READ_PERIOD: Duration = Duration::from_secs(15);
+
+/// The interval of these frequent reads, and the pause after a read that failed.
+pub(super) const FAST_READ_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a read may take before its answer counts as lost.
+pub(super) const READ_TIMEOUT: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
+
+/// How long an interface counts as gone, unless a read shows it before. After that the next swap finds out.
+pub(super) const INTERFACE_GONE_PERIOD: Duration = Duration::from_secs(60);
+
+const _: () = {
+    assert!(ms(FAST_READ_PERIOD) >= ms(READ_LAG), "reads are frequent for as long as they may lag");
+    assert!(ms(REWRITE_MEMORY) > ms(REWRITE_PAUSE.longest), "a pause does not reset the back-off");
+    assert!(
+        ms(STRANDED_LIMIT) > 3 * ms(REWRITE_PAUSE.first),
+        "an owner makes three attempts before it gives way"
+    );
+};
+
+// DryRuns
+
+/// How often a member sends a DryRun. It counts against the account's budget of changes, which a move needs.
+pub(super) const DRY_RUN_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How soon a denial is checked again if the policy may have been corrected since. Also the pause between the
+/// checks of tables that EC2 denies to the owner.
+pub(super) const DENIAL_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The delay between the owner's report of a denial and this member's check of that table. A change of policy
+/// takes some seconds to reach all members, and the owner trusts only answers from after its denial.
+pub(super) const POLICY_LAG: Duration = Duration::from_secs(5);
+
+/// The time after a move, or after the start of this member, in which no DryRun is sent.
+pub(super) const DRY_RUN_QUIET_PERIOD: Duration = Duration::from_secs(10);
+
+const _: () = {
+    assert!(ms(POLICY_LAG) > ms(REPORT_DEADLINE), "the owner trusts the answer to that check");
+};
+
+// The address on the interface
+
+/// How long an attempt to change an address may stay unanswered before the next one. netlink answers within microseconds,
+/// and its adapter gives up after a second.
+pub(super) const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause after an attempt that changed nothing. It doubles each time the kernel refuses.
+pub(super) const ADDRESS_RETRY: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
+
+/// How long a member counts as unhealthy after the kernel refused the address. Then it may try again, so a host that
+/// was repaired needs no operator. The time doubles with each further refusal. Otherwise the VIP would go back and forth
+/// between two hosts that both refuse it.
+pub(super) const REFUSAL_PENALTY: Backoff =
+    Backoff { first: Duration::from_secs(600), longest: Duration::from_secs(3_600) };
+
+/// How long a member keeps the address after the last route has moved away. It answers packets that arrived before
+/// that. The kernel drops answers from an address that is gone, and the client would wait in vain.
+pub const ADDRESS_LINGER: Duration = Duration::from_secs(1);
+
+/// How long a member that has lost the VIP waits for the new owner's report before it reads the routes itself.
+pub(super) const DEPARTURE_READ_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the last owner waits for a quorum before it restores its address without one. A member that has just
+/// started learns of a newer owner within this time.
+pub(super) const QUORUM_WAIT: Duration = Duration::from_secs(2);
+
+const _: () = {
+    assert!(ms(QUORUM_WAIT) > ms(REPORT_INTERVAL), "a member hears of a newer owner first");
+};
+
+// Forwarding
+
+/// How often the relay repeats its directions, probes and counts.
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After this time without an answer, which is three probes, the tunnel to a member counts as broken.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// The same for a member that has never answered. It may still be starting.
+pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long after a failover the lost owner's kernel has to answer a probe. Otherwise its host counts as gone, and its
+/// clients get their resets.
+pub(super) const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
+
+/// How long a former owner keeps its connections after its HAProxy has stopped answering. A stall of half a second is
+/// enough for that verdict, and a closed connection does not come back.
+pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
+
+/// How long a former owner keeps its connections while the owner's host does not answer probes.
+pub(super) const CUT_OFF_GRACE: Duration = Duration::from_secs(15);
+
+/// How long a new owner's directions take to reach every kernel, if several messages get lost.
+pub(super) const DIRECTIONS_LAG: Duration = Duration::from_secs(1);
+
+/// How long a member that has just started waits for its relay before it offers to take the VIP. The set-up takes about
+/// 50 ms.
+pub(super) const RELAY_START_WAIT: Duration = Duration::from_secs(3);
+
+/// How long after a move packets may still follow the old route. AWS gives no bound.
+pub(super) const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
+
+const _: () = {
+    assert!(ms(PROBE_TIMEOUT) > 2 * ms(PROBE_INTERVAL), "one probe may get lost");
+    assert!(ms(CUT_OFF_GRACE) > ms(FIRST_PROBE_TIMEOUT), "connections outlast a slow start of the owner");
+};
+
+const fn ms(duration: Duration) -> u128 {
+    duration.as_millis()
+}

@@ -88,6 +88,15 @@ struct Resident {
 }
 
 impl Clones {
+    /// Returns whether this is a change.
+    fn set_clone(&self, is_clone: bool) -> bool {
+        let has_changed = self.is_clone.swap(is_clone, Ordering::Relaxed) != is_clone;
+        if has_changed {
+            self.changed.notify_one();
+        }
+        has_changed
+    }
+
     pub(super) fn new(began: Time) -> Self {
         Self { began, is_clone: AtomicBool::new(false), changed: Notify::new(), hosts: Mutex::default() }
     }
@@ -229,18 +238,16 @@ impl Hosts {
 impl Shared {
     /// Another member has replied to a report of the time `sent`: another process answered at this member's address.
     pub(super) fn on_other_answered(&self, ago: Duration, sent: Time) {
-        if self.clones.ran_beside(ago, sent) && !self.clones.is_clone.swap(true, Ordering::Relaxed) {
+        if self.clones.ran_beside(ago, sent) && self.clones.set_clone(true) {
             tracing::error!("{}", self.clone_reason());
-            self.clones.changed.notify_one();
             self.update_elections();
         }
     }
 
     /// The group has called this process, so it is the one at the member's address.
     pub(super) fn on_called(&self) {
-        if self.clones.is_clone.swap(false, Ordering::Relaxed) {
+        if self.clones.set_clone(false) {
             tracing::warn!("the group now reaches this host as {}: it takes part again", self.name);
-            self.clones.changed.notify_one();
             self.update_elections();
         }
     }

@@ -1,7 +1,7 @@
 //! Lets a member with a new data directory take the place of its old incarnation, first as a learner and then as a
 //! voter (FENCING.md, hole 9). A name that the group does not know has to be added by an operator (`change.rs`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -164,9 +164,25 @@ impl Shared {
     }
 }
 
+/// The last refusal of each member, so that each is logged once.
+#[derive(Default)]
+pub(super) struct JoinRefusals(BTreeMap<String, String>);
+
+impl JoinRefusals {
+    /// The reason in `answer`, if it is new. That a follower refuses is no news.
+    pub(super) fn news(&mut self, address: &str, answer: &proto::JoinResponse) -> Option<String> {
+        let reason = truncate(&answer.reason);
+        let before = self.0.insert(address.to_owned(), reason.clone());
+        let is_news =
+            !reason.is_empty() && answer.by_leader != Some(false) && before.as_ref() != Some(&reason);
+        is_news.then_some(reason)
+    }
+}
+
 /// Asks every member to be taken in, until the membership shows this incarnation in its place.
 pub(super) async fn until_taken_in(shared: Arc<Shared>) {
     runtime::sleep(FIRST_ASK).await;
+    let mut refusals = JoinRefusals::default();
     loop {
         if shared.is_settled() {
             shared.waits.send_replace(String::new());
@@ -178,16 +194,9 @@ pub(super) async fn until_taken_in(shared: Arc<Shared>) {
             let call = shared
                 .links
                 .call(&name, &address, ASK_DEADLINE, |mut c| async move { c.join(request).await });
-            let answer = call.await;
-            if let Ok(answer) = answer
-                && !answer.taken_in
-                && answer.reason != JoinError::NotLeader.to_string()
-            {
-                let reason = truncate(&answer.reason);
-                if *shared.waits.borrow() != reason {
-                    tracing::warn!(by = %address, "not taken in yet: {reason}");
-                    shared.waits.send_replace(reason);
-                }
+            if let Some(reason) = call.await.ok().and_then(|answer| refusals.news(&address, &answer)) {
+                tracing::warn!(by = %address, "not taken in yet: {reason}");
+                shared.waits.send_replace(reason);
             }
         }
         runtime::sleep(ASK_EVERY).await;

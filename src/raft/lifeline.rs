@@ -470,7 +470,9 @@ impl Shared {
             let vote = raft.with_raft_state(|state| *state.vote_ref()).await;
             let still = vote.is_ok_and(|v| v.committed && v.leader_id.term == term.0);
             let now = clock::now();
-            let barred = now < self.quarantine.until() || self.removed_at().is_some() || self.is_reverted();
+            let barred = now < self.quarantine.until()
+                || self.inclusion.removed_at().is_some()
+                || self.copies.is_reverted();
             if !still || now >= until || barred || self.promise().ended_term(now) != term {
                 return;
             }

@@ -106,7 +106,8 @@ pub type ForwardHandler = Box<dyn Fn(Forwarded) -> BoxFuture<'static, Answer> + 
 pub type Verb = proto::forward_request::Verb;
 pub type Answer = proto::forward_response::Answer;
 
-/// The state that the transport and the server share.
+/// The state that the transport and the server share. Each part keeps its fields private, and changes them only through
+/// its own methods. The methods of `Shared` connect the parts with openraft.
 pub struct Shared {
     cluster: Name,
     name: Name,
@@ -146,7 +147,7 @@ impl Shared {
             from: self.me.0,
             to: to.0,
             saved: self.store.saved_changes(),
-            known: self.saved_count(to),
+            known: self.copies.saved_count(to),
         }
     }
 
@@ -417,7 +418,7 @@ impl Group {
 
     /// Forwards an operator's request to the leader.
     pub async fn forward(&self, verb: Verb, who: &Who, deadline: Duration) -> Result<Answer, Unanswered> {
-        if self.shared.removed_at().is_some() {
+        if self.shared.inclusion.removed_at().is_some() {
             return Err(Unanswered::NotSent);
         }
         let leader = self.view().leader.filter(|l| *l != self.shared.me).ok_or(Unanswered::NotSent)?;
@@ -535,7 +536,7 @@ impl Group {
             configs: configs.map(|c| c.iter().map(|id| Incarnation(*id)).collect()).collect(),
             nodes,
             membership: removed::position(membership),
-            removed: self.shared.removed_at().map(|at| at - 1),
+            removed: self.shared.inclusion.removed_at().map(|at| at - 1),
             last_index: self.raft.data_metrics().borrow_watched().last_log.map_or(0, |id| id.index),
             heard: self.heard(),
             campaigned: self.shared.contacts.last_campaign(),

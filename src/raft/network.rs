@@ -69,7 +69,7 @@ impl Network {
     /// The request for a vote. A candidate votes for itself, so it may ask only if it is not bound to a leader. That is
     /// so if the promise has expired, if the leader's process has ended, or if the leader asked it to campaign.
     fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
-        if self.shared.is_reverted() {
+        if self.shared.copies.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
         if self.shared.clones.is_clone() {
@@ -89,9 +89,9 @@ impl Network {
 
     /// Refuses a granted vote if this member is still bound to a leader whose end the voter has not seen.
     fn check_vote(&self, rpc: &VoteRequest<TypeConfig>, answer: &proto::VoteResponse) -> Rpc<()> {
-        self.shared.hear_saved(self.to, answer.saved);
+        self.shared.copies.hear_saved(self.to, answer.saved, || self.shared.nodes());
         self.shared.compare_saved(answer.known);
-        if self.shared.is_reverted() {
+        if self.shared.copies.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
         let may = self.shared.promise().may_vote(clock::now(), Term(answer.ended_term));
@@ -138,7 +138,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             ms => ms,
         };
         let granted = Duration::from_millis(granted);
-        self.shared.hear_saved(self.to, response.saved);
+        self.shared.copies.hear_saved(self.to, response.saved, || self.shared.nodes());
         let response = AppendEntriesResponse::from_proto(response).map_err(unreachable)?;
         if let AppendEntriesResponse::HigherVote(theirs) = &response {
             check_term(&vote, theirs)?;

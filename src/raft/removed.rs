@@ -76,17 +76,42 @@ impl Rosters {
     }
 }
 
-impl Shared {
+impl Inclusion {
     /// The position of the newest membership that includes this member; 0 if none does.
     pub(super) fn included_at(&self) -> u64 {
-        self.inclusion.included_at.load(Ordering::Relaxed)
+        self.included_at.load(Ordering::Relaxed)
     }
 
     /// The position of the membership that removed this member.
     pub(super) fn removed_at(&self) -> Option<u64> {
-        Some(self.inclusion.removed_at.load(Ordering::Relaxed)).filter(|at| *at > 0)
+        Some(self.removed_at.load(Ordering::Relaxed)).filter(|at| *at > 0)
     }
 
+    /// The membership at position `at` includes this member. Returns whether that ends a removal.
+    fn include(&self, at: u64) -> bool {
+        self.included_at.fetch_max(at, Ordering::Relaxed);
+        let is_back = self.removed_at().is_some_and(|removed| removed < at);
+        if is_back {
+            self.removed_at.store(0, Ordering::Relaxed);
+        }
+        is_back
+    }
+
+    /// The membership at position `at` excludes this member. Returns whether that begins a removal.
+    fn exclude(&self, at: u64) -> bool {
+        let is_removal = at > self.included_at() && self.removed_at().is_none();
+        if is_removal {
+            self.removed_at.store(at, Ordering::Relaxed);
+        }
+        is_removal
+    }
+
+    fn rosters(&self) -> MutexGuard<'_, Rosters> {
+        self.rosters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Shared {
     /// Looks for this member in openraft's memberships. The effective membership is enough to include it.
     /// Only a committed one can remove it.
     pub(super) fn update_inclusion(&self) {
@@ -101,14 +126,12 @@ impl Shared {
             (included, excluded)
         };
         if let Some(at) = included {
-            self.inclusion.included_at.fetch_max(at, Ordering::Relaxed);
-            if self.removed_at().is_some_and(|removed| removed < at) {
-                self.inclusion.removed_at.store(0, Ordering::Relaxed);
+            if self.inclusion.include(at) {
                 tracing::info!(entry = at - 1, "the group has taken this member in again");
                 self.update_elections();
             }
         } else if let Some(at) = excluded
-            && self.included_at() > 0
+            && self.inclusion.included_at() > 0
         {
             // A new member, which no membership has included yet, is not a removed one.
             self.mark_removed(at);
@@ -137,10 +160,9 @@ impl Shared {
     /// From then on this member neither votes nor campaigns. It gives up the VIP once no route leads to this
     /// member. Its data stays as it is.
     pub(super) fn mark_removed(&self, at: u64) {
-        if at <= self.included_at() || self.removed_at().is_some() {
+        if !self.inclusion.exclude(at) {
             return;
         }
-        self.inclusion.removed_at.store(at, Ordering::Relaxed);
         tracing::error!(
             entry = at - 1,
             "the group has removed this member: it neither votes nor leads, and gives up the address once no \
@@ -156,8 +178,10 @@ impl Shared {
     /// while the data directory is an older copy, and on a clone.
     pub(super) fn update_elections(&self) {
         let quarantine_ended = !self.quarantine.is_on() || mutant::on(Mutant::QuarantineCampaign);
-        let may =
-            quarantine_ended && self.removed_at().is_none() && !self.is_reverted() && !self.clones.is_clone();
+        let may = quarantine_ended
+            && self.inclusion.removed_at().is_none()
+            && !self.copies.is_reverted()
+            && !self.clones.is_clone();
         if let Some(raft) = self.raft.get() {
             raft.runtime_config().elect(may);
         }
@@ -183,24 +207,21 @@ impl Shared {
             let nodes = || effective.nodes().chain(committed.nodes());
             let members: BTreeSet<_> = nodes().map(|(id, _)| Incarnation(*id)).collect();
             let included = nodes().any(|(_, node)| node.name == name.as_str());
-            let am_in = effective.nodes().any(|(id, _)| *id == self.me.0) && self.removed_at().is_none();
+            let am_in =
+                effective.nodes().any(|(id, _)| *id == self.me.0) && self.inclusion.removed_at().is_none();
             (members, included, am_in, position(committed))
         };
         let hears_leader = clock::now().since(self.contacts.last_heard()) < LEADERLESS_AFTER;
         let removed = (am_in || hears_leader) && self.applied.borrow().ledger.removed.contains(name);
-        included || (listed && !removed) || self.rosters().has(name, committed_at, &members)
+        included || (listed && !removed) || self.inclusion.rosters().has(name, committed_at, &members)
     }
 
     /// Keeps the newest roster of another member, and drops those of members that have left.
     pub(super) fn keep_roster(&self, from: Incarnation, position: u64, names: &[String]) {
         let members = self.nodes().into_keys().collect();
-        let mut rosters = self.rosters();
+        let mut rosters = self.inclusion.rosters();
         rosters.insert(from, position, names);
         rosters.keep_only(&members);
-    }
-
-    fn rosters(&self) -> MutexGuard<'_, Rosters> {
-        self.inclusion.rosters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The newest membership that this member knows to be committed: its position, and the names in it.

@@ -232,12 +232,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let others = shared.others();
         shared.reports.keep_only(&others);
         shared.clones.keep_only(&others);
-        let membership = shared.included_at();
+        let membership = shared.inclusion.included_at();
         let calls = others.into_iter().map(|(id, node)| {
             let shared = Arc::clone(&shared);
             async move {
                 let mut member = shared.reports.mine();
-                if shared.is_reverted() {
+                if shared.copies.is_reverted() {
                     OLDER_COPY.clone_into(&mut member.not_eligible);
                 }
                 let request = proto::ReportRequest {

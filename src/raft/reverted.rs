@@ -28,7 +28,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 
 use super::Shared;
-use super::join::JoinError;
+use super::join::{JoinError, JoinRefusals};
+use super::types::Node;
 use crate::clock;
 use crate::decide::{MEMBERS_MAX, absent_after};
 use crate::model::{Incarnation, truncate};
@@ -55,6 +56,40 @@ pub(super) struct Copies {
 }
 
 impl Copies {
+    /// Remembers how many changes the directory `of` has saved. If there are too many directories, only those of
+    /// `members` stay.
+    pub(super) fn hear_saved(
+        &self,
+        of: Incarnation,
+        saved: u64,
+        members: impl FnOnce() -> BTreeMap<Incarnation, Node>,
+    ) {
+        if saved == 0 {
+            return;
+        }
+        let mut counts = self.saved_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        if !counts.contains_key(&of) && counts.len() >= 2 * MEMBERS_MAX {
+            let members = members();
+            counts.retain(|id, _| members.contains_key(id));
+        }
+        let highest = counts.entry(of).or_default();
+        *highest = saved.max(*highest);
+    }
+
+    /// The highest count heard from the directory `of`; 0 if there was none.
+    pub(super) fn saved_count(&self, of: Incarnation) -> u64 {
+        self.saved_counts.lock().unwrap_or_else(PoisonError::into_inner).get(&of).copied().unwrap_or(0)
+    }
+
+    /// Whether this member's directory is known to be an older copy.
+    pub(super) fn is_reverted(&self) -> bool {
+        *self.own.borrow() != Directory::Current
+    }
+
+    fn set(&self, directory: Directory) {
+        self.own.send_replace(directory);
+    }
+
     /// Returns when this member's directory was abandoned.
     pub(super) fn abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut directory = self.own.subscribe();
@@ -78,32 +113,13 @@ enum Directory {
 }
 
 impl Shared {
-    /// Remembers how many changes the directory `of` has saved.
-    pub(super) fn hear_saved(&self, of: Incarnation, saved: u64) {
-        if saved == 0 {
-            return;
-        }
-        let mut counts = self.copies.saved_counts.lock().unwrap_or_else(PoisonError::into_inner);
-        if !counts.contains_key(&of) && counts.len() >= 2 * MEMBERS_MAX {
-            let members = self.nodes();
-            counts.retain(|id, _| members.contains_key(id));
-        }
-        let highest = counts.entry(of).or_default();
-        *highest = saved.max(*highest);
-    }
-
-    /// The highest count heard from the directory `of`; 0 if there was none.
-    pub(super) fn saved_count(&self, of: Incarnation) -> u64 {
-        self.copies.saved_counts.lock().unwrap_or_else(PoisonError::into_inner).get(&of).copied().unwrap_or(0)
-    }
-
     /// Another member has heard from this directory that it had saved `known` changes.
     pub(super) fn compare_saved(&self, known: u64) {
         let saved = self.store.saved_changes();
-        if known <= saved || self.is_reverted() || mutant::on(Mutant::OlderCopy) {
+        if known <= saved || self.copies.is_reverted() || mutant::on(Mutant::OlderCopy) {
             return;
         }
-        // A majority elected this member and is bound to it. A false message must not end that.
+        // Ignore the report while we hold a permit. Otherwise one false message could depose a valid leader.
         if self.gate.current().is_some_and(|permit| clock::now() < permit.deadline()) {
             return tracing::debug!(
                 known,
@@ -111,7 +127,7 @@ impl Shared {
                 "ignoring a report that this data directory is an older copy: this member leads"
             );
         }
-        self.copies.own.send_replace(Directory::OlderCopy);
+        self.copies.set(Directory::OlderCopy);
         tracing::error!(
             saved,
             known,
@@ -121,10 +137,6 @@ impl Shared {
              In a group of two, restart vipd on the other member, and then here"
         );
         self.update_elections();
-    }
-
-    pub(super) fn is_reverted(&self) -> bool {
-        *self.copies.own.borrow() != Directory::Current
     }
 
     /// Whether the voters without `who` are a majority and follow this leader.
@@ -172,28 +184,22 @@ pub(super) async fn start_over(shared: Arc<Shared>) {
     if directory.wait_for(|directory| *directory == Directory::OlderCopy).await.is_err() {
         return;
     }
-    let mut last_reason = String::new();
+    let mut refusals = JoinRefusals::default();
     loop {
         for (name, address) in shared.askable() {
             let request = shared.join_request(true);
             let call = shared
                 .links
                 .call(&name, &address, ASK_DEADLINE, |mut c| async move { c.join(request).await });
-            let Ok(answer) = call.await else { continue };
-            let why = if answer.start_over {
+            let Ok(mut answer) = call.await else { continue };
+            if answer.start_over {
                 match shared.store.abandon() {
-                    Ok(()) => {
-                        shared.copies.own.send_replace(Directory::Abandoned);
-                        return;
-                    }
-                    Err(error) => error.to_string(),
+                    Ok(()) => return shared.copies.set(Directory::Abandoned),
+                    Err(error) => answer.reason = error.to_string(),
                 }
-            } else {
-                truncate(&answer.reason)
-            };
-            if why != JoinError::NotLeader.to_string() && why != last_reason {
+            }
+            if let Some(why) = refusals.news(&address, &answer) {
                 tracing::warn!(by = %address, "this member cannot start over yet: {why}");
-                last_reason = why;
             }
         }
         runtime::sleep(ASK_EVERY).await;

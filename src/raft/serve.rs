@@ -13,6 +13,7 @@ use openraft::raft::{
 };
 
 use super::codec::{SnapshotPush, TransferAnswer, Wire, in_reach};
+use super::join::JoinError;
 use super::reverted::OLDER_COPY;
 use super::types::{Raft, Snapshot, TypeConfig, Vote};
 use super::{Forwarded, Shared, Who, takeover};
@@ -134,10 +135,10 @@ impl Shared {
         self.is_sender(principal, from)?;
         self.on_called();
         if let Some(envelope) = envelope {
-            self.hear_saved(from, envelope.saved);
+            self.copies.hear_saved(from, envelope.saved, || self.nodes());
             self.compare_saved(envelope.known);
         }
-        if self.is_reverted() {
+        if self.copies.is_reverted() {
             return Err(refused(format!("{}: {OLDER_COPY}", self.name)));
         }
         self.raft.get().ok_or_else(|| Status::unavailable("this member has not started its Raft yet"))
@@ -179,7 +180,7 @@ impl PeerService {
         if now < self.0.quarantine.until() && !mutant::on(Mutant::QuarantineVote) {
             return Err(Status::unavailable("in quarantine after a start: no vote yet"));
         }
-        if self.0.removed_at().is_some() {
+        if self.0.inclusion.removed_at().is_some() {
             return Err(Status::failed_precondition("the group has removed this member: no vote"));
         }
         let leads = !mutant::on(Mutant::VoteWhileLeading)
@@ -200,7 +201,7 @@ impl PeerService {
         proto::VoteResponse {
             ended_term: self.0.promise().ended_term(clock::now()).0,
             saved: self.0.store.saved_changes(),
-            known: self.0.saved_count(Incarnation(candidate.leader_id.voted_for)),
+            known: self.0.copies.saved_count(Incarnation(candidate.leader_id.voted_for)),
             ..answer
         }
     }
@@ -262,7 +263,11 @@ impl Peer for PeerService {
         };
         Ok(Response::new(match answer {
             Ok(()) => proto::JoinResponse { taken_in: !reverted, start_over: reverted, ..Default::default() },
-            Err(error) => proto::JoinResponse { reason: error.to_string(), ..Default::default() },
+            Err(error) => proto::JoinResponse {
+                reason: error.to_string(),
+                by_leader: Some(!matches!(error, JoinError::NotLeader)),
+                ..Default::default()
+            },
         }))
     }
 
@@ -349,7 +354,7 @@ impl Peer for PeerService {
         if clock::now() < self.0.quarantine.until() {
             return Err(Status::unavailable("in quarantine after a start: no transfer yet"));
         }
-        if self.0.removed_at().is_some() {
+        if self.0.inclusion.removed_at().is_some() {
             return Err(Status::failed_precondition("the group has removed this member: no transfer"));
         }
         let targets_sync = Duration::from_millis(request.target_sync_ms.into());
@@ -392,7 +397,7 @@ impl Peer for PeerService {
             removed_at: None,
             membership,
             members,
-            known: self.0.saved_count(from),
+            known: self.0.copies.saved_count(from),
             process: clones.own_process(),
             other_answered_ms: clones.other_answered(from, request.process, now).map(super::ms),
         };

@@ -24,7 +24,7 @@ pub(super) async fn retry_until_synced(shared: Arc<Shared>, request: TransferLea
     let deadline = clock::now() + LONGEST_TRANSFER;
     loop {
         runtime::sleep(RETRY_PAUSE).await;
-        if clock::now() >= deadline || shared.quarantine.is_on() || shared.removed_at().is_some() {
+        if clock::now() >= deadline || shared.quarantine.is_on() || shared.inclusion.removed_at().is_some() {
             return;
         }
         let answer = raft.handle_transfer_leader(request.clone()).await;

@@ -556,7 +556,7 @@ fn what_is_vendored_is_named_with_its_reason_and_forbids_unsafe_code() {
 }
 
 /// The compiler holds each crate to it; this holds each crate to having asked. What ships is built with
-/// overflow checks, and a panic, be it theirs, ends the process (`bin/vipd.rs: die_whole`).
+/// overflow checks, and a panic, be it theirs, ends the process (`bin/vipd/phases.rs: die_whole`).
 #[test]
 fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
     let read = |path: &str| std::fs::read_to_string(Path::new(ROOT).join(path)).expect("a manifest");
@@ -571,5 +571,20 @@ fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
         let lints = table.get("lints").unwrap_or_else(|| panic!("{manifest} asks for no lints"));
         let inherits = lints.get("workspace").and_then(toml::Value::as_bool) == Some(true);
         assert!(inherits || forbids(lints), "{manifest} does not forbid unsafe code");
+    }
+}
+
+/// The other files of `decide/` may only read the engine, so that each part alone changes its state.
+#[test]
+fn only_the_step_and_the_stages_change_the_engine() {
+    let allowed = ["step.rs", "dispatch.rs", "claiming.rs", "owning.rs", "handover.rs"];
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decide");
+    let files =
+        [directory.join("relay"), directory].into_iter().flat_map(|of| of.read_dir().expect("a directory"));
+    for path in files.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file()) {
+        let text = std::fs::read_to_string(&path).expect("a source file");
+        let mut blocks = text.split("\nimpl Engine {").skip(1).filter_map(|rest| rest.split("\n}\n").next());
+        let changes = blocks.any(|block| block.contains("&mut self"));
+        assert_eq!(changes, allowed.iter().any(|name| path.ends_with(name)), "{}", path.display());
     }
 }

@@ -1,0 +1,432 @@
+//! The life of the daemon: it opens the store, listens, finds its group, and serves until it has to stop.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use anyhow::Context as _;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::{mpsc, watch};
+
+use vipd::clock;
+use vipd::config::{Config, InForce};
+use vipd::decide::{Engine, Event, Gate, Now};
+use vipd::doctor::host::Root;
+use vipd::doctor::{Doctor, Place};
+use vipd::driver::{Adapters, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
+use vipd::health;
+use vipd::metrics::Metrics;
+use vipd::model::Vip;
+use vipd::model::route::UnmanagedRoute;
+use vipd::net::{Addresses, LoopGuard, may_configure, watch_ipv6};
+use vipd::raft::store::Store;
+use vipd::raft::{Group, GrpcDialer, Starting};
+use vipd::rpc::admin_handler::{AdminHandler, Query};
+use vipd::rpc::http::Readiness;
+use vipd::rpc::listen;
+use vipd::rpc::status::LocalHost;
+use vipd::service::{Pulse, Service, lock_memory};
+use vipd::tls::Transport;
+use vipd::vpc::ec2::Ec2;
+use vipd::vpc::{Stamp, own_interface, unmanaged, warm};
+
+use super::place::{self, InsideTheVpc};
+use super::{files, log, private_ips, relay, reload, wait};
+
+/// This member has given up its data directory (`raft/reverted.rs`).
+#[derive(Debug, thiserror::Error)]
+#[error("this member starts over with an empty data directory")]
+pub struct StartOver;
+
+pub async fn run(
+    path: PathBuf,
+    config: Config,
+    transport: Transport,
+    log: log::Filter,
+    log_queue: &log::Queue,
+) -> anyhow::Result<()> {
+    for warning in config.warnings() {
+        tracing::warn!("{warning}");
+    }
+    may_configure()?;
+    if let Err(error) = lock_memory() {
+        tracing::warn!(%error, "the memory is not locked: pages may have to be read back");
+    }
+    let mut stop = StopSignals::new()?;
+    let mut hangup = signal(SignalKind::hangup()).context("cannot wait for SIGHUP")?;
+    let service = Service::of_environment();
+
+    let Some(store) = stop.unless_stopped(open_store(&config, &service, log_queue)).await.transpose()? else {
+        return Ok(());
+    };
+    vipd::fault!(wait "start.opened");
+    let (daemon, queues) = Daemon::new(config, transport, service, log_queue)?;
+    let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
+    let starting =
+        Starting::new(&daemon.config, store, dial, Arc::clone(&daemon.gate), daemon.events.clone())?;
+    let Some(metrics_problem) = stop.unless_stopped(daemon.listen(&starting)).await.transpose()? else {
+        return Ok(());
+    };
+    vipd::fault!(wait "start.listening");
+    let host = daemon.prepare_host(&starting, metrics_problem).await?;
+    daemon.report_ready().await;
+
+    let mut is_reload_pending = false;
+    let finding =
+        daemon.defer_reloads(daemon.find_group(starting, &host.doctor), &mut hangup, &mut is_reload_pending);
+    let found = match stop.unless_stopped(finding).await.transpose() {
+        Ok(Some(found)) => found,
+        Err(error) if !error.is::<InsideTheVpc>() => return Err(error),
+        // With a VIP inside the VPC the rules would go on to drop packets for a real address.
+        ended => {
+            host.loops.lift().await;
+            return ended.map(drop);
+        }
+    };
+    vipd::fault!(wait "start.grouped");
+    daemon.group.send_replace(Some(found.group.clone()));
+    let unmanaged = daemon.watch_ec2(&found, Arc::clone(&host.doctor)).await;
+    tokio::spawn(daemon.watch_files(path, log, &found).run(
+        hangup,
+        is_reload_pending,
+        daemon.service.clone(),
+    ));
+    daemon.serve(queues, host, found, unmanaged, &mut stop).await
+}
+
+/// SIGTERM and SIGINT.
+struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    fn new() -> anyhow::Result<Self> {
+        Ok(Self {
+            terminate: signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?,
+            interrupt: signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?,
+        })
+    }
+
+    async fn received(&mut self) {
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
+    }
+
+    /// Runs a phase of the start. A signal ends the process, whatever it still waits for.
+    async fn unless_stopped<T>(&mut self, phase: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            result = phase => Some(result),
+            () = self.received() => None,
+        }
+    }
+}
+
+async fn open_store(config: &Config, service: &Service, log_queue: &log::Queue) -> anyhow::Result<Store> {
+    // While the store is being opened, its result reports a failure, and opening may be tried again.
+    let is_open = Arc::new(AtomicBool::new(false));
+    let open = || {
+        let (is_open, log_queue) = (Arc::clone(&is_open), log_queue.clone());
+        let on_fatal = Arc::new(move |cause: &str| {
+            if is_open.load(Ordering::Relaxed) {
+                on_fatal(cause, &log_queue);
+            }
+        });
+        Store::open(&config.data_dir, &config.cluster, &config.member, on_fatal)
+    };
+    let store = wait::for_room(service, open).await?;
+    is_open.store(true, Ordering::Relaxed);
+    // This is set only now, because sled panics on some damage, and `Store::open` turns that into an error.
+    die_whole(log_queue.clone());
+    Ok(store)
+}
+
+/// Why the port of the metrics is not open.
+type MetricsProblem = watch::Receiver<Option<String>>;
+
+/// What all phases share.
+struct Daemon {
+    /// The file as it was at the start.
+    config: Arc<Config>,
+    in_force: watch::Sender<InForce>,
+    transport: Transport,
+    service: Service,
+    pulse: Pulse,
+    gate: Arc<Gate>,
+    metrics: Metrics,
+    handler: AdminHandler,
+    events: mpsc::Sender<Event>,
+    group: watch::Sender<Option<Group>>,
+    readiness: watch::Sender<Readiness>,
+    stamp: watch::Sender<Stamp>,
+}
+
+/// The driver's queues, which fill from the first phase on.
+struct Queues {
+    events: mpsc::Receiver<Event>,
+    queries: mpsc::Receiver<Query>,
+}
+
+/// What runs on this host before there is a group.
+struct Host {
+    addresses: Addresses,
+    present: watch::Receiver<BTreeSet<Vip>>,
+    loops: LoopGuard,
+    doctor: Arc<Doctor>,
+}
+
+struct Found {
+    local_host: LocalHost,
+    cloud: Arc<Ec2>,
+    group: Group,
+}
+
+impl Daemon {
+    fn new(
+        config: Config,
+        transport: Transport,
+        service: Service,
+        log_queue: &log::Queue,
+    ) -> anyhow::Result<(Self, Queues)> {
+        let config = Arc::new(config);
+        let (events_tx, events) = mpsc::channel(EVENTS_MAX);
+        let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
+        let group = watch::Sender::new(None);
+        let metrics = Metrics::new()?;
+        log_queue.count_in(metrics.clone());
+        let daemon = Self {
+            in_force: watch::Sender::new(InForce::new(Arc::clone(&config))),
+            gate: Arc::new(Gate::new(config.timing.margin())),
+            handler: AdminHandler::new(queries_tx, group.subscribe()),
+            pulse: Pulse::default(),
+            events: events_tx,
+            readiness: watch::Sender::default(),
+            stamp: watch::Sender::default(),
+            config,
+            transport,
+            service,
+            metrics,
+            group,
+        };
+        Ok((daemon, Queues { events, queries }))
+    }
+
+    /// Opens all ports. Only that of the metrics may be busy without stopping vipd.
+    async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
+        listen::peers(&self.config, &self.transport, starting.service(), starting.lifelines()).await?;
+        listen::operators(&self.config, &self.transport, self.handler.clone()).await?;
+        Ok(listen::monitors(&self.config, self.metrics.clone(), self.readiness.subscribe()).await?)
+    }
+
+    /// Starts what needs no group, so that `vipctl doctor` can examine a member that finds none.
+    async fn prepare_host(
+        &self,
+        starting: &Starting<Store>,
+        metrics_problem: MetricsProblem,
+    ) -> anyhow::Result<Host> {
+        let vip = &self.config.vip;
+        let (addresses, present) =
+            Addresses::open(&vip.interface, vip.addresses.clone(), vip.lifetime_s).await?;
+        let loops = LoopGuard::set(vip.addresses.clone());
+        let doctor = Arc::new(Doctor {
+            in_force: self.in_force.subscribe(),
+            place: OnceLock::new(),
+            health: health::external::serve(
+                self.in_force.subscribe(),
+                health::follow(self.in_force.subscribe()),
+            )?,
+            waits: starting.waits().subscribe(),
+            root: Root::new("/"),
+            stamp: self.stamp.subscribe(),
+            events: self.events.clone(),
+            last_dry_runs: Mutex::default(),
+            loop_rules: loops.rules(),
+            metrics_problem,
+        });
+        self.handler.set_examiner(Arc::clone(&doctor) as _);
+        Ok(Host { addresses, present, loops, doctor })
+    }
+
+    /// Tells systemd that vipd has started. That does not wait for the group, whose other members may start later.
+    async fn report_ready(&self) {
+        self.service.status("starting: asks IMDS, waits for the other members").await;
+        self.service.ready().await;
+        tokio::spawn(self.service.clone().watch(self.pulse.clone()));
+        tokio::spawn(show(self.service.clone(), self.readiness.subscribe()));
+    }
+
+    async fn find_group(&self, starting: Starting<Store>, doctor: &Doctor) -> anyhow::Result<Found> {
+        let (config, waits) = (&self.config, starting.waits());
+        let local_host = wait::for_imds(&waits, || place::who_am_i(config)).await?;
+        let cloud = Arc::new(wait::for_imds(&waits, || place::connect(config, self.metrics.clone())).await?);
+        // Nothing else sets it.
+        let _ = doctor.place.set(Place { cloud: Arc::clone(&cloud), eni: local_host.eni.clone() });
+        // Both run at the same time, so that a slow EC2 keeps no member from voting.
+        let (group, ()) =
+            tokio::try_join!(async { Ok(starting.start().await?) }, place::vips_are_outside(config, &cloud))?;
+        let handler = self.handler.clone();
+        group.set_forward_handler(Box::new(move |passed| {
+            let handler = handler.clone();
+            Box::pin(async move { handler.answer(passed).await })
+        }));
+        Ok(Found { local_host, cloud, group })
+    }
+
+    /// Runs `phase`, and notes whether a reload was requested meanwhile.
+    async fn defer_reloads<T>(
+        &self,
+        phase: impl Future<Output = T>,
+        hangup: &mut Signal,
+        is_pending: &mut bool,
+    ) -> T {
+        let mut phase = Box::pin(phase);
+        loop {
+            tokio::select! {
+                result = &mut phase => return result,
+                Some(()) = hangup.recv() => *is_pending = reload::too_early(&self.service).await,
+            }
+        }
+    }
+
+    /// Starts the tasks that read EC2 beside the engine. Returns the routes that they find in other tables.
+    async fn watch_ec2(&self, found: &Found, doctor: Arc<Doctor>) -> watch::Receiver<Vec<UnmanagedRoute>> {
+        let (config, cloud, stamp) =
+            (|| self.in_force.subscribe(), || Arc::clone(&found.cloud), || self.stamp.subscribe());
+        let may_serve = !self.config.is_witness();
+        if let Some(eni) = found.local_host.eni.clone() {
+            let events = self.events.clone();
+            tokio::spawn(own_interface::watch(config(), cloud(), eni.clone(), events.clone(), stamp()));
+            if may_serve && !self.config.vip.elastic_ips.is_empty() {
+                private_ips::Keeper { config: config(), cloud: cloud(), eni, stamp: stamp(), events }
+                    .start()
+                    .await;
+            }
+        }
+        let (unmanaged_tx, unmanaged_rx) = watch::channel(Vec::new());
+        if may_serve {
+            tokio::spawn(unmanaged::watch(config(), cloud(), Arc::clone(&self.gate), stamp(), unmanaged_tx));
+            tokio::spawn(async move { doctor.tell_of_ec2().await });
+            tokio::spawn(warm::keep(config(), cloud(), stamp()));
+        }
+        unmanaged_rx
+    }
+
+    /// Starts the watch on the configuration and the certificates. Returns what reloads them on request.
+    fn watch_files(&self, path: PathBuf, log: log::Filter, found: &Found) -> reload::Reloader {
+        let credentials = self.transport.credentials().cloned();
+        tokio::spawn(files::watch(path.clone(), credentials.clone(), self.in_force.clone()));
+        if let Some(credentials) = &credentials {
+            tokio::spawn(Arc::clone(credentials).warn_as_it_ages());
+        }
+        reload::Reloader {
+            path,
+            in_force: self.in_force.clone(),
+            cloud: Arc::clone(&found.cloud),
+            credentials,
+            log,
+        }
+    }
+
+    /// Runs the engine until a signal comes. An owner then hands over.
+    async fn serve(
+        self,
+        Queues { events, queries }: Queues,
+        Host { addresses, present, loops, doctor }: Host,
+        Found { local_host, cloud, group }: Found,
+        unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
+        signals: &mut StopSignals,
+    ) -> anyhow::Result<()> {
+        let (raft_ended, abandoned) = (tokio::spawn(group.watch()), group.abandoned());
+        let now = Now { time: clock::now(), wall: clock::wall() };
+        let engine = Engine::new(settings(&self.config, group.incarnation(), &local_host), now);
+        tokio::spawn(watch_ipv6(
+            self.config.vip.interface.clone(),
+            self.config.vip.addresses.clone(),
+            self.events.clone(),
+        ));
+        let relay::Started { plan, view, rest: relay } = relay::start(&self.config, &group, &self.gate);
+        let (stop_tx, stop) = watch::channel(false);
+        let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
+        // The doctor's receiver is as old as the start, so the driver sees every change since.
+        let inputs = Inputs {
+            events,
+            queries,
+            health,
+            present,
+            interface,
+            relay: view,
+            config: doctor.in_force.clone(),
+            stop,
+        };
+        let adapters = Adapters {
+            credentials: self.transport.credentials().cloned(),
+            config: InForce::new(self.config),
+            gate: self.gate,
+            metrics: self.metrics,
+            pulse: self.pulse,
+            stamp: self.stamp,
+            events: self.events,
+            relay: plan,
+            local_host,
+            group,
+            cloud,
+            addresses,
+            unmanaged,
+        };
+        let mut running = tokio::spawn(Driver::new(adapters, engine, self.readiness).run(inputs));
+        tokio::select! {
+            ended = &mut running => return ended.context("the driver ended"),
+            why = raft_ended => anyhow::bail!("Raft ended: {}", why.unwrap_or_else(|e| e.to_string())),
+            () = abandoned => return Err(StartOver.into()),
+            () = signals.received() => {}
+        }
+        self.service.stopping().await;
+        stop_tx.send_replace(true);
+        let ended = running.await.context("the driver ended");
+        loops.lift().await;
+        relay.end().await;
+        vipd::fault!(wait "stop.over");
+        ended
+    }
+}
+
+/// Shows this member's state in `systemctl status`.
+async fn show(service: Service, mut readiness: watch::Receiver<Readiness>) {
+    while readiness.changed().await.is_ok() {
+        let (owns, is_ready) = {
+            let now = readiness.borrow_and_update();
+            (now.owner, now.ready)
+        };
+        let line = match (owns, is_ready) {
+            (true, _) => "owns the VIP",
+            (false, true) => "in the group, not the owner",
+            (false, false) => "no leader is heard",
+        };
+        service.status(line).await;
+    }
+}
+
+/// The data could not be saved, so nothing after it may be acknowledged (FAULTS 12).
+fn on_fatal(cause: &str, log_queue: &log::Queue) {
+    tracing::error!("the data directory cannot be written: {cause}");
+    log_queue.write_last(&format!("fatal: the data directory cannot be written: {cause}"));
+    std::process::abort();
+}
+
+/// Makes a panic in any task end the process, so that no member goes on half alive (FAULTS 5).
+fn die_whole(log_queue: log::Queue) {
+    // The default hook writes to standard error itself, so it would hang on a blocked log.
+    std::panic::set_hook(Box::new(move |info| {
+        let mut message = format!("thread '{}' {info}", std::thread::current().name().unwrap_or("<unnamed>"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            message.push_str(&format!("\n{backtrace}"));
+        }
+        log_queue.write_last(&message);
+        std::process::abort();
+    }));
+}

@@ -1,0 +1,95 @@
+//! Finds out where this member runs, and connects to EC2 there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+
+use vipd::config::Config;
+use vipd::metrics::Metrics;
+use vipd::model::Vip;
+use vipd::rpc::status::LocalHost;
+use vipd::vpc::ec2::{Ec2, Request};
+use vipd::vpc::{Stamp, imds};
+
+/// A VIP lies inside the VPC (FAULTS 59). IMDS shows that, or else the route tables if the file makes IMDS unnecessary.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{vip} lies inside the VPC's CIDR {cidr}: EC2 delivers that by itself, and no route can change it; \
+     choose an address outside of every CIDR of the VPC"
+)]
+pub struct InsideTheVpc {
+    vip: Vip,
+    cidr: String,
+}
+
+/// Finds out where this member runs. Anything that the file does not name comes from IMDS.
+pub async fn who_am_i(config: &Config) -> anyhow::Result<LocalHost> {
+    let listed = config.members.iter().find(|m| m.name == config.member);
+    let zone = listed.and_then(|m| m.zone.clone());
+    let eni = config.aws.eni.clone();
+    let zone_id = zone_id(config).await;
+    if config.is_witness() || (zone.is_some() && eni.is_some()) {
+        return Ok(LocalHost { zone: zone.unwrap_or_default(), zone_id, eni });
+    }
+    let identity = match imds::identity(None).await {
+        Ok(identity) => identity,
+        // Without a zone the member still serves, if only as a substitute.
+        Err(_) if eni.is_some() => return Ok(LocalHost { zone: String::new(), zone_id, eni }),
+        Err(error) => return Err(error).context("aws.eni is not in the file and IMDS does not tell it"),
+    };
+    outside(config, &identity.vpc_cidrs)?;
+    Ok(LocalHost { zone: zone.unwrap_or(identity.zone), zone_id, eni: Some(eni.unwrap_or(identity.eni)) })
+}
+
+/// The id of this member's zone, if the route tables belong to an account that may name the zones differently.
+async fn zone_id(config: &Config) -> Option<String> {
+    config.aws.assume_role_arn.as_ref().filter(|_| !config.is_witness())?;
+    tokio::time::timeout(OPTIONAL_IMDS_WAIT, imds::zone_id(None)).await.ok()?.ok()
+}
+
+fn outside<'a>(
+    config: &Config,
+    cidrs: impl IntoIterator<Item = &'a imds::Cidr> + Clone,
+) -> Result<(), InsideTheVpc> {
+    for vip in &config.vip.addresses {
+        if let Some(cidr) = cidrs.clone().into_iter().find(|c| c.contains(vip.ip())) {
+            return Err(InsideTheVpc { vip: *vip, cidr: cidr.to_string() });
+        }
+    }
+    Ok(())
+}
+
+/// How long the start waits for the route tables, whatever `aws.attempt_timeout_ms` is. A member that is elected but
+/// does not decide yet leaves the VIP without an owner.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Compares the VIPs with the ranges that the tables route locally. If EC2 does not answer, the doctor and the log
+/// report it later. A witness does not ask EC2.
+pub async fn vips_are_outside(config: &Config, cloud: &Ec2) -> anyhow::Result<()> {
+    if config.is_witness() {
+        return Ok(());
+    }
+    let error = match tokio::time::timeout(SURVEY_TIMEOUT, cloud.survey(Stamp::default())).await {
+        Ok(Ok(tables)) => return Ok(outside(config, tables.iter().flat_map(|t| &t.local))?),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("EC2 did not answer within {} s", SURVEY_TIMEOUT.as_secs()),
+    };
+    tracing::warn!(%error, "whether a VIP lies inside the VPC is not known: the tables cannot be read");
+    Ok(())
+}
+
+/// How long the start waits for an answer of IMDS that it can do without.
+const OPTIONAL_IMDS_WAIT: Duration = Duration::from_secs(1);
+
+pub async fn connect(config: &Config, metrics: Metrics) -> anyhow::Result<Ec2> {
+    let mut aws = config.aws.clone();
+    if config.is_witness() && aws.region.is_none() {
+        let region = tokio::time::timeout(OPTIONAL_IMDS_WAIT, imds::region(None)).await;
+        aws.region = Some(region.ok().and_then(Result::ok).unwrap_or_else(|| "none".to_owned()));
+    }
+    let cloud = Ec2::connect(&aws, &config.cluster, &config.member, &config.vip.addresses).await?;
+    Ok(cloud
+        .with_elastic_ips(&config.vip.elastic_ips)
+        .on_request(Arc::new(move |r: Request| metrics.request(r.operation, r.outcome, r.took))))
+}

@@ -9,6 +9,7 @@ use crate::rpc::config_drift::{Setting, differences};
 use crate::rpc::status::clients::Clients;
 use crate::rpc::status::relay as moves;
 use crate::rpc::status::routes::{in_words, is_zonal};
+use crate::rpc::words::RouteState;
 
 /// All findings about the group. `answered` names the members that have examined themselves.
 pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding> {
@@ -248,7 +249,7 @@ fn standing(status: &proto::Status) -> Vec<Finding> {
             "vipctl status names the cause and the next step in its first line with a !",
         ));
     }
-    if status.state == "no-quorum" {
+    if !status.has_quorum() {
         all.push(Finding::new(
             Level::Fail,
             check,
@@ -299,7 +300,7 @@ fn routes(status: &proto::Status) -> Vec<Finding> {
         for route in vip.routes.iter().filter(|r| !r.in_sync) {
             let (table, address) = (&route.route_table, &vip.address);
             // An Elastic IP that is not associated needs no operator.
-            let missing = route.state == "missing" && vip.allocation.is_none();
+            let missing = route.state() == RouteState::Missing && vip.allocation.is_none();
             let server = route.member.as_ref().or(status.owner.as_ref());
             let eni = status.members.iter().find(|m| Some(&m.name) == server).map(|m| m.eni.as_str());
             let eni = eni.filter(|eni| !eni.is_empty()).unwrap_or("ENI");

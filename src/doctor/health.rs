@@ -5,6 +5,7 @@ use super::host::Root;
 use crate::config::HealthConfig;
 use crate::model::{Checkup, Health, ProxiesDown};
 use crate::proto;
+use crate::rpc::words::HealthState;
 
 const CHECK: &str = "haproxy";
 
@@ -15,7 +16,7 @@ pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Fi
         return Finding::new(Level::Fail, CHECK, found, "it would not serve the VIP", repair(config));
     }
     let is_only_of_proxies = me.serves_some_vips && me.refused_vips.is_empty();
-    if me.health == "unhealthy" && !is_only_of_proxies {
+    if me.health() == HealthState::Unhealthy && !is_only_of_proxies {
         let why = "this host cannot carry the VIP";
         return Finding::new(Level::Fail, "address", me.health_reason.clone(), why, "remove the named cause");
     }

@@ -47,6 +47,7 @@ use crate::net::survey::{self, Network};
 use crate::proto;
 use crate::rpc::admin_handler::Examiner;
 use crate::rpc::status::{self, routes};
+use crate::rpc::words::GroupState;
 use crate::vpc::ec2::Ec2;
 use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 
@@ -249,7 +250,7 @@ impl Doctor {
         if claimed.is_some_and(|at| clock::wall().0.saturating_sub(at) < quiet) {
             return false;
         }
-        if status.state == "moving" || status.state == "no-quorum" {
+        if status.state() == GroupState::Moving || !status.has_quorum() {
             return false;
         }
         let now = clock::now();
@@ -441,7 +442,7 @@ fn right(table: &Resource, result: &Result<(), CloudError>) -> Option<proto::Rig
 }
 
 fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
-    let owns = status.owner.as_ref() == Some(&me.name) && status.state != "moving";
+    let owns = status.owner.as_ref() == Some(&me.name) && status.state() != GroupState::Moving;
     let check = "address";
     let is_zonal = routes::is_zonal(status) || me.routing.as_deref() == Some(Routing::Zonal.word());
     match (owns, me.vip_local) {
@@ -467,7 +468,7 @@ fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
         (false, true) if me.relay.as_ref().is_some_and(|relay| relay.connections > 0) => {
             Some(Finding::ok(check, "this member keeps the address for connections from before a move"))
         }
-        (false, true) if status.state != "moving" && status.state != "no-quorum" => Some(Finding::new(
+        (false, true) if status.state() != GroupState::Moving && status.has_quorum() => Some(Finding::new(
             Level::Warn,
             check,
             "this member does not own the VIP, and has the address",

@@ -128,6 +128,6 @@ impl State {
             Some(Load::Full(why)) => Some(why.clone()),
             Some(Load::Throttled(_)) | None => self.entries.iter().find_map(|entry| entry.busy.clone()),
         };
-        Checkup { health, spread, busy, proxies_down }
+        Checkup { spread, busy, proxies_down, ..health.into() }
     }
 }

@@ -12,6 +12,8 @@ pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Checkup {
     pub health: Health,
+    /// A check of HAProxy itself does not pass. External checks do not count.
+    pub blames_haproxy: bool,
     /// How much later the other members may find the same failure, if its cause is shared. Zero for a dead or frozen
     /// HAProxy, which is a problem of one host.
     pub spread: Duration,
@@ -40,6 +42,7 @@ pub struct ProxiesDown {
 
 impl From<Health> for Checkup {
     fn from(health: Health) -> Self {
-        Self { health, ..Self::default() }
+        let blames_haproxy = !matches!(health, Health::Healthy | Health::NotChecked);
+        Self { health, blames_haproxy, ..Self::default() }
     }
 }

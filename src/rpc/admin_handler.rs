@@ -19,6 +19,7 @@ use crate::log_limit::Refusals;
 use crate::model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
 use crate::proto;
 use crate::raft::{self, Group, Unanswered, Who};
+use crate::rpc::words::FailureKind;
 use crate::tls::Principal;
 
 /// Requests to the driver.
@@ -38,15 +39,15 @@ pub enum Query {
 pub struct Failure(pub proto::Failure);
 
 impl Failure {
-    fn new(kind: &str, cause: impl Into<String>, next: impl Into<String>) -> Self {
-        Self(proto::Failure { kind: kind.to_owned(), cause: cause.into(), next: next.into() })
+    fn new(kind: FailureKind, cause: impl Into<String>, next: impl Into<String>) -> Self {
+        Self(proto::Failure { kind: kind.into(), cause: cause.into(), next: next.into() })
     }
 
     /// `waits` says what this member waits for.
     fn starting(waits: Option<String>) -> Self {
         let waits = waits.map(|words| format!(": {words}")).unwrap_or_default();
         Self::new(
-            "no-quorum",
+            FailureKind::NoQuorum,
             format!("this member belongs to no running group yet{waits}"),
             "run vipctl status on the other members. If no group works there, start them with the same [[members]] list (after a \
              change of it: systemctl restart vipd). vipctl doctor on this host examines this member",
@@ -54,13 +55,13 @@ impl Failure {
     }
 
     fn stopping() -> Self {
-        Self::new("failed", "this member is stopping", "ask another member")
+        Self::new(FailureKind::Failed, "this member is stopping", "ask another member")
     }
 
     /// A change was sent to the leader, which did not answer.
     fn unknown(leader: &str) -> Self {
         Self::new(
-            "failed",
+            FailureKind::Failed,
             format!("{leader}, the leader, did not answer in time, so the outcome is unknown"),
             "see vipctl history -n 1 and vipctl status before you ask again",
         )
@@ -68,7 +69,7 @@ impl Failure {
 
     fn no_leader() -> Self {
         Self::new(
-            "no-quorum",
+            FailureKind::NoQuorum,
             "no leader answers",
             "see which members run (vipctl status) and whether they reach each other; a majority is needed",
         )
@@ -78,9 +79,9 @@ impl Failure {
 impl From<&Refusal> for Failure {
     fn from(refusal: &Refusal) -> Self {
         let kind = match refusal {
-            Refusal::NoQuorum => "no-quorum",
-            other if other.is_precondition() => "refused",
-            _ => "failed",
+            Refusal::NoQuorum => FailureKind::NoQuorum,
+            other if other.is_precondition() => FailureKind::Refused,
+            _ => FailureKind::Failed,
         };
         Self::new(kind, refusal.to_string(), refusal.next())
     }
@@ -88,11 +89,11 @@ impl From<&Refusal> for Failure {
 
 impl From<Failure> for tonic::Status {
     fn from(failure: Failure) -> Self {
-        let code = match failure.0.kind.as_str() {
-            "usage" => tonic::Code::InvalidArgument,
-            "refused" => tonic::Code::FailedPrecondition,
-            "no-quorum" => tonic::Code::Aborted,
-            _ => tonic::Code::Internal,
+        let code = match failure.0.kind() {
+            FailureKind::Usage => tonic::Code::InvalidArgument,
+            FailureKind::Refused => tonic::Code::FailedPrecondition,
+            FailureKind::NoQuorum => tonic::Code::Aborted,
+            FailureKind::Failed => tonic::Code::Internal,
         };
         tonic::Status::with_details(code, failure.0.cause.clone(), failure.0.encode_to_vec().into())
     }
@@ -125,7 +126,11 @@ fn while_paused(force: bool) -> WhilePaused {
 
 fn member(text: &str) -> Result<Name, Failure> {
     text.parse().map_err(|e| {
-        Failure::new("refused", format!("no member is named that: {e}"), "vipctl status lists the members")
+        Failure::new(
+            FailureKind::Refused,
+            format!("no member is named that: {e}"),
+            "vipctl status lists the members",
+        )
     })
 }
 
@@ -137,7 +142,7 @@ fn directive(request: &proto::OrderRequest) -> Result<Directive, Failure> {
         Order::Pause => Ok(Directive::Pause),
         Order::Resume => Ok(Directive::Resume),
         Order::Unspecified => Err(Failure::new(
-            "usage",
+            FailureKind::Usage,
             "this vipd does not know that order",
             "compare vipctl --version with the version that vipctl status shows",
         )),
@@ -182,7 +187,7 @@ pub trait Examiner: Send + Sync + 'static {
 
 /// `next` is the command as it should be typed.
 fn newcomer(newcomer: Option<&proto::Newcomer>, next: &str) -> Result<Member, Failure> {
-    let usage = |cause: String, next: &str| Failure::new("usage", cause, next);
+    let usage = |cause: String, next: &str| Failure::new(FailureKind::Usage, cause, next);
     let n = newcomer.ok_or_else(|| usage("no new member is named".to_owned(), next))?;
     let address = |key: &str, text: &str| {
         let wrong =
@@ -217,7 +222,7 @@ fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>
         }
         Change::Unspecified => {
             return Err(Failure::new(
-                "usage",
+                FailureKind::Usage,
                 "this vipd does not know that change of the members",
                 "compare vipctl --version with the version that vipctl status shows",
             ));

@@ -14,3 +14,4 @@ mod forwarded;
 pub mod http;
 pub mod listen;
 pub mod status;
+pub mod words;

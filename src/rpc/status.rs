@@ -25,6 +25,7 @@ use crate::model::route::UnmanagedRoute;
 use crate::model::{Disk, EniId, Health, Incarnation, Member, Name, Resource, Time, WallMs, cut};
 use crate::proto;
 use crate::raft::{Heard, Stray};
+use crate::rpc::words::{GroupState, HealthState, MemberRole};
 use crate::tls::Lifetime;
 
 pub mod unmanaged;
@@ -68,25 +69,23 @@ pub struct View<'a> {
 /// The longest text about a denial: EC2's message (`WORDS_MAX`), the ARN, and the line to add to the policy.
 const DENIAL_MAX: usize = 1024;
 
-const HEALTHY: &str = "healthy";
-
-/// The word for a health, and its reason.
-pub fn health(health: &Health) -> (&'static str, &str) {
+/// A health as the protocol has it, and its reason.
+pub fn health(health: &Health) -> (HealthState, &str) {
     match health {
-        Health::Healthy => (HEALTHY, ""),
-        Health::NotChecked => (HEALTHY, "not checked"),
-        Health::Unhealthy(why) => ("unhealthy", why),
-        Health::Unknown(why) | Health::Absent(why) => ("unknown", why),
+        Health::Healthy => (HealthState::Healthy, ""),
+        Health::NotChecked => (HealthState::Healthy, "not checked"),
+        Health::Unhealthy(why) => (HealthState::Unhealthy, why),
+        Health::Unknown(why) | Health::Absent(why) => (HealthState::Unknown, why),
     }
 }
 
 /// Reads the health from a report.
 pub fn read_health(member: &proto::Member) -> Health {
-    match member.health.as_str() {
+    match member.health() {
         _ if member.haproxy_absent => Health::Absent(member.health_reason.clone()),
-        HEALTHY => Health::Healthy,
-        "unhealthy" => Health::Unhealthy(member.health_reason.clone()),
-        _ => Health::Unknown(member.health_reason.clone()),
+        HealthState::Healthy => Health::Healthy,
+        HealthState::Unhealthy => Health::Unhealthy(member.health_reason.clone()),
+        HealthState::Unknown => Health::Unknown(member.health_reason.clone()),
     }
 }
 
@@ -132,13 +131,18 @@ impl View<'_> {
         proto::Member {
             name: name.to_string(),
             zone: self.local_host.zone.clone(),
-            role: if raft.removed.is_some() { "removed" } else { role(raft.role, raft.is_voter(name)) }
-                .to_owned(),
+            role: if raft.removed.is_some() {
+                MemberRole::Removed
+            } else {
+                role(raft.role, raft.is_voter(name))
+            }
+            .into(),
             voter: raft.is_voter(name) && raft.removed.is_none(),
             witness: own.witness,
             drained: self.is_drained(name),
             reachable: true,
-            health: word.to_owned(),
+            health: word.into(),
+            haproxy_blamed: d.checkup().blames_haproxy,
             health_reason: reason.to_owned(),
             eni: self.local_host.eni.as_ref().map(ToString::to_string).unwrap_or_default(),
             peer: own.peer.clone(),
@@ -251,11 +255,11 @@ impl View<'_> {
             || (d.raft().role == Role::Leader && !d.is_owner() && d.nobody_may_own().is_none());
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
         let state = match (quorum, moving, paused_since.is_some(), problems.is_empty()) {
-            (false, _, _, _) => "no-quorum",
-            (true, true, _, _) => "moving",
-            (true, false, true, _) => "paused",
-            (true, false, false, false) => "degraded",
-            (true, false, false, true) => "steady",
+            (false, _, _, _) => GroupState::NoQuorum,
+            (true, true, _, _) => GroupState::Moving,
+            (true, false, true, _) => GroupState::Paused,
+            (true, false, false, false) => GroupState::Degraded,
+            (true, false, false, true) => GroupState::Steady,
         };
         if let Some(since) = &paused_since {
             problems.push(format!(
@@ -287,7 +291,7 @@ impl View<'_> {
             term: d.raft().term.0,
             leader: d.raft().leader_name().map(ToString::to_string),
             owner: d.ledger().owner().map(ToString::to_string),
-            state: state.to_owned(),
+            state: state.into(),
             clients: clients.word().to_owned(),
             routing: d.routing().word().to_owned(),
             problems,
@@ -390,9 +394,9 @@ impl View<'_> {
             self.me()
         } else {
             heard.map(|(_, member)| member.clone()).unwrap_or_else(|| proto::Member {
-                health: "unknown".to_owned(),
+                health: HealthState::Unknown.into(),
                 health_reason: "not heard of since this member started".to_owned(),
-                role: "unknown".to_owned(),
+                role: MemberRole::Unknown.into(),
                 ..proto::Member::default()
             })
         };
@@ -415,7 +419,7 @@ impl View<'_> {
         let reports = self.engine.peers().get(&m.name).is_some_and(|p| p.reachable);
         member.reachable = reports && self.engine.acknowledges(&m.name);
         if !member.reachable {
-            member.role = "unknown".to_owned();
+            member.role = MemberRole::Unknown.into();
         }
         member.relay = self.relay_of(&m.name, member.relay.take());
         member.resets_connections = self.resets_connections(&m.name);
@@ -433,23 +437,17 @@ impl View<'_> {
     }
 }
 
-/// Whether a member's health is bad because of its HAProxy. Then the reason begins as the checks in `health/` do.
-/// Otherwise the host cannot carry the address.
-pub fn is_of_haproxy(reason: &str) -> bool {
-    reason.starts_with("http check") || reason.starts_with("runtime socket")
-}
-
 fn waiting(waits: Waits) -> proto::Waiting {
     let Waits { to, left, reason } = waits;
     proto::Waiting { to: to.to_string(), left_ms: millis(left), reason }
 }
 
-fn role(role: Role, voter: bool) -> &'static str {
+fn role(role: Role, voter: bool) -> MemberRole {
     match role {
-        Role::Leader => "leader",
-        Role::Candidate => "candidate",
-        Role::Follower if voter => "follower",
-        Role::Follower | Role::Learner => "learner",
+        Role::Leader => MemberRole::Leader,
+        Role::Candidate => MemberRole::Candidate,
+        Role::Follower if voter => MemberRole::Follower,
+        Role::Follower | Role::Learner => MemberRole::Learner,
     }
 }
 

@@ -156,7 +156,7 @@ impl Client {
 impl Session {
     /// Whether the member belongs to a group with a majority, as it was reached.
     pub fn has_majority(&self) -> bool {
-        self.local.as_ref().is_some_and(|own| own.state != "no-quorum")
+        self.local.as_ref().is_some_and(|own| own.has_quorum())
     }
 
     /// The status of the group.

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use vipd::doctor::finding::Level;
 use vipd::proto::{Diagnosis, Finding};
 
 use crate::Output;
@@ -48,15 +49,23 @@ pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
             render::print(&render::json(&Page { cluster, verdict, findings })?)?;
         }
     }
-    Ok(if count(&diagnosis, "fail") > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    Ok(if count(&diagnosis, Level::Fail) > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-fn count(diagnosis: &Diagnosis, level: &str) -> usize {
-    diagnosis.findings.iter().filter(|f| f.level == level).count()
+fn count(diagnosis: &Diagnosis, level: Level) -> usize {
+    of_level(diagnosis, level).count()
+}
+
+fn of_level(diagnosis: &Diagnosis, level: Level) -> impl Iterator<Item = &Finding> {
+    diagnosis.findings.iter().filter(move |f| f.level == level.word())
 }
 
 fn verdict(diagnosis: &Diagnosis) -> &'static str {
-    ["fail", "warn"].into_iter().find(|level| count(diagnosis, level) > 0).unwrap_or("ok")
+    [Level::Fail, Level::Warn]
+        .into_iter()
+        .find(|level| count(diagnosis, *level) > 0)
+        .unwrap_or(Level::Ok)
+        .word()
 }
 
 /// Merges findings that several members report in the same words.
@@ -75,13 +84,13 @@ fn together<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<(&'a Finding
 
 /// Problems come first, each with its reason and what to do. Checks that are ok follow, one per line.
 fn in_words(diagnosis: &Diagnosis) -> String {
-    let [fail, warn, ok] = ["fail", "warn", "ok"].map(|level| count(diagnosis, level));
+    let [fail, warn, ok] = [Level::Fail, Level::Warn, Level::Ok].map(|level| count(diagnosis, level));
     let mut text = format!("{}  {fail} fail, {warn} warn, {ok} ok\n", tone(Tone::Bold, &diagnosis.cluster));
-    for (level, colour) in [("fail", Tone::Bad), ("warn", Tone::Warn)] {
-        for (f, who) in together(diagnosis.findings.iter().filter(|f| f.level == level)) {
+    for (level, colour) in [(Level::Fail, Tone::Bad), (Level::Warn, Tone::Warn)] {
+        for (f, who) in together(of_level(diagnosis, level)) {
             text.push_str(&format!(
                 "\n{}  {}  {}: {}\n",
-                tone(colour, level),
+                tone(colour, level.word()),
                 render::clean(&who),
                 render::clean(&f.check),
                 render::clean(&f.finding)
@@ -90,7 +99,7 @@ fn in_words(diagnosis: &Diagnosis) -> String {
             text.push_str(&format!("      {} {}\n", tone(Tone::Dim, "fix "), render::clean(&f.mend)));
         }
     }
-    let well = diagnosis.findings.iter().filter(|f| f.level == "ok");
+    let well = of_level(diagnosis, Level::Ok);
     let rows = well.map(|f| {
         vec![
             tone(Tone::Good, "ok"),

@@ -7,6 +7,7 @@ use prost::Message as _;
 use serde::Serialize;
 use tonic::Code;
 use vipd::proto::Failure;
+use vipd::rpc::words::FailureKind;
 
 use crate::Output;
 use crate::render::{self, Tone, tone};
@@ -34,13 +35,12 @@ impl Kind {
         })
     }
 
-    // A newer vipd may send a kind that this vipctl does not know. It counts as failed.
     fn parse(text: &str) -> Self {
-        match text {
-            "usage" => Kind::Usage,
-            "no-quorum" => Kind::NoQuorum,
-            "refused" => Kind::Refused,
-            _ => Kind::Failed,
+        match FailureKind::of(text) {
+            FailureKind::Usage => Kind::Usage,
+            FailureKind::NoQuorum => Kind::NoQuorum,
+            FailureKind::Refused => Kind::Refused,
+            FailureKind::Failed => Kind::Failed,
         }
     }
 }

@@ -49,7 +49,7 @@ fn seen_by(member: Option<&Status>) -> String {
     let Some(member) = member else { return String::new() };
     let name = clean(&member.seen_by);
     let mut line = format!("{}   {} {name}\n", tone(Tone::Bold, &member.cluster), tone(Tone::Dim, "seen by"));
-    if member.state == "no-quorum" {
+    if !member.has_quorum() {
         let why = "it has no quorum: newer moves may be missing; ask another member: --endpoint URL";
         line.push_str(&format!("  {} {why}\n", tone(Tone::Warn, "!")));
     }

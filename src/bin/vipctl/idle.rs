@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use vipd::proto::{Member, RelayState, Status};
 use vipd::rpc::status::relay::forwarding;
 use vipd::rpc::status::routes::is_zonal;
+use vipd::rpc::words::HealthState;
 
 use crate::client::Client;
 use crate::error::{Error, Kind};
@@ -39,7 +40,7 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
     loop {
         match status::look(client, &mut session).await {
             // One member's own view may be too old to show that no connection is left.
-            Ok(View { short, status }) if short.is_some() || status.state == "no-quorum" => {
+            Ok(View { short, status }) if short.is_some() || !status.has_quorum() => {
                 if answered.elapsed() > PATIENCE {
                     return Err(short.unwrap_or_else(|| no_majority(&status)));
                 }
@@ -99,7 +100,7 @@ fn lost(last: &RelayState, member: &Member) -> String {
         _ if last.connections == 0 => return String::new(),
         _ if is_near_the_limit => "relay.limit_s had passed",
         Member { reachable: false, .. } => "it does not answer any more",
-        Member { health, .. } if health == "unhealthy" => "its HAProxy is unhealthy",
+        member if member.health() == HealthState::Unhealthy => "its HAProxy is unhealthy",
         Member { resets_connections: Some(why), .. } if !why.is_empty() => {
             return format!("; {} may have been reset: {why}", render::connections(last.connections));
         }

@@ -7,6 +7,7 @@ use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use vipd::proto::{Member, Status};
+use vipd::rpc::words::HealthState;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -101,7 +102,7 @@ fn lacks(member: &Member) -> Option<String> {
 }
 
 fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
-    let votes = member.reachable && member.voter && !member.quarantined && status.state != "no-quorum";
+    let votes = member.reachable && member.voter && !member.quarantined && status.has_quorum();
     (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
 }
 
@@ -113,7 +114,7 @@ fn lacks_by_its_report(member: &Member) -> Option<String> {
         Some("it has just started, and votes in a moment".to_owned())
     } else if member.witness {
         None
-    } else if member.health != "healthy" {
+    } else if member.health() != HealthState::Healthy {
         Some(format!("its health is {}: {}", member.health, member.health_reason))
     } else {
         let why = [&member.not_eligible, &member.cloud_error].into_iter().find(|why| !why.is_empty());

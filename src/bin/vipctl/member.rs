@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use vipd::proto::members_request::Change;
 use vipd::proto::{Member, Members, MembersRequest, Newcomer, Status};
+use vipd::rpc::words::MemberRole;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -207,7 +208,7 @@ async fn list(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let mut session = client.connect(deadline).await?;
     let request = MembersRequest { change: Change::List.into(), ..MembersRequest::default() };
     let members = session.members(request, deadline).await?;
-    if session.local.as_ref().is_some_and(|own| own.state == "no-quorum") {
+    if session.local.as_ref().is_some_and(|own| !own.has_quorum()) {
         let why = "this member has no majority: the list may be old; ask another member: --endpoint URL";
         render::complain(&format!("warning: {why}\n"));
     }
@@ -245,8 +246,8 @@ fn warnings(members: &Members) -> String {
 }
 
 fn row(m: &Member) -> Vec<String> {
-    let part = match (m.role.as_str(), m.voter, m.witness) {
-        ("removed", _, _) => tone(Tone::Bad, "removed"),
+    let part = match (m.role(), m.voter, m.witness) {
+        (MemberRole::Removed, _, _) => tone(Tone::Bad, "removed"),
         (_, true, true) => "witness".to_owned(),
         (_, true, false) => "voter".to_owned(),
         (_, false, _) => tone(Tone::Warn, "learner"),

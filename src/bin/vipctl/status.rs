@@ -8,6 +8,7 @@ use vipd::proto::{Member, Status};
 use vipd::rpc::status::clients::Clients;
 use vipd::rpc::status::relay::forwarding;
 use vipd::rpc::status::routes::is_zonal;
+use vipd::rpc::words::{GroupState, HealthState, MemberRole, RouteState};
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -87,7 +88,7 @@ impl View {
         };
         let lacking = match &self.short {
             Some(short) => Some(short.clone()),
-            None => (self.status.state == "no-quorum").then(no_quorum),
+            None => (!self.status.has_quorum()).then(no_quorum),
         };
         let Some(lacking) = lacking else {
             return ExitCode::SUCCESS;
@@ -158,10 +159,10 @@ fn headline(status: &Status) -> String {
 
 /// A group's state in its colour.
 pub fn state(state: &str) -> String {
-    let colour = match state {
-        "steady" => Tone::Good,
-        "no-quorum" => Tone::Bad,
-        _ => Tone::Warn,
+    let colour = match GroupState::of(state) {
+        GroupState::Steady => Tone::Good,
+        GroupState::NoQuorum => Tone::Bad,
+        GroupState::Moving | GroupState::Paused | GroupState::Degraded => Tone::Warn,
     };
     tone(colour, state)
 }
@@ -200,10 +201,10 @@ fn policy(status: &Status) -> String {
 
 fn member_row(status: &Status, m: &Member) -> Vec<String> {
     let owner = status.owner.as_ref() == Some(&m.name);
-    let health = match m.health.as_str() {
-        "healthy" => Tone::Good,
-        "unhealthy" => Tone::Bad,
-        _ => Tone::Dim,
+    let health = match m.health() {
+        HealthState::Healthy => Tone::Good,
+        HealthState::Unhealthy => Tone::Bad,
+        HealthState::Unknown => Tone::Dim,
     };
     let reached = if m.reachable { "yes".into() } else { tone(Tone::Bad, "no") };
     let vip = match (m.vip_local, owner) {
@@ -218,7 +219,7 @@ fn member_row(status: &Status, m: &Member) -> Vec<String> {
     vec![
         if owner { tone(Tone::Bold, &m.name) } else { dash(&m.name) },
         dash(&m.zone),
-        if m.role == "leader" { tone(Tone::Bold, &m.role) } else { dash(&m.role) },
+        if m.role() == MemberRole::Leader { tone(Tone::Bold, &m.role) } else { dash(&m.role) },
         tone(health, &m.health),
         reached,
         vip,
@@ -286,10 +287,10 @@ pub fn route_table(status: &Status) -> String {
     }
     let rows = routes().map(|(vip, route)| {
         let target = route.target.as_deref().unwrap_or_default();
-        let route_state = match route.state.as_str() {
-            "active" => Tone::Good,
-            "unknown" => Tone::Dim,
-            _ => Tone::Bad,
+        let route_state = match route.state() {
+            RouteState::Active => Tone::Good,
+            RouteState::Unknown => Tone::Dim,
+            RouteState::Blackhole | RouteState::Missing => Tone::Bad,
         };
         let private_ip = route.private_ip.as_ref().map_or(String::new(), |ip| format!(" {}", clean(ip)));
         let zone_tone = if route.crosses_zones.is_some() { Tone::Warn } else { Tone::Good };

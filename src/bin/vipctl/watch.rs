@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
 use vipd::proto::Status;
+use vipd::rpc::words::HealthState;
 
 use crate::Output;
 use crate::client::Client;
@@ -170,7 +171,7 @@ fn without_times(text: &str) -> String {
 fn line(status: &Status) -> String {
     let routes = || status.vips.iter().flat_map(|vip| &vip.routes);
     let in_sync = routes().filter(|route| route.in_sync).count();
-    let well = status.members.iter().filter(|m| m.reachable && m.health != "unhealthy").count();
+    let well = status.members.iter().filter(|m| m.reachable && m.health() != HealthState::Unhealthy).count();
     let mut line = format!(
         "{} owner={} leader={} term={} epoch={} members={well}/{} routes={in_sync}/{}",
         status::state(&status.state),

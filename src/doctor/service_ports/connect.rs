@@ -14,6 +14,7 @@ use super::PORTS_MAX;
 use crate::model::Vip;
 use crate::proto;
 use crate::proto::connect_attempt::Outcome;
+use crate::rpc::words::GroupState;
 
 /// The kernel repeats a lost SYN after one second. Listing the ports and connecting must fit into one examination
 /// (`rpc/admin_handler.rs`).
@@ -38,7 +39,8 @@ pub fn targets(
     // A former owner may still have the VIP, and would connect to itself.
     let have_vip =
         status.members.iter().any(|m| m.name == status.seen_by && (m.vip_local || m.has_other_vips));
-    let vip_leads_there = status.owner.as_ref() == Some(&other.name) && status.state != "moving" && !have_vip;
+    let vip_leads_there =
+        status.owner.as_ref() == Some(&other.name) && status.state() != GroupState::Moving && !have_vip;
     let mut targets = BTreeSet::new();
     for listed_port in listed.ports.iter().take(PORTS_MAX) {
         let vip = vips.iter().map(|vip| vip.ip()).find(|vip| listed_port.vip.parse() == Ok(*vip));

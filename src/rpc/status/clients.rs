@@ -4,6 +4,7 @@
 
 use super::HEALTHY;
 use crate::proto;
+use crate::rpc::words::HealthState;
 
 /// Whether clients are served, over all routes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -107,7 +108,7 @@ pub(super) fn judge<'a>(vip: &proto::VipRoutes, target: Target<'a>) -> Verdict<'
     let is_refused = member.refused_vips.contains(&vip.address);
     // Such a member is unhealthy only for the VIPs that its kernel refuses.
     let serves_this_vip = member.serves_some_vips && !is_refused;
-    if member.health == "unhealthy" && !serves_this_vip {
+    if member.health() == HealthState::Unhealthy && !serves_this_vip {
         Verdict::Unhealthy(member)
     } else if member.all_proxies_down {
         Verdict::ProxiesDown(member)
@@ -115,7 +116,7 @@ pub(super) fn judge<'a>(vip: &proto::VipRoutes, target: Target<'a>) -> Verdict<'
         Verdict::NoAddress(member)
     } else if !member.not_eligible.is_empty() {
         Verdict::Ineligible(member)
-    } else if member.health == HEALTHY || serves_this_vip {
+    } else if member.health() == HealthState::Healthy || serves_this_vip {
         Verdict::Served
     } else if member.haproxy_absent {
         Verdict::NoSocket(member)

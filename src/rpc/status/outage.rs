@@ -4,10 +4,11 @@
 use super::clients::{JudgedRoute, Target, Verdict, judge};
 use super::relay::forwards_to;
 use super::routes::{in_words, key};
-use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy};
+use super::{DENIAL_MAX, View};
 use crate::config::OnQuorumLoss;
 use crate::model::{Name, cut, truncate};
 use crate::proto;
+use crate::rpc::words::{HealthState, RouteState};
 
 impl View<'_> {
     pub(super) fn judge_routes<'a>(
@@ -37,7 +38,7 @@ impl View<'_> {
         let has_swap_failed = self.swap_error(vip, route).is_some();
         // While reads fail, nothing shows a swap that has succeeded since the last one.
         let may_be_swapped = !route.in_sync && self.engine.read_error().is_some() && !has_swap_failed;
-        let is_read = self.engine.is_observed_current() && route.state != "unknown";
+        let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
         // The packets of an Elastic IP are never forwarded.
         let forwards_to =
@@ -50,7 +51,7 @@ impl View<'_> {
             named(former_server.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
         let member = if is_read && may_be_swapped {
             forwarder
-        } else if is_read && route.state != "active" {
+        } else if is_read && route.state() != RouteState::Active {
             return Target::Nothing;
         } else if is_read {
             route.target.as_deref().and_then(|eni| self.member_with_eni(members, eni))
@@ -175,7 +176,11 @@ impl View<'_> {
         let ledger = self.engine.ledger();
         let is_owner = |m: &proto::Member| ledger.owner().is_some_and(|owner| owner.as_str() == m.name);
         let can_serve = |m: &&proto::Member| {
-            m.reachable && m.voter && !m.witness && m.health == HEALTHY && m.not_eligible.is_empty()
+            m.reachable
+                && m.voter
+                && !m.witness
+                && m.health() == HealthState::Healthy
+                && m.not_eligible.is_empty()
         };
         let others = || members.iter().filter(can_serve).filter(|m| !is_owner(m) && !m.all_proxies_down);
         if let Some(proto::Member { name, .. }) = others().find(|m| !m.drained) {
@@ -191,9 +196,7 @@ impl View<'_> {
             ));
         }
         match verdict {
-            Verdict::Unhealthy(m) | Verdict::NoSocket(m)
-                if is_owner(m) && is_of_haproxy(&m.health_reason) =>
-            {
+            Verdict::Unhealthy(m) | Verdict::NoSocket(m) if is_owner(m) && m.haproxy_blamed => {
                 Some(format!("no other member can serve: systemctl status haproxy on {}", m.name))
             }
             _ => None,

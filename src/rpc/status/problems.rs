@@ -1,12 +1,13 @@
 //! The lines of `status` that begin with `!`: what is wrong, and what to do about it.
 
 use super::routes::in_words;
-use super::{DENIAL_MAX, HEALTHY, View, is_of_haproxy, read_disk};
+use super::{DENIAL_MAX, View, read_disk};
 use crate::clock;
 use crate::config::OnQuorumLoss;
 use crate::model::{DiskProblem, Name, WallMs, cut, truncate};
 use crate::proto;
 use crate::rpc::config_drift::differences;
+use crate::rpc::words::{HealthState, RouteState};
 use crate::tls::Lifetime;
 
 impl View<'_> {
@@ -89,8 +90,9 @@ impl View<'_> {
             format!("{} points at {target} ({}){why}", in_words(vip, route), route.state)
         };
         let routes = vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
-        let (unread, wrong): (Vec<_>, Vec<_>) =
-            routes.filter(|(_, route)| !route.in_sync).partition(|(_, route)| route.state == "unknown");
+        let (unread, wrong): (Vec<_>, Vec<_>) = routes
+            .filter(|(_, route)| !route.in_sync)
+            .partition(|(_, route)| route.state() == RouteState::Unknown);
         let all = |routes: Vec<(&proto::VipRoutes, &proto::Route)>| {
             routes.into_iter().map(|(vip, route)| said(vip, route)).collect()
         };
@@ -128,9 +130,9 @@ impl View<'_> {
                 m.name
             ));
         }
-        if m.health != HEALTHY && !m.witness {
+        if m.health() != HealthState::Healthy && !m.witness {
             let reason = truncate(&m.health_reason);
-            let look = if is_of_haproxy(&reason) { "; systemctl status haproxy there says more" } else { "" };
+            let look = if m.haproxy_blamed { "; systemctl status haproxy there says more" } else { "" };
             return Some(format!("{} is {}: {reason}{look}", m.name, truncate(&m.health)));
         }
         if !m.not_eligible.is_empty() && !m.witness {
@@ -299,7 +301,7 @@ pub(super) fn expiry(m: &proto::Member) -> Option<String> {
 
 /// What keeps clients from an HAProxy that counts as healthy.
 fn limited_haproxy(m: &proto::Member) -> Option<String> {
-    if !m.reachable || m.health != HEALTHY {
+    if !m.reachable || m.health() != HealthState::Healthy {
         None
     } else if m.all_proxies_down {
         let why = truncate(&m.proxies_down_reason);

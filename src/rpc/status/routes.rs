@@ -4,6 +4,7 @@ use super::{DENIAL_MAX, View};
 use crate::model::route::Destination;
 use crate::model::{AllocationId, Name, Observed, RouteKey, Routing, Vip, cut};
 use crate::proto;
+use crate::rpc::words::RouteState;
 
 /// How many tables with clients that cross zones `status` names. `doctor` names all.
 const CROSSING_NAMED: usize = 8;
@@ -42,11 +43,11 @@ impl View<'_> {
         let (observed, ledger) = (self.engine.observed(), self.engine.ledger());
         let is_absent = observed.is_some_and(|observed| observed.is_absent(key));
         let (state, target) = match observed.and_then(|observed| observed.routes.get(key)) {
-            Some(Observed::Active(eni)) => ("active", eni.as_ref()),
-            Some(Observed::Blackhole(eni)) => ("blackhole", eni.as_ref()),
-            Some(Observed::Missing) => ("missing", None),
-            None if is_absent => ("missing", None),
-            None => ("unknown", None),
+            Some(Observed::Active(eni)) => (RouteState::Active, eni.as_ref()),
+            Some(Observed::Blackhole(eni)) => (RouteState::Blackhole, eni.as_ref()),
+            Some(Observed::Missing) => (RouteState::Missing, None),
+            None if is_absent => (RouteState::Missing, None),
+            None => (RouteState::Unknown, None),
         };
         let server = ledger.server_of(&key.resource());
         let wanted = server.and_then(|server| self.destination(key, server));
@@ -54,7 +55,7 @@ impl View<'_> {
         // A read from before the newest move must not pass for the present while no newer one succeeds.
         let is_outdated =
             !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
-        let (state, target) = if is_outdated { ("unknown", None) } else { (state, target) };
+        let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
         let error = match self.engine.route_error(key).or(self.engine.read_error()) {
             Some(error) => error,
             None if is_absent && key.is_elastic() => {
@@ -70,7 +71,7 @@ impl View<'_> {
         proto::Route {
             route_table: key.id().to_owned(),
             target: target.map(ToString::to_string),
-            state: state.to_owned(),
+            state: state.into(),
             in_sync,
             error: error.to_owned(),
             member: server.map(ToString::to_string),

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use vipd::model::Vip;
 use vipd::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse, VipRoutes};
 use vipd::rpc::status::routes::{elastic_ips_move, is_zonal};
+use vipd::rpc::words::GroupState;
 
 use self::clients::{Clients, Seen, Service};
 use crate::client::Client;
@@ -172,7 +173,7 @@ impl Drill<'_> {
             );
             return refused(cause, "run it on a client's host, with --endpoint https://MEMBER:7401");
         }
-        let Some(owner) = status.owner.clone().filter(|_| status.state == "steady") else {
+        let Some(owner) = status.owner.clone().filter(|_| status.state() == GroupState::Steady) else {
             return refused(format!("the group is {}, not steady", status.state), "vipctl status says why");
         };
         if let Err(why) = self.service.try_once().await {

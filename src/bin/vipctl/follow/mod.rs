@@ -13,6 +13,7 @@ use serde::Serialize;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
 use vipd::proto::{HistoryRequest, Member, Status};
+use vipd::rpc::words::HealthState;
 
 use self::scripts::{Call, Scripts};
 use self::states::{Passed, Standing, State, States};
@@ -239,11 +240,12 @@ impl Follower<'_> {
 fn is_current(status: &Status, own: &Member) -> bool {
     let leader = status.members.iter().find(|member| status.leader.as_ref() == Some(&member.name));
     let has_all = leader.is_some_and(|leader| leader.applied > 0 && leader.applied <= own.applied);
-    own.voter && !own.quarantined && status.state != "no-quorum" && has_all
+    own.voter && !own.quarantined && status.has_quorum() && has_all
 }
 
 fn state(status: &Status, own: Option<&Member>) -> State {
-    let is_unfit = |m: &Member| m.health == "unhealthy" || (!m.not_eligible.is_empty() && !m.witness);
+    let is_unfit =
+        |m: &Member| m.health() == HealthState::Unhealthy || (!m.not_eligible.is_empty() && !m.witness);
     if status.owner.as_deref() == Some(&*status.seen_by) {
         State::Master
     } else if own.is_some_and(is_unfit) {

@@ -177,7 +177,6 @@ impl Member {
                 | Effect::LimitAddress(..)
                 | Effect::Relay(_)
                 | Effect::ReadZones
-                | Effect::Preconnect(_)
                 | Effect::DryRun(_)
                 | Effect::Transfer(_)
                 | Effect::FallSilent { .. }

@@ -390,7 +390,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             }
             Effect::ReadRoutes => self.read_routes(),
             Effect::ReadZones => self.read_zones(),
-            Effect::Preconnect(swaps) => self.adapters.cloud.preconnect(swaps),
             Effect::Swap(swap, permit) => self.swap(swap, permit),
             Effect::DryRun(swap) => self.dry_run(swap),
             Effect::AddAddress(vip, permit) => {

@@ -7,7 +7,6 @@ use super::capability::Doubts;
 use super::cause::Cause;
 use super::elections::transfer_delay;
 use super::owning::{Marks, Owning};
-use super::plan::Budget;
 use super::proposal::Proposal;
 use super::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Stage};
@@ -101,13 +100,6 @@ impl Engine {
         };
         out.push(claiming.claim.propose(now.time, claim));
         Stage::Claiming(claiming)
-    }
-
-    /// Opens connections for the first swaps of a claim, so that their handshakes run during the election.
-    pub(super) fn preconnect(&self, out: &mut Vec<Effect>) {
-        if self.ineligible().is_none() {
-            out.push(Effect::Preconnect(self.managed_routes().len().min(Budget::BURST as usize)));
-        }
     }
 
     /// Whether a report of the owner may still come. Only a leader that has followed nobody since its start waits for

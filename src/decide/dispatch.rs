@@ -19,7 +19,7 @@ impl Engine {
     pub(super) fn dispatch(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
         match event {
             Event::Tick => {}
-            Event::Raft(view) => self.on_raft_changed(now, view, out),
+            Event::Raft(view) => self.on_raft_changed(now, view),
             Event::Acknowledged { from, term, sent, granted } => {
                 if term == self.raft.term {
                     self.past_leaders.on_acknowledged(from);
@@ -77,7 +77,7 @@ impl Engine {
         }
     }
 
-    fn on_raft_changed(&mut self, now: Now, view: RaftView, out: &mut Vec<Effect>) {
+    fn on_raft_changed(&mut self, now: Now, view: RaftView) {
         let before = std::mem::replace(&mut self.raft, view);
         if before.membership != self.raft.membership {
             self.changing.membership_came(now);
@@ -88,9 +88,6 @@ impl Engine {
         self.past_leaders.on_raft_changed(&before, &self.raft, now.time, &self.settings);
         if let Some(leader) = self.raft.leader {
             self.transfers.on_answer_of(leader);
-        }
-        if self.raft.role == Role::Candidate && self.raft.term != before.term {
-            self.preconnect(out);
         }
         if self.raft.role != Role::Leader {
             self.stage = Stage::Idle;

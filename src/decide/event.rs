@@ -370,8 +370,6 @@ pub enum Effect {
     ReadRoutes,
     /// Read the zones of the subnets that use each route table.
     ReadZones,
-    /// Open connections to EC2 for this many swaps. It sends no request, so it needs no permit.
-    Preconnect(usize),
     Swap(Swap, Permit),
     /// Ask EC2 whether this member may make the swap, without making it.
     DryRun(Swap),

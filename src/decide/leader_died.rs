@@ -22,9 +22,6 @@ impl Engine {
         let Some(place) = self.place_among_followers() else { return };
         out.push(Effect::Report(Notice::LeaderDied { term, place }));
         out.push(Effect::Campaign { term, after: CANDIDATE_STAGGER * place });
-        if place == 0 {
-            self.preconnect(out);
-        }
     }
 
     /// How many other followers are better candidates than this one.

@@ -13,7 +13,6 @@ mod invariants;
 mod leader_died;
 mod membership;
 mod orders;
-mod preconnect;
 mod random;
 mod ranking;
 mod reaching;

@@ -330,7 +330,7 @@ impl Doctor {
         let (health, health_reason) = {
             let health = self.health.borrow();
             let (word, reason) = status::health(&health.health);
-            (word.to_owned(), reason.to_owned())
+            (word.into(), reason.to_owned())
         };
         let name = config.member.to_string();
         let witness = config.is_witness();

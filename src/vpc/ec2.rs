@@ -610,12 +610,6 @@ impl Cloud for Ec2 {
             Err(failure) => Err(failure.error),
         }
     }
-
-    fn preconnect(&self, swaps: usize) {
-        if self.network.is_direct() {
-            self.network.pool.preconnect(swaps);
-        }
-    }
 }
 
 /// `None` on the last page.

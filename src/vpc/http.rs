@@ -42,7 +42,7 @@ pub struct Network {
     pub(super) resolver: Resolver,
     proxy: Option<Arc<Proxy>>,
     /// The connections to EC2 that do not go through the proxy.
-    pub(super) pool: Pool,
+    pool: Pool,
 }
 
 impl Network {
@@ -64,12 +64,6 @@ impl Network {
     /// How EC2 and STS were asked last, where a proxy is set for them.
     pub(super) fn reached(&self) -> Vec<Reached> {
         self.proxy.as_ref().map(|proxy| proxy.reached()).unwrap_or_default()
-    }
-
-    /// Whether EC2 has accepted a direct connection, and the next call uses no proxy.
-    pub fn is_direct(&self) -> bool {
-        let Some(host) = self.pool.host() else { return false };
-        !self.reached().iter().any(|way| way.host == host && way.past.is_none())
     }
 
     fn with_proxy(&self, direct: SharedHttpClient) -> SharedHttpClient {

@@ -53,8 +53,6 @@ pub mod proxy;
 #[cfg(feature = "aws")]
 mod routes;
 #[cfg(feature = "aws")]
-mod spares;
-#[cfg(feature = "aws")]
 mod tables;
 #[cfg(feature = "aws")]
 pub mod unmanaged;
@@ -76,7 +74,4 @@ pub trait Cloud: Send + Sync + 'static {
 
     /// Asks whether the swap would be allowed (`DryRun`), once, without making it. Needs no permit.
     fn dry_run(&self, swap: Swap, stamp: Stamp) -> impl Future<Output = Result<(), CloudError>> + Send;
-
-    /// Begins to open connections for this many swaps, and returns at once. Sends no request, so it needs no permit.
-    fn preconnect(&self, swaps: usize);
 }

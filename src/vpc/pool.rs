@@ -1,10 +1,9 @@
-//! The direct connections to EC2: hyper's pool, with a dialer that can open connections in advance.
+//! The direct connections to EC2: hyper's pool, with HTTP/1.1 only.
 //!
-//! The SDK's own client consists of the same parts, but it opens a connection only for a request
-//! (docs/decisions/0054).
+//! The SDK's own client consists of the same parts, but it always offers HTTP/2. With HTTP/2 a request can wait in a
+//! buffer after the fence has checked it (`fenced_body.rs`).
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ use aws_smithy_runtime_api::client::http::{
 use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
 use aws_smithy_runtime_api::client::result::ConnectorError;
 use aws_smithy_types::body::SdkBody;
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::{Request, Uri};
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
@@ -26,7 +24,6 @@ use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::{HttpConnector as TcpConnector, capture_connection};
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
@@ -34,7 +31,6 @@ use tower::{Service, ServiceExt as _};
 
 use super::errors::find;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT};
-use super::spares::Spares;
 use crate::tls::PublicClient;
 
 type Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
@@ -43,7 +39,6 @@ type Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
 #[derive(Clone, Debug)]
 pub struct Pool {
     client: Client<Dialer, SdkBody>,
-    dialer: Dialer,
 }
 
 impl Pool {
@@ -53,28 +48,12 @@ impl Pool {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         let connector = HttpsConnector::from((tcp, tls));
-        let dialer =
-            Dialer { connector, connect_timeout, endpoint: Arc::default(), spares: Spares::new(is_open) };
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(IDLE_MAX)
-            .build(dialer.clone());
-        Self { client, dialer }
-    }
-
-    /// The endpoint's host, once a request has connected.
-    pub(super) fn host(&self) -> Option<&str> {
-        self.dialer.endpoint.get()?.host()
-    }
-
-    /// Begins to open `count` connections for requests that will follow shortly. Does nothing until a request has
-    /// connected.
-    pub fn preconnect(&self, count: usize) {
-        let Dialer { connector, endpoint, spares, .. } = &self.dialer;
-        if let Some(endpoint) = endpoint.get() {
-            spares.fill(count, || connector.clone().oneshot(endpoint.clone()));
-        }
+            .build(Dialer { connector, connect_timeout });
+        Self { client }
     }
 }
 
@@ -121,32 +100,11 @@ fn classify(error: Error) -> ConnectorError {
     }
 }
 
-/// Whether the server has neither closed an unused connection nor sent data on it. hyper would not repeat the request
-/// that finds it closed. The read goes through TLS, so session tickets do not count as data.
-fn is_open(connection: &mut Connection) -> bool {
-    TokioIo::new(connection).read_u8().now_or_never().is_none()
-}
-
 /// Gives the pool a connection when it has no idle one.
 #[derive(Clone, Debug)]
 struct Dialer {
     connector: HttpsConnector<TcpConnector<Dns>>,
     connect_timeout: Duration,
-    /// Where the spare connections lead: the first endpoint that accepted a connection. Only the SDK knows it before.
-    endpoint: Arc<OnceLock<Uri>>,
-    spares: Arc<Spares<Connection>>,
-}
-
-impl Dialer {
-    async fn connect(self, endpoint: Uri) -> Result<Connection, BoxError> {
-        let dial = self.connector.oneshot(endpoint.clone());
-        if self.endpoint.get() == Some(&endpoint) {
-            return self.spares.take_or(dial).await;
-        }
-        let connection = dial.await?;
-        self.endpoint.get_or_init(|| endpoint);
-        Ok(connection)
-    }
 }
 
 impl Service<Uri> for Dialer {
@@ -159,7 +117,7 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, endpoint: Uri) -> Self::Future {
-        let connecting = timeout(self.connect_timeout, self.clone().connect(endpoint));
+        let connecting = timeout(self.connect_timeout, self.connector.clone().oneshot(endpoint));
         Box::pin(async { connecting.await? })
     }
 }
@@ -184,27 +142,5 @@ impl Service<Name> for Dns {
             let addresses: Vec<_> = found.into_iter().map(|ip| SocketAddr::new(ip, 0)).collect();
             Ok(addresses.into_iter())
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_connection_is_open_until_the_server_closes_it() -> std::io::Result<()> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        for closes in [false, true] {
-            let stream = TcpStream::connect(listener.local_addr()?).await?;
-            let server = listener.accept().await?;
-            if closes {
-                drop(server);
-                stream.readable().await?;
-            }
-            assert_eq!(is_open(&mut Connection::Http(TokioIo::new(stream))), !closes);
-        }
-        Ok(())
     }
 }

@@ -1,7 +1,6 @@
 //! Keeps what a failover needs at hand: EC2's addresses, and as many open connections as `aws.warm_connections` says.
 //!
-//! The reads of the routes (`decide`) keep the credentials fresh and one connection open. An election opens more
-//! (`spares.rs`).
+//! The reads of the routes (`decide`) keep the credentials fresh and one connection open.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use super::ec2::Ec2;
 use crate::config::InForce;
 
 /// Well below the time after which an idle connection is closed (`http.rs`).
-const EVERY: Duration = Duration::from_secs(10);
+const WARM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the process ends.
 pub async fn keep(config: watch::Receiver<InForce>, cloud: Arc<Ec2>, stamp: watch::Receiver<Stamp>) {
@@ -26,6 +25,6 @@ pub async fn keep(config: watch::Receiver<InForce>, cloud: Arc<Ec2>, stamp: watc
         if let Err(error) = cloud.warm(connections, now).await {
             tracing::debug!(%error, "a warming read failed");
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(WARM_INTERVAL).await;
     }
 }

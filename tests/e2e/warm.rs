@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Duration;
 
-use vip_lab::spec::EC2_PORT;
-
 use crate::calls::Call;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, measured, until};
 use crate::status::others;
@@ -35,34 +33,6 @@ fn the_swaps_of_a_failover_find_their_connections_open() {
     // All at once, each on a connection of its own.
     let ports: BTreeSet<u16> = swaps.iter().take(3).map(|c| c.port).collect();
     assert_eq!(ports.len(), 3, "{swaps:?}");
-    lab.assert_fenced();
-}
-
-/// The claim is held back, so no swap has opened these connections.
-#[test]
-fn the_next_owner_connects_to_ec2_before_its_claim() {
-    let lab = Lab::up_faulty("preconnect");
-    let first = lab.steady();
-    // The list includes closed connections, for the minute of TIME-WAIT.
-    let connections = |member: &str| -> BTreeSet<String> {
-        let listed = lab.inside(member, &["ss", "-Htan", &format!("dport = :{EC2_PORT}")]);
-        listed.lines().filter_map(|line| line.split_whitespace().nth(3)).map(str::to_owned).collect()
-    };
-    let before: Vec<_> = others(&first).into_iter().map(|member| (member, connections(member))).collect();
-    for member in others(&first) {
-        lab.arm(member, "raft.propose", "pause");
-    }
-    let killed_ns = lab.now_ns();
-    lab.ok(&["kill", &first]);
-    until("a member has a new connection for each of the three tables", BOUND, || {
-        let new = before.iter().map(|(member, old)| connections(member).difference(old).count()).max();
-        holds(new >= Some(3), || format!("{new:?}"))
-    });
-    assert!(lab.swaps_since(killed_ns).is_empty());
-    for member in others(&first) {
-        lab.release(member, "raft.propose");
-    }
-    lab.taken_over_from(&first);
     lab.assert_fenced();
 }
 

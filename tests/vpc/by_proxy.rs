@@ -86,20 +86,20 @@ async fn for_https_a_tunnel_is_asked_for() {
     assert!(!error.to_string().contains("secret"), "{error}");
 }
 
-/// An election opens connections only while this holds.
 #[tokio::test]
-async fn the_network_is_direct_only_while_calls_bypass_the_proxy() {
+async fn three_failures_of_the_direct_path_lead_back_to_the_proxy() {
     let (ec2, between) = (Fake::start(|_| xml(REPLACED)).await, Fake::start(|_| Reply::Close).await);
     let config = config(format!("http://{}", ec2.addr));
     let network = Network::new(Some(proxy(&between, "")), config.attempt_timeout);
     let asked = ec2_with(&sdk().into_builder().http_client(network.ec2_client()).build(), &config);
-    assert!(!network.is_direct());
     try_swap(&asked).await;
     assert!(matches!(try_swap(&asked).await, Outcome::Done { .. }));
-    assert!(network.is_direct());
+    let through_proxy = between.connections();
     ec2.answer(|_| Reply::Close);
     for _ in 0..3 {
         try_swap(&asked).await;
     }
-    assert!(!network.is_direct(), "three failures lead back to the proxy");
+    assert_eq!(between.connections(), through_proxy);
+    try_swap(&asked).await;
+    assert!(between.connections() > through_proxy);
 }

@@ -9,7 +9,7 @@ use anstream::{AutoStream, ColorChoice};
 use anstyle::{AnsiColor, Effects, Style};
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
-use vipd::ledger::Kind;
+use vipd::ledger;
 use vipd::proto::Move;
 
 use crate::error::{Error, Kind};
@@ -102,7 +102,7 @@ pub fn ms(value: f64) -> String {
 
 /// The kind of a move: failover, switchover, first or reassignment. A failover stands out.
 pub fn move_kind(m: &Move) -> String {
-    tone(if m.kind == Kind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
+    tone(if m.kind == ledger::Kind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
 }
 
 /// A move in words, and below it where its time went.

@@ -292,6 +292,7 @@ mod tests {
             refused_vips: Vec::new(),
             has_other_vips: true,
             haproxy_absent: false,
+            haproxy_blamed: false,
             haproxy_busy: String::new(),
             proxies_down: Some(0),
             proxies_down_reason: String::new(),

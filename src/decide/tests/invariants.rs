@@ -79,7 +79,7 @@ impl World {
                 }
                 // One at a time: the next one comes when this one has ended.
                 Effect::Change(change) => assert_eq!(self.change.replace(change.clone()), None),
-                Effect::ReadZones | Effect::Preconnect(_) | Effect::Report(_) => {}
+                Effect::ReadZones | Effect::Report(_) => {}
             }
         }
     }

@@ -457,7 +457,6 @@ fn kind_of(effect: &Effect) -> &'static str {
             Command::Drain { .. } | Command::Undrain { .. } | Command::Pause { .. } | Command::Resume,
         ) => "order",
         Effect::ReadRoutes => "look",
-        Effect::Preconnect(_) => "preconnect",
         Effect::Swap(..) => "swap",
         Effect::DryRun(_) => "dry run",
         Effect::AddAddress(..) => "add address",

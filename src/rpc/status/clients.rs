@@ -2,7 +2,6 @@
 //!
 //! The judgement uses only the routes and the members' reports, so every member can make it, with or without a quorum.
 
-use super::HEALTHY;
 use crate::proto;
 use crate::rpc::words::HealthState;
 

@@ -202,7 +202,7 @@ fn fault_66_whatever_one_member_says_a_status_has_a_bound() {
         (
             "a denial",
             with(&|m| {
-                m.health = HEALTHY.into();
+                m.health = "healthy".into();
                 m.rights = vec![proto::Right { error: text(most), ..proto::Right::default() }];
             }),
         ),
@@ -340,7 +340,7 @@ fn the_first_problem_says_what_to_type() {
     scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
     assert!(first(&scene).contains("an owner removes the VIP"), "{}", first(&scene));
     for name in ["az-b", "az-c"] {
-        let member = proto::Member { health: HEALTHY.into(), ..proto::Member::default() };
+        let member = proto::Member { health: "healthy".into(), ..proto::Member::default() };
         scene.say(name, member);
     }
     let all = scene.view().status().problems;
@@ -371,7 +371,7 @@ fn a_wrong_route_comes_before_a_standbys_trouble() {
     let mut scene = Scene::new();
     scene.local_host.eni = Some("eni-0a".parse().unwrap());
     scene.own();
-    scene.say("az-b", proto::Member { health: HEALTHY.into(), ..proto::Member::default() });
+    scene.say("az-b", proto::Member { health: "healthy".into(), ..proto::Member::default() });
     let unhealthy = proto::Member { health: "unhealthy".into(), ..proto::Member::default() };
     scene.say("az-c", unhealthy);
     let first = |scene: &Scene| {
@@ -401,7 +401,7 @@ fn fault_86_a_closed_peer_port_comes_with_a_command_that_works_for_ipv6_too() {
 fn the_leader_says_who_is_unfit_to_take_over() {
     let mut scene = Scene::new();
     for name in ["az-b", "az-c"] {
-        scene.say(name, proto::Member { health: HEALTHY.into(), ..proto::Member::default() });
+        scene.say(name, proto::Member { health: "healthy".into(), ..proto::Member::default() });
     }
     let name: Name = "az-c".parse().unwrap();
     let peer = Peer { quarantined: true, ..scene.engine.peers()[&name].clone() };

@@ -8,7 +8,7 @@ const THROTTLED: CloudError = CloudError::Throttled { action: "DescribeRouteTabl
 
 fn standby(name: &str) -> proto::Member {
     let eni = name.replace("az-", "eni-0");
-    proto::Member { name: name.into(), health: HEALTHY.into(), eni, ..proto::Member::default() }
+    proto::Member { name: name.into(), health: "healthy".into(), eni, ..proto::Member::default() }
 }
 
 fn active(eni: &str) -> Observed {

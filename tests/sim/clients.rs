@@ -225,7 +225,9 @@ impl Book {
                 });
             }
             None => {
-                network.referee.say(&format!("a connection by table {table} fails"));
+                let entry = (network.route)(table, vip);
+                let end = entry.and_then(|entry| network.kernels.path(entry, Packet::Opening));
+                network.referee.say(&format!("table {table}: a connection fails from {entry:?} to {end:?}"));
                 self.seen.failed += 1;
                 self.seen.hurt[table] += 1;
             }

@@ -79,13 +79,19 @@ impl World {
     /// Waits until the group has healed, and every route is where it belongs. Returns the owner.
     pub async fn until_home(&mut self) -> Result<usize, Broken> {
         let end = true_now() + RETURNS_WITHIN;
+        let mut via = 0;
         loop {
             match self.healed().and_then(|owner| self.is_home(owner).map(|()| owner)) {
                 Ok(owner) => return Ok(owner),
                 Err(why) if true_now() >= end => {
                     return Err((AT_HOME, format!("not within {RETURNS_WITHIN:?}: {why}")));
                 }
-                Err(_) => self.pass(true_now() + Duration::from_millis(200)).await,
+                Err(_) => {
+                    // A drain from the time of the faults may show only now, and keeps a table abroad.
+                    via = (via + 1) % self.seats.len();
+                    self.take_orders_back(via);
+                    self.pass(true_now() + Duration::from_millis(200)).await;
+                }
             }
         }
     }

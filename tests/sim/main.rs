@@ -60,7 +60,7 @@ fn replayed(seed: u64) -> Vec<String> {
         .env("VIPD_SIM_WHOLE", "1");
     let output = again.output().expect("it runs");
     let text = String::from_utf8(output.stdout).expect("text");
-    let lines = text.lines().skip_while(|line| !line.contains(" begins life 0 "));
+    let lines = text.lines().skip_while(|line| !line.contains(" Conditions { "));
     lines.take_while(|line| *line != END).map(ToOwned::to_owned).collect()
 }
 

@@ -145,7 +145,7 @@ impl Plan {
             conditions: Some(conditions),
             // The default, one that ends during the run, and none.
             relay_limit: Duration::from_secs([600, 600, 600, 600, 4, 4, 0][(seed % 7) as usize]),
-            route_lag: if seed % 3 == 0 { Duration::ZERO } else { crate::moves::ROUTE_LAG },
+            route_lag: if seed.is_multiple_of(3) { Duration::ZERO } else { crate::moves::ROUTE_LAG },
             faults: if comes { crate::chaos::members } else { crate::chaos::everything },
             story: match seed {
                 _ if fails_back => Notice::HealingOnly,

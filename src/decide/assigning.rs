@@ -11,7 +11,7 @@ use super::{Effect, Engine, Notice, Now};
 use crate::ledger::{Assignment, Command, Kind, Layout};
 use crate::model::{Epoch, Name, Resource, RouteTableId, Routing, Time, cut};
 
-/// The longest reason in an assignment. One entry has a reason for each member beside all tables.
+/// The maximum length of a reason. A single log entry has to hold all tables and up to one reason per member.
 const REASON_MAX: usize = 200;
 
 /// The state of an owner's assignments under one claim.
@@ -207,7 +207,8 @@ impl Engine {
         assign(&pools, members, &self.settings.me, &self.ledger.assignment.servers)
     }
 
-    /// A member whose file lacks an Elastic IP may still serve tables.
+    /// Elastic IPs are assigned separately from tables, because a member that cannot receive them may still serve
+    /// tables.
     fn assign_elastic_ips(&self, members: &[Candidate]) -> Servers {
         let can_receive =
             |member: &&Candidate| !member.standing.takes() || self.can_receive_elastic_ips(&member.name);

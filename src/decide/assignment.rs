@@ -1,10 +1,12 @@
 //! Assigns route tables and Elastic IPs to members. [`assign`] is a function of its arguments alone.
 //!
-//! Each resource has *local* members: a table those of its zone, and an Elastic IP all. Only what has to move moves:
+//! The *local* members of a route table are those in its zone. For an Elastic IP, all members are local. The rules move
+//! as few resources as possible:
 //!
 //! 1. A resource stays with its server, unless that server gives way to a better member ([`Standing::gives_way_to`]).
 //! 2. A resource without a server goes to one of the best members: a local one if possible, and the least loaded.
-//! 3. A resource moves to a settled local member if its server is not local, or has at least two more than that member.
+//! 3. A resource moves to a settled local member if its current server is not local. It also moves if its server has at
+//!    least two more of the pool's resources than that member.
 //!
 //! A table without a zone is not assigned. It follows the owner, as every route does with single routing.
 
@@ -55,7 +57,8 @@ pub(super) fn assign(pools: &[Pool], members: &[Candidate], owner: &Name, before
         pool.balance(&locals, &mut servers);
     }
     for resource in abroad.into_iter().flat_map(|pool| &pool.resources) {
-        // A resource that has no better place than the owner does not move at all.
+        // These pools have no local taker. A resource that has followed the owner so far stays there if the owner is a
+        // taker. Otherwise it goes to the least loaded taker, and settled ones come first.
         let is_new = !before.contains_key(resource);
         let place = |taker: &&&Candidate| {
             let load = servers.values().filter(|server| **server == taker.name).count();
@@ -89,7 +92,8 @@ impl Pool {
             };
             let misplaced = self.resources.iter().filter_map(|resource| servers.get_key_value(resource));
             let misplaced = misplaced.filter(|(_, server)| is_misplaced(server));
-            // Resources that are abroad go first, so that no local member gives up one that it would get back.
+            // Move resources with a non-local server first. Otherwise a local member might give up a resource, only to
+            // get one back in a later round.
             let next = misplaced.min_by_key(|(resource, server)| {
                 (self.locals.contains(server), !self.prefers(resource, receiver))
             });

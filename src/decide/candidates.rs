@@ -1,7 +1,7 @@
 //! Chooses the next owner: the objections to each member, and the ranking of those that may own the VIP.
 //!
 //! An owner that hands over, a leader that does not claim, and the followers that campaign after their leader's death
-//! all use this one ranking. With two of them, two members would campaign at the same time and split the votes.
+//! all use this one ranking. If the rankings differed, two members could campaign at the same time and split the votes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -63,7 +63,8 @@ impl Engine {
         self.best_by(filter, |name| wanted(name).then_some(()))
     }
 
-    /// The member for `filter` with the smallest `place`. The ranking breaks ties. Members without a place are left out.
+    /// The member that passes `filter` and has the smallest sort key, which `place` computes. The ranking breaks ties.
+    /// A member is skipped if `place` returns `None`.
     pub(super) fn best_by<P: Ord>(
         &self,
         filter: &TargetFilter,
@@ -206,7 +207,7 @@ impl Engine {
         };
         match objection {
             Refusal::Unhealthy(name, _) => {
-                // A member that serves some of the VIPs is good enough if clients get no more from us.
+                // Accept a member that serves only some VIPs if we do no better ourselves, or if it is to get a turn.
                 let serves_some = self.capability(name).service == Service::SomeVips;
                 let is_enough = *filter == Turn || self.own_capability().outcome() >= Service::SomeVips;
                 *filter == Any || (serves_some && is_enough)

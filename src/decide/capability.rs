@@ -1,8 +1,8 @@
 //! One description of a member, the local one included, and the one rule that compares two members.
 //!
-//! The rule: the VIP goes to another member if that member has a strictly better [`Grade`], on evidence that is newer
-//! than our own problem. Without such evidence the other member is assumed to have the problem too, because EC2 and its
-//! policies usually fail for everybody at once.
+//! The rule: the VIP goes to another member only if that member has a strictly better [`Grade`]. If we have a problem
+//! with EC2, we assume that the other member has it too, because EC2 and its policies usually fail for everybody at
+//! once. Only a successful call that the other member made after our problem began proves otherwise.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,8 @@ pub(super) struct Capability {
 pub(super) struct Grade {
     outcome: Service,
     access: Access,
-    /// Orders the members that can change no route, because one of them has to own the VIP when EC2 is back.
+    /// Breaks the tie between members that can change no route. Their `outcome` may be `Nothing` for now, but the
+    /// healthiest one should own the VIP when EC2 is back.
     service: Service,
 }
 
@@ -86,7 +87,7 @@ impl Capability {
 /// Problems of the local member that are too uncertain to move the VIP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Doubts {
-    /// Our health is unknown, and clients may well be served.
+    /// Do not move the VIP just because our health is `Unknown` or `Absent`. We may still be serving clients.
     pub(super) health: bool,
     /// EC2 has denied us a table, and the policy may have been corrected since.
     pub(super) denial: bool,
@@ -122,14 +123,14 @@ impl Engine {
         }
     }
 
-    /// Whether `name` needs no access to EC2 to take over from the local member. Forwarding makes clients depend on two
-    /// hosts, so it is a reason to move only if the local member serves nobody.
+    /// Whether `name` may take over without changing a route, by receiving forwarded packets. We allow that only if the
+    /// local member serves nobody, because forwarding makes clients depend on two hosts.
     pub(super) fn can_replace_without_ec2(&self, name: &Name) -> bool {
         self.serves_nobody() && self.would_get_packets(name)
     }
 
-    /// The access that we credit `peer` with. We assume that it shares our problems with EC2, until EC2 has answered it
-    /// more recently.
+    /// The access that we credit `peer` with. We assume that `peer` shares our problem with EC2, unless a call of
+    /// `peer` has succeeded since the problem began.
     fn proven_access(&self, peer: &Peer, doubts: Doubts) -> Access {
         if self.reach.lost_at().is_some_and(|lost| peer.reached <= Some(lost + REPORT_DEADLINE)) {
             return Access::NoTable;

@@ -1,6 +1,6 @@
 //! When an owner hands over by itself. There are three rules, in this order:
 //!
-//! 1. The owner must not own the VIP, or another member is better (`capability.rs`).
+//! 1. The owner has become ineligible, or another member is better (`capability.rs`).
 //! 2. Routes have led to nobody who serves for some seconds, whatever the cause (`turns.rs`).
 //! 3. The member with the highest priority is back (`failback.rs`).
 //!
@@ -133,7 +133,8 @@ impl Engine {
         losses.filter(|(name, left)| !left.is_zero() && **name != self.settings.me)
     }
 
-    /// The move to the recent owner that passes `filter` and may own the VIP again first.
+    /// The delayed move to a recent owner that passes `filter`. If several pass, picks the one whose
+    /// `policy.min_hold_s` expires first.
     fn first_after_min_hold(&self, now: Time, filter: &TargetFilter) -> Option<Waits> {
         let targets = self.hold_times(now).filter(|(name, _)| self.is_target(name, filter));
         let (to, left) = targets.min_by_key(|(_, left)| *left)?;

@@ -4,9 +4,10 @@
 //! - New connections go to the owner, wherever the routes lead.
 //! - A former owner serves the connections that it has, until they end or `relay.limit_s` has passed.
 //!
-//! [`Relay::plan`] computes what the kernels are to do. The owner directs every member's kernel, because a member's vipd
-//! may be dead or frozen. That takes clients from those hosts, so it needs a permit. Without such an owner, each member
-//! directs its own kernel by what it knows. [`zonal`] has the plan for zonal routing.
+//! [`Relay::plan`] computes what the kernels are to do. The owner directs every member's kernel, because a member's
+//! vipd may be dead or frozen. The owner needs a permit for that, because its directions take clients away from other
+//! hosts. Without such an owner, each member directs its own kernel by what it knows. [`zonal`] has the plan for zonal
+//! routing.
 
 mod former_owners;
 mod status;
@@ -32,7 +33,7 @@ use crate::mutant::{self, Mutant};
 /// What the relay's task is to do on this member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayPlan {
-    /// For this member's own kernel, while it does not direct it under a permit.
+    /// The directions for the local kernel. The kernel ignores them while an owner directs it.
     pub directions: Directions,
     /// The claim under which this member directs the kernels. `None` unless it has a permit and can serve.
     pub claim: Option<Epoch>,
@@ -50,7 +51,7 @@ pub struct RelayPlan {
 pub struct Directions {
     /// The member that takes new connections. `None`: each host serves those that enter there.
     pub new: Option<Name>,
-    /// The members that may have open connections. The last stop need not be among them.
+    /// The members that may have open connections. The member in `last` need not be listed here.
     pub holders: BTreeSet<Name>,
     /// The member that gets a packet which no holder has taken. Its kernel accepts the packet, or resets the connection.
     pub last: Option<Name>,
@@ -101,7 +102,8 @@ pub(super) struct Relay {
     unassigned_since: Option<Time>,
     /// Since when HAProxy has been dead or frozen.
     haproxy_lost: Option<Time>,
-    /// When the last packet of an old route entered here, and how long after EC2 had shown the new route that was.
+    /// When the last client packet arrived here after a move, and the lag: the time from learning that no route leads
+    /// here until that packet.
     route_lag: Option<(Time, Duration)>,
 }
 
@@ -148,8 +150,8 @@ impl Relay {
         let (older, mut holders): (Vec<&Name>, Vec<&Name>) =
             serving.partition(|name| is_older(s.peers, name) || has_older_rules(name));
         let last = older.first().copied().or(is_there.then_some(owner));
-        // A kernel that still follows the former owner has another last stop. Until all follow the new owner, it is
-        // searched as a holder too.
+        // For `DIRECTIONS_LAG` after a move, the owner stays in `holders` even if it is the last stop. Kernels that
+        // still follow the former owner use a different last stop.
         let is_settled =
             self.former_owners.iter().all(|(_, former)| s.now.since(former.since) >= DIRECTIONS_LAG);
         if is_settled {
@@ -175,8 +177,8 @@ impl Relay {
         }
     }
 
-    /// Whether a former owner may still have connections. It keeps the address as long as it does, and its kernel tells
-    /// of the address even if its vipd does not run.
+    /// Whether a former owner may still have connections. We judge by the address, which a former owner keeps while it
+    /// has connections. Its kernel reports the address in probes even if its vipd is not running.
     fn is_holder(&self, s: &Situation<'_>, name: &Name, former: &FormerOwner) -> bool {
         if s.now >= former.until || s.raft.member(name).is_none() {
             return false;
@@ -252,7 +254,8 @@ impl Relay {
     }
 }
 
-/// EC2 drops the responses of a member that is not eligible. A drain does not make it ineligible.
+/// Whether forwarding to `peer` is useless: either its relay is off, or it is ineligible, so EC2 may drop its
+/// responses. A drain does not set `ineligible`.
 fn cannot_serve(peer: &Peer) -> bool {
     peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
 }
@@ -332,8 +335,8 @@ impl Engine {
         self.relay.view.has_traffic && !self.relay.forwards(&self.settings.me) && !self.serves_nobody()
     }
 
-    /// Whether the process may end although the address is here: no route leads here, and the kernel removes the address at
-    /// the relay's limit.
+    /// Whether vipd may exit and leave the address on the interface. That is safe if no route leads here and the kernel
+    /// will remove the address by itself. With zonal routing, a member that routes may still lead to leaves it too.
     pub fn may_end_with_address(&self, now: Time) -> bool {
         if self.has_zonal_address() {
             return !self.has_left_zone() || self.has_limited_addresses();

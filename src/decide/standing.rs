@@ -26,7 +26,7 @@ pub(super) enum Standing {
     Partial,
     /// HAProxy has probably never started.
     Absent,
-    /// A moment will tell whether the member serves. Until then it keeps its resources, and gets no others.
+    /// It is not yet known whether the member serves. Meanwhile it keeps its resources, but gets no new ones.
     InDoubt,
     /// The member serves, but is drained or stopping.
     Leaving,
@@ -39,7 +39,7 @@ impl Standing {
         self <= Self::Absent
     }
 
-    /// Whether the clients of such a member are known to be better off with one of the `other` standing.
+    /// Whether a member with this standing should give its clients to a member whose standing is `other`.
     pub(super) fn gives_way_to(self, other: Self) -> bool {
         match self {
             Self::Serving | Self::Unverified | Self::InDoubt => false,
@@ -195,7 +195,8 @@ impl Engine {
     /// Silence counts only while this leader has its lease. Otherwise it may be the leader that was frozen or cut off.
     fn presence_of_follower(&self, now: Time, id: Incarnation, name: &Name) -> Presence {
         let peer = self.peers.get(name);
-        // The timeout is longer than a lease, so a stall of the leader that loses a follower always ends the lease.
+        // The timeout is longer than a lease, so that the leader never blames a follower for its own stall. A stall
+        // that long lets the lease expire, which resets `watched`.
         let timeout = self.settings.election_max * 5 / 4 + sync_allowance(peer.and_then(|peer| peer.disk));
         let watched = match self.standings.lease {
             _ if mutant::on(Mutant::SilenceWithoutLease) => now.since(self.lease.since()),

@@ -61,8 +61,9 @@ impl Engine {
         !observed.is_absent(route) && (!is_missing(observed, route) || self.settings.create_missing)
     }
 
-    /// A route counts as leading to its server until a swap of it has failed, or a read contradicts the swap. Before that, this
-    /// owner has not had its chance.
+    /// Where `route` leads. We assume that it leads to its assigned server, unless it needs a swap that EC2 has not
+    /// accepted yet, or a read contradicts the accepted swap. In those two cases the newest read under this claim
+    /// decides.
     fn target_of(&self, route: &RouteKey, owning: &Owning) -> Target {
         if matches!(owning.unconfirmed.get(route), None | Some(Progress::Accepted)) {
             return self.target_named(self.server_of(route));
@@ -123,7 +124,8 @@ impl Engine {
         }
     }
 
-    /// Looks at the address itself, and not at the reasons for which it may be missing.
+    /// What clients of `vip` get from the local member now. A VIP that is missing from the interface serves nobody,
+    /// whatever the cause.
     fn own_service(&self, vip: Option<Vip>) -> Service {
         let lacks_address = vip.is_some_and(|vip| !self.addresses.present().contains(&vip));
         match self.health() {

@@ -1,5 +1,5 @@
-//! The rule about the result: if a route has led to nobody who serves for some seconds, another member gets its turn,
-//! whatever the cause.
+//! Turns: if the clients of a route have had no service for some seconds, the owner lets another member try. This rule
+//! looks only at the result, so it also covers causes that no other rule detects.
 //!
 //! The owner usually cannot know whether the other member will do better. So a member whose turn has failed waits twice
 //! as long each time, and the VIP comes to rest if nobody can serve.
@@ -32,8 +32,8 @@ struct Outage {
 }
 
 impl Engine {
-    /// Keeps the time since which each route has been stranded. A long move cannot repeat a failed swap before it has
-    /// tried all others, so the clocks start only when it has done that, or makes no progress.
+    /// Records since when each route has been stranded. A route that needs a swap is not timed while a long move is
+    /// still making progress, because the owner cannot retry a failed swap until it has tried all the others.
     pub(super) fn time_outage(&self, now: Time, owning: &mut Owning) {
         if self.serves_every_route(owning) {
             return owning.stranded_since.clear();
@@ -77,8 +77,8 @@ impl Engine {
         })
     }
 
-    /// A pause holds the VIP with an owner to which the routes lead. So only the routes count that an unfinished move
-    /// has left behind.
+    /// The stranded routes that can justify a turn. During a pause, only routes that an unfinished move has left behind
+    /// count. A pause must not freeze a move halfway.
     fn outage(&self, owning: &Owning) -> Outage {
         let (mut stranded, served) = self.stranded_routes(owning);
         if self.is_paused() {
@@ -129,8 +129,8 @@ impl Engine {
         now.since(failed.last) >= backoff.after(failed.count) || mutant::on(Mutant::TurnBackoff)
     }
 
-    /// The best prospect of `name` for any stranded route. `None` if it would help no client, or would serve the clients
-    /// that we have worse than we do.
+    /// The best prospect of `name` for any stranded route. `None` if `name` would help no stranded client, or if the
+    /// clients that are still served would be worse off with it.
     fn prospect(&self, name: &Name, peer: &Peer, outage: &Outage) -> Option<Prospect> {
         let service = self.peer_capability(peer).service;
         // If we can change no route, the stranded clients are worth the risk of a member whose health is unknown.
@@ -140,8 +140,8 @@ impl Engine {
         }
         let would_answer = |stranded: &&Stranded| {
             let is_refused = stranded.route.vip().is_some_and(|vip| peer.refused.contains(&vip));
-            // Unknown health proves nothing against a missing socket, whose path may only be wrong. Version 0.2 also
-            // reports a missing socket as unknown.
+            // `Unknown` does not count as better than `Absent`. HAProxy may be running behind a misconfigured socket
+            // path, and version 0.2 reports a missing socket as `Unknown`.
             let is_doubtful = service == Service::Unknown && stranded.service == Service::Absent;
             service < stranded.service && !is_doubtful && !is_refused
         };
@@ -154,7 +154,8 @@ impl Engine {
         let table = &stranded.route.resource();
         let leads_there = matches!(&stranded.target, Target::Member(member) if member == name);
         if leads_there && !mutant::on(Mutant::RepairByChange) {
-            // The member's host has restarted, and only an owner adds the address.
+            // The route already leads to `name`, which only lacks the address, for example after a reboot. It adds the
+            // address once it owns the VIP.
             return Some(Prospect::Proven);
         }
         if peer.denied.contains_key(table) {
@@ -163,7 +164,8 @@ impl Engine {
         if !self.permissions.is_denied(table) {
             return Some(Prospect::Open);
         }
-        // A policy that denies us the table probably denies it to everybody, so the member has to have checked.
+        // Require proof that EC2 allows `name` this table. A policy that denies it to us probably denies it to
+        // everybody.
         if !peer.allowed.contains_key(table) || mutant::on(Mutant::LeaveForDeniedTable) {
             return None;
         }

@@ -27,8 +27,8 @@ use crate::net::relay::{NEW_GATE_LIFETIME, OWNER_PRECEDENCE, Probes, Relay};
 use crate::raft::Group;
 use crate::runtime;
 
-/// For a short time after the plan has changed they are repeated sooner. A message may get lost, and after a failover the
-/// plan depends on the next answers.
+/// The interval of directions and probes for `QUICK_PERIOD` after the plan has changed. It is short because a message
+/// may get lost, and because after a failover the plan depends on the next probes.
 const QUICK_INTERVAL: Duration = Duration::from_millis(100);
 const QUICK_PERIOD: Duration = Duration::from_millis(400);
 
@@ -38,7 +38,7 @@ const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < OWNER_PRECEDENCE.as_milli
 const _: () =
     assert!(OWNER_PRECEDENCE.as_millis() + PROBE_INTERVAL.as_millis() < NEW_GATE_LIFETIME.as_millis());
 
-/// A member of version 0.2 keeps an answer for a second.
+/// How often we tell members of version 0.2 that the tunnel works. They trust each greeting for only a second.
 const GREETING_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Counting 100 000 connections is slow, so the pause after a count is at least this many times as long as the count.

@@ -47,8 +47,9 @@ impl FormerOwners {
         self.first_term.get_or_insert(term);
     }
 
-    /// Follows the moves in the ledger. Only for a move from before this process does it trust the ledger's time, which
-    /// comes from another host's wall clock.
+    /// Updates the former owners from the moves in the ledger. A move is dated by the local clock, because the ledger's
+    /// timestamp comes from another host's wall clock. The timestamp is used only for moves made before this process
+    /// started.
     pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
         let mut in_ledger = BTreeSet::new();
         for Loss { member, epoch, was_planned, earlier } in self.losses(ledger) {

@@ -1,7 +1,7 @@
 //! The relay's plan with zonal routing. Every host serves the connections that enter there, as long as it can.
 //!
-//! - A host that should not serve passes new connections to a substitute. Its kernel does that by itself if HAProxy no
-//!   longer listens, so the gate for that is open at all times.
+//! - A host that should not serve passes new connections to a substitute. Healthy hosts are told their substitute too
+//!   (`Directions::spare`), so that the kernel can fall back without vipd as soon as HAProxy stops listening.
 //! - Every member that has the address may have connections, without a time limit. So no change of a route resets one.
 //! - Each member directs its own kernel, because it knows its own health first. The owner directs those whose vipd is
 //!   silent.
@@ -48,7 +48,8 @@ impl Relay {
         }
     }
 
-    /// Whether `name` may have connections. A packet for a host that is gone would end its search there.
+    /// Whether `name` may have connections. Dead hosts must be left out: a packet that is forwarded to one is lost
+    /// before it reaches the remaining holders.
     fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
         let peer = s.peers.get(name);
         if name == s.me {
@@ -84,7 +85,8 @@ impl Relay {
             let mut resources = assignment.unconfirmed.iter().filter(|(_, former)| former.contains(host));
             resources.any(|(resource, _)| s.ledger.server_of(resource) == Some(name))
         };
-        // The owner may know of a failure sooner than this member, so a member without routes ranks lower.
+        // At equal standing, prefer the member that has taken over the routes of `host`, then any member with routes.
+        // The owner may have taken a member's routes away because of a failure that we have not seen yet.
         let rank = |name: &&Name| {
             (s.standings.of(name), !inherits(name), !assignment.has_server(name), *name < host)
         };

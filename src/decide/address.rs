@@ -81,7 +81,8 @@ pub(super) struct Departure {
 enum Life {
     /// Set under a permit: it lasts, or is renewed all the time (`vip.lifetime_s`).
     Lasting,
-    /// Its limit was lifted without a permit, and nobody waits for the kernel's answer. An owner adds it again.
+    /// We have asked the kernel to lift the limit, but do not check the result. So an owner adds the address again once
+    /// it has a permit.
     Renewed,
     /// It ends at the relay's limit.
     Limited,
@@ -254,8 +255,9 @@ impl Addresses {
         }
     }
 
-    /// An owner that hands over at once, or loses its lease at once, adds no address. The addresses that it still has as a
-    /// former owner must not end at the relay's limit while routes lead here.
+    /// Lifts the limits that remain from this owner's time as a former owner, so that no address expires while routes
+    /// lead here. Adding the address would lift them too, but an owner that hands over or loses its lease right after
+    /// its claim never adds it.
     fn lift_limits(&mut self, out: &mut Vec<Effect>) {
         for vip in self.present.clone() {
             if self.may_be_limited(&vip) && self.life.get(&vip) != Some(&Life::Renewed) {
@@ -328,8 +330,9 @@ impl Addresses {
         self.life.get(vip) != Some(&Life::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
     }
 
-    /// Adopts the next state of the departure. Returns whether this member should soon read the routes itself: when the
-    /// departure begins, in case the new owner does not report, and after a read that is older than the one before.
+    /// Adopts the next state of the departure. Returns whether this member should read the routes soon. It should when
+    /// the departure begins, in case the new owner never reports. It also should when a route seems to lead here again,
+    /// because that read may be stale.
     pub(super) fn depart(&mut self, next: Option<Departure>) -> bool {
         let before = std::mem::replace(&mut self.departure, next);
         let Some(next) = &self.departure else { return false };
@@ -420,8 +423,9 @@ impl Engine {
         self.settings.refresh_address.is_some() || self.addresses.present.iter().all(is_limited)
     }
 
-    /// Whether this member has the address although it may not own the VIP. Its file is reason enough: after a restart it
-    /// may not know the ledger yet, and before a change of the routing it has to be ready.
+    /// Whether zonal routing requires the address on this member, owner or not. It is enough that the local file asks
+    /// for zonal routing: after a restart the ledger may not be known yet, and the address has to be in place before
+    /// the routing changes.
     pub(super) fn has_zonal_address(&self) -> bool {
         let is_wanted = self.settings.routing == Routing::Zonal && !self.is_stopping();
         let may_serve = !self.settings.own.witness && self.raft.removed.is_none();
@@ -524,8 +528,8 @@ impl Engine {
     }
 
     /// Whether a managed route leads to this member, by a read that began after `since`. `None` if there is no such
-    /// read. A read that lags may show the routes from before this member's own swaps, so it takes a later one to prove
-    /// that no route leads here.
+    /// read. The result is also `None` if the read shows no such route but began within `READ_LAG` of this member's
+    /// last swap, because the read may not show that swap yet.
     fn leads_here(&self, since: Time) -> Option<bool> {
         let mut routes = self.routes.observed_since(since)?.routes.iter();
         if routes.any(|(route, target)| !route.is_elastic() && self.is_own(target)) {

@@ -73,7 +73,7 @@ impl Engine {
             return Stage::Claiming(claiming);
         }
         if let Some((reason, filter)) = self.reason_not_to_claim(now.time) {
-            // The rest of the log may have the handover that chose this member, and that decides who is next.
+            // Apply the rest of the log first. It may contain a handover to this member, which affects the choice.
             if self.applied < claiming.log_end {
                 return Stage::Claiming(claiming);
             }
@@ -145,15 +145,15 @@ impl Engine {
         if self.has_turn() {
             return None;
         }
-        // A leader of unknown health leaves the VIP to a healthy member, unless the previous owner chose it. A denial is
-        // not doubted here, because no DryRun is sent during a move.
+        // A leader of unknown health leaves the VIP to a healthy member, unless the previous owner chose it. Denials
+        // count as they stand, because no DryRun can recheck them during a move.
         let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
         let to = self.best_except(&filter, &self.excluded_targets(now))?;
         Some((self.reason_to_prefer(&to, &filter), filter))
     }
 
-    /// A handover that did not reach its target, and whose owner had no need to leave. This member gives the leadership
-    /// back only once for each, in case the owner cannot win an election.
+    /// An optional handover (a failback or an operator's request) after which this member was elected instead of the
+    /// target. We give the leadership back only once per handover, because the owner may be unable to win an election.
     fn failed_handover(&self) -> Option<&Handover> {
         let (me, handover) = (&self.settings.me, self.ledger.handover.as_ref()?);
         let was_optional =
@@ -182,8 +182,8 @@ impl Engine {
         is_silent && may_answer && self.served_last(owner)
     }
 
-    /// Whether the only member that could serve may still acknowledge our first append. It has missed an earlier transfer,
-    /// so it is no target before that, and its slow disk delays the acknowledgement.
+    /// Whether this ineligible leader should wait for a healthy member with a slow disk, because no other member is
+    /// fit. A member that has missed a transfer is no target until it acknowledges an append, and its disk delays that.
     fn expects_slow_target(&self, now: Time, claiming: &Claiming) -> bool {
         let is_late = |(name, peer): (&Name, &Peer)| {
             let Some(DiskProblem::Slow(sync)) = peer.disk else { return false };
@@ -195,8 +195,8 @@ impl Engine {
             && self.best(&TargetFilter::Fit).is_none()
     }
 
-    /// The previous owner, if it still serves clients, and neither this member nor another fit one would. It may be cut
-    /// off from EC2, because the routes already lead to it.
+    /// The previous owner, if it still serves clients, and neither this member nor another fit one would. The previous
+    /// owner need not reach EC2, because the routes already lead to it.
     fn owner_serves_alone(&self) -> Option<Name> {
         let nobody_else = (self.serves_nobody() || self.ineligible().is_some())
             && self.best(&TargetFilter::Fit).is_none()

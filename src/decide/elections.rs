@@ -66,8 +66,8 @@ impl Elections {
         (self.votes, self.pause_ends) = (0, None);
     }
 
-    /// Whether this member may ask a voter, whose syncs take `sync`, for another election. The voter may have to finish an
-    /// earlier sync before that of its vote.
+    /// Whether this member may ask a voter for its vote in a new election. `sync` is how long that voter's disk takes
+    /// to sync. The pause allows for two syncs: one that is in progress, and one for the vote.
     pub fn may_ask(&self, now: Time, sync: Duration) -> bool {
         let has_paused = self.pause_ends.is_none_or(|end| now >= end + sync.min(ELECTION_PAUSE_MAX) * 2);
         now >= self.transfer_ends && (has_paused || mutant::on(Mutant::ElectionPause))

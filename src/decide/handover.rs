@@ -71,7 +71,8 @@ impl Transfers {
         self.triggered_in == Some(term)
     }
 
-    /// Whether `id` ignored a transfer of an earlier term than `term`. In the same term it may have been in quarantine.
+    /// Whether `id` ignored a transfer before `term`. A transfer in `term` itself does not count, because `id` may only
+    /// have been in quarantine.
     pub(super) fn were_ignored_by(&self, id: Incarnation, term: Term) -> bool {
         self.asked.contains(&id) && !self.were_triggered_in(term) && !mutant::on(Mutant::AskAgain)
     }

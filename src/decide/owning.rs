@@ -33,9 +33,9 @@ pub(super) struct Owning {
     ended: BTreeMap<RouteKey, Time>,
     /// The newest call on each route that has or may have taken effect.
     written: BTreeMap<RouteKey, Written>,
-    /// When each route was last written before it got another server.
+    /// For each reassigned route, when we last pointed it at its previous server.
     reassigned_after_write: BTreeMap<RouteKey, Time>,
-    /// Routes that have another server, and have had no intent since. They do not wait for other swaps to end.
+    /// Reassigned routes for which no intent has been proposed yet. They do not wait for other swaps to end.
     urgent: BTreeSet<RouteKey>,
     pub(super) assigner: Assigner,
     pub(super) unconfirmed: Unconfirmed,
@@ -220,8 +220,8 @@ impl Owning {
         self.written.get(route).filter(|written| now.since(written.at) < READ_LAG)
     }
 
-    /// Whether a read that calls for `swap` may only lag behind the same call. AWS may bill each association, so a right
-    /// one is not repeated.
+    /// Whether EC2 has recently accepted the same association, so that the read that calls for `swap` may just be
+    /// stale. We do not repeat the call then, because AWS may bill each association.
     fn may_be_associated(&self, swap: &Swap, now: Time) -> bool {
         let is_same = |written: &Written| written.was_accepted && written.eni == swap.eni;
         swap.route.is_elastic()
@@ -485,7 +485,7 @@ impl Engine {
         o.assigner.confirm(now.time, confirmed.take(ROUTES_MAX).cloned().collect(), out);
     }
 
-    /// Records which routes no call is in flight for any more.
+    /// Records the routes whose calls have all ended with a known outcome.
     fn record_calls(&self, now: Now, claim: &Claim, o: &mut Owning, out: &mut Vec<Effect>) {
         o.settled.retain(|r| self.ledger.unsettled.contains_key(r));
         if o.settled.is_empty() {
@@ -638,7 +638,7 @@ impl Engine {
         if o.in_sync && o.marks.verified.is_none() {
             o.marks.verified = Some(now.time);
         }
-        // Without a lease another member may own the VIP, and the routes are right to lead to it.
+        // Repair nothing without a lease. Another member may own the VIP by now, and the routes should then lead to it.
         let may_repair = self.has_lease(now.time) || mutant::on(Mutant::RepairWithoutLease);
         let mut swaps = Vec::new();
         for (route, fix) in fixes {

@@ -115,8 +115,9 @@ impl Permissions {
         self.known.get(table).map(|right| right.at).max(self.not_found.get(table).copied())
     }
 
-    /// Whether a table that EC2 denies to the owner needs an extra check: at once if it was never checked, and once
-    /// `POLICY_LAG` after the report. If EC2 does not answer the latter for a minute, the table waits for its turn.
+    /// Whether a table that EC2 denies to the owner needs an extra DryRun. A table that was never checked needs one at
+    /// once. Otherwise one is due `POLICY_LAG` after the denial was reported. If that check gets no response within a
+    /// minute, the table goes back to the regular rotation.
     fn needs_check(&self, now: Time, table: &Resource) -> bool {
         let Some(checked) = self.checked_at(table) else { return !mutant::on(Mutant::CheckInTurn) };
         let Some(reported) = self.denial_reported.get(table) else { return false };
@@ -208,8 +209,8 @@ impl Engine {
         Some(format!("{}{more}", first.why))
     }
 
-    /// The denied table to check next, if the policy may have been corrected since EC2 last denied this member
-    /// anything. An owner does that before it hands over. If EC2 repeats one denial, that is reason enough.
+    /// The denied table to recheck, if the policy may have been corrected since our newest denial. An owner rechecks
+    /// before it hands over. A single repeated denial ends the doubt for all tables.
     pub(super) fn doubted_denial(&self) -> Option<&Resource> {
         if self.permissions.ignored {
             return None;

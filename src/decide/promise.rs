@@ -7,9 +7,9 @@ use crate::mutant::{self, Mutant};
 /// The promise to the leader of one term. The term identifies the leader. Each append that this member acknowledges
 /// binds its vote for a lease.
 ///
-/// Two events release the vote early. One is a transfer by the leader itself. The other is the leader's end,
-/// if this member *and* the other side of the vote have seen it. If a single member wrongly sees an end, it
-/// gets no votes by it.
+/// Two events release the vote early. One is a transfer by the leader itself. The other is the death of the leader's
+/// process, if both the candidate *and* the voter have seen it. So a single member that wrongly believes the leader
+/// dead gains no votes.
 #[derive(Debug, Default)]
 pub struct Promise {
     /// The newest term of which this member acknowledged an append, and the time until which that binds its vote.

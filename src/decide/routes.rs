@@ -82,7 +82,8 @@ impl Routes {
         if progress(before) != progress(after) || assigned(before) != assigned(after) {
             self.moved = now;
         }
-        // The owner may have pointed a route at this member, which reads show as late as this member's own swaps.
+        // Treat a reassignment like a swap of our own. The owner may have pointed a route here, and reads lag behind
+        // that swap just as long.
         if assigned(before) != assigned(after) {
             self.swapped = now;
         }

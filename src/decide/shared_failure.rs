@@ -11,7 +11,8 @@ use crate::model::{SERVER_SPREAD, Time};
 /// Since when the local member has differed from the others.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
-    /// Set while a check of ours fails: since when nothing has changed, and whether another member passes its checks.
+    /// Set while a check of ours fails. The flag says whether another member passes its checks. The time is when our
+    /// failure began or the flag last changed, whichever is later.
     failing: Option<(Time, bool)>,
     /// Another member has had fewer proxies down since this time.
     more_proxies_down: Option<Time>,

@@ -79,7 +79,7 @@ pub(super) const LEARNER_GRACE: Duration = Duration::from_secs(10);
 /// overloaded. A member without the address serves nobody, and the former owner may still serve until the routes move.
 pub(super) const ADDRESS_WAIT: Duration = Duration::from_secs(1);
 
-/// The same if only addresses are missing that the kernel refuses. To wait longer would not help.
+/// Replaces [`ADDRESS_WAIT`] if the kernel refuses all the missing addresses, because waiting longer would not help.
 pub(super) const REFUSED_ADDRESS_WAIT: Duration = Duration::from_millis(50);
 
 /// After this time a move counts as ended, even if a route table does not show it yet; `status` then says degraded.
@@ -101,13 +101,13 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
 pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
-/// The wait after a failed turn, while no client is served or the member's prospect is proven. Another turn then costs
-/// nothing, or is worth its cost.
+/// How long a member waits after a failed turn, if another turn is worth trying: either no client is served, so a move
+/// costs nothing, or there is evidence that the member can help.
 pub(super) const FREE_TURN_RETRY: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
 
-/// The same while some clients are served, who would be moved, or if the member itself reports that it does not reach
-/// EC2.
+/// Replaces [`FREE_TURN_RETRY`] if there is no such evidence, and either the move would disturb clients that are served
+/// or the member reports that it cannot reach EC2.
 pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
 
 /// A return to a member has failed if the member loses its routes within this time, unless an operator took them away.
@@ -130,7 +130,7 @@ const _: () = {
 /// the assignment needs the members' reports and one read.
 pub(super) const FIRST_ASSIGNMENT_WAIT: Duration = OWNER_WAIT.saturating_add(Duration::from_secs(1));
 
-/// How often the assignment is computed while no member changes, because tables and zones may have.
+/// How often the assignment is recomputed even if no member has changed. The tables or their zones may have changed.
 pub(super) const ASSIGNMENT_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often the owner reads the subnets. A reload reads them at once.

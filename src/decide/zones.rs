@@ -36,7 +36,7 @@ impl Zones {
 
 impl Engine {
     pub(super) fn is_zone_read_due(&self, now: Time) -> bool {
-        // A failover has the zones in the ledger, and needs the connections to EC2 for its swaps.
+        // Do not read the zones during a move. The ledger has them, and the swaps need the connections to EC2.
         let is_moving = self.routing() == Routing::Zonal && !self.claim_done();
         now >= self.zones.next_read
             && matches!(self.stage, Stage::Owning(_))

@@ -28,7 +28,8 @@ pub struct Assignment {
     pub history: VecDeque<Reassignment>,
 }
 
-/// The zones and the servers in a log entry. They are grouped by name, so that the most routes fit into one entry.
+/// The zones and the servers in a log entry. They are grouped by zone and by member to save space, so that the maximum
+/// number of routes fits into one entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Layout {
     zones: BTreeMap<Name, Vec<RouteTableId>>,

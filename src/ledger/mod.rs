@@ -65,7 +65,8 @@ pub enum Command {
         serial: u64,
         settled: Vec<RouteKey>,
     },
-    /// The move that `epoch` began has ended. A second entry follows if every route was read back as right only later.
+    /// The move that `epoch` began has ended. If some routes are not in sync yet, a second `Moved` follows once they
+    /// are.
     Moved {
         epoch: Epoch,
         phases: Phases,
@@ -346,7 +347,7 @@ impl Ledger {
                     return;
                 };
                 claim.done = true;
-                // An owner that was elected again also ends the move of its earlier claim.
+                // A renewal has no move of its own, so its read-back confirms the move of the earlier claim.
                 if claim.kind == Kind::Renewal && *in_sync {
                     self.moves.back_mut().into_iter().for_each(|last| last.in_sync = true);
                 }

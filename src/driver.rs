@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Each task makes one call with a deadline. If the engine has to know how it ended, the task sends an event. `step` keeps
-//! the number of tasks small. A panic anywhere ends the process (`bin/vipd.rs`).
+//! the number of tasks small. A panic anywhere terminates the process (`bin/vipd.rs`).
 
 mod inputs;
 mod lease_low;
@@ -112,7 +112,7 @@ enum Waiting {
     Stop,
 }
 
-/// A stop has ended when the address is gone too, or at its deadline.
+/// A shutdown in progress. It is complete when the address is gone too, or at its deadline.
 struct Stopping {
     by: crate::model::Time,
     handed_over: bool,
@@ -226,7 +226,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     /// Returns when the stop is complete.
     pub async fn run(mut self, mut inputs: Inputs) {
-        // Before the first report leaves: the owner forwards only to members that have the address.
+        // Read the addresses before the first report is sent, because the owner forwards only to members that have the
+        // address.
         let present = inputs.present.borrow_and_update().clone();
         self.step(Event::Addresses(present));
         self.show();
@@ -302,7 +303,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         has_effects
     }
 
-    /// The other members hand nothing over to this one meanwhile.
+    /// Whether this member is in quarantine, or its relay is still starting. The others do not hand over to it
+    /// meanwhile.
     fn has_just_started(&self) -> bool {
         self.adapters.group.in_quarantine() || self.engine.is_relay_starting(clock::now())
     }
@@ -626,8 +628,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         stopping.handed_over && released && (mine || !self.engine.awaits_substitute())
     }
 
-    /// When the process ends, even if something is unfinished. If every route has moved by then, the address still gets
-    /// the second in which it answers.
+    /// The deadline at which the process exits, even if the shutdown is unfinished. If every route has moved, the
+    /// deadline is extended so that the address can linger.
     fn stop_ends(&self) -> Option<crate::model::Time> {
         let stopping = self.stopping.as_ref()?;
         Some(stopping.by + if self.has_moved_away() { ADDRESS_LINGER * 2 } else { Duration::ZERO })

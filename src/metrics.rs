@@ -345,8 +345,8 @@ impl Metrics {
         self.ca.with_label_values::<&str>(&[]).set(left);
     }
 
-    /// Whether this member serves. Before it belongs to a group these gauges are absent, so that no alert takes it for one
-    /// that does not.
+    /// Sets the gauges that say whether this member can serve. They are absent until the member belongs to a group, so
+    /// that no alert fires for a member that is still starting.
     pub fn serving(&self, healthy: bool, known: bool, may_own: bool) {
         let all = [(&self.haproxy_healthy, healthy), (&self.haproxy_known, known), (&self.may_own, may_own)];
         all.into_iter().for_each(|(gauge, is)| gauge.with_label_values::<&str>(&[]).set(i64::from(is)));

@@ -64,21 +64,21 @@ pub enum Mutant {
     DrainedLeader,
     /// The claim of a drained member counts.
     DrainedClaim,
-    /// A vote is released early although only one of the two members has seen the leader's end.
+    /// A vote is released early although only one of the two members has seen the leader exit.
     OneSawTheEnd,
-    /// A reset of a lifeline counts as the leader's end.
+    /// A reset of a lifeline counts as the leader's exit.
     ResetIsFin,
-    /// A member still accepts and acknowledges appends of a leader that has ended. This one guard is checked in two
+    /// A member still accepts and acknowledges appends of a leader that has exited. This one guard is checked in two
     /// places.
     DeafToTheDead,
-    /// Only the second of these checks is removed: an append that came before the leader's end is acknowledged after
+    /// Only the second of these checks is removed: an append that came before the leader's exit is acknowledged after
     /// it.
     NoAckToTheDead,
-    /// Only openraft's lease binds a vote. It is off once the leader was believed to have ended.
+    /// Only openraft's lease binds a vote. It is off once the leader was believed to have exited.
     OwnPromise,
     /// While members change, the lease rests on the newer set of voters alone (hole 9).
     JointLease,
-    /// A new member votes although it lacks the log entry that took it in (hole 9).
+    /// A new member votes although it lacks the log entry that added it (hole 9).
     VoterKnowsItIsIn,
     /// A member whose directory is an older copy of itself takes part all the same (hole 9).
     OlderCopy,

@@ -127,14 +127,14 @@ pub fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(args.config, config, transport, log, &log_queue));
-    // Without waiting for threads that still ask DNS or the user database: they may hang for long.
+    // Do not wait for threads that are still in a DNS or user lookup, because those may hang for a long time.
     runtime.shutdown_background();
     let code = exit_code(ended, &log_queue);
     log_queue.wait_until_written();
     code
 }
 
-/// Logs why vipd has ended. Does not return if vipd starts over.
+/// Logs why vipd exits. Does not return if vipd starts over.
 fn exit_code(ended: anyhow::Result<()>, log_queue: &log::Queue) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -154,7 +154,7 @@ fn exit_code(ended: anyhow::Result<()>, log_queue: &log::Queue) -> ExitCode {
     }
 }
 
-/// Replaces this process by a new vipd. systemd sees no end of the process, so this does not count as a crash.
+/// Replaces this process with a new vipd. The process does not exit, so systemd does not count a crash.
 fn start_again() -> ExitCode {
     let error = match std::env::current_exe() {
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),

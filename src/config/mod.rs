@@ -50,7 +50,7 @@ pub const CHECK_USER: &str = "vipd-check";
 struct Environment {
     /// The value of `VIPD_MEMBER`. An empty one counts as none.
     member: Option<String>,
-    /// The folders of the data and of the operators' socket, unless the file names them.
+    /// The directories for the data and for the operators' socket, unless the file names them.
     state: PathBuf,
     runtime: PathBuf,
 }
@@ -66,8 +66,8 @@ impl Environment {
         let usual = Self::default();
         // A value that is not Unicode is not a name either, and is refused as one.
         let member = std::env::var_os(MEMBER_ENV).map(|v| v.to_string_lossy().into_owned());
-        // systemd names the folders that it has made for the unit, so each instance of vipd@.service gets its own. A
-        // drop-in may add more folders; the unit's own is the first.
+        // systemd names the directories that it has created for the unit, so each instance of vipd@.service gets its
+        // own. A drop-in may add more directories; the unit's own is the first.
         let folder = |name: &str| {
             let paths = std::env::var_os(name)?;
             std::env::split_paths(&paths).next().filter(|path| path.is_absolute())
@@ -221,7 +221,7 @@ pub struct AwsConfig {
     pub assume_role_arn: Option<String>,
     /// What the role's trust policy demands of whoever assumes it from another account.
     pub assume_role_external_id: Option<String>,
-    /// Whether EC2 and STS are asked by the proxy that the environment names.
+    /// Whether requests to EC2 and STS go through the proxy that the environment names.
     pub use_proxy: bool,
     pub create_missing: bool,
     pub source_dest_check: SourceDestCheck,

@@ -222,7 +222,8 @@ fn line_at(text: &str, offset: usize) -> &str {
     text.get(before..).and_then(|rest| rest.split('\n').next()).unwrap_or_default()
 }
 
-/// What a line that is not TOML has from a web page, a word processor or an old Mac. Much of it cannot be seen.
+/// Detects what a web page, a word processor or an old Mac has left in a line that is not valid TOML. Many of these
+/// characters are invisible.
 fn pasted(line: &str) -> Option<Reason> {
     let has = |chars: &[char]| line.contains(chars);
     let (what, command) = if line.trim_end_matches('\r').contains('\r') {

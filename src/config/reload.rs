@@ -1,10 +1,10 @@
-//! Decides what a running member takes over from a changed file.
+//! Decides which settings of a changed file a running member applies.
 
 use std::sync::Arc;
 
 use super::{AwsConfig, Config, Member, Tls, VipConfig};
 
-/// The configuration in force since the newest start or reload, and what of the newest file is not.
+/// The configuration in force since the last start or reload, and the parts of the newest file that were not applied.
 #[derive(Clone, Debug)]
 pub struct InForce {
     pub config: Arc<Config>,
@@ -21,12 +21,12 @@ impl InForce {
         Self { config, refused: None, restart: Vec::new(), start_problem: None }
     }
 
-    /// The newest file is refused, and everything stays.
+    /// Records that the newest file was refused. The configuration stays unchanged.
     pub fn refuse(&self, why: String) -> Self {
         Self { refused: Some(why), ..self.clone() }
     }
 
-    /// Takes over what a running member can change, and lists the other keys that have changed.
+    /// Applies the settings that a running member can change, and lists the other keys that have changed.
     pub fn reload(&self, newer: Config) -> Self {
         let (config, restart) = merge(&self.config, newer);
         Self { config: Arc::new(config), refused: None, restart, start_problem: self.start_problem.clone() }
@@ -74,7 +74,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     kept("vip.lifetime_s", lifetime_s == old.vip.lifetime_s);
     kept("raft", timing == old.timing);
     kept("relay.limit_s", relay_limit == old.relay_limit);
-    // The files are read again, but their paths stay.
+    // A reload rereads the files, but does not change their paths.
     kept("tls.ca", ca == old.tls.ca);
     kept("tls.cert", cert == old.tls.cert);
     kept("tls.key", key == old.tls.key);

@@ -87,7 +87,7 @@ pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long the answer to a request may take. The longest request waits for a switchover (`rpc/admin_handler.rs`,
-/// 300 s) by way of another member.
+/// 300 s) through another member.
 pub(crate) const REQUEST_DEADLINE: Duration = Duration::from_secs(330);
 
 /// How often the members' names are resolved. A member with a new address counts as a stranger until the next

@@ -34,9 +34,9 @@ pub struct Seen {
     pub foreign: ForeignTables,
     /// `None` if there is no ENI.
     pub interface: Option<Result<EniFacts, CloudError>>,
-    /// The interface by which this host answers its clients, where EC2 knows it.
+    /// The interface through which this host sends responses to clients, if EC2 knows that interface.
     pub answers_by: Option<(String, InstanceEni)>,
-    /// How EC2 and STS are asked, where a proxy is set for them.
+    /// Whether requests to EC2 and STS went through the proxy, if one is set for them.
     pub reached: Vec<Reached>,
     /// By how many seconds EC2's clock is ahead.
     pub clock_ahead: Option<i64>,
@@ -222,7 +222,7 @@ fn foreign((table, vpc): (&RouteTableId, &String)) -> Finding {
     )
 }
 
-/// By which way EC2 and STS are asked.
+/// Reports whether requests to EC2 and STS go directly or through the proxy.
 fn ways(config: &Config, seen: &Seen) -> Vec<Finding> {
     let check = "ec2";
     if seen.reached.is_empty() && seen.tables.is_ok() {
@@ -354,8 +354,8 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
     }
 }
 
-/// A host with two interfaces may answer by the other one. EC2 drops those answers too while its check is on: they come
-/// from the VIP.
+/// Checks the return path. A host with two interfaces may send responses through the other one. EC2 drops them while
+/// that interface's source/dest check is on, because their source is the VIP.
 fn way_back(seen: &Seen) -> Option<Finding> {
     let (name, other) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
     let eni = &other.eni;

@@ -70,7 +70,7 @@ pub fn none(waits: &str) -> Finding {
     )
 }
 
-/// The finding for a host that runs while no group has it as a member.
+/// The finding for a running host that is not a member of any group.
 fn outside() -> Finding {
     Finding::new(
         Level::Fail,

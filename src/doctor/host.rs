@@ -10,7 +10,7 @@ use crate::model::Vip;
 /// The longest file that is read: `/proc/net/tcp` of ten thousand sockets is 1.5 MB.
 const FILE_MAX: u64 = 2 * 1024 * 1024;
 
-/// The folder of the host's files: `/`, or one that a test has prepared.
+/// The root directory of the host's files: `/`, or one that a test has prepared.
 #[derive(Clone, Debug)]
 pub struct Root(PathBuf);
 
@@ -32,12 +32,12 @@ impl Root {
         self.0.join(path).symlink_metadata().is_ok()
     }
 
-    /// Whether the file is known not to exist. A folder that vipd may not open hides that.
+    /// Whether the file is known not to exist. False if vipd may not open its directory.
     pub fn lacks(&self, path: &Path) -> bool {
         matches!(self.0.join(path.strip_prefix("/").unwrap_or(path)).try_exists(), Ok(false))
     }
 
-    /// The names in a folder, sorted.
+    /// The names in a directory, sorted.
     pub fn names(&self, path: &str) -> Vec<String> {
         let Ok(entries) = std::fs::read_dir(self.0.join(path)) else { return vec![] };
         let mut names: Vec<_> =
@@ -46,8 +46,8 @@ impl Root {
         names
     }
 
-    /// The files in `folders` whose names end in `ending`, in the order of their names. As systemd has it, a file in an
-    /// earlier folder replaces those of the same name in later ones.
+    /// The files in `folders` whose names end in `ending`, in the order of their names. As in systemd, a file in an
+    /// earlier directory replaces those of the same name in later ones.
     pub fn merged(&self, folders: &[String], ending: &str) -> Vec<String> {
         let mut files = BTreeMap::new();
         for folder in folders {
@@ -158,7 +158,7 @@ pub fn rp_filter(root: &Root, vips: &[Vip]) -> Vec<Finding> {
     }
     // The kernel uses the larger of the two values (ip-sysctl, rp_filter).
     let is_strict = |dev: &String| value("all").max(value(dev)) == 1;
-    // If there is only one way out, answers leave by the interface on which the packets arrived.
+    // If only one interface leads outside, responses leave through the interface on which the requests arrived.
     let is_only_way_out = |dev: &String| outside.len() == 1 && outside.contains(dev);
     let mut ways_in = outside.clone();
     ways_in.extend(hardware(root).into_iter().filter(|dev| !outside.contains(dev)));

@@ -1,7 +1,7 @@
 //! Examines a member and its surroundings when an operator asks, and finds what would make the next failover fail.
 //!
 //! ```text
-//!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root folder
+//!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root directory
 //!                          |                            --> ec2                     vpc::Ec2, with DryRuns
 //!                          |                            --> elastic                 vpc::Ec2
 //!                          |                            --> group                   the status of the whole group
@@ -9,7 +9,7 @@
 //!                          '--Forward--> every other member examines itself
 //! ```
 //!
-//! EC2's answers are read first and then checked by a function that does no IO. Files are read below a root folder,
+//! EC2's answers are read first and then checked by a function that does no IO. Files are read below a root directory,
 //! which tests replace.
 
 pub mod agents;
@@ -284,7 +284,7 @@ impl Doctor {
         let mut of_service = vec![health::judge(&config.health, &me, &self.health.borrow())];
         of_service.extend(of_disk);
         of_service.extend(address(&status, &me));
-        // Each of the two may take long, and the member that asks waits for a limited time.
+        // Run both concurrently, because each may be slow and the requesting member waits only for a limited time.
         let (mut all, of_ec2) = tokio::join!(of_host, self.of_ec2_in_time(&status, &mut me));
         all.extend(of_service);
         all.extend(of_ec2);
@@ -373,11 +373,11 @@ async fn of_the_host(
         }
         all
     };
-    // Only a panic loses the result, and a panic ends the whole process.
+    // Only a panic loses the result, and a panic terminates the whole process.
     tokio::task::spawn_blocking(read).await.unwrap_or_default()
 }
 
-/// Checks what a member that may own needs of its host.
+/// Checks the host's prerequisites for owning the VIP.
 fn host_of_an_owner(
     root: &Root,
     network: &io::Result<Network>,

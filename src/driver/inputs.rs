@@ -24,7 +24,7 @@ pub struct Inputs {
     pub relay: watch::Receiver<RelayView>,
     /// The configuration after each reload.
     pub config: watch::Receiver<InForce>,
-    /// Turns true when the process has to end.
+    /// Turns true when the process has to exit.
     pub stop: watch::Receiver<bool>,
 }
 

@@ -11,15 +11,16 @@ use crate::net::Interface;
 use crate::proto;
 use crate::vpc::Cloud;
 
-/// A condition counts as lasting after so many looks, which are a second apart.
+/// A condition counts as lasting after this many consecutive checks, which are a second apart.
 const LASTS: u32 = 3;
 
-/// In how many looks in a row something was wrong.
+/// How many consecutive checks have found a problem.
 #[derive(Debug, Default)]
 pub(super) struct Lasting(u32);
 
 impl Lasting {
-    /// Whether it has begun (`true`) or ended (`false`) to last with this look.
+    /// Records one check. Returns `Some(true)` when the problem becomes lasting, and `Some(false)` when a lasting one
+    /// clears.
     fn look(&mut self, is_wrong: bool) -> Option<bool> {
         if is_wrong {
             self.0 = self.0.saturating_add(1);
@@ -62,7 +63,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.waits_for = to;
     }
 
-    /// Logs that no majority is there, and which members are silent, once that has lasted for some looks. Moves are shorter.
+    /// Logs a missing majority and silent members. It waits for [`LASTS`] checks, so that an ordinary move logs
+    /// nothing.
     pub(super) fn log_silence(&mut self, members: &[proto::Member]) {
         match self.without_majority.look(!self.view().has_quorum()) {
             Some(true) => tracing::warn!(
@@ -82,7 +84,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    /// Logs when HAProxy becomes healthy, unhealthy or unknown. Other reasons for the same are in `vipctl status`.
+    /// Logs when HAProxy becomes healthy, unhealthy or unknown. If only the reason changes, `vipctl status` shows it
+    /// but the log does not.
     pub(super) fn log_health(&self, newer: &Health) {
         if std::mem::discriminant(newer) == std::mem::discriminant(self.engine.health()) {
             return;
@@ -208,8 +211,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.measure_move();
     }
 
-    /// A move counts as ended after some seconds, whatever EC2 does. Its phases go on until the routes are right, or until
-    /// the next move.
+    /// Records the phases of a move once the routes are in sync, or once the next move has begun. That can be after the
+    /// move counts as ended, which it does after some seconds whatever EC2 does.
     pub(super) fn measure_move(&mut self) {
         let mut moves = self.engine.ledger().moves.iter().rev().enumerate();
         let Some((later_moves, moved)) = moves.find(|(_, moved)| Some(moved.epoch) == self.unmeasured) else {

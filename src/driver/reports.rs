@@ -19,7 +19,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let mut changed = Vec::new();
         let gone = |name: &&Name| !self.heard.contains_key(*name);
         for name in self.last_reports.keys().filter(gone).cloned().collect::<Vec<_>>() {
-            // Its process has ended, or it has left the group. Another one may join under the same name.
+            // The member has exited or left the group. Another member may join under the same name.
             let last = self.last_reports.remove(&name).into_iter();
             changed.extend(last.map(|p| Event::Peer(name.clone(), Peer { reachable: false, ..p })));
         }

@@ -116,7 +116,7 @@ impl State {
         let reading = self.reading.as_ref().filter(|_| self.counts_proxies);
         let proxies_down = reading.and_then(|reading| reading.down.clone());
 
-        // One failure that is certainly this host's own is enough to leave at once.
+        // Use the shortest spread, because one failure that is certainly local justifies an immediate handover.
         let failing = self.entries.iter().filter(|entry| entry.verdict.health.is_unhealthy());
         let mut spread = failing.map(|entry| entry.spread).min().unwrap_or_default();
         if !spread.is_zero() && proxies_down.as_ref().is_some_and(|down| down.count > 0) {

@@ -1,5 +1,5 @@
 //! The HTTP check: one GET over a new connection. It also holds one connection open, as the check of the runtime socket
-//! does. Its end shows within a millisecond that the server has died.
+//! does. If the server dies, that connection closes within a millisecond.
 
 use std::error::Error;
 use std::future::pending;
@@ -253,7 +253,7 @@ impl Held {
                         return false;
                     }
                 }
-                // The connection has ended, unless its task panicked. Then the process ends.
+                // The connection has closed. If its task had panicked instead, the process would terminate.
                 let _ = task.await;
                 true
             }

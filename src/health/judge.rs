@@ -16,9 +16,9 @@ pub(super) enum Probe {
     Failed(String),
     /// A failure: nobody has answered a new client in time. HAProxy is frozen, or busy.
     TimedOut(String),
-    /// A failure: the check has run, and says no. The cause may be one that all members share.
+    /// A failure: the check ran and gave a negative result. The cause may be one that all members share.
     Rejected(String),
-    /// A load has kept the answer away, and HAProxy is known to work. It counts as passed.
+    /// The response is late because of load, and HAProxy is known to work. The probe counts as passed.
     Busy(String),
     /// Nobody listens, and a second attempt right afterwards found nobody either. If the process was seen alive before,
     /// it has died. If it never was, it has not started, or the path is wrong.

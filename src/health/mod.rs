@@ -123,7 +123,7 @@ const FIRST_VERDICT: Duration = Duration::from_secs(5);
 
 /// The pauses between the attempts to connect. A reload leaves a moment in which nobody listens. There are only three
 /// attempts within 7 ms, because each millisecond prolongs the clients' outage. HAProxy usually binds again before it
-/// ends the old process, so one attempt is mostly enough.
+/// stops the old process, so one attempt is mostly enough.
 const AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(5)];
 
 /// The pause between two probes that a closed connection causes. So a server that closes after each answer costs 50
@@ -131,7 +131,7 @@ const AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(2), Duration::from_mil
 const STIR_GAP: Duration = Duration::from_millis(20);
 
 /// How long HAProxy may be too busy to answer on its runtime socket while it answers clients. If one of its threads hangs
-/// for some seconds, its own watchdog ends it.
+/// for some seconds, its own watchdog terminates it.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 
 /// How often HAProxy's frontends and backends are read, and the shortest pause between two readings.
@@ -168,7 +168,7 @@ impl Check {
         }
     }
 
-    /// `failing` is the time since the check's verdict is unhealthy.
+    /// `failing` is how long the check's verdict has been unhealthy.
     fn verdict(&self, judge: &Judge, failing: Duration) -> Verdict {
         let health = judge.verdict();
         let is_weak = match self {

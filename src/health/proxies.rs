@@ -15,7 +15,8 @@ const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
 
 const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
 
-/// For how many seconds after HAProxy's start its servers are read too. The answer may be long, so that ends.
+/// For how many seconds after HAProxy's start its servers are read too. They are not read for longer, because the
+/// response may be large.
 const FIRST_CHECKS_S: u64 = 120;
 
 /// The longest answer: more than ten thousand proxies.

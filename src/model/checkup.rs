@@ -24,7 +24,8 @@ pub struct Checkup {
 }
 
 impl Checkup {
-    /// Whether the open connections are worthless. A check that only answers "no" leaves HAProxy serving them.
+    /// Whether HAProxy can no longer serve its open connections. A check that merely gives a negative result does not
+    /// imply that.
     pub fn is_haproxy_lost(&self) -> bool {
         self.health.is_unhealthy() && self.spread.is_zero()
     }

@@ -235,7 +235,7 @@ impl CloudError {
         is_missing || self.says_route_exists()
     }
 
-    /// Whether the cause is this member, its way to EC2 or its permissions, so that another member may do better. Every
+    /// Whether the cause is this member, its path to EC2 or its permissions, so that another member may do better. Every
     /// other error is an answer of EC2 itself.
     pub fn is_own(&self) -> bool {
         match self {

@@ -1,7 +1,7 @@
 //! Keeps packets from circling between this host and the VPC.
 //!
 //! If `ip_forward` is on and the VIP is not on this host, a packet for it that still arrives is sent back to the VPC.
-//! The VPC's route sends it here again, until its TTL ends. So each outside interface has a rule `ip rule iif DEV to
+//! The VPC's route sends it here again, until its TTL expires. So each outside interface has a rule `ip rule iif DEV to
 //! VIP blackhole`, directly behind the rule that looks up the local table:
 //!
 //! ```text

@@ -15,8 +15,8 @@ use rtnetlink::sys::{Socket, SocketAddr};
 /// The kernel puts as many sockets into a datagram as the reader has room for, up to this (`netlink_recvmsg`).
 const DATAGRAM: usize = 1 << 15;
 
-/// This thread has the real-time priority of the one that sends heartbeats. On a host with one core that one waits
-/// until this one yields.
+/// How long this thread runs before it yields. It has the same real-time priority as the heartbeat thread, which on a
+/// single core cannot run until this thread yields.
 const TURN: Duration = Duration::from_millis(5);
 
 /// Sends one request and passes each socket of the answer on. ENOENT as the answer about one socket means that there is

@@ -20,7 +20,7 @@ pub const MAX_NODES: usize = 64;
 /// openraft makes joint configurations of two. The rest is reserve.
 pub const MAX_CONFIGS: usize = 7;
 /// A command names a few members and routes. A longer one is a mistake. It has to be refused before it is proposed,
-/// because a member whose log cannot store an entry ends its process.
+/// because a member whose log cannot store an entry exits.
 pub const MAX_COMMAND_BYTES: usize = 32 * 1024;
 /// Half of tonic's default limit for a message (4 MiB).
 pub const MAX_SNAPSHOT_BYTES: usize = 2 * 1024 * 1024;
@@ -453,7 +453,7 @@ impl Wire for SnapshotPush {
 
     fn from_proto(message: proto::SnapshotRequest) -> Result<Self, CodecError> {
         short("a snapshot", message.data.len(), MAX_SNAPSHOT_BYTES)?;
-        // The ledger is parsed here, because an install that fails would end the receiving process.
+        // The ledger is parsed here, because an install that fails would terminate the receiving process.
         let ledger: Ledger = serde_json::from_slice(&message.data).map_err(CodecError::Ledger)?;
         kept(&ledger)?;
         let last_log_id: Option<LogId> = optional(message.last_log_id)?;

@@ -31,7 +31,7 @@ const ASK_DEADLINE: Duration = Duration::from_secs(3);
 /// How long a learner may take to catch up. The ledger is small.
 const CATCH_UP: Duration = Duration::from_secs(10);
 
-/// Why a newcomer is not taken in (yet).
+/// Why a newcomer cannot join (yet).
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JoinError {
     #[error("this member is not the leader")]
@@ -76,7 +76,7 @@ fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     }
 }
 
-/// Takes the newcomer in, if this member leads and the newcomer answers at the address that the group knows. `from`:
+/// Adds the newcomer, if this member leads and the newcomer answers at the address that the group knows. `from`:
 /// the address from which it asks.
 pub(super) async fn admit(
     shared: &Arc<Shared>,
@@ -169,7 +169,7 @@ impl Shared {
 pub(super) struct JoinRefusals(BTreeMap<String, String>);
 
 impl JoinRefusals {
-    /// The reason in `answer`, if it is new. That a follower refuses is no news.
+    /// The reason in `answer`, if it is new. A follower's refusal is expected, and is ignored.
     pub(super) fn news(&mut self, address: &str, answer: &proto::JoinResponse) -> Option<String> {
         let reason = truncate(&answer.reason);
         let before = self.0.insert(address.to_owned(), reason.clone());
@@ -179,7 +179,7 @@ impl JoinRefusals {
     }
 }
 
-/// Asks every member to be taken in, until the membership shows this incarnation in its place.
+/// Sends join requests to every member until the membership includes this incarnation.
 pub(super) async fn until_taken_in(shared: Arc<Shared>) {
     runtime::sleep(FIRST_ASK).await;
     let mut refusals = JoinRefusals::default();

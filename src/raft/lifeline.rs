@@ -1,4 +1,4 @@
-//! Lifelines: silent connections whose end shows that the process at the other end has ended (docs/decisions/0019).
+//! Lifelines: silent connections that close when the process at the other end exits (docs/decisions/0019).
 //!
 //! ```text
 //!   follower: keep() --preface, envelope, term--> leader: Lifelines::hold()   duplicates the descriptor, leaks it
@@ -72,7 +72,7 @@ const ASK_FOR: Duration = Duration::from_millis(100);
 /// How a lifeline ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// The process at the other end has ended, as far as this end can tell.
+    /// The process at the other end has exited, as far as this end can tell.
     Fin,
     /// Anything else. It says nothing about the other process.
     Broken,
@@ -159,8 +159,8 @@ impl Lifelines {
     }
 
     /// Reads the greeting on `wire`, after the preface. Until it is checked, the sender is a stranger, and its
-    /// connection may be dropped. Nothing was said to the sender yet, so it does not take that for the end of this
-    /// process.
+    /// connection may be dropped. Nothing was said to the sender yet, so the sender does not conclude that this process
+    /// has exited.
     pub async fn greet(&self, mut wire: Wire, principal: &Principal) -> Option<Greeted> {
         match runtime::timeout(DEADLINE, self.greeted(&mut wire, principal)).await {
             Ok(Ok(from)) => return Some(Greeted { wire, from }),
@@ -191,7 +191,7 @@ impl Lifelines {
                     read = wire.read(&mut byte) => wire.is_fin(&read),
                     () = ours => false,
                 };
-                // The follower's process has ended, unless one of two things is true. A follower that renews its
+                // The follower's process has exited, unless one of two things is true. A follower that renews its
                 // lifeline opens the new one before it closes the old one. A follower of another leader closes its
                 // lifeline to a member that no longer leads.
                 if ended && self.leads() && !self.0.lifelines.holds(from) {
@@ -226,7 +226,7 @@ async fn say_held(wire: &mut Wire) -> io::Result<()> {
     wire.flush().await
 }
 
-/// A second descriptor of a connection (close-on-exec). If it is dropped, it stays open until the process ends. So the
+/// A second descriptor of a connection (close-on-exec). If it is dropped, it stays open until the process exits. So the
 /// other end reads no FIN before that, whatever happens to the task or to the whole runtime.
 struct Kept(ManuallyDrop<OwnedFd>);
 
@@ -319,7 +319,7 @@ struct Line {
     end: Held,
 }
 
-/// Holds a lifeline to the current leader, until the process ends.
+/// Holds a lifeline to the current leader, until the process exits.
 pub(super) async fn keep(shared: Arc<Shared>) {
     let Some(raft) = shared.raft.get().cloned() else { return };
     let mut changes = raft.server_metrics();
@@ -346,8 +346,8 @@ pub(super) async fn keep(shared: Arc<Shared>) {
             () = runtime::sleep(due.unwrap_or_default().since(clock::now())), if due.is_some() => {}
         }
         let Some(followed) = followed else { continue };
-        // An opening that has begun is not given up when something changes, because the other end would read that this
-        // process has ended. The old lifeline is closed after the new one is open, and is watched until then.
+        // Do not cancel a connection attempt when something changes, because the leader would conclude that this
+        // process has exited. The old lifeline is closed after the new one is open, and is watched until then.
         tokio::select! {
             biased;
             end = ended(&mut line) => not_before = lost(&shared, &mut line, end).await,
@@ -442,15 +442,15 @@ impl Shared {
         let _ = self.events.send(Event::LeaderDied { term }).await;
     }
 
-    /// Drops the last report of `whom`, whose process has ended. So nothing is handed over to it.
+    /// Drops the last report of `whom`, whose process has exited, so that nothing is handed over to that member.
     fn forget(&self, whom: Incarnation) {
         if let Some(node) = self.nodes().get(&whom) {
             self.reports.forget(&node.name);
         }
     }
 
-    /// A leader that was believed to have ended is heard, so this member was wrong. It goes through a quarantine, as
-    /// after a start. For a lease and its margin it gives no vote and no pre-vote, and does not campaign.
+    /// Puts this member into quarantine, as after a start, because it has heard a leader that it believed dead. For a
+    /// lease and its margin it gives no vote and no pre-vote, and does not campaign.
     pub(super) fn was_wrong(self: &Arc<Self>, term: Term) {
         let Some(raft) = self.raft.get() else { return };
         tracing::warn!(%term, "the leader is running: only its lifeline has ended");
@@ -459,8 +459,9 @@ impl Shared {
         runtime::spawn(quarantine::end(Arc::clone(self), until));
     }
 
-    /// Asks for votes after the delay `after`, and again while they are refused. It stops when this member knows more
-    /// than that the leader of `term` has ended.
+    /// Asks for votes after the delay `after`, and retries while they are refused, for [`ASK_FOR`] at most. Stops early
+    /// if this member may not campaign, its vote has changed, or it no longer believes that the leader of `term` has
+    /// exited.
     pub(super) async fn campaign(&self, term: Term, after: Duration) {
         runtime::sleep(after).await;
         let Some(raft) = self.raft.get() else { return };

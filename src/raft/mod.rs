@@ -1,4 +1,4 @@
-//! The Raft group, built on openraft. No code outside this folder names openraft or sled.
+//! The Raft group, built on openraft. No code outside this directory names openraft or sled.
 //!
 //! ```text
 //!   driver        --propose, transfer, change--> Group       --> openraft
@@ -482,7 +482,7 @@ impl Group {
         self.shared.contacts.fall_silent(term, until);
     }
 
-    /// Asks for votes after the delay `after`, because the leader of `term` has ended.
+    /// Asks for votes after the delay `after`, because the leader of `term` has exited.
     pub async fn campaign(&self, term: Term, after: Duration) {
         self.shared.campaign(term, after).await;
     }
@@ -502,7 +502,7 @@ impl Group {
         change::make(&self.shared, change).await
     }
 
-    /// Why the group has not taken this member in yet; empty if it has.
+    /// Why the group has not added this member yet; empty if it has.
     pub fn refused(&self) -> String {
         if self.shared.clones.is_clone() {
             return self.shared.clone_reason();

@@ -67,7 +67,7 @@ impl Network {
     }
 
     /// The request for a vote. A candidate votes for itself, so it may ask only if it is not bound to a leader. That is
-    /// so if the promise has expired, if the leader's process has ended, or if the leader asked it to campaign.
+    /// so if the promise has expired, if the leader's process has exited, or if the leader asked it to campaign.
     fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
         if self.shared.copies.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
@@ -87,7 +87,7 @@ impl Network {
         Ok(proto::VoteRequest { envelope: self.envelope(), ended_term, ..request })
     }
 
-    /// Refuses a granted vote if this member is still bound to a leader whose end the voter has not seen.
+    /// Refuses a granted vote if this member is still bound to a leader whose exit the voter has not seen.
     fn check_vote(&self, rpc: &VoteRequest<TypeConfig>, answer: &proto::VoteResponse) -> Rpc<()> {
         self.shared.copies.hear_saved(self.to, answer.saved, || self.shared.nodes());
         self.shared.compare_saved(answer.known);

@@ -146,7 +146,7 @@ impl Shared {
     pub(super) fn on_told_removed(&self, at: u64) {
         let now = clock::now();
         let leads = self.gate.current().is_some_and(|permit| now < permit.deadline());
-        // A promise ends early if both members have seen the leader's end. The other member's answer does not say
+        // A promise ends early if both members have seen the leader exit. The other member's answer does not say
         // whether it has. `Term(0)` stands for "it has not".
         let bound = !self.promise().may_vote(now, Term(0));
         if leads || bound || at > MAX_NUMBER {

@@ -191,7 +191,7 @@ impl Reports {
         });
     }
 
-    /// Drops the report of a member whose process has ended. It counts as silent until it reports again, which takes a
+    /// Drops the report of a member whose process has exited. It counts as silent until it reports again, which takes a
     /// second if it is running after all.
     pub(super) fn forget(&self, name: &str) {
         self.keep_where(|member| member.as_str() != name);
@@ -224,7 +224,7 @@ fn millis(took: Duration) -> f64 {
     (took.as_secs_f64() * 1_000_000.0).round() / 1000.0
 }
 
-/// Reports to every other member of the group until the process ends.
+/// Reports to every other member of the group until the process exits.
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         let _ = runtime::timeout(REPORT_INTERVAL, shared.reports.changed.notified()).await;

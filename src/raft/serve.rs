@@ -173,7 +173,7 @@ impl PeerService {
         Ok(raft)
     }
 
-    /// Whether this member may vote at all. It may not in quarantine, after its removal, or while its own permit is
+    /// Whether this member may vote at all. It must not vote in quarantine, after its removal, or while its own permit is
     /// open. Before a transfer the permit is closed.
     fn may_vote(&self) -> Result<(), Status> {
         let now = clock::now();
@@ -210,7 +210,7 @@ impl PeerService {
     fn expect_takeover(&self, request: &TransferLeaderRequest<TypeConfig>, stated_sync: Duration) {
         let target = Incarnation(*request.to_node_id());
         if target != self.0.me {
-            // A leader of 0.2 states nothing.
+            // A leader of version 0.2 does not send the target's sync time, so the target's own report counts too.
             let reported = self.0.node(target).map(|node| self.0.reports.sync_time(&node.name));
             self.0.contacts.note_transfer(stated_sync.max(reported.unwrap_or_default()));
         } else if self.0.contacts.note_asked_to_lead(Term(request.from_leader().leader_id.term)) {

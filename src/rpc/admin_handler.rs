@@ -230,7 +230,7 @@ fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>
     }))
 }
 
-/// What EC2 said last of a member's right to change each table, and the tables it was not asked about.
+/// A member's last known permission to change each table, and the tables that it has not checked.
 fn rights(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>) {
     let member = status.members.into_iter().find(|m| m.name == name.as_str()).unwrap_or_default();
     let asked = |table: &String| member.rights.iter().any(|right| right.route_table == *table);
@@ -477,7 +477,8 @@ impl AdminHandler {
 
     async fn order_here(&self, request: &proto::OrderRequest) -> Result<proto::StandingOrders, Undone> {
         let what = Requested::Order(directive(request)?);
-        // After the move the owner is another member, and this one no longer knows what it would reset.
+        // Read the status first. After the move this member is no longer the owner, and cannot tell what the move
+        // resets.
         let before = self.ask(Query::Status).await?;
         let last_move = match self.request(what, request.force, request.wait_ms).await? {
             Ok(Answer::Moved(epoch)) => self.made(epoch).await?,

@@ -21,8 +21,8 @@ fn method(verb: &Verb) -> Option<&'static str> {
     }
 }
 
-/// Refuses what the operator's role may not do, by the table that the operators' port uses. A request that changes
-/// something is logged with both names.
+/// Refuses a request that the operator's role does not allow, using the same table as the operators' port. A request
+/// that changes something is logged with the names of the operator and of the forwarding member.
 pub(super) fn admit(forwarded: &Forwarded, refusals: &Refusals) -> Result<(), Denied> {
     let Some(method) = method(&forwarded.verb) else { return Ok(()) };
     let who = &forwarded.who.name;

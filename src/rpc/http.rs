@@ -37,7 +37,7 @@ const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a connection may last, even if the other end does not read its answers.
 const CONNECTION_MAX: Duration = Duration::from_secs(60);
 
-/// Serves the routes until the process ends.
+/// Serves the routes until the process exits.
 pub(super) async fn serve(listener: TcpListener, routes: Router) {
     let limiter = ConnectionLimiter::new(LIMITS);
     loop {
@@ -80,7 +80,7 @@ pub struct Readiness {
 }
 
 impl Default for Readiness {
-    /// Of a member that has just started.
+    /// The state of a member that has just started.
     fn default() -> Self {
         Self {
             ready: false,

@@ -1,4 +1,4 @@
-//! The listeners. Each port is served until the process ends. It is bound before its function returns, except for a
+//! The listeners. Each port is served until the process exits. A port is bound before its function returns, except for a
 //! metrics port that is busy.
 
 use tokio::net::TcpListener;
@@ -111,7 +111,7 @@ fn serve_members(
     });
 }
 
-/// A member that no longer serves one of its ports would be half alive.
+/// Panics, because a member that no longer serves one of its ports would be half alive.
 #[allow(clippy::panic, reason = "FAULTS 5: the process ends whole")]
 fn panic_on_end(port: &str, served: Result<(), tonic::transport::Error>) {
     panic!("the {port} port is no longer served: {served:?}");

@@ -53,7 +53,7 @@ pub struct View<'a> {
     /// When this member last received an append from another leader.
     pub leader_heard: Option<Time>,
     pub quarantined: bool,
-    /// Why the group has not taken this member in; empty where it has.
+    /// Why the group has not added this member; empty if it has.
     pub not_taken_in: String,
     /// The hosts that speak in a member's name from another address.
     pub strays: Vec<Stray>,
@@ -310,9 +310,9 @@ impl View<'_> {
         }
     }
 
-    /// Whether this member is part of a quorum. A leader is while its lease lasts, and another member while it hears
-    /// a leader that does not report the loss of its quorum. After a start, Raft names the leader of the stored vote,
-    /// which proves nothing.
+    /// Whether this member is part of a quorum. A leader is part of one while its lease lasts. Another member is part
+    /// of one while it hears a leader that does not report the loss of its quorum. After a start, Raft names the leader
+    /// of the stored vote, which proves nothing.
     pub fn has_quorum(&self) -> bool {
         let d = self.engine;
         let patience = self.config.timing.election_max * 2;
@@ -327,8 +327,8 @@ impl View<'_> {
         hears_leader && !is_leader_alone
     }
 
-    /// Whether this member leads, and has had no lease for a while. A new leader has none for a moment either, but it
-    /// counts every member as acknowledging at first.
+    /// Whether this member leads, and has had no lease for a while. A new leader has no lease yet, but does not match,
+    /// because it counts every member as acknowledging at first.
     fn leads_without_quorum(&self) -> bool {
         let d = self.engine;
         d.raft().role == Role::Leader

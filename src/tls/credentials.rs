@@ -83,7 +83,7 @@ impl Credentials {
         Ok(Self { files, wanted, ready: RwLock::new(Arc::new(ready)) })
     }
 
-    /// Reads the files again. If anything is wrong with them, the old ones stay in use. Open connections keep the
+    /// Reloads the files. If anything is wrong with them, the old credentials stay in use. Open connections keep the
     /// credentials with which they were made.
     pub fn reload(&self) -> Result<(), LoadError> {
         let ready = Arc::new(Ready::read(&self.files, &self.wanted)?);

@@ -257,7 +257,7 @@ fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityEr
     Ok((from, until))
 }
 
-/// A CA that was renewed may be there twice. Then the later end counts.
+/// A renewed CA may be in the file twice. Then the later expiry counts.
 fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<Lifetime> {
     let issuers: Vec<Vec<u8>> = chain
         .iter()

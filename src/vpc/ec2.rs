@@ -82,7 +82,7 @@ pub struct EniFacts {
     pub attached: bool,
     pub zone: String,
     pub vpc: String,
-    /// Empty where it is attached to none.
+    /// Empty if the interface is not attached to an instance.
     pub instance: String,
 }
 
@@ -261,7 +261,7 @@ impl Ec2 {
         first.map_or(Ok(()), |failure| Err(failure.error))
     }
 
-    /// How EC2 and STS were asked last, where the environment names a proxy for them.
+    /// Whether the last requests to EC2 and STS went through the proxy, if the environment names one for them.
     pub fn reached(&self) -> Vec<Reached> {
         self.network.reached()
     }
@@ -358,7 +358,8 @@ impl Ec2 {
         found.find(|found| found.network_interface_id() == Some(eni.as_str())).ok_or_else(missing)
     }
 
-    /// Every interface of an instance: the VIP's answers may leave by another one than its requests come in by.
+    /// Every interface of an instance. Responses from the VIP may leave through another interface than the requests
+    /// arrive on.
     pub async fn enis_of(&self, instance: &str, stamp: Stamp) -> Result<Vec<InstanceEni>, CloudError> {
         let call = self.call(DESCRIBE_INTERFACES, stamp);
         let of_instance = Filter::builder().name("attachment.instance-id").values(literal(instance)).build();
@@ -584,7 +585,8 @@ impl Cloud for Ec2 {
     }
 
     async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {
-        // Saves the connection and the signature if the gate is closed. The check that counts is made at the body.
+        // Fail early if the gate is closed, to avoid connecting and signing. The decisive check is made when the body
+        // is sent.
         if let Err(fenced) = gate.check(&permit, clock::now()) {
             return Outcome::Fenced(fenced);
         }

@@ -61,7 +61,7 @@ impl Network {
         bounded(self.with_proxy(direct(&self.resolver)))
     }
 
-    /// How EC2 and STS were asked last, where a proxy is set for them.
+    /// Whether the last requests to EC2 and STS went through the proxy, if one is set for them.
     pub(super) fn reached(&self) -> Vec<Reached> {
         self.proxy.as_ref().map(|proxy| proxy.reached()).unwrap_or_default()
     }

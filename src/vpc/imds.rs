@@ -88,7 +88,7 @@ impl FromStr for Cidr {
     }
 }
 
-/// Why IMDS gave no usable answer. The message names the key that makes the question unnecessary.
+/// Why IMDS gave no usable answer. The message names the key that makes the request unnecessary.
 #[derive(Debug, thiserror::Error)]
 pub enum ImdsError {
     #[error(
@@ -102,7 +102,7 @@ pub enum ImdsError {
     Cidr { what: &'static str, key: &'static str, source: NotACidr },
 }
 
-/// A question to IMDS, and the key of `vipd.toml` that makes it unnecessary.
+/// A request to IMDS, and the key of `vipd.toml` that makes it unnecessary.
 #[derive(Clone, Copy)]
 struct Question {
     what: &'static str,
@@ -119,7 +119,7 @@ const ENI: Question = Question {
     key: "aws.eni (and aws.region, where the file has none)",
     max_bytes: ANSWER_MAX_BYTES,
 };
-/// They are read only where IMDS has to tell something else as well.
+/// The VPC's ranges are read only if IMDS is needed for another value too.
 const CIDRS: Question = Question {
     what: "the VPC's ranges",
     key: "aws.eni, and this member's zone in [[members]]",
@@ -132,7 +132,7 @@ const ADDRESSES: Question =
 const INTERFACES: &str = "/latest/meta-data/network/interfaces/macs";
 
 /// Reads where this instance runs and what its network interface is. `endpoint` replaces the address of IMDS, also that
-/// in `AWS_EC2_METADATA_SERVICE_ENDPOINT`. There are six questions of at most 5 s each.
+/// in `AWS_EC2_METADATA_SERVICE_ENDPOINT`. It makes six requests of at most 5 s each.
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     let client = client(endpoint, ENI)?;
     // First ask what only IMDS knows. If it does not answer, the error names the key that is missing.

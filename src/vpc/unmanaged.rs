@@ -13,14 +13,14 @@ use crate::decide::Gate;
 /// How often the owner reads the VPC's tables. A reload reads them at once.
 const READ_EVERY: Duration = Duration::from_secs(600);
 
-/// The same after a table was found, or after a read that failed.
+/// The interval after a read that failed, or that found an unmanaged table.
 const READ_AGAIN: Duration = Duration::from_secs(60);
 
-/// How soon a new owner begins.
+/// How soon a new owner starts its first read.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Reads the tables while this member owns the VIP, until the process ends. `status` is the owner's, so nobody else has
-/// to. After a read that failed, the earlier result stays.
+/// Reads the tables while this member owns the VIP, until the process exits. Other members need not read them, because
+/// `status` shows the owner's view. After a failed read, the earlier result stays.
 pub async fn watch(
     mut config: watch::Receiver<InForce>,
     cloud: Arc<Ec2>,

@@ -14,7 +14,7 @@ use crate::config::InForce;
 /// Well below the time after which an idle connection is closed (`http.rs`).
 const WARM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the process ends.
+/// Runs until the process exits.
 pub async fn keep(config: watch::Receiver<InForce>, cloud: Arc<Ec2>, stamp: watch::Receiver<Stamp>) {
     loop {
         fault!(wait "start.warm");

@@ -56,7 +56,7 @@ pub struct Session {
     admin: AdminClient<Channel>,
     /// The endpoint as the operator wrote it.
     pub endpoint: String,
-    /// Its own view when it was reached. `None` if it did not show it.
+    /// The member's own view at the time it was reached. `None` if the member returned none.
     pub local: Option<Status>,
 }
 
@@ -87,8 +87,8 @@ impl Client {
         Instant::now() + self.timeout
     }
 
-    /// How long a member may take for something that it answers within `--timeout`. It should report itself that the
-    /// time is up, so this is shorter.
+    /// How long the member may work on a request. This is shorter than `--timeout`, so that the member reports the
+    /// timeout before vipctl gives up.
     pub fn patience(&self) -> Duration {
         self.timeout / 2
     }
@@ -98,8 +98,8 @@ impl Client {
         Instant::now() + (self.timeout / 2).min(LONGEST_TRY)
     }
 
-    /// Connects to the first member that answers within its share of the timeout, and has a majority. If none has one, it
-    /// is the first that answers. If none does, the error says what happened with each one.
+    /// Connects to the first member that answers within its share of the timeout and has a majority. If no member has a
+    /// majority, uses the first that answered. If no member answers, the error lists the cause for each endpoint.
     pub async fn connect(&self, deadline: Instant) -> Result<Session, Error> {
         self.connect_to(deadline, Session::has_majority).await
     }

@@ -12,7 +12,7 @@ use vipd::rpc::words::FailureKind;
 use crate::Output;
 use crate::render::{self, Tone, tone};
 
-/// Why a verb failed. Members and programs use these names.
+/// Why a command failed. Members and programs use these names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {

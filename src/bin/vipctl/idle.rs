@@ -18,11 +18,11 @@ const EVERY: Duration = Duration::from_secs(1);
 /// How often progress is written into a file or a pipe.
 const TOLD_EVERY: Duration = Duration::from_secs(10);
 
-/// How long no member may answer before the waiting ends.
+/// The wait fails if no member with a quorum has answered for this long.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A connection is reset at the limit. If the last look was so close to it, those that it saw did not end by
-/// themselves.
+/// vipd resets the remaining connections at `relay.limit_s`. If the last poll was this close to the limit, the
+/// connections that it saw count as reset.
 const NEAR_THE_LIMIT_S: u64 = 2;
 
 /// Returns when `member` serves no connection, and no client's packet enters at its host. The result says what became of
@@ -49,8 +49,9 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
             Ok(view) => {
                 answered = Instant::now();
                 let found = find(&view.status, member)?;
-                // For a moment after its start a member knows nothing of the others' connections. And a former owner keeps
-                // the address until it has counted its own, except with zonal routing, where it says when it has.
+                // A count of zero may be premature. A member that has just started knows nothing of the others'
+                // connections. A former owner has finished counting once it has removed the address or, with zonal
+                // routing, once it reports `counted`.
                 let is_counting = |relay: &RelayState| {
                     if is_zonal(&view.status) { !relay.counted } else { found.vip_local }
                 };

@@ -79,7 +79,7 @@ async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Erro
     Ok(members.into_iter().map(|m| m.name.clone()).collect())
 }
 
-/// What the member says of itself. One that has no view of its own yet says why instead.
+/// The member's own view. If the member has none yet, the error says why.
 async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status, Error> {
     if let Some(status) = session.local.take() {
         return Ok(status);
@@ -106,7 +106,7 @@ fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
     (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
 }
 
-/// Of a member whose vipd is older than this question.
+/// Why a member is not in service, if its version does not report `not_in_service`.
 fn lacks_by_its_report(member: &Member) -> Option<String> {
     if !member.voter {
         Some("it does not vote yet".to_owned())

@@ -1,7 +1,7 @@
 //! vipctl, the operators' program. It asks any member, prints the answer, and reports the result by its exit code.
 //!
 //! ```text
-//! main (arguments) -> client (which member answers) -> a verb (what to ask) -> render (how it looks)
+//! main (arguments) -> client (which member answers) -> a command (what to ask) -> render (how it looks)
 //!                                   error (cause, next step, exit code)
 //! ```
 
@@ -162,7 +162,7 @@ fn main() -> ExitCode {
         }
     };
     let ended = runtime.block_on(run(cli));
-    // Without waiting for a thread that still asks DNS.
+    // Do not wait for a thread that is still in a DNS lookup.
     runtime.shutdown_background();
     match ended {
         Ok(code) => code,
@@ -227,7 +227,8 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
     ExitCode::from(u8::try_from(wrong.exit_code()).unwrap_or(2))
 }
 
-/// The help to refer to if a verb is missing. clap's own message is the title of the help, or lists hidden verbs too.
+/// The help to refer to if the command is missing. clap's own message is the title of the help, or lists hidden
+/// commands too.
 fn missing_verb(wrong: &clap::Error) -> Option<String> {
     let kinds = [ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, ErrorKind::MissingSubcommand];
     if !kinds.contains(&wrong.kind()) {

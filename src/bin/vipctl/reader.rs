@@ -1,7 +1,7 @@
 //! Notices that nobody reads standard output any more, as after `| head -1`.
 //!
-//! A command that ends by itself runs to its end and keeps its exit code, because a script may rely on both. A command
-//! that prints until ^C ends with its reader.
+//! A command that terminates by itself runs to completion and keeps its exit code, because a script may rely on both. A
+//! command that prints until ^C exits when its reader does.
 
 use std::future::pending;
 use std::os::fd::AsFd as _;

@@ -1,4 +1,4 @@
-//! `vipctl status`, and the view of which other verbs print a part.
+//! `vipctl status`, and the view that other commands print parts of.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -211,7 +211,7 @@ fn member_row(status: &Status, m: &Member) -> Vec<String> {
         (true, _) if is_zonal(status) => tone(Tone::Good, "yes"),
         (false, _) if is_zonal(status) => "-".into(),
         (true, true) => tone(Tone::Good, "yes"),
-        // An address without the claim, or a claim without the address: neither should last.
+        // Highlight an address without the claim, or a claim without the address, because neither state should last.
         (true, false) => tone(Tone::Warn, "yes"),
         (false, true) => tone(Tone::Bad, "no"),
         (false, false) => "-".into(),

@@ -1,6 +1,6 @@
 //! Watches the files that vipd starts with.
 //!
-//! A PKI that renews certificates sends no signal, so changed TLS files are taken at once. A changed `vipd.toml` still
+//! A PKI that renews certificates sends no signal, so changed TLS files are reloaded at once. A changed `vipd.toml` still
 //! waits for a reload. But if the next start would fail, operators have to know before they restart the member.
 
 use std::path::{Path, PathBuf};
@@ -16,12 +16,12 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The most characters of a problem. It is part of the member's report, which has a size limit.
 const PROBLEM_MAX: usize = 400;
 
-/// Runs until the process ends.
+/// Runs until the process exits.
 pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_force: watch::Sender<InForce>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let (path, credentials) = (path.clone(), credentials.clone());
-        // A file system that hangs must stop no heartbeat.
+        // Read on another thread, so that a hung file system does not stop the heartbeats.
         let look = tokio::task::spawn_blocking(move || {
             if let Some(credentials) = &credentials {
                 take_changed(credentials);

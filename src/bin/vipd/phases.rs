@@ -79,7 +79,8 @@ pub async fn run(
     let found = match stop.unless_stopped(finding).await.transpose() {
         Ok(Some(found)) => found,
         Err(error) if !error.is::<InsideTheVpc>() => return Err(error),
-        // With a VIP inside the VPC the rules would go on to drop packets for a real address.
+        // Remove the rules against loops. With a VIP inside the VPC they would keep dropping packets for a real
+        // address.
         ended => {
             host.loops.lift().await;
             return ended.map(drop);
@@ -117,7 +118,7 @@ impl StopSignals {
         }
     }
 
-    /// Runs a phase of the start. A signal ends the process, whatever it still waits for.
+    /// Runs a startup phase. A stop signal cancels the phase, whatever it is waiting for.
     async fn unless_stopped<T>(&mut self, phase: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             result = phase => Some(result),
@@ -127,7 +128,7 @@ impl StopSignals {
 }
 
 async fn open_store(config: &Config, service: &Service, log_queue: &log::Queue) -> anyhow::Result<Store> {
-    // While the store is being opened, its result reports a failure, and opening may be tried again.
+    // A failure is fatal only once the store is open. Until then `Store::open` returns the error, and may be retried.
     let is_open = Arc::new(AtomicBool::new(false));
     let open = || {
         let (is_open, log_queue) = (Arc::clone(&is_open), log_queue.clone());
@@ -215,7 +216,7 @@ impl Daemon {
         Ok((daemon, Queues { events, queries }))
     }
 
-    /// Opens all ports. Only that of the metrics may be busy without stopping vipd.
+    /// Opens all ports. A busy port stops vipd, unless it is the metrics port.
     async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
         listen::peers(&self.config, &self.transport, starting.service(), starting.lifelines()).await?;
         listen::operators(&self.config, &self.transport, self.handler.clone()).await?;
@@ -410,14 +411,14 @@ async fn show(service: Service, mut readiness: watch::Receiver<Readiness>) {
     }
 }
 
-/// The data could not be saved, so nothing after it may be acknowledged (FAULTS 12).
+/// Terminates the process after a failed save, because no later data may be acknowledged (FAULTS 12).
 fn on_fatal(cause: &str, log_queue: &log::Queue) {
     tracing::error!("the data directory cannot be written: {cause}");
     log_queue.write_last(&format!("fatal: the data directory cannot be written: {cause}"));
     std::process::abort();
 }
 
-/// Makes a panic in any task end the process, so that no member goes on half alive (FAULTS 5).
+/// Makes a panic in any task terminate the process, so that no member keeps running half alive (FAULTS 5).
 fn die_whole(log_queue: log::Queue) {
     // The default hook writes to standard error itself, so it would hang on a blocked log.
     std::panic::set_hook(Box::new(move |info| {

@@ -12,7 +12,8 @@ use vipd::rpc::status::LocalHost;
 use vipd::vpc::ec2::{Ec2, Request};
 use vipd::vpc::{Stamp, imds};
 
-/// A VIP lies inside the VPC (FAULTS 59). IMDS shows that, or else the route tables if the file makes IMDS unnecessary.
+/// A VIP lies inside the VPC (FAULTS 59). The VPC's ranges come from IMDS, or from the route tables if the
+/// configuration makes IMDS unnecessary.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{vip} lies inside the VPC's CIDR {cidr}: EC2 delivers that by itself, and no route can change it; \

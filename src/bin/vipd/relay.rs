@@ -13,13 +13,13 @@ use vipd::net::relay::{KernelRelay, Peer, Relay as _};
 use vipd::raft::Group;
 use vipd::relay::{self, Task};
 
-/// How long the end of vipd waits for the kernel.
+/// How long vipd waits for the kernel when it exits.
 const CLOSES_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long after a failure this member's own name is resolved again.
 const RESOLVES_AGAIN: Duration = Duration::from_secs(5);
 
-/// What the driver needs of the relay, and what is left to do at the end.
+/// What the driver needs of the relay, and what is left to do at shutdown.
 pub struct Started {
     pub plan: watch::Sender<RelayPlan>,
     pub view: watch::Receiver<RelayView>,

@@ -141,7 +141,7 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
         assume_role_external_id: external_id(c, raw),
         use_proxy: raw.use_proxy.as_ref().is_none_or(|v| *v.get_ref()),
         create_missing: raw.create_missing.as_ref().is_some_and(|v| *v.get_ref()),
-        // The check lets the packets of an Elastic IP pass.
+        // The source/dest check does not drop an Elastic IP's packets, so it matters only with an overlay address.
         source_dest_check: if has_overlay {
             check.unwrap_or(SourceDestCheck::Verify)
         } else {
@@ -229,7 +229,7 @@ fn role_arn(c: &mut Checker, value: &Spanned<String>) -> Option<String> {
     role.then(|| text.clone())
 }
 
-/// As STS takes it (AssumeRole, ExternalId).
+/// Checks the external id against the format that STS accepts (AssumeRole, ExternalId).
 fn external_id(c: &mut Checker, raw: &raw::Aws) -> Option<String> {
     let value = raw.assume_role_external_id.as_ref()?;
     let text = value.get_ref();

@@ -62,7 +62,7 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
     let policy = policy(c, raw);
     zonal_holds(c, raw, vip.as_ref(), policy);
     let limit = inner(&raw.relay).map_or(&None, |relay| &relay.limit_s);
-    // A day: whoever needs longer connections has to drain and wait.
+    // The limit is a day at most. To keep connections for longer, drain the member and wait.
     let relay_limit = c.number("relay.limit_s", limit, 600, 0..=86_400);
     let tls = tls::tls(c, &raw.tls, host);
     let log = log_filter(c, raw);

@@ -10,7 +10,7 @@ const PROCESSES_MAX: usize = 10_000;
 /// How many files of its configuration are read.
 const FILES_MAX: usize = 64;
 
-/// The folders in which systemd looks for units.
+/// The directories in which systemd looks for units.
 const UNITS: [&str; 4] =
     ["etc/systemd/system", "run/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"];
 
@@ -22,13 +22,13 @@ pub(super) struct Launch {
     pub variables: Variables,
 }
 
-/// The launch of the running HAProxy. vipd's unit hides other users' processes; then haproxy.service says it.
+/// How the running HAProxy was started. If its process is hidden, as under vipd's unit, this reads haproxy.service.
 pub(super) fn find(root: &Root) -> Launch {
     let Launch { mut files, variables } = of_process(root).unwrap_or_else(|| of_unit(root));
     if files.is_empty() {
         files.push("etc/haproxy/haproxy.cfg".to_owned());
     }
-    // HAProxy reads the .cfg files of a folder (management guide, "-f").
+    // HAProxy reads the .cfg files of a directory (management guide, "-f").
     let in_folder = |file: String| {
         let names = root.names(&file).into_iter().filter(|name| name.ends_with(".cfg"));
         let inside: Vec<_> = names.map(|name| format!("{file}/{name}")).collect();

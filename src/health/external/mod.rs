@@ -58,7 +58,7 @@ pub fn serve(
 }
 
 fn together(own: &Checkup, external: &Verdicts) -> Checkup {
-    // One failure that is certainly this host's own is enough to leave at once.
+    // Use the shortest spread, because one failure that is certainly local justifies an immediate handover.
     let failing = std::iter::once(own).chain(external.values()).filter(|check| check.health.is_unhealthy());
     let spread = failing.map(|check| check.spread).min().unwrap_or_default();
     Checkup { health: worst(&own.health, external), spread, ..own.clone() }

@@ -30,7 +30,7 @@ pub(super) async fn run(script: String) -> Result<(), RelayError> {
         .map_err(|e| if e.kind() == io::ErrorKind::NotFound { RelayError::NoNft } else { io(e) })?;
     let stdin = child.stdin.take();
     let feed = async move {
-        // If nft ends early, its message says more than the broken pipe.
+        // If nft exits early, its message says more than the broken pipe.
         if let Some(mut stdin) = stdin {
             let _ = stdin.write_all(script.as_bytes()).await;
         }

@@ -368,8 +368,8 @@ impl<'a> Table<'a> {
              tcp flags == rst tcp window set 1\n\
              tcp flags & fin != 0 meta protocol @active update @young {{ {flow} }}\n"
         );
-        // IPv4 drops a packet from outside whose source is one of the host's own addresses. By the loopback interface, a
-        // former owner's responses still reach a program on this host.
+        // IPv4 drops a packet from outside whose source is one of the host's own addresses. Through the loopback
+        // interface, a former owner's responses still reach a program on this host.
         let local = format!(
             "meta protocol @active iifname {outside} tcp flags & syn == 0 fib saddr type local fib daddr type local \
              dup to 127.0.0.1 drop\n"

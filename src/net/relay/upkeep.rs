@@ -134,7 +134,8 @@ impl Upkeep {
             filters::deliver_on(entry, device).await?;
         }
         for interface in BTreeSet::from_iter(rules.entry.iter().chain(rules.outside.first())) {
-            // Forwarding works without it. The interface may have a queueing discipline that allows no such filter.
+            // A failure is not fatal, because forwarding works without this filter. The interface may have a queueing
+            // discipline that does not allow it.
             if let Err(error) = filters::guard_resets(interface, device, &rules.vips).await {
                 debug!(%error, "a flush of the nftables ruleset may reset forwarded connections");
             }

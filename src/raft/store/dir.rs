@@ -56,8 +56,8 @@ pub(super) fn sync_created(dir: &Path) -> Result<(), StoreError> {
 }
 
 /// How long a start waits for another vipd to leave the directory. A script may send SIGTERM and start vipd again
-/// without waiting for the end of the first one. That one ends within about 100 ms, unless it owns the VIP and hands
-/// over first.
+/// without waiting for the first process to exit. That process exits within about 100 ms, unless it owns the VIP and
+/// hands over first.
 const LEAVES_WITHIN: Duration = Duration::from_secs(1);
 
 /// Locks the directory for this process, until the file is dropped (flock(2)).

@@ -64,7 +64,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether the disk is full. That passes, so it is not a reason to give up the directory.
+    /// Whether the disk is full. That is temporary, so it is no reason to abandon the directory.
     pub fn is_disk_full(&self) -> bool {
         let source = match self {
             Self::Unwritable { source, .. } | Self::Disk(source) => source,

@@ -17,7 +17,7 @@ use super::mark::Mark;
 use super::space::Space;
 use super::stable::Probe;
 
-/// Called once, with the cause, when something could not be saved. It should end the process.
+/// Called once, with the cause, when something could not be saved. It should terminate the process.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// How sled's file is made durable: by fdatasync(2), or by a fake that fails or is slow.
@@ -241,7 +241,7 @@ impl Drop for Flusher {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(thread) = self.thread.take() {
-            // The thread panicked. In a build with panic = abort the process has ended by then.
+            // The thread panicked. In a build with panic = abort the process has exited by then.
             drop(thread.join());
         }
     }

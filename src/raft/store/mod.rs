@@ -67,8 +67,8 @@ pub struct Store {
 impl Store {
     /// Opens `dir`, or creates it. This blocks on the disk, and takes longer for a longer log.
     ///
-    /// `on_fatal` is called once, with the cause, when something could not be saved. It should end the process. Whether
-    /// or not it does, nothing is acknowledged any more (FAULTS 12).
+    /// `on_fatal` is called once, with the cause, when something could not be saved. It should terminate the process.
+    /// Whether or not it does, nothing is acknowledged any more (FAULTS 12).
     pub fn open(dir: &Path, cluster: &Name, member: &Name, on_fatal: OnFatal) -> Result<Self, StoreError> {
         Self::open_with(dir, cluster, member, on_fatal, |file| Box::new(file))
     }

@@ -75,7 +75,7 @@ impl Monitor {
         self.save_pending = if is_saving { self.save_pending + CHECK_INTERVAL } else { Duration::ZERO };
     }
 
-    /// A hung probe alone is no reason to exit: a member that runs can tell operators about its disk.
+    /// A hung probe alone is no reason to exit: a running member can tell operators about its disk.
     fn has_save_timed_out(&self) -> bool {
         self.save_pending >= SAVE_TIMEOUT
     }

@@ -65,7 +65,7 @@ impl View<'_> {
         } else {
             forwarder
         };
-        // Clients get what the member gives them to which the host forwards their packets.
+        // If the host forwards the clients' packets, judge the member that receives them.
         match members.iter().find(|m| Some(m.name.as_str()) == member.and_then(forwards_to)).or(member) {
             Some(member) if self.reports(&member.name) => Target::Reporting(member),
             Some(member) => Target::Silent(member),
@@ -73,7 +73,7 @@ impl View<'_> {
         }
     }
 
-    /// The report of a member whose process has ended is gone, but the engine remembers its interface.
+    /// The report of a member whose process has exited is gone, but the engine remembers its interface.
     fn member_with_eni<'a>(&self, members: &'a [proto::Member], eni: &str) -> Option<&'a proto::Member> {
         let mut peers = self.engine.peers().iter();
         let last_known = peers.find(|(_, peer)| peer.eni.as_ref().is_some_and(|own| own.as_str() == eni));

@@ -117,7 +117,8 @@ impl View<'_> {
             return Some(self.not_acknowledging(m));
         }
         if !m.reachable && !self.has_quorum() {
-            // It may be this member that is cut off, and a host that is replaced now takes its vote along.
+            // Do not advise replacing the host. This member may be the one that is cut off, and a replaced host loses
+            // its vote.
             return Some(format!(
                 "{} does not answer; leave it as it is if its vipctl status shows a group",
                 m.name
@@ -192,7 +193,7 @@ impl View<'_> {
         })
     }
 
-    /// Says that this host is not a member yet, and what it takes.
+    /// Says that this host is not a member yet, and how it can become one.
     fn outside(&self) -> String {
         if self.not_taken_in.is_empty() {
             return format!(
@@ -286,14 +287,14 @@ pub(super) fn of_its_file(m: &proto::Member) -> Vec<String> {
     said
 }
 
-/// Warns of a certificate that expires soon, measured by how long it lives.
+/// Warns of a certificate that expires soon, relative to its lifetime.
 pub(super) fn expiry(m: &proto::Member) -> Option<String> {
     let at = |text: &str| {
         let ms = text.parse::<jiff::Timestamp>().ok()?.as_millisecond();
         u64::try_from(ms).ok().map(WallMs)
     };
     let until = at(m.certificate_expires.as_deref()?)?;
-    // A member of an earlier version does not say: its certificate is taken for one that lives long.
+    // Earlier versions do not report the start of the validity, so their certificates count as long-lived.
     let from = m.certificate_from.as_deref().and_then(at).unwrap_or(WallMs(0));
     let (lifetime, now) = (Lifetime { from, until }, clock::wall());
     lifetime.warning(now).map(|_| lifetime.renewal(&m.name, now))

@@ -81,7 +81,7 @@ impl View<'_> {
         }
     }
 
-    /// The interface is that of the member's newest report. A member whose process has ended has none.
+    /// The interface is that of the member's newest report. A member whose process has exited has none.
     fn destination(&self, key: &RouteKey, member: &Name) -> Option<Destination> {
         let private_ip = match key {
             RouteKey::Overlay { .. } => None,

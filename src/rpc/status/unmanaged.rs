@@ -8,8 +8,8 @@ use crate::model::route::UnmanagedRoute;
 /// How many tables are named; the others are counted.
 const NAMED_MAX: usize = 8;
 
-/// What `status` says: first of the tables whose subnets do not reach the VIP now, then of those that lose it next.
-/// `members` are the members' interfaces.
+/// The problems for `status`: first the tables whose subnets cannot reach the VIP now, then those that will lose it
+/// with the next move. `members` are the members' interfaces.
 pub(super) fn problems(
     routes: &[UnmanagedRoute],
     owner: Option<&str>,

@@ -39,12 +39,12 @@ struct Made {
     days: i64,
 }
 
-/// Writes a new CA into `dir`, and returns when it ends.
+/// Writes a new CA into `dir`, and returns its expiry time.
 pub fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
-    // Two CAs of one cluster are in use together while certificates are exchanged, and a revocation list names its CA
-    // by this name alone. The day is for people, and the end of the public key tells two of one day apart.
+    // The name must be unique, because a revocation list identifies its CA by name alone, and a cluster has two CAs
+    // during a rotation. The date is for people. The end of the public key distinguishes two CAs of the same day.
     let key = KeyPair::generate().map_err(|e| failed(&e))?;
     let today: String = vipd::clock::wall().rfc3339().chars().take(10).collect();
     let mark: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();

@@ -14,7 +14,8 @@ use crate::Output;
 use crate::error::{Error, Kind};
 use crate::render;
 
-/// The default lifetime of a person's certificate. Its end costs no failover, and people leave.
+/// The default lifetime of a person's certificate. It is short because people leave, and its expiry does not affect
+/// failovers.
 const PERSON_DAYS: u32 = 90;
 
 /// Issue a certificate and its key
@@ -121,7 +122,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The CA in a folder.
+/// The CA in a directory.
 pub struct Ca {
     /// The cluster that the CA is for, if `certs init` made it.
     pub cluster: Option<Name>,
@@ -211,7 +212,7 @@ impl Ca {
     }
 }
 
-/// Reads a PEM file in the CA's folder.
+/// Reads a PEM file in the CA's directory.
 pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
     std::fs::read(path).map_err(|error| {
         let cause = format!("cannot read {}: {error}", path.display());

@@ -1,4 +1,4 @@
-//! `vipctl certs`: a CA and certificates for groups without a PKI. These verbs ask no member.
+//! `vipctl certs`: a CA and certificates for groups without a PKI. These commands contact no member.
 
 pub mod files;
 pub mod init;

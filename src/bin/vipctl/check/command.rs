@@ -75,7 +75,8 @@ impl CheckCommand {
         let (child, mut pipe) = self.spawn()?;
         let child = self.child.insert(child);
         let _group = ProcessGroup::of(child);
-        // The run ends with the process and not with the pipe, which a background process may keep open.
+        // The run ends when the process exits. Do not wait for the pipe to close, because a background process may keep
+        // it open.
         let exited = async {
             tokio::select! {
                 status = child.wait() => status,

@@ -126,7 +126,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         Output::Table if !legs.is_empty() => render::print(&table(&legs, is_elastic_ip))?,
         Output::Json | Output::Table => {}
     }
-    // No move of an Elastic IP keeps a connection, so it only has to arrive.
+    // Moving an Elastic IP always resets the connections, so that move succeeds if packets reach the new member.
     let is_clean =
         |leg: &Leg| leg.has_followed && (is_elastic_ip || leg.seen.new_failed + leg.seen.held_broken == 0);
     outcome.map(|()| if legs.iter().all(is_clean) { ExitCode::SUCCESS } else { ExitCode::FAILURE })

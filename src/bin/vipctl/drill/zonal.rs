@@ -57,7 +57,7 @@ pub async fn run(
 /// The member to drain. The group does not know this host's route table, but it sees where packets enter.
 async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>) -> Result<String, Error> {
     let routes = routes(drill, status);
-    // The undrain must not end the drain of an operator.
+    // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
     let is_drained = |name: &&str| member_of(status, name).is_some_and(|member| member.drained);
     let mut servers = members(routes.iter());
     servers.retain(|name| !is_drained(name));

@@ -24,10 +24,10 @@ use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
 use crate::{Output, duration, render};
 
-/// The time between two questions. The member answers from what it knows, which costs it next to nothing.
+/// The interval between two status requests. They are cheap, because the member answers from its own state.
 const EVERY: Duration = Duration::from_millis(250);
 
-/// After this time without an answer the member is at fault. A restart takes less.
+/// After this time without a response the state becomes FAULT. A restart of vipd takes less.
 const SILENCE: Duration = Duration::from_secs(5);
 
 /// How many changes can wait for their scripts. A member remembers 256 moves, and each is at most one change. If the
@@ -133,7 +133,7 @@ struct Seen {
 }
 
 impl Follower<'_> {
-    /// Ends only if the output can no longer be written.
+    /// Returns only if the output can no longer be written.
     async fn follow(&self) -> Error {
         let mut states = States::default();
         let mut session = None;
@@ -166,7 +166,7 @@ impl Follower<'_> {
                     return error;
                 }
             }
-            // Only now, because the queue may have been full for a while.
+            // Take the time after `tell`, which may have waited for room in the queue.
             if answers {
                 heard = Instant::now();
             }
@@ -193,7 +193,8 @@ impl Follower<'_> {
         let status = session.own_status(deadline).await?;
         let own = status.members.iter().find(|member| member.name == status.seen_by);
         let is_current = own.is_some_and(|own| is_current(&status, own));
-        // Only an overlay address with single routing tells an owner from a member that has restarted.
+        // Having the VIP distinguishes an owner from a restarted member only for an overlay address with single
+        // routing.
         let is_telling = !is_zonal(&status) && status.vips.first().is_none_or(|vip| vip.allocation.is_none());
         let has_vip = is_telling && own.is_some_and(|own| own.vip_local);
         let standing = Standing { state: state(&status, own), epoch: status.epoch, is_current, has_vip };

@@ -1,4 +1,4 @@
-//! Searches the scripts behind a command for what vipd does not do, or what would get in its way.
+//! Searches the scripts behind a command for what vipd does not do, or what would interfere with it.
 //!
 //! The search goes by words, and runs nothing. It knows the names of EC2's calls in the CLI and in the SDKs.
 

@@ -15,7 +15,7 @@ use super::source::Place;
 const PORT: u16 = 7400;
 const PORTS_EACH: usize = 10;
 
-/// The ports of more groups would reach those that are used for metrics.
+/// With more groups, their ports would overlap the metrics ports.
 pub const GROUPS_MAX: usize = 200;
 
 /// `vipd@NAME` derives the name of a user from this one, and Linux allows 31 characters there.
@@ -37,7 +37,7 @@ pub struct Group {
     pub tables: RouteTables,
 }
 
-/// The folder and the port of a group.
+/// The directory and the port of a group.
 pub struct Home {
     /// `/etc/vipd` for the only group of a host, `/etc/vipd/NAME` for one of several.
     pub folder: String,
@@ -161,7 +161,8 @@ pub fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) ->
     groups
 }
 
-/// One script may serve several instances, and choose by their names. Two groups would take an address from each other.
+/// Marks an Elastic IP as unknown if several groups claim it, because they would take it from each other. That happens
+/// if one script serves several instances and chooses the address by the instance's name.
 fn forget_shared_allocations(groups: &mut [Group]) {
     let all: Vec<ElasticIp> = groups.iter().flat_map(|group| group.elastic_ips.clone()).collect();
     for ip in groups.iter_mut().flat_map(|group| &mut group.elastic_ips) {

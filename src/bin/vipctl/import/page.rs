@@ -78,7 +78,7 @@ pub fn page(group: &Group) -> String {
 fn members(page: &mut String, group: &Group) {
     let (hosts, port) = (&group.hosts, group.home.port);
     let own_priority = || group.priority.map(|n| Entry("priority", n.to_string(), "this host's".to_owned()));
-    // The default of 100 could outrank this host, or fall behind it, against keepalived's order.
+    // Make the user fill in the other priorities, because the default of 100 could change keepalived's order.
     let priority_to_fill = |comment: &str| group.priority.map(|_| entry("priority", MARK, comment));
     let other_priority = || priority_to_fill("FILL IN: the number in that host's keepalived.conf");
     let missing = |what: &str, priority: Option<Entry>| {

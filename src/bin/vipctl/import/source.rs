@@ -145,7 +145,7 @@ impl Reader<'_> {
         for file in files {
             match self.file(&file) {
                 Ok(()) => self.account.take_line(at),
-                // Reading on would never end.
+                // Stop here, because the includes or parameters would recurse for ever.
                 Err(error @ (SourceError::TooManyFiles(_) | SourceError::TooManyLines(_))) => {
                     return Err(error);
                 }

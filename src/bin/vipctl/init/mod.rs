@@ -110,7 +110,8 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let dir = arguments.dir.clone().unwrap_or_else(|| name.into());
     let cluster = files::cluster(&dir, arguments.cluster.as_ref())?;
     let before = files::read_setup(&dir)?;
-    // A CA of `vipctl certs` belongs to a group that runs. Guessed routes would not match its configuration.
+    // A CA from `vipctl certs` belongs to a running group. Do not guess its routes, because they would not match its
+    // configuration.
     let is_adopted = before.is_none() && files::has_ca(&dir);
     let names_addresses = match (arguments.vips.is_empty(), arguments.route_tables.is_empty()) {
         (false, false) => true,

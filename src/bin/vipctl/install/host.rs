@@ -121,7 +121,7 @@ pub fn vipd_runs() -> bool {
     run("systemctl", &["is-active", "vipd"]).is_ok()
 }
 
-/// Checks the installed files, brings them into force by `systemctl VERB vipd`, and starts vipd at each boot.
+/// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
 pub fn activate(verb: &str) -> Result<(), Error> {
     let steps: [(&str, &[&str]); 4] = [
         ("vipd", &["--check"]),
@@ -139,13 +139,15 @@ pub fn activate(verb: &str) -> Result<(), Error> {
     })
 }
 
-/// After a failed installation, starts or stops vipd as it was before. That failure is the one to report.
+/// Returns vipd to its earlier state, running or stopped, after a failed installation. Errors are ignored, because the
+/// installation's error is the one to report.
 pub fn restore(was_running: bool) {
     forget_failures();
     let _ = run("systemctl", &[if was_running { "start" } else { "stop" }, "vipd"]);
 }
 
-/// After a crash loop systemd refuses to start the unit. An error means that it has not loaded the unit yet.
+/// Clears the unit's failures, because systemd refuses to start a unit after a crash loop. An error only means that
+/// systemd has not loaded the unit yet.
 fn forget_failures() {
     let _ = run("systemctl", &["reset-failed", "vipd"]);
 }

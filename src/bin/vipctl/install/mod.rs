@@ -79,7 +79,8 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
         let cause = format!("{} exists, and differs from the bundle's", change.path.display());
         return Err(Error::new(Kind::Refused, cause, "to renew this member's certificate, add --replace"));
     }
-    // A reload takes neither new members nor new addresses, and nothing at all before the group is founded.
+    // A new configuration needs a restart. A reload applies neither new members nor new addresses, and applies nothing
+    // before the group is founded.
     let was_running = host::vipd_runs();
     let verb = if was_running && (is_kept || changes.is_empty()) { "reload" } else { "restart" };
     changes::apply(&changes, || host::activate(verb)).inspect_err(|_| host::restore(was_running))?;
@@ -235,7 +236,8 @@ fn tls_files(
     Ok(changes)
 }
 
-/// Whether the installed list revokes a certificate that the bundle's does not. An old bundle must not let it in again.
+/// Whether the installed list revokes a certificate that the bundle's does not. An old bundle must not undo that
+/// revocation.
 fn revokes_more(installed: &Path, bundled: &str) -> bool {
     let serials = |pem: &[u8]| -> Vec<String> {
         describe_lists(pem).unwrap_or_default().into_iter().flat_map(|list| list.serials).collect()

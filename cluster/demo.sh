@@ -4,7 +4,7 @@
 # demo`.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# Programs like nft are in these folders, which other users than root may not have in their PATH.
+# Programs like nft are in these directories, which other users than root may not have in their PATH.
 export PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
 
 if [[ -z "${VIP_LAB_LOGS:-}" ]]; then

@@ -180,7 +180,7 @@ setup_released() {
 }
 
 # setup_version VERSION COMMIT: builds that vipd, unless it exists. The dependencies that a build of this checkout has left
-# in the target folder are copied, so that little more than vipd itself is compiled.
+# in the target directory are copied, so that little more than vipd itself is compiled.
 setup_version() {
     local root dir from
     root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"

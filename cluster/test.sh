@@ -72,7 +72,7 @@ say "what may be in the dependency tree: licences, bans, sources (deny.toml)"
 
 say "units and adapters; beside them, the other builds, into $logs/units.log, fuzz.log and builds.log"
 beside fuzz chrt --idle 0 ./cluster/scripts/fuzz.sh --build
-# Cargo builds one thing at a time in a folder. The tests' programs are there already, so their cargo goes first.
+# Cargo builds one thing at a time in a directory. The tests' programs are there already, so their cargo goes first.
 beside builds chrt --idle 0 bash -ec "
     sleep 10
     cargo build --workspace --features vipd/fault-points --bin vipd-faults

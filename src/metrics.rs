@@ -179,7 +179,7 @@ impl Metrics {
             paused: gauge("vipd_paused", "1 while operators keep the group from moving")?,
             config_refused: gauge(
                 "vipd_config_refused",
-                "1 where the file was refused when it was read again: the one before is in force",
+                "1 if the last reload was refused, so the previous configuration is in force",
             )?,
             cannot_restart: gauge(
                 "vipd_cannot_restart",
@@ -224,7 +224,7 @@ impl Metrics {
             )?,
             certificate: optional(
                 "vipd_certificate_expiry_seconds",
-                "Until this member's certificate ends, less than 0 if it has expired; absent without TLS",
+                "Until this member's certificate expires, less than 0 if it has expired; absent without TLS",
             )?,
             certificate_lifetime: optional(
                 "vipd_certificate_lifetime_seconds",
@@ -232,7 +232,7 @@ impl Metrics {
             )?,
             ca: optional(
                 "vipd_ca_expiry_seconds",
-                "Until the CA of this member's certificate ends; absent without TLS",
+                "Until the CA of this member's certificate expires; absent without TLS",
             )?,
             ca_lifetime: optional(
                 "vipd_ca_lifetime_seconds",

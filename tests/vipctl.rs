@@ -504,8 +504,8 @@ async fn wrong_usage_exits_2_and_says_why() {
         (&["pause", "az-a"], "az-a"),
         (&["certs"], "see vipctl certs --help"),
         (&["member"], "see vipctl member --help"),
-        (&["--timeout", "5s"], "a verb is missing"),
-        (&[], "a verb is missing"),
+        (&["--timeout", "5s"], "a command is missing"),
+        (&[], "a command is missing"),
     ];
     for (arguments, expected) in cases {
         let output = vipctl(&[], arguments).await;
@@ -525,7 +525,7 @@ async fn wrong_usage_exits_2_and_says_why() {
         assert!(!cause.contains("Usage:") && !cause.contains("manual"), "{cause}");
         assert_eq!(
             next.contains("certs --help") || next.contains("member --help"),
-            cause == "a verb is missing" && arguments.len() == 1,
+            cause == "a command is missing" && arguments.len() == 1,
             "{error}"
         );
         assert!(!cause.contains('\n') && !cause.starts_with("error: "), "{cause}");

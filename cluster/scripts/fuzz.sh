@@ -12,7 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/vipd"
 export PATH="$cache/tools/bin:$PATH"
-# The fuzz targets have a build folder of their own beside the others, so that a fresh clone need not build them again.
+# The fuzz targets have a build directory of their own beside the others, so that a fresh clone need not build them again.
 build="${CARGO_TARGET_DIR:-$cache/target}-fuzz"
 found="$build/corpus"
 # The sanitizers need a nightly compiler's libraries, and vipd forbids unsafe code. So the targets look for panics,

@@ -2,7 +2,7 @@
 # vipd as its users have it, outside of a checkout: cargo install from a git repository, and then a move of the VIP in
 # the lab with those programs.
 #   ./cluster/scripts/installed.sh [URL]     this checkout's last commit
-# The first run takes some minutes on two cores, because it shares no build folder with the checkout.
+# The first run takes some minutes on two cores, because it shares no build directory with the checkout.
 # Needs root, ip, nft and haproxy (./cluster/setup.sh haproxy iproute2 nftables).
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -17,7 +17,7 @@ name="inst$((BASHPID % 10000))"
 lab() { "$target/debug/vip-lab" --name "$name" --dir "$work/lab" "$@"; }
 trap 'lab down >/dev/null 2>&1 || true; rm -rf "$work"' EXIT
 
-# In the checkout's own build folder, cargo would take the generated code of the checkout. To cargo, every git repository is
+# In the checkout's own build directory, cargo would take the generated code of the checkout. To cargo, every git repository is
 # on the network, also one on this disk.
 (
     cd "$work"

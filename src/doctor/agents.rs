@@ -78,7 +78,7 @@ pub fn agents(root: &Root, interface: &str) -> Vec<Finding> {
     found
 }
 
-/// The folders in which systemd-networkd looks for its files.
+/// The directories in which systemd-networkd looks for its files.
 const NETWORK: [&str; 3] = ["etc/systemd/network", "run/systemd/network", "usr/lib/systemd/network"];
 
 /// The file that makes systemd-networkd manage `lo` and remove the VIP from it. Without one, systemd-networkd leaves

@@ -42,7 +42,7 @@ pub fn validity(path: &str, now: WallMs, lifetime: Option<Lifetime>) -> Finding 
             Level::Warn,
             CHECK,
             format!("{path} cannot be read"),
-            "when this member's certificate ends is not known",
+            "when this member's certificate expires is not known",
             "see that tls.cert names a PEM file which vipd may read",
         );
     };

@@ -55,7 +55,7 @@ pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
             Level::Fail,
             TABLES,
             format!("the route tables cannot be read: {error}"),
-            "this member does not see whether a route is right, and a swap goes the same way",
+            "this member cannot verify the routes, and probably cannot change them either",
             FIX_NAMED,
         )),
         Ok(tables) => {
@@ -230,7 +230,10 @@ fn ways(config: &Config, seen: &Seen) -> Vec<Finding> {
         return vec![Finding::ok(check, format!("EC2 is asked directly: {why}"))];
     }
     let one = |Reached { host, proxy, past }: &Reached| match past {
-        None => Finding::ok(check, format!("{host} is asked by the proxy {proxy}, as the environment says")),
+        None => Finding::ok(
+            check,
+            format!("{host} is reached through the proxy {proxy}, as the environment says"),
+        ),
         Some(why) => Finding::new(
             Level::Warn,
             check,
@@ -253,7 +256,7 @@ pub fn silent(after: Duration) -> Finding {
         "ec2",
         format!("EC2 did not answer within {} s: findings may be missing", after.as_secs()),
         "no route can be changed from here",
-        "see the way to EC2: security groups, NAT or VPC endpoint, DNS; a long aws.attempt_timeout_ms hides a call that hangs",
+        "check the network path to EC2: security groups, NAT or VPC endpoint, DNS; a long aws.attempt_timeout_ms hides a call that hangs",
     )
 }
 
@@ -365,7 +368,7 @@ fn way_back(seen: &Seen) -> Option<Finding> {
     Some(Finding::new(
         Level::Fail,
         ENI,
-        format!("the source/dest check of {eni} is on, and this host answers by it ({name})"),
+        format!("the source/dest check of {eni} is on, and this host responds through it ({name})"),
         "EC2 drops the answers that come from the VIP: clients get none from this member",
         format!(
             "aws ec2 modify-network-interface-attribute --network-interface-id {eni} --no-source-dest-check"

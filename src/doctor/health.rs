@@ -85,7 +85,7 @@ fn healthy(config: &HealthConfig, checkup: &Checkup) -> Finding {
     }
     Finding::ok(
         CHECK,
-        format!("healthy, asked by {}", socket.chain(others).collect::<Vec<_>>().join(" and ")),
+        format!("healthy, checked through {}", socket.chain(others).collect::<Vec<_>>().join(" and ")),
     )
 }
 

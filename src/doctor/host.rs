@@ -46,7 +46,7 @@ impl Root {
         names
     }
 
-    /// The files in `folders` whose names end in `ending`, in the order of their names. As in systemd, a file in an
+    /// The files in `directories` whose names end in `ending`, in the order of their names. As in systemd, a file in an
     /// earlier directory replaces those of the same name in later ones.
     pub fn merged(&self, folders: &[String], ending: &str) -> Vec<String> {
         let mut files = BTreeMap::new();
@@ -59,11 +59,11 @@ impl Root {
         files.into_values().collect()
     }
 
-    /// The text of a systemd configuration file `path`, followed by its drop-ins (`NAME.d/*.conf` in `folders`).
+    /// The text of a systemd configuration file `path`, followed by its drop-ins (`NAME.d/*.conf` in `directories`).
     pub fn with_drop_ins(&self, path: &str, folders: &[&str]) -> String {
         let name = path.rsplit('/').next().unwrap_or(path);
-        let folders: Vec<_> = folders.iter().map(|folder| format!("{folder}/{name}.d")).collect();
-        let files = std::iter::once(path.to_owned()).chain(self.merged(&folders, ".conf"));
+        let directories: Vec<_> = directories.iter().map(|directory| format!("{folder}/{name}.d")).collect();
+        let files = std::iter::once(path.to_owned()).chain(self.merged(&directories, ".conf"));
         files.filter_map(|file| self.read(&file)).collect::<Vec<_>>().join("\n")
     }
 

@@ -141,7 +141,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             }
             Notice::Claiming { term } => tracing::info!(%term, "elected: claiming the VIP"),
             Notice::LeaderDied { term, place } => {
-                tracing::info!(%term, place, "the leader's process has ended: asking for votes");
+                tracing::info!(%term, place, "the leader's process has exited: asking for votes");
             }
             Notice::Owning { term, epoch } => tracing::info!(%term, %epoch, "this member owns the VIP"),
             Notice::NotClaiming { reason, to: Some(to) } => {

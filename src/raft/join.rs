@@ -195,7 +195,7 @@ pub(super) async fn until_taken_in(shared: Arc<Shared>) {
                 .links
                 .call(&name, &address, ASK_DEADLINE, |mut c| async move { c.join(request).await });
             if let Some(reason) = call.await.ok().and_then(|answer| refusals.news(&address, &answer)) {
-                tracing::warn!(by = %address, "not taken in yet: {reason}");
+                tracing::warn!(by = %address, "this member cannot join yet: {reason}");
                 shared.waits.send_replace(reason);
             }
         }

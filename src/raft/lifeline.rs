@@ -429,7 +429,7 @@ impl Shared {
             return;
         }
         fault!(wait "lifeline.ended");
-        tracing::warn!(%term, %leader, "the leader's process has ended");
+        tracing::warn!(%term, %leader, "the leader's process has exited");
         self.forget(leader);
         // The transfer is addressed to the dead leader, so openraft only takes the lease off this vote, for good
         // (openraft raft_core.rs, HandleTransferLeader). If it were addressed to this member, that would campaign

@@ -70,7 +70,7 @@ impl LoadError {
                 "name the file with the private key; tls.cert and tls.key may be swapped"
             }
             LoadError::Ca { .. } => {
-                "issue a certificate for this member: vipctl certs issue member NAME --dir PKI, where PKI is the folder \
+                "issue a certificate for this member: vipctl certs issue member NAME --dir PKI, where PKI is the directory \
                  that vipctl certs init made; put its ca.pem into tls.ca of every member"
             }
             LoadError::Pem { source, .. } if !matches!(source, PemError::Absent { .. }) => {
@@ -98,7 +98,7 @@ impl LoadError {
             }
             LoadError::Refused { .. } => {
                 "issue a new certificate for this member, for client and server authentication: vipctl certs issue member \
-                 NAME --dir PKI makes one, where PKI is the CA's folder"
+                 NAME --dir PKI makes one, where PKI is the CA's directory"
             }
             LoadError::List { .. } | LoadError::ListOfAnother { .. } => {
                 "put the list there, in PEM, that the CA has signed: vipctl certs revoke writes one"
@@ -135,7 +135,7 @@ fn in_words(error: &io::Error) -> String {
     match refusal(error) {
         Some(refusal) => refusal.to_string(),
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
-            "it ends the connection, as one without TLS does".to_owned()
+            "it closes the connection, as a peer without TLS does".to_owned()
         }
         None => format!("no TLS: {error}"),
     }

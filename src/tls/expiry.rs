@@ -58,7 +58,7 @@ impl Lifetime {
     /// What `status` and the log say of the certificate of member `name` while a warning is due.
     pub fn renewal(self, name: &str, now: WallMs) -> String {
         format!(
-            "the certificate of {name} {}: issue a new one in the folder of the CA (vipctl certs issue member {name} --out \
+            "the certificate of {name} {}: issue a new one in the directory of the CA (vipctl certs issue member {name} --out \
              NEW), put it in the place of the old one, then systemctl reload vipd",
             self.ending(now)
         )

@@ -129,7 +129,7 @@ fn single_values_out_of_bounds() {
             "\"unix@",
             "write the whole path",
         ),
-        (least_and("[health]\nhaproxy_socket = \"/run/haproxy/\""), "\"/run", "it is a folder"),
+        (least_and("[health]\nhaproxy_socket = \"/run/haproxy/\""), "\"/run", "it is a directory"),
         (least_and("[health]\nhaproxy_socket = \"/a.sock,/b.sock\""), "\"/a", "haproxy_socket = \"/a.sock\""),
         (least_and("[log]\nfilter = \"verbose\""), "\"verbose", "the levels are error, warn, info"),
         (least_and("[relay]\nlimit_s = 86401"), "86401", "relay.limit_s = 86401 is outside 0 to 86400"),

@@ -59,7 +59,10 @@ fn members_that_reach_ec2_by_a_proxy_alone_move_the_vip() {
     lab.taken_over_from(&first);
     assert!(lab.json(&["calls"]).as_array().unwrap().iter().all(|call| call["proxied"] == true));
     let (_, found) = lab.vipctl_json(others(&first)[0], &["doctor"]);
-    assert!(found.to_string().contains("10.0.0.2 is asked by the proxy http://10.0.0.2:3128"), "{found}");
+    assert!(
+        found.to_string().contains("10.0.0.2 is reached through the proxy http://10.0.0.2:3128"),
+        "{found}"
+    );
     lab.assert_fenced();
 }
 

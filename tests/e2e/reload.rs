@@ -7,7 +7,7 @@ use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::others;
 
 /// What the log says of each reload, good or bad.
-const READ: [&str; 2] = ["the configuration was read again", "the old configuration stays in force"];
+const READ: [&str; 2] = ["the configuration was reloaded", "the old configuration stays in force"];
 
 impl Lab {
     pub fn pid(&self, member: &str) -> Pid {

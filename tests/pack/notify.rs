@@ -141,7 +141,7 @@ fn a_reload_is_told_from_its_beginning_to_its_end() {
     let file = member.dir.path().join("vipd.toml");
     let good = std::fs::read_to_string(&file).unwrap();
     for (text, words) in [
-        (format!("{good}[log]\nfilter = \"debug\"\n"), "the configuration was read again"),
+        (format!("{good}[log]\nfilter = \"debug\"\n"), "the configuration was reloaded"),
         ("nonsense".to_owned(), "the old configuration stays in force"),
     ] {
         std::fs::write(&file, text).unwrap();

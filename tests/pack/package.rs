@@ -250,7 +250,7 @@ fn the_unit_runs_it_with_little_and_hands_over_on_stop() {
     booted.put("/etc/vipd/vipd.toml", format!("{good}[log]\nfilter = \"info,vipd=debug\"\n").as_bytes());
     booted.ok(&["systemctl", "reload", UNIT]);
     until("the file was read again", BOUND, || {
-        holds(booted.journal().contains("the configuration was read again"), || booted.journal())
+        holds(booted.journal().contains("the configuration was reloaded"), || booted.journal())
     });
     booted.put("/etc/vipd/vipd.toml", format!("{good}[log]\nfilter = 7\n").as_bytes());
     assert!(!booted.run(&["systemctl", "reload", UNIT]).status.success());

@@ -280,7 +280,7 @@ fn renew(admin: &Admin<'_>, host: &Booted, member: &str) {
     host.ok(&["install", "-m", "0640", "-g", "vipd-tls", "/root/new.key", "/etc/vipd/member.key"]);
     host.ok(&["systemctl", "reload", "vipd"]);
     until("the certificate was read again", BOUND, || {
-        holds(host.journal().contains("the configuration was read again"), || host.journal())
+        holds(host.journal().contains("the configuration was reloaded"), || host.journal())
     });
 }
 

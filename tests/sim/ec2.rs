@@ -704,7 +704,6 @@ impl SimCloud {
 }
 
 impl Cloud for SimCloud {
-    /// The simulated EC2 has no connections.
     async fn read_routes(&self, _: Stamp) -> Result<ObservedRoutes, CloudError> {
         let tables = self.ec2.lock().tables.clone();
         let pages = if self.ec2.lock().many_pages { PAGES } else { 1 };

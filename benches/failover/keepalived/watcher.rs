@@ -1,4 +1,4 @@
-//! Tells keepalived at once that HAProxy's process has ended.
+//! Tells keepalived at once that HAProxy's process has exited.
 //!
 //! On a host keepalived's `track_process` does that, by the kernel's process events. These reach only the initial
 //! network namespace, and the lab's members have namespaces of their own. This watcher does the same: its connection to

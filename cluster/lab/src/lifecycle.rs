@@ -52,7 +52,7 @@ fn build(spec: &Spec, program: &Path) -> anyhow::Result<Value> {
     for zone in &spec.zones {
         let dir = spec.member_dir(zone);
         std::fs::create_dir_all(&dir)?;
-        // Only `vipd-faults` (--vipd) reads this folder. It says what the fault points do.
+        // Only `vipd-faults` (--vipd) reads this directory. It says what the fault points do.
         std::fs::create_dir_all(dir.join("faults"))?;
         std::fs::write(dir.join("haproxy.cfg"), conf::haproxy(spec, zone))?;
         std::fs::write(dir.join("vipd.toml"), conf::vipd(spec, zone)?)?;

@@ -93,7 +93,7 @@ fn print(value: &Value) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// A program in the same folder as this one.
+/// A program in the same directory as this one.
 fn beside(name: &str) -> anyhow::Result<PathBuf> {
     let exe = std::env::current_exe()?;
     Ok(exe.with_file_name(name))

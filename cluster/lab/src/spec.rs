@@ -46,7 +46,7 @@ const FIRST_ZONE_CLIENT_SUBNET: u8 = 11;
 pub struct Spec {
     /// Prefix of the namespaces.
     pub name: String,
-    /// The folder for state, logs, sockets and configurations.
+    /// The directory for state, logs, sockets and configurations.
     pub dir: PathBuf,
     /// vipd's cluster name.
     pub cluster: String,
@@ -427,12 +427,12 @@ impl Spec {
         }
     }
 
-    /// A member's own folder.
+    /// A member's own directory.
     pub fn member_dir(&self, zone: &Zone) -> PathBuf {
         self.dir.join(&zone.member)
     }
 
-    /// The CA's folder. It also has an operator's and a viewer's certificate.
+    /// The CA's directory. It also has an operator's and a viewer's certificate.
     pub fn pki_dir(&self) -> PathBuf {
         self.dir.join("pki")
     }
@@ -513,7 +513,7 @@ impl Table {
     }
 }
 
-/// `/run/vip-lab/NAME`, or a folder in `$XDG_RUNTIME_DIR` if `/run` cannot be written.
+/// `/run/vip-lab/NAME`, or a directory in `$XDG_RUNTIME_DIR` if `/run` cannot be written.
 pub fn default_dir(name: &str) -> PathBuf {
     let run = Path::new("/run");
     if rustix::fs::access(run, rustix::fs::Access::WRITE_OK).is_ok() {

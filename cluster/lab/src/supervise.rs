@@ -134,7 +134,7 @@ impl Running {
         }
     }
 
-    /// Waits until the process has ended.
+    /// Waits until the process has exited.
     pub async fn ended(&mut self, patience: Duration) -> anyhow::Result<Exit> {
         let waited = tokio::time::timeout(patience, self.exit.wait_for(Option::is_some)).await;
         match waited.map(|result| result.map(|exit| *exit)) {
@@ -219,7 +219,7 @@ fn spawn(spec: &Spec, zone: &Zone, program: Program, path: &Path) -> anyhow::Res
 }
 
 /// Keeps the host's AWS settings and proxies from a member, so that it has what its instance would have. A test may put
-/// an `aws.config` into the member's folder.
+/// an `aws.config` into the member's directory.
 fn isolate(command: &mut Command, dir: &Path) {
     for (key, _) in std::env::vars_os() {
         let name = key.to_string_lossy().to_ascii_lowercase();

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs vipd from the folder of this script, or removes it. Both as root:
+# Installs vipd from the directory of this script, or removes it. Both as root:
 #   ./install.sh
 #   ./install.sh --remove     leaves /etc/vipd and the data, as the packages do
 set -eu

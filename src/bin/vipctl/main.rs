@@ -73,7 +73,7 @@ pub struct Cli {
     verb: Verb,
 }
 
-/// The options of every verb.
+/// The options of every command.
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
@@ -216,7 +216,7 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
         if !wants_json && wrong.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
             let _ = wrong.print();
         }
-        Error::new(Kind::Usage, "a verb is missing".to_owned(), next).report(output);
+        Error::new(Kind::Usage, "a command is missing".to_owned(), next).report(output);
     } else if wants_json && !asked_for_help {
         Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help").report(Output::Json);
     } else {

@@ -33,7 +33,7 @@ enum Verb {
     /// List the members, and who of them votes
     #[command(after_help = "Example:\n  vipctl member list -o json | jq '.members[] | select(.voter)'")]
     List,
-    /// Take in a new member as a learner: it receives the log and does not vote
+    /// Add a new member as a learner: it receives the log and does not vote
     ///
     /// Start its vipd before or meanwhile. Its file must list all members and itself. The command returns when the new
     /// member has the log. It is refused (exit 4) if another member has this name or address, or if the new member does
@@ -232,7 +232,10 @@ const COLUMNS: &[Column] = &[
 
 fn page(members: &Members) -> String {
     let changing = if members.changing {
-        format!("  {} a change of the voters is half done: the leader ends it\n", tone(Tone::Warn, "!"))
+        format!(
+            "  {} a change of the voters is half done: the leader will complete it\n",
+            tone(Tone::Warn, "!")
+        )
     } else {
         String::new()
     };

@@ -42,6 +42,10 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Resu
     };
     write().map_err(|error| {
         let cause = format!("{} cannot be written: {error}", path.display());
-        Error::new(Kind::Failed, cause, "make room on its disk, and the folder yours to write")
+        Error::new(
+            Kind::Failed,
+            cause,
+            "check that the disk has free space and that you can write to the directory",
+        )
     })
 }

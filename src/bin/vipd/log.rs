@@ -151,7 +151,7 @@ mod tests {
         let to = sink.clone();
         let plain = lines(move || to.clone()).with_ansi(false).without_time();
         tracing::subscriber::with_default(tracing_subscriber::registry().with(plain), || {
-            tracing::warn!(by = %"az-b\r\nERROR forged", "not taken in yet: no\n INFO this member owns the VIP");
+            tracing::warn!(by = %"az-b\r\nERROR forged", "this member cannot join yet: no\n INFO this member owns the VIP");
             tracing::warn!("the next one");
         });
         let said = String::from_utf8(sink.0.lock().unwrap().clone()).unwrap();

@@ -50,7 +50,7 @@ impl Reloader {
         };
         match &after.refused {
             Some(why) => tracing::error!("the old configuration stays in force: {why}"),
-            None => tracing::info!("the configuration was read again"),
+            None => tracing::info!("the configuration was reloaded"),
         }
         if !after.restart.is_empty() {
             let keys = after.restart.join(", ");

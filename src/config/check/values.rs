@@ -226,7 +226,7 @@ fn no_haproxy_socket(path: &str) -> Option<(&'static str, String)> {
     }
     if path.ends_with('/') {
         return Some((
-            "it is a folder",
+            "it is a directory",
             format!("write the path of the socket in it, for instance \"{example}\""),
         ));
     }
@@ -246,7 +246,7 @@ fn no_haproxy_socket(path: &str) -> Option<(&'static str, String)> {
         return Some(("vipd asks HAProxy by a Unix socket with a path only", add));
     }
     Some((
-        "it does not begin with /, and vipd does not run in the folder that is meant",
+        "the path is relative, so vipd would resolve it against its own working directory",
         format!("write the whole path, as `stats socket` has it in haproxy.cfg, for instance \"{example}\""),
     ))
 }

@@ -1,4 +1,4 @@
-//! The leader's process has ended: who asks for votes, and when.
+//! The leader's process has exited: who asks for votes, and when.
 
 use super::world::*;
 use crate::decide::*;

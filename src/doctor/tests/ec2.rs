@@ -167,7 +167,10 @@ fn the_interface_by_which_answers_leave_is_checked_too() {
     assert!(bad(&by("eni-0b", false)).is_empty());
     let found = by("eni-0b", true);
     assert_eq!(one(&found).level, Level::Fail);
-    assert!(one(&found).finding.contains("eni-0b is on, and this host answers by it (ens5)"), "{found:?}");
+    assert!(
+        one(&found).finding.contains("eni-0b is on, and this host responds through it (ens5)"),
+        "{found:?}"
+    );
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn group() -> Vec<(&'static str, Vec<u8>)> {
     };
     let join = proto::JoinRequest { cluster, group, member: "az-b".into(), incarnation: 5, reverted: true };
     let refused = proto::JoinResponse {
-        by_leader: Some(true),
+        by_leader: Some(false),
         taken_in: false,
         reason: "this member is not the leader".into(),
         start_over: true,

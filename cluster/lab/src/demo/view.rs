@@ -11,7 +11,7 @@ use crate::spec::Spec;
 
 /// Runs vipctl against any member that answers.
 pub struct Vipctl {
-    /// It is in the same folder as vipd.
+    /// It is in the same directory as vipd.
     pub program: PathBuf,
     endpoints: Vec<String>,
 }

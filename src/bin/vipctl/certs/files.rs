@@ -9,11 +9,11 @@ use vipd::model::WallMs;
 use crate::error::{Error, Kind};
 use crate::new_file::{create, exists};
 
-/// The CA's certificate and key, in its folder.
+/// The CA's certificate and key, in its directory.
 pub const CA_CERT: &str = "ca.pem";
 pub const CA_KEY: &str = "ca.key";
 
-/// The list of revoked certificates, in the same folder.
+/// The list of revoked certificates, in the same directory.
 pub const CRL: &str = "crl.pem";
 
 /// A certificate is valid from an hour ago, because a member's clock may be behind this one's.
@@ -72,7 +72,7 @@ pub fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), Error> 
     })
 }
 
-/// Makes a folder for keys, which only this user may open.
+/// Makes a directory for keys, which only this user may open.
 pub fn make_dir(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);

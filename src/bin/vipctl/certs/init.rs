@@ -22,7 +22,7 @@ pub struct Arguments {
     /// The cluster, as in vipd.toml
     #[arg(long, value_name = "NAME", value_parser = super::issue::name)]
     cluster: Name,
-    /// The folder for the two files. If it does not exist, it is made for your user only
+    /// The directory for the two files. If it does not exist, it is made for your user only
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// How many days the CA is valid

@@ -21,7 +21,7 @@ const PERSON_DAYS: u32 = 90;
 /// Issue a certificate and its key
 ///
 /// The files are NAME.pem and NAME.key for a member, and operator-NAME.pem and operator-NAME.key for an operator. A
-/// viewer's are named likewise. To renew a certificate, issue it again into another folder (--out), and put both files
+/// viewer's are named likewise. To renew a certificate, issue it again into another directory (--out), and put both files
 /// in the place of the old ones. vipd notices that within five seconds.
 #[derive(Args)]
 #[command(after_help = "\
@@ -36,10 +36,10 @@ pub struct Arguments {
     /// The holder: a member's name as in vipd.toml, or a person's or program's (a-z, 0-9 and -)
     #[arg(value_parser = name)]
     name: Name,
-    /// The folder with ca.pem and ca.key
+    /// The directory with ca.pem and ca.key
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// The folder for the two files; without it, that of --dir
+    /// The directory for the two files; without it, that of --dir
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// How many days the certificate is valid, at most as long as the CA [default: a member's as long as the CA, others 90]
@@ -54,7 +54,7 @@ pub struct Arguments {
 enum Which {
     /// A member of the group, on the peer port
     Member,
-    /// An operator, who may use every verb
+    /// An operator, who may run every command
     Operator,
     /// A viewer, who may use the verbs that change nothing
     Viewer,
@@ -146,7 +146,7 @@ impl Ca {
             Error::new(
                 Kind::Usage,
                 format!("{}: {why}", cert_file.display()),
-                "name the CA's folder: --dir DIR",
+                "name the CA's directory: --dir DIR",
             )
         };
         let described = describe(&cert).map_err(|e| unfit(e.to_string()))?;
@@ -219,7 +219,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
         Error::new(
             Kind::Usage,
             cause,
-            "name the folder of the CA: --dir DIR; a new CA (vipctl certs init) is for a new group",
+            "name the directory of the CA: --dir DIR; a new CA (vipctl certs init) is for a new group",
         )
     })
 }

@@ -16,7 +16,7 @@ use crate::error::Error;
 /// Make a CA and certificates for members, operators and viewers, and show what they contain
 ///
 /// A certificate names its holder by one URI. The holder of spiffe://CLUSTER/member/NAME may speak Raft on the peer
-/// port, that of spiffe://CLUSTER/operator/NAME may use every verb, and that of spiffe://CLUSTER/viewer/NAME those that
+/// port, that of spiffe://CLUSTER/operator/NAME may run every command, and that of spiffe://CLUSTER/viewer/NAME those that
 /// change nothing. Keep ca.key on no member: whoever has it can pass for anybody.
 #[derive(Args)]
 #[command(after_help = "\

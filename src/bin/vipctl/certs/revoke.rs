@@ -33,7 +33,7 @@ pub struct Arguments {
     /// The certificates to revoke, as they were issued. Without any, the list is only signed again, or created
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// The folder with ca.pem and ca.key, where crl.pem is written
+    /// The directory with ca.pem and ca.key, where crl.pem is written
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }

@@ -44,7 +44,7 @@ use crate::render;
 /// The file says FILL IN wherever a value is missing. Every line is either taken over with the same meaning, or listed
 /// with the reason. For a check that vipd has not built in, vipctl prints the commands that install it. The instances
 /// of a vrrp_sync_group become one group with several VIPs, and each other instance becomes a group of its own. If
-/// there are several groups, each gets a folder, as the unit vipd@NAME expects it. vipctl reads the scripts to find
+/// there are several groups, each gets a directory, as the unit vipd@NAME expects it. vipctl reads the scripts to find
 /// route tables, Elastic IPs and what else they change, but runs none of them. It never overwrites a file.
 #[derive(Args)]
 #[command(after_help = "\
@@ -55,7 +55,7 @@ pub struct Arguments {
     /// keepalived's configuration. Included files are read as well
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The folder to write to
+    /// The directory to write to
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// The same as keepalived's -i: it selects the lines that begin with @ [default: this host's name]

@@ -23,7 +23,7 @@ const LOOKUP_OVERDUE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long a failure is reported. A name that is still in use is looked up again within this time.
-const FAILURE_REPORTED_FOR: Duration = Duration::from_secs(60);
+const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 
 /// The names come from the configuration, the membership and the environment, so there are few.
 static NAMES: Mutex<BTreeMap<String, Entry>> = Mutex::new(BTreeMap::new());
@@ -67,7 +67,7 @@ pub fn failures() -> Vec<Unresolved> {
     let mut names = names();
     let failure = |(name, entry): (&String, &mut Entry)| {
         entry.fail_if_overdue(name);
-        let is_recent = entry.ended.is_some_and(|at| at.elapsed() < FAILURE_REPORTED_FOR);
+        let is_recent = entry.ended.is_some_and(|at| at.elapsed() < FAILURE_MEMORY);
         entry.failure.clone().filter(|_| is_recent || entry.pending.is_some())
     };
     names.iter_mut().filter_map(failure).collect()

@@ -170,7 +170,7 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
         on_quorum_loss,
         failback,
         min_hold,
-        refresh_address: (lifetime > 0).then(|| third.min(REFRESH)),
+        refresh_address: (lifetime > 0).then(|| third.min(REFRESH_INTERVAL_MAX)),
         // A witness never owns, and has no connections.
         relay_limit: if config.is_witness() { Duration::ZERO } else { config.relay_limit },
     }
@@ -178,7 +178,7 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
 
 /// The longest interval between two refreshes. After a freeze, the kernel may remove the address earlier than after
 /// `lifetime_s`, by this much at most.
-const REFRESH: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// This member as its file describes it. If the file names no zone, it is the one from IMDS.
 fn own(config: &Config, local_host: &LocalHost) -> Member {
@@ -189,7 +189,7 @@ fn own(config: &Config, local_host: &LocalHost) -> Member {
 }
 
 /// How long to wait after a refused handover before the next request.
-const STOP_AGAIN: Duration = Duration::from_millis(100);
+const STOP_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The label of a call that was dropped half-way, because its lease ended. Some of its bytes may have left. Calls with
 /// the labels of [`Fenced`] have sent nothing.
@@ -580,19 +580,19 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     Ok(_) => tracing::info!("handed over"),
                     Err(Refusal::UnderWay(to)) => {
                         tracing::info!(%to, "a move is under way: waiting for its end");
-                        stopping.again = Some(clock::now() + STOP_AGAIN);
+                        stopping.again = Some(clock::now() + STOP_RETRY_PAUSE);
                         return;
                     }
                     // This member was elected or began to hand over a moment ago. A claim of its own, or of another
                     // member, will follow.
-                    Err(Refusal::NoClaim) => return stopping.again = Some(clock::now() + STOP_AGAIN),
+                    Err(Refusal::NoClaim) => return stopping.again = Some(clock::now() + STOP_RETRY_PAUSE),
                     Err(Refusal::NotLeader) if mine => {
-                        return stopping.again = Some(clock::now() + STOP_AGAIN);
+                        return stopping.again = Some(clock::now() + STOP_RETRY_PAUSE);
                     }
                     Err(Refusal::NotLeader) => {}
                     // The other members were restarted a moment ago, and one of them can take over soon.
                     Err(Refusal::Nobody(_)) if self.engine.expects_candidate() => {
-                        return stopping.again = Some(clock::now() + STOP_AGAIN);
+                        return stopping.again = Some(clock::now() + STOP_RETRY_PAUSE);
                     }
                     Err(refusal @ Refusal::NotInSync(_)) => {
                         tracing::warn!(%refusal, "handed over, but not every route is right");

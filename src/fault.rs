@@ -70,7 +70,7 @@ mod armed {
     use crate::runtime;
 
     /// How often a waiting place checks whether it may continue.
-    const LOOK_EVERY: Duration = Duration::from_millis(2);
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
     /// The longest wait, in case a test forgets to release a place. No test needs more.
     const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -153,7 +153,7 @@ mod armed {
             Action::Stall => {
                 let until = clock::now() + PATIENCE;
                 while is_armed(name) && clock::now() < until {
-                    std::thread::sleep(LOOK_EVERY);
+                    std::thread::sleep(POLL_INTERVAL);
                 }
                 note(name, "stall", 0, "over");
                 None
@@ -181,7 +181,7 @@ mod armed {
             Action::Pause => {
                 let until = clock::now() + PATIENCE;
                 while is_armed(name) && clock::now() < until {
-                    runtime::sleep(LOOK_EVERY).await;
+                    runtime::sleep(POLL_INTERVAL).await;
                 }
                 note(name, "pause", 0, "over");
                 None

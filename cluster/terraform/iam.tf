@@ -17,8 +17,7 @@ data "aws_iam_policy_document" "routes" {
     # The tables are the other account's where a role is assumed; the members' own interfaces never are.
     actions = concat(
       ["ec2:DescribeNetworkInterfaces"],
-      # With Elastic IPs, vipctl doctor looks for the internet gateway in the members' own tables.
-      local.has_elastic_ips || var.assume_role_arn == null ? ["ec2:DescribeRouteTables"] : [],
+      var.assume_role_arn == null ? ["ec2:DescribeRouteTables"] : [],
       var.routing == "zonal" && local.has_tables && var.assume_role_arn == null ? ["ec2:DescribeSubnets"] : [],
       local.has_elastic_ips ? ["ec2:DescribeAddresses"] : [],
     )

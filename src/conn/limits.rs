@@ -92,7 +92,7 @@ pub(crate) const REQUEST_DEADLINE: Duration = Duration::from_secs(330);
 
 /// How often the members' names are resolved. A member with a new address counts as a stranger until the next
 /// time.
-const LOOK_UP_EVERY: Duration = Duration::from_secs(60);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a name server may take to answer.
 const LOOK_UP_DEADLINE: Duration = Duration::from_secs(5);
@@ -111,6 +111,6 @@ pub(crate) async fn track_member_addresses(limiter: ConnectionLimiter, peers: im
             }
         }
         limiter.set_member_addresses(found);
-        tokio::time::sleep(LOOK_UP_EVERY).await;
+        tokio::time::sleep(LOOKUP_INTERVAL).await;
     }
 }

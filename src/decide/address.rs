@@ -367,11 +367,12 @@ impl Engine {
 
     /// Why this member serves less than it should, even if its checks pass.
     fn shortfall(&self) -> Option<String> {
-        self.address_problem().or_else(|| self.proxy_problem())
+        let lacks_private_ips = || self.private_ip_problem().filter(|_| !self.settings.vips.is_empty());
+        self.address_problem().or_else(lacks_private_ips).or_else(|| self.proxy_problem())
     }
 
-    /// Whether this member is unhealthy only because the kernel refuses some of the VIPs, or because some of HAProxy's
-    /// proxies are down. It would serve the other clients.
+    /// Whether this member is unhealthy only because the kernel refuses some of the VIPs, because it cannot receive
+    /// the Elastic IPs, or because some of HAProxy's proxies are down. It would serve the other clients.
     pub fn serves_some(&self) -> bool {
         self.shortfall().is_some()
             && !self.health().is_unhealthy()

@@ -221,7 +221,7 @@ impl Engine {
     }
 
     /// Whether the routes have to wait for the first assignment of a new group.
-    pub(super) fn awaits_first_assignment(&self, assigner: &Assigner) -> bool {
+    pub(super) fn needs_first_assignment(&self, assigner: &Assigner) -> bool {
         let is_expected = assigner.is_first && self.settings.routing != self.routing();
         is_expected && self.now.since(assigner.since) < FIRST_ASSIGNMENT_WAIT
     }

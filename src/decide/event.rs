@@ -469,7 +469,7 @@ pub enum Refusal {
     NotInTime(Name, String),
     #[error("leadership went elsewhere: {0} owns the VIP, not {1}")]
     Elsewhere(Name, Name),
-    #[error("the VIP moved to {0}, but not every route table shows it")]
+    #[error("the VIP moved to {0}, but EC2 does not show every route there")]
     NotInSync(Name),
     #[error("{0} is drained, but it still owns the VIP: {1}")]
     StillOwns(Name, String),

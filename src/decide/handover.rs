@@ -9,7 +9,7 @@ use super::claiming::Claiming;
 use super::elections::transfer_delay;
 use super::leaving::Departure;
 use super::owning::Owning;
-use super::timing::TRANSFER_INTERVAL;
+use super::timing::{CALL_END_MARGIN, TRANSFER_INTERVAL};
 use super::{
     Answer, Effect, Engine, Notice, Now, RaftView, Refusal, Request, RequestId, RequestedBy, Stage,
     WhilePaused,
@@ -208,7 +208,7 @@ impl Engine {
             return self.call_off(now, *h, "proposal failed", out);
         }
         // Calls in flight end within their attempt's time (FENCING.md, F-b).
-        let patience = self.settings.attempt_timeout + Duration::from_millis(100);
+        let patience = self.settings.attempt_timeout + CALL_END_MARGIN;
         let waits = !mutant::on(Mutant::CallsInTheAir);
         if waits && h.owning.calls_in_flight() > 0 && now.time.since(h.since) < patience {
             return Stage::HandingOver(h);

@@ -63,7 +63,6 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 pub use crate::model::route::Fenced;
 pub use elections::Elections;
@@ -100,6 +99,7 @@ use routes::Routes;
 use shared_failure::Differences;
 use silence::Silence;
 use standing::Standings;
+use timing::{BUSY_TICK, IDLE_TICK};
 use zones::Zones;
 
 /// Makes the decisions of one member.
@@ -205,7 +205,7 @@ impl Engine {
             || match &self.stage {
                 Stage::Idle => self.transfers.is_watching(),
                 Stage::Claiming(claiming) if claiming.claim_at() > now => {
-                    return claiming.claim_at().min(now + Duration::from_millis(10));
+                    return claiming.claim_at().min(now + BUSY_TICK);
                 }
                 // The claim is due, but this leader waits for the owner's report, or for a member that can
                 // own the VIP. It cannot know when that comes, so it checks every 10 ms.
@@ -213,7 +213,7 @@ impl Engine {
                 Stage::HandingOver(_) | Stage::Transferred { .. } => true,
                 Stage::Owning(owning) => owning.is_busy() || !self.claim_done(),
             };
-        now + if busy { Duration::from_millis(10) } else { Duration::from_millis(100) }
+        now + if busy { BUSY_TICK } else { IDLE_TICK }
     }
 
     /// The proof that this member may change routes now. `None` in every stage but `Owning`, and outside the lease.
@@ -345,7 +345,9 @@ impl Engine {
             return Some("its network interface is not known".to_owned());
         }
         let here = self.eni_problem.clone().or_else(|| self.without_interface.clone());
-        here.or_else(|| self.reach.no_interface().map(str::to_owned)).or_else(|| self.private_ip_problem())
+        // A member that can still serve overlay addresses only ranks lower (`shortfall`).
+        let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
+        here.or_else(|| self.reach.no_interface().map(str::to_owned)).or_else(serves_nothing)
     }
 
     /// Why no member may own the VIP, so that the last claim stays in force. Only a leader knows.

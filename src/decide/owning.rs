@@ -378,7 +378,7 @@ impl Engine {
             has_waited && o.backoff.allows(route, now.time) && o.may_propose(route)
         };
         let due = o.unconfirmed.not_accepted().filter(is_due);
-        let due = due.filter(|_| !self.awaits_first_assignment(&o.assigner));
+        let due = due.filter(|_| !self.needs_first_assignment(&o.assigner));
         let swaps = due.filter_map(|route| self.swap_to_server(route)).take(ROUTES_MAX).collect();
         self.propose_swaps(now, o, swaps, out);
     }

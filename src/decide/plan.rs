@@ -18,7 +18,7 @@ pub enum Fix {
     /// Only an operator can correct it. Either it is missing and vipd may not create it, or its Elastic IP does not
     /// exist or would displace a foreign one.
     Missing,
-    /// It is not known yet where the route is to lead.
+    /// It is not known where the route leads, or where it is to lead.
     Undecided,
 }
 
@@ -33,6 +33,7 @@ pub fn plan(
 ) -> Vec<(RouteKey, Fix)> {
     let fix = |route: &RouteKey| match destination(route) {
         None => Fix::Undecided,
+        Some(_) if observed.error_of(route).is_some() => Fix::Undecided,
         Some(destination) if observed.leads_to(route, &destination) => Fix::None,
         Some(_) if !create && is_missing(observed, route) => Fix::Missing,
         Some(destination) => swap(Some(observed), route, destination, create).map_or(Fix::Missing, Fix::Swap),
@@ -65,7 +66,8 @@ pub(super) fn swap(
 ) -> Option<Swap> {
     let verb = match destination.private_ip {
         Some(private_ip) => {
-            let is_possible = is_free(observed?, &destination) && !observed?.is_absent(route);
+            let is_possible = is_free(observed?, &destination)
+                && observed?.elastic_ips.keys().any(|id| id.as_str() == route.id());
             is_possible.then_some(Verb::Associate(private_ip))?
         }
         None if create && observed.is_some_and(|observed| is_missing(observed, route)) => Verb::Create,
@@ -153,7 +155,7 @@ struct Changes {
 impl Contention {
     /// This many changes within a minute are not an accident.
     pub const MANY: usize = 5;
-    const WITHIN: Duration = Duration::from_secs(60);
+    const WINDOW: Duration = Duration::from_secs(60);
     const KEPT: usize = 16;
 
     /// A read showed `route` as it should be.
@@ -188,7 +190,7 @@ impl Contention {
 
 impl Changes {
     fn within(&self, now: Time) -> usize {
-        self.at.iter().filter(|at| now.since(**at) < Contention::WITHIN).count()
+        self.at.iter().filter(|at| now.since(**at) < Contention::WINDOW).count()
     }
 }
 
@@ -202,7 +204,7 @@ pub struct Budget {
 
 impl Budget {
     pub const BURST: u32 = 50;
-    const EVERY: Duration = Duration::from_millis(200);
+    const REFILL_INTERVAL: Duration = Duration::from_millis(200);
 
     /// Starts with the whole burst.
     pub fn full(now: Time) -> Self {
@@ -211,9 +213,9 @@ impl Budget {
 
     /// Takes one call from the budget. False if none is left.
     pub fn take(&mut self, now: Time) -> bool {
-        while self.tokens < Self::BURST && now.since(self.refilled) >= Self::EVERY {
+        while self.tokens < Self::BURST && now.since(self.refilled) >= Self::REFILL_INTERVAL {
             self.tokens += 1;
-            self.refilled = self.refilled + Self::EVERY;
+            self.refilled = self.refilled + Self::REFILL_INTERVAL;
         }
         if self.tokens == Self::BURST {
             self.refilled = now;

@@ -133,7 +133,10 @@ impl Routes {
         self.asked.take_if(|at| *at == asked).is_some()
     }
 
-    pub(super) fn on_observed(&mut self, asked: Time, observed: ObservedRoutes) {
+    pub(super) fn on_observed(&mut self, asked: Time, mut observed: ObservedRoutes) {
+        if let Some((_, before)) = self.observed.take() {
+            observed.keep_elastic_ips_of(before);
+        }
         (self.observed, self.read_error) = (Some((asked, observed)), None);
     }
 
@@ -170,9 +173,9 @@ impl Engine {
         self.routes.read_error.as_deref()
     }
 
-    /// Why the last swap of this route failed; `None` once the route was right again.
+    /// Why the last swap of this route failed, or why the newest read lacks it; `None` once the route was right again.
     pub fn route_error(&self, route: &RouteKey) -> Option<&str> {
-        self.routes.errors.get(route).map(String::as_str)
+        self.routes.errors.get(route).map(String::as_str).or_else(|| self.observed()?.error_of(route))
     }
 
     /// Routes that something else keeps changing, with the number of changes within the last minute.
@@ -236,8 +239,7 @@ impl Engine {
 
     /// What each managed route needs, by this read.
     pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
-        let is_decided =
-            matches!(&self.stage, Stage::Owning(o) if !self.awaits_first_assignment(&o.assigner));
+        let is_decided = matches!(&self.stage, Stage::Owning(o) if !self.needs_first_assignment(&o.assigner));
         let destination =
             |route: &RouteKey| self.destination(route, self.server_of(route)).filter(|_| is_decided);
         plan(observed, &self.settings.vips, self.elastic_ips(), self.settings.create_missing, destination)

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use super::backoff::Backoff;
-use crate::model::route::READ_DEADLINE;
+use crate::model::route::{ASSOCIATION_TIMEOUT, READ_DEADLINE};
+
+/// How often the engine takes a step without an event: while it waits for something, and at rest.
+pub(super) const BUSY_TICK: Duration = Duration::from_millis(10);
+pub(super) const IDLE_TICK: Duration = Duration::from_millis(100);
 
 // Reports between members
 
@@ -75,6 +79,9 @@ pub(super) const LEARNER_GRACE: Duration = Duration::from_secs(10);
 
 // Moves
 
+/// How much longer than one attempt a handover waits for the calls in flight.
+pub(super) const CALL_END_MARGIN: Duration = Duration::from_millis(100);
+
 /// How long the first swaps wait for the address. Adding it takes well under a millisecond, and 160 ms on a host that is
 /// overloaded. A member without the address serves nobody, and the former owner may still serve until the routes move.
 pub(super) const ADDRESS_WAIT: Duration = Duration::from_secs(1);
@@ -120,6 +127,8 @@ pub(super) const FAILBACK_RETRY: Duration = Duration::from_secs(2);
 pub(super) const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
 
 const _: () = {
+    assert!(ms(ASSOCIATION_TIMEOUT) < ms(MOVE_LIMIT), "a slow association ends within its move");
+    assert!(ms(ASSOCIATION_TIMEOUT) < ms(STRANDED_LIMIT), "an owner does not give way during its first call");
     assert!(ms(ADDRESS_WAIT) < ms(MOVE_LIMIT), "a move swaps before it ends");
     assert!(ms(MOVE_LIMIT) + ms(PROPOSAL_WAIT) < ms(STOP_DEADLINE), "a stopping owner sees its move end");
 };

@@ -158,7 +158,9 @@ impl Engine {
             // address once it owns the VIP.
             return Some(Prospect::Proven);
         }
-        if peer.denied.contains_key(table) {
+        if peer.denied.contains_key(table)
+            || (stranded.route.is_elastic() && !self.can_receive_elastic_ips(name))
+        {
             return None;
         }
         if !self.permissions.is_denied(table) {
@@ -205,6 +207,9 @@ impl Engine {
         };
         let why = match self.route_error(&stranded.route) {
             Some(error) => format!("{route} could not be changed: {error}"),
+            None if self.observed().is_none() && stranded.route.is_elastic() => {
+                format!("{route} could not be read")
+            }
             None => format!("EC2 accepts the change of {route}, but does not show it"),
         };
         Cause::Unserved.words(me, &why)

@@ -39,18 +39,12 @@ pub async fn read(cloud: &Ec2, eni: &EniId, stamp: Stamp) -> Seen {
 
 /// All findings except those about permissions and HAProxy.
 pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
-    let unread = |check, what: &str, error: &CloudError, why: &str| {
-        vec![Finding::new(Level::Fail, check, format!("{what} cannot be read: {error}"), why, FIX_NAMED)]
-    };
     let all = match &seen.elastic_ips {
         Ok(all) => all,
         Err(error) => {
-            return unread(
-                ALLOCATION,
-                "the Elastic IPs",
-                error,
-                "this member associates none that it has not read",
-            );
+            let found = format!("the Elastic IPs cannot be read: {error}");
+            let why = "this member associates none that it has not read";
+            return vec![Finding::new(Level::Fail, ALLOCATION, found, why, FIX_NAMED)];
         }
     };
     let mut findings: Vec<Finding> =
@@ -62,7 +56,14 @@ pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
             ec2_path(config, &seen.eni, interface, all),
         ],
         Err(error) => {
-            unread(SECONDARY, seen.eni.as_str(), error, "its addresses and its subnet are not checked")
+            let found = format!("{} cannot be read: {error}", seen.eni);
+            vec![Finding::new(
+                Level::Fail,
+                SECONDARY,
+                found,
+                "its addresses and its subnet are not checked",
+                FIX_NAMED,
+            )]
         }
     });
     findings
@@ -121,7 +122,7 @@ fn secondary_addresses(
     all: &BTreeMap<AllocationId, ElasticIp>,
 ) -> Finding {
     let fail = |finding: &str, mend: &str| {
-        Finding::new(Level::Fail, SECONDARY, finding, "this member may not serve", mend)
+        Finding::new(Level::Fail, SECONDARY, finding, "this member cannot receive the Elastic IPs", mend)
     };
     let assigned = Assigned { primary: interface.primary, secondary: interface.secondary.clone() };
     let chosen = match assigned.choose(eni, config.vip.elastic_ips.len(), &config.aws.private_ips, &[]) {

@@ -62,8 +62,8 @@ impl Root {
     /// The text of a systemd configuration file `path`, followed by its drop-ins (`NAME.d/*.conf` in `directories`).
     pub fn with_drop_ins(&self, path: &str, folders: &[&str]) -> String {
         let name = path.rsplit('/').next().unwrap_or(path);
-        let directories: Vec<_> = directories.iter().map(|directory| format!("{folder}/{name}.d")).collect();
-        let files = std::iter::once(path.to_owned()).chain(self.merged(&directories, ".conf"));
+        let folders: Vec<_> = folders.iter().map(|folder| format!("{folder}/{name}.d")).collect();
+        let files = std::iter::once(path.to_owned()).chain(self.merged(&folders, ".conf"));
         files.filter_map(|file| self.read(&file)).collect::<Vec<_>>().join("\n")
     }
 

@@ -56,14 +56,14 @@ use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 const DRY_RUNS_MAX: usize = 4;
 
 /// How often an examination asks EC2 about permissions. In between the last answers count.
-const DRY_RUN_EVERY: Duration = Duration::from_secs(15);
+const DRY_RUN_PAUSE: Duration = Duration::from_secs(15);
 
 /// How long after a claim no DryRuns are made: until its move has ended, and ten seconds more.
-const QUIET: Duration = Duration::from_secs(15);
+const QUIET_PERIOD: Duration = Duration::from_secs(15);
 
 /// How long EC2 may take for all answers of one examination, whatever `aws.attempt_timeout_ms` is. Other members wait
 /// half a second longer for the findings (`rpc/admin_handler.rs`). Findings made by then are reported.
-const EC2_ANSWERS: Duration = Duration::from_secs(3);
+const EC2_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Examines one member.
 pub struct Doctor {
@@ -117,7 +117,7 @@ impl Doctor {
     async fn policies(&self, status: proto::Status) -> Policies {
         let tables = match self.place.get() {
             Some(place) => {
-                let survey = tokio::time::timeout(EC2_ANSWERS, place.cloud.survey(self.stamp())).await;
+                let survey = tokio::time::timeout(EC2_TIMEOUT, place.cloud.survey(self.stamp())).await;
                 survey.ok().and_then(Result::ok).unwrap_or_default()
             }
             None => Vec::new(),
@@ -128,7 +128,7 @@ impl Doctor {
             self.place.get().filter(|_| self.config().vip.addresses.is_empty())
         {
             let interface =
-                tokio::time::timeout(EC2_ANSWERS, cloud.interface_addresses(eni, self.stamp())).await;
+                tokio::time::timeout(EC2_TIMEOUT, cloud.interface_addresses(eni, self.stamp())).await;
             account =
                 interface.ok().and_then(Result::ok).map(|found| found.account).filter(|id| !id.is_empty());
         }
@@ -246,7 +246,7 @@ impl Doctor {
     fn may_dry_run(&self, status: &proto::Status) -> bool {
         let claimed = status.last_move.as_ref().and_then(|m| m.at.parse::<jiff::Timestamp>().ok());
         let claimed = claimed.and_then(|at| u64::try_from(at.as_millisecond()).ok());
-        let quiet = u64::try_from(QUIET.as_millis()).unwrap_or(u64::MAX);
+        let quiet = u64::try_from(QUIET_PERIOD.as_millis()).unwrap_or(u64::MAX);
         if claimed.is_some_and(|at| clock::wall().0.saturating_sub(at) < quiet) {
             return false;
         }
@@ -256,7 +256,7 @@ impl Doctor {
         let now = clock::now();
         let mut last = self.last_dry_runs.lock().unwrap_or_else(PoisonError::into_inner);
         // `Time::MAX` means never again.
-        if last.is_some_and(|at| now.since(at) < DRY_RUN_EVERY) {
+        if last.is_some_and(|at| now.since(at) < DRY_RUN_PAUSE) {
             return false;
         }
         *last = Some(now);
@@ -295,8 +295,8 @@ impl Doctor {
         let Some(place) = self.place.get() else { return vec![group::nowhere(&self.waits.borrow())] };
         let mut all = Vec::new();
         let asked = self.of_ec2(place, status, me, &mut all);
-        if tokio::time::timeout(EC2_ANSWERS, asked).await.is_err() {
-            all.push(ec2::silent(EC2_ANSWERS));
+        if tokio::time::timeout(EC2_TIMEOUT, asked).await.is_err() {
+            all.push(ec2::silent(EC2_TIMEOUT));
         }
         all
     }

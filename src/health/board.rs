@@ -11,7 +11,7 @@ use super::proxies::{Load, Reading};
 use crate::model::{Checkup, Health, SERVER_SPREAD};
 
 /// How often the log names a check that has no useful result while another one passes.
-const DOUBT_EVERY: Duration = Duration::from_secs(600);
+const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How long a load counts after a reading has shown it. It bridges one reading that is late, or that finds a free slot.
 const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
@@ -92,7 +92,7 @@ impl Board {
         let checkup = state.checkup();
         let doubt = state.entries.iter().find_map(|entry| entry.verdict.doubt());
         if let Some(why) = doubt.filter(|_| checkup.health == Health::Healthy)
-            && state.doubted.is_none_or(|at| at.elapsed() >= DOUBT_EVERY)
+            && state.doubted.is_none_or(|at| at.elapsed() >= DOUBT_LOG_INTERVAL)
         {
             tracing::warn!("{why}; HAProxy counts as healthy by the other check alone");
             state.doubted = Some(Instant::now());

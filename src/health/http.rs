@@ -32,10 +32,10 @@ const MAX_BODY: usize = 64 * 1024;
 
 /// How often a connection is held. So a server that closes each one at once costs four more probes a second, and not a
 /// whole core.
-const HOLD_EVERY: Duration = Duration::from_millis(250);
+const HOLD_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long it may take to open the connection to be held. The verdict is already known then.
-const HOLD_WITHIN: Duration = Duration::from_millis(50);
+const HOLD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The address and path for an HTTP check. Made only from an absolute `http://` URL.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -202,7 +202,7 @@ impl HttpCheck {
 
     /// Holds the answer's connection open, or a new one, unless one is held already.
     async fn hold(&mut self, answer: Answer) {
-        if self.held.is_some() || self.held_at.is_some_and(|at| at.elapsed() < HOLD_EVERY) {
+        if self.held.is_some() || self.held_at.is_some_and(|at| at.elapsed() < HOLD_INTERVAL) {
             return;
         }
         self.held_at = Some(Instant::now());
@@ -215,7 +215,7 @@ impl HttpCheck {
         self.held = if closes {
             let Ok(target) = &self.target else { return };
             let connect = TcpStream::connect((target.host.as_str(), target.port));
-            tokio::time::timeout(HOLD_WITHIN, connect).await.ok().and_then(Result::ok).map(Held::Bare)
+            tokio::time::timeout(HOLD_TIMEOUT, connect).await.ok().and_then(Result::ok).map(Held::Bare)
         } else {
             Some(Held::Kept { task, body: Some(response.into_body()), sender })
         };

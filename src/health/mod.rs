@@ -108,7 +108,7 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
                         wanted = newer;
                         verdicts = spawn(&wanted);
                         let judged = verdicts.wait_for(|checkup| !checkup.health.is_unknown());
-                        let _ = tokio::time::timeout(FIRST_VERDICT, judged).await;
+                        let _ = tokio::time::timeout(FIRST_VERDICT_WAIT, judged).await;
                         verdicts.mark_changed();
                     }
                 }
@@ -119,7 +119,7 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
 }
 
 /// How long a reload waits for the first verdict of new checks: ten times the usual `interval + timeout x fall`.
-const FIRST_VERDICT: Duration = Duration::from_secs(5);
+const FIRST_VERDICT_WAIT: Duration = Duration::from_secs(5);
 
 /// The pauses between the attempts to connect. A reload leaves a moment in which nobody listens. There are only three
 /// attempts within 7 ms, because each millisecond prolongs the clients' outage. HAProxy usually binds again before it

@@ -29,6 +29,10 @@ pub struct Stamp {
     pub epoch: Epoch,
 }
 
+/// How long `AssociateAddress` may take, unless `aws.attempt_timeout_ms` is longer. Users of AWS report up to 3.4 s, and a
+/// call that is given up has to be repeated, which AWS may bill.
+pub const ASSOCIATION_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// The result of one read of the route tables and the Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObservedRoutes {
@@ -44,6 +48,10 @@ pub struct ObservedRoutes {
     pub advertised: BTreeMap<RouteKey, String>,
     /// All Elastic IPs of the region, also those that are not the group's. Empty if the group has none.
     pub elastic_ips: BTreeMap<AllocationId, ElasticIp>,
+    /// The group's Elastic IPs. Empty if they have never been read.
+    pub own_elastic_ips: Vec<AllocationId>,
+    /// Why this read lacks the Elastic IPs, although it has the tables. `elastic_ips` may then be from an earlier read.
+    pub elastic_ip_error: Option<String>,
 }
 
 impl ObservedRoutes {
@@ -56,14 +64,29 @@ impl ObservedRoutes {
                 target.unwrap_or(Observed::Missing),
             );
         }
-        self.elastic_ips = all;
+        (self.elastic_ips, self.own_elastic_ips) = (all, own.to_vec());
+    }
+
+    /// Keeps the Elastic IPs of the read `before`, if this one lacks them. They no longer prove where an address is, but
+    /// they still show which addresses exist and which places are taken.
+    pub fn keep_elastic_ips_of(&mut self, before: Self) {
+        if self.elastic_ip_error.is_some() {
+            (self.elastic_ips, self.own_elastic_ips) = (before.elastic_ips, before.own_elastic_ips);
+        }
+    }
+
+    /// Why this read says nothing about `route`.
+    pub fn error_of(&self, route: &RouteKey) -> Option<&str> {
+        self.elastic_ip_error.as_deref().filter(|_| route.is_elastic())
     }
 
     /// Whether the route's table or allocation does not exist.
     pub fn is_absent(&self, route: &RouteKey) -> bool {
         match route {
             RouteKey::Overlay { table, .. } => self.absent.contains(table),
-            RouteKey::Elastic { allocation } => !self.elastic_ips.contains_key(allocation),
+            RouteKey::Elastic { allocation } => {
+                self.own_elastic_ips.contains(allocation) && !self.elastic_ips.contains_key(allocation)
+            }
         }
     }
 
@@ -72,6 +95,7 @@ impl ObservedRoutes {
             RouteKey::Overlay { .. } => {
                 matches!(self.routes.get(route), Some(Observed::Active(Some(eni))) if *eni == destination.eni)
             }
+            RouteKey::Elastic { .. } if self.elastic_ip_error.is_some() => false,
             RouteKey::Elastic { allocation } => self
                 .elastic_ips
                 .get(allocation)
@@ -83,8 +107,7 @@ impl ObservedRoutes {
     pub fn foreign_ip_on(&self, destination: &Destination) -> Option<&AllocationId> {
         let (allocation, _) =
             self.elastic_ips.iter().find(|(_, ip)| ip.association.as_ref() == Some(destination))?;
-        let is_own = self.routes.contains_key(&RouteKey::Elastic { allocation: allocation.clone() });
-        (!is_own).then_some(allocation)
+        (!self.own_elastic_ips.contains(allocation)).then_some(allocation)
     }
 }
 
@@ -142,12 +165,14 @@ pub enum Verb {
 }
 
 impl Verb {
+    pub const ASSOCIATE: &str = "AssociateAddress";
+
     /// The name of EC2's action.
     pub fn action(self) -> &'static str {
         match self {
             Verb::Replace => "ReplaceRoute",
             Verb::Create => "CreateRoute",
-            Verb::Associate(_) => "AssociateAddress",
+            Verb::Associate(_) => Self::ASSOCIATE,
         }
     }
 }

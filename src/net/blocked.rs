@@ -9,7 +9,7 @@ use crate::decide::Event;
 use crate::model::Vip;
 
 /// How often the kernel's setting is read. It is one small file in /proc, which hardly ever changes while vipd runs.
-const EVERY: Duration = Duration::from_secs(1);
+const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports why the kernel would refuse the IPv6 VIPs, whenever that changes.
 pub async fn watch_ipv6(interface: String, vips: Vec<Vip>, events: mpsc::Sender<Event>) {
@@ -24,7 +24,7 @@ pub async fn watch_ipv6(interface: String, vips: Vec<Vip>, events: mpsc::Sender<
             }
             reported = blocked;
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(READ_INTERVAL).await;
     }
 }
 

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::NetError;
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
-use super::watcher::{GAP, Monitor, QUIET, RETRY, subscribe, sweep};
+use super::watcher::{GAP, LISTING_INTERVAL, Monitor, RETRY_PAUSE, subscribe, sweep};
 use crate::model::Vip;
 
 /// Marks vipd's rules, as `proto` in `ip rule`, so that vipd adopts those that a killed vipd left. iproute2's rt_protos
@@ -117,7 +117,7 @@ impl Rules {
             let wait = match self.restore().await {
                 Ok(()) => {
                     said.clear();
-                    QUIET
+                    LISTING_INTERVAL
                 }
                 Err(error) => {
                     self.in_place.send_replace(Vec::new());
@@ -126,14 +126,14 @@ impl Rules {
                         warn!(error = words, "no rule keeps packets for an absent VIP from looping");
                         said = words;
                     }
-                    RETRY
+                    RETRY_PAUSE
                 }
             };
             // A change before the monitor is open is not lost: the rules are compared again once it is.
             match &mut monitor {
                 None => match subscribe(&GROUPS) {
                     Ok(new) => monitor = Some(new),
-                    Err(_) => tokio::time::sleep(RETRY).await,
+                    Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
                 },
                 Some(open) => {
                     if !news(open, wait).await {

@@ -23,10 +23,10 @@ pub(super) const GROUPS: [MulticastGroup; 3] =
 pub(super) const GAP: Duration = Duration::from_millis(20);
 
 /// The pause after a failed listing, and before a broken monitor is opened again.
-pub(super) const RETRY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How often the addresses are listed without a message. rtnetlink skips messages that it cannot decode.
-pub(super) const QUIET: Duration = Duration::from_secs(30);
+pub(super) const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// How many messages one listing covers. A full socket buffer holds fewer (rmem_default is 212992 bytes, and a message
 /// takes about 800).
@@ -76,13 +76,13 @@ async fn follow(
 ) {
     let mut had_interface = true;
     tell(addresses, &BTreeSet::new(), &last.without_lifetime);
-    let mut wait = QUIET;
+    let mut wait = LISTING_INTERVAL;
     loop {
         match tokio::time::timeout(wait, monitor.next()).await {
             Ok(Some(())) => sweep(&mut monitor),
             Ok(None) => {
                 warn!("the netlink monitor broke, opening it again");
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
                 match subscribe(&GROUPS) {
                     Ok(new) => monitor = new,
                     Err(error) => warn!(%error, "the netlink monitor could not be opened"),
@@ -99,11 +99,11 @@ async fn follow(
                     changed
                 });
                 last = seen;
-                QUIET
+                LISTING_INTERVAL
             }
             Err(error) => {
                 warn!(%error, "the addresses could not be listed, trying again");
-                RETRY
+                RETRY_PAUSE
             }
         };
         if had_interface != addresses.has_interface() {

@@ -22,13 +22,13 @@ use crate::runtime;
 const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The least time that a newcomer gets to catch up. The ledger is small.
-const CATCH_UP: Duration = Duration::from_secs(10);
+const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a newcomer's first report. Members report once a second.
-const HEARD_OF: Duration = Duration::from_secs(3);
+const FIRST_REPORT_WAIT: Duration = Duration::from_secs(3);
 
 /// How often a newcomer that does not answer yet is asked.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const ASK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// openraft's type, with vipd's ids and nodes.
 pub(super) type Members = ChangeMembers<u64, Node>;
@@ -175,14 +175,14 @@ async fn wait_for(shared: &Shared, member: &Member, until: Time) -> Result<Incar
         if clock::now() >= until {
             return Err(Refusal::NotThere(member.name.clone(), member.peer.clone(), why));
         }
-        runtime::sleep(ASK_EVERY).await;
+        runtime::sleep(ASK_INTERVAL).await;
     }
 }
 
 /// Adds the incarnation `id` of `member` as a learner, which receives the log.
 async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -> Result<(), Refusal> {
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
-    add_learner(shared, id, Node::from(member), until.since(clock::now()).max(CATCH_UP)).await?;
+    add_learner(shared, id, Node::from(member), until.since(clock::now()).max(CATCH_UP_WAIT)).await?;
     // If the learner's directory was emptied meanwhile, nobody else would remove the old incarnation.
     let of_name = shared.nodes().into_iter().filter(|(_, node)| node.name == member.name.as_str());
     let gone = of_name.map(|(of, _)| of).filter(|of| *of != id && !is_voter(shared, *of));
@@ -192,7 +192,7 @@ async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -
     }
     tracing::info!(member = %member.name, incarnation = %id, "added as a learner");
     // An operator who promotes it next must not get the answer that it is silent.
-    shared.reports.until_heard_of(&member.name, HEARD_OF).await;
+    shared.reports.until_heard_of(&member.name, FIRST_REPORT_WAIT).await;
     fault!(wait "member.learner", error(e) => return Err(Refusal::Unchanged(e.to_string())));
     Ok(())
 }

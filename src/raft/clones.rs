@@ -33,7 +33,7 @@ use crate::proto;
 
 /// How long a stray host is named after its last request. That covers the pause of a clone that starts over with an
 /// empty directory (`reverted.rs`), and asks to join 3 s later.
-const STRAY_NAMED_FOR: Duration = Duration::from_secs(6);
+const STRAY_MEMORY: Duration = Duration::from_secs(6);
 
 /// A host that speaks in a member's name, and is not at that member's address. Its reports are ignored.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -165,7 +165,7 @@ impl Clones {
 
     pub(super) fn strays(&self, now: Time) -> Vec<Stray> {
         let hosts = self.hosts();
-        let recent = hosts.strays.values().filter(|(at, _)| now.since(*at) < STRAY_NAMED_FOR);
+        let recent = hosts.strays.values().filter(|(at, _)| now.since(*at) < STRAY_MEMORY);
         recent.map(|(_, stray)| stray.clone()).collect()
     }
 
@@ -207,12 +207,12 @@ impl Hosts {
     /// Whether the member has reported from another host since the stray at `source` was last noted.
     fn alternates(&self, (id, node): (Incarnation, &Node), source: Option<IpAddr>, now: Time) -> bool {
         let Some((noted, stray)) = self.strays.get(&node.name) else { return false };
-        let is_same_stray = stray.source == source && now.since(*noted) < STRAY_NAMED_FOR;
+        let is_same_stray = stray.source == source && now.since(*noted) < STRAY_MEMORY;
         is_same_stray && self.accepted.get(&id).is_some_and(|(at, own)| at > noted && Some(*own) != source)
     }
 
     fn note(&mut self, stray: Stray, now: Time) {
-        self.strays.retain(|_, (at, _)| now.since(*at) < STRAY_NAMED_FOR);
+        self.strays.retain(|_, (at, _)| now.since(*at) < STRAY_MEMORY);
         let known = self.strays.get(&stray.member).map(|(_, known)| known.kind);
         let (member, source) = (&stray.member, stray.source.map(tracing::field::display));
         match stray.kind {

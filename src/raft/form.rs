@@ -22,7 +22,7 @@ use crate::proto;
 use crate::runtime;
 
 /// How often the others are asked while there is no group.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const ASK_INTERVAL: Duration = Duration::from_millis(200);
 const DEADLINE: Duration = Duration::from_millis(500);
 
 /// The way out if a member's directory was emptied while the group was being founded. A group that runs must not be
@@ -117,7 +117,7 @@ pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Fo
             }
             Search::Wait(why) => log_once(shared, &why),
         }
-        runtime::sleep(ASK_EVERY).await;
+        runtime::sleep(ASK_INTERVAL).await;
     }
     Ok(Found::Member)
 }
@@ -211,7 +211,7 @@ async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError>
             break;
         }
         log_once(shared, &format!("founding the group: {}; {START_OVER}", missing.join("; ")));
-        runtime::sleep(ASK_EVERY).await;
+        runtime::sleep(ASK_INTERVAL).await;
     }
     fault!(wait "form.agreed");
     shared.store.set_group(founding.group).await?;

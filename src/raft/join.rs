@@ -16,20 +16,20 @@ use crate::proto;
 use crate::runtime;
 
 /// How long the old incarnation must have been silent before it is replaced.
-const SILENT: Duration = Duration::from_secs(10);
+const REPLACEMENT_SILENCE: Duration = Duration::from_secs(10);
 
 /// How long a member waits before it asks. In a new group, and after a restart, it hears its leader earlier.
-const FIRST_ASK: Duration = Duration::from_secs(3);
+const FIRST_ASK_DELAY: Duration = Duration::from_secs(3);
 
 /// How often a newcomer asks.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long one member may take to answer. A request that was lost in a partition must not delay the next one. The
 /// leader goes on with what it has begun, and the next request finds it done.
 const ASK_DEADLINE: Duration = Duration::from_secs(3);
 
 /// How long a learner may take to catch up. The ledger is small.
-const CATCH_UP: Duration = Duration::from_secs(10);
+const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// Why a newcomer cannot join (yet).
 #[derive(Debug, thiserror::Error)]
@@ -110,11 +110,11 @@ pub(super) async fn admit(
         // A new leader has not called every member yet, so silence counts from its election.
         let since = shared.contacts.last_answer(*id).unwrap_or_default().max(shared.contacts.led_since());
         let silent = clock::now().since(since);
-        if silent < SILENT {
+        if silent < REPLACEMENT_SILENCE {
             return Err(JoinError::OldLives(name, silent.as_millis()));
         }
     }
-    change::add_learner(shared, newcomer, node.clone(), CATCH_UP).await?;
+    change::add_learner(shared, newcomer, node.clone(), CATCH_UP_WAIT).await?;
     fault!(wait "join.learner", error(e) => return Err(Refusal::Unchanged(e.to_string()).into()));
     let (out, learners): (BTreeSet<Incarnation>, BTreeSet<Incarnation>) =
         old.iter().partition(|id| change::is_voter(shared, **id));
@@ -164,24 +164,29 @@ impl Shared {
     }
 }
 
-/// The last refusal of each member, so that each is logged once.
+/// The last refusal of each member that is or may be the leader. Versions before 0.3 do not say whether they lead.
 #[derive(Default)]
 pub(super) struct JoinRefusals(BTreeMap<String, String>);
 
 impl JoinRefusals {
-    /// The reason in `answer`, if it is new. A follower's refusal is expected, and is ignored.
+    /// Notes an answer. Returns its reason if that is new, so that each is logged once.
     pub(super) fn news(&mut self, address: &str, answer: &proto::JoinResponse) -> Option<String> {
+        if answer.reason.is_empty() || answer.by_leader == Some(false) {
+            self.0.remove(address);
+            return None;
+        }
         let reason = truncate(&answer.reason);
-        let before = self.0.insert(address.to_owned(), reason.clone());
-        let is_news =
-            !reason.is_empty() && answer.by_leader != Some(false) && before.as_ref() != Some(&reason);
-        is_news.then_some(reason)
+        (self.0.insert(address.to_owned(), reason.clone()).as_ref() != Some(&reason)).then_some(reason)
+    }
+
+    fn summary(&self) -> String {
+        self.0.values().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
 }
 
 /// Sends join requests to every member until the membership includes this incarnation.
 pub(super) async fn until_taken_in(shared: Arc<Shared>) {
-    runtime::sleep(FIRST_ASK).await;
+    runtime::sleep(FIRST_ASK_DELAY).await;
     let mut refusals = JoinRefusals::default();
     loop {
         if shared.is_settled() {
@@ -196,16 +201,35 @@ pub(super) async fn until_taken_in(shared: Arc<Shared>) {
                 .call(&name, &address, ASK_DEADLINE, |mut c| async move { c.join(request).await });
             if let Some(reason) = call.await.ok().and_then(|answer| refusals.news(&address, &answer)) {
                 tracing::warn!(by = %address, "this member cannot join yet: {reason}");
-                shared.waits.send_replace(reason);
+                shared.waits.send_replace(refusals.summary());
             }
         }
-        runtime::sleep(ASK_EVERY).await;
+        runtime::sleep(ASK_INTERVAL).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_older_follower_does_not_hide_the_leaders_refusal() {
+        let refusal = |reason: &str, by_leader| proto::JoinResponse {
+            reason: reason.to_owned(),
+            by_leader,
+            ..Default::default()
+        };
+        let mut refusals = JoinRefusals::default();
+        let answers = [
+            ("a", refusal("too many", Some(true))),
+            ("b", refusal("no leader", None)),
+            ("c", refusal("no leader", Some(false))),
+        ];
+        let mut logged =
+            || answers.iter().filter_map(|(address, answer)| refusals.news(address, answer)).count();
+        assert_eq!([logged(), logged()], [2, 0]);
+        assert_eq!(refusals.summary(), "too many; no leader");
+    }
 
     #[test]
     fn a_host_with_another_address_is_told_both_and_the_command() {

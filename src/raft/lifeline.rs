@@ -46,8 +46,8 @@ const HELD: u8 = 6;
 /// The time without a packet after which TCP probes the other end. A lifeline is silent, so without probes a host that
 /// lost its power would count as connected for ever. Followers renew their lifeline more often than that, so that an
 /// interrupted network ends none that is still needed.
-const PROBE_AFTER: Duration = Duration::from_secs(60);
-const PROBE_EVERY: Duration = Duration::from_secs(10);
+const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBES: u32 = 3;
 
 /// The longest greeting: the name of a cluster, and fifty bytes.
@@ -61,13 +61,13 @@ const DEADLINE: Duration = Duration::from_secs(1);
 const HELD_MAX: usize = 4;
 
 /// The pause after a lifeline could not be opened, or broke.
-const AGAIN: Duration = Duration::from_millis(200);
+const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// The pause after a refused pre-vote. The voter may not have read its FIN yet.
-const ASK_AGAIN: Duration = Duration::from_millis(5);
+const PRE_VOTE_PAUSE: Duration = Duration::from_millis(5);
 
 /// How long to ask for votes. After that the leases decide.
-const ASK_FOR: Duration = Duration::from_millis(100);
+const CAMPAIGN_PERIOD: Duration = Duration::from_millis(100);
 
 /// How a lifeline ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -233,8 +233,8 @@ struct Kept(ManuallyDrop<OwnedFd>);
 /// Makes the kernel check whether the other end still exists.
 fn probe(line: &Kept) -> io::Result<()> {
     let Kept(fd) = line;
-    sockopt::set_tcp_keepidle(&**fd, PROBE_AFTER)?;
-    sockopt::set_tcp_keepintvl(&**fd, PROBE_EVERY)?;
+    sockopt::set_tcp_keepidle(&**fd, KEEPALIVE_IDLE_TIME)?;
+    sockopt::set_tcp_keepintvl(&**fd, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(&**fd, PROBES)?;
     Ok(sockopt::set_socket_keepalive(&**fd, true)?)
 }
@@ -352,7 +352,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
             biased;
             end = ended(&mut line) => not_before = lost(&shared, &mut line, end).await,
             opened = open(&shared, &followed) => {
-                not_before = (followed.term, clock::now() + AGAIN);
+                not_before = (followed.term, clock::now() + REOPEN_PAUSE);
                 if let Some(end) = opened {
                     let (now, renewal) = (clock::now(), shared.links.renewal);
                     let (renew, ends) = (now + renewal.lifeline, now + renewal.ends);
@@ -376,7 +376,7 @@ fn due(term: Term, held: Option<(Term, Time)>, not_before: (Term, Time)) -> Time
 /// The lifeline has ended. Acts on what that says about the leader, and returns when the next one may be opened.
 async fn lost(shared: &Arc<Shared>, line: &mut Option<Line>, end: End) -> (Term, Time) {
     let term = line.take().map_or(Term(0), |l| l.term);
-    let not_before = (term, clock::now() + AGAIN);
+    let not_before = (term, clock::now() + REOPEN_PAUSE);
     if end == End::Fin || mutant::on(Mutant::ResetIsFin) {
         shared.leader_ended(term).await;
     } else {
@@ -459,13 +459,13 @@ impl Shared {
         runtime::spawn(quarantine::end(Arc::clone(self), until));
     }
 
-    /// Asks for votes after the delay `after`, and retries while they are refused, for [`ASK_FOR`] at most. Stops early
+    /// Asks for votes after the delay `after`, and retries while they are refused, for [`CAMPAIGN_PERIOD`] at most. Stops early
     /// if this member may not campaign, its vote has changed, or it no longer believes that the leader of `term` has
     /// exited.
     pub(super) async fn campaign(&self, term: Term, after: Duration) {
         runtime::sleep(after).await;
         let Some(raft) = self.raft.get() else { return };
-        let until = clock::now() + ASK_FOR;
+        let until = clock::now() + CAMPAIGN_PERIOD;
         loop {
             // This goes through openraft's own queue, so a vote that is being saved is seen after it is saved.
             let vote = raft.with_raft_state(|state| *state.vote_ref()).await;
@@ -481,7 +481,7 @@ impl Shared {
             if raft.trigger().elect(true).await.is_err() {
                 return;
             }
-            runtime::sleep(ASK_AGAIN).await;
+            runtime::sleep(PRE_VOTE_PAUSE).await;
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::tls::{ConnectError, ExpectedPeer, Transport};
 
 /// A channel that has brought no answer for this time is thrown away. After a cut, TCP would wait for its own
 /// retransmission, which is seconds too long.
-const DEAD_AFTER: Duration = Duration::from_millis(1000);
+const SILENCE_LIMIT: Duration = Duration::from_millis(1000);
 
 /// How long a connection may take to open. Zones of one region are about a millisecond apart.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -57,10 +57,10 @@ impl Renewal {
 
 /// At this age a connection is closed, whatever is in progress on it. That is six minutes after it has carried its last
 /// new call, as at the other end (`conn/caller.rs`).
-const CLOSED_AT: Duration = Duration::from_secs(66 * 60);
+const CLOSING_AGE: Duration = Duration::from_secs(66 * 60);
 
 /// The pause after a renewal that failed.
-const RENEW_AGAIN: Duration = Duration::from_secs(30);
+const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
 
 /// How long a renewal may take: the new connection, and one answer on it.
 const RENEW_DEADLINE: Duration = Duration::from_secs(2);
@@ -149,7 +149,7 @@ pub struct GrpcDialer {
 
 impl GrpcDialer {
     pub fn new(transport: Transport) -> Self {
-        Self::closing(transport, CLOSED_AT)
+        Self::closing(transport, CLOSING_AGE)
     }
 
     /// As [`new`](Self::new), with connections that are closed at this age.
@@ -281,7 +281,7 @@ impl Links {
         let now = clock::now();
         let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = slots.get_mut(address).filter(|slot| slot.member == member) {
-            let dead = slot.silent_since.is_some_and(|at| now.since(at) >= DEAD_AFTER);
+            let dead = slot.silent_since.is_some_and(|at| now.since(at) >= SILENCE_LIMIT);
             if dead {
                 *slot = Slot { silent_since: Some(now), ..self.connect(member, address)? };
             } else if now >= slot.ends {
@@ -289,7 +289,7 @@ impl Links {
                 *slot = self.connect(member, address)?;
             } else if now >= slot.renew {
                 // If the renewal fails, it is tried again a little later.
-                slot.renew = now + RENEW_AGAIN;
+                slot.renew = now + RENEWAL_PAUSE;
                 runtime::spawn(self.clone().renew(member.to_owned(), address.to_owned()));
             }
             return Ok(slot.client.clone());

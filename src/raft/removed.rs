@@ -32,7 +32,7 @@ pub(super) fn position(membership: &StoredMembership) -> u64 {
 
 /// After this time without a leader, a member outside the group ignores the ledger's list of removed names
 /// (`may_admit`). Several elections fit into this time.
-const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
+const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// Whether this member belongs to the group, as far as it knows, and what the others say about the members.
 #[derive(Default)]
@@ -211,7 +211,7 @@ impl Shared {
                 effective.nodes().any(|(id, _)| *id == self.me.0) && self.inclusion.removed_at().is_none();
             (members, included, am_in, position(committed))
         };
-        let hears_leader = clock::now().since(self.contacts.last_heard()) < LEADERLESS_AFTER;
+        let hears_leader = clock::now().since(self.contacts.last_heard()) < LEADERLESS_LIMIT;
         let removed = (am_in || hears_leader) && self.applied.borrow().ledger.removed.contains(name);
         included || (listed && !removed) || self.inclusion.rosters().has(name, committed_at, &members)
     }

@@ -42,7 +42,7 @@ pub(super) const OLDER_COPY: &str = "its data directory is an older copy of itse
      with an empty one as soon as the others have a majority";
 
 /// How often a member asks whether it may start over.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long one member may take to answer.
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
@@ -202,6 +202,6 @@ pub(super) async fn start_over(shared: Arc<Shared>) {
                 tracing::warn!(by = %address, "this member cannot start over yet: {why}");
             }
         }
-        runtime::sleep(ASK_EVERY).await;
+        runtime::sleep(ASK_INTERVAL).await;
     }
 }

@@ -10,7 +10,7 @@ use crate::net::relay::Peer;
 use crate::runtime;
 
 /// How long a name server may take.
-const RESOLVES_WITHIN: Duration = Duration::from_secs(1);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The members' addresses as they were resolved last, each with its `host:port`.
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ pub(super) async fn lookup(host: &str) -> Vec<SocketAddr> {
     if let Ok(address) = host.parse() {
         return vec![address];
     }
-    let found = runtime::timeout(RESOLVES_WITHIN, dns::lookup_with_port(host)).await;
+    let found = runtime::timeout(RESOLVE_TIMEOUT, dns::lookup_with_port(host)).await;
     found.ok().and_then(Result::ok).unwrap_or_default()
 }
 

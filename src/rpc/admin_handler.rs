@@ -100,12 +100,12 @@ impl From<Failure> for tonic::Status {
 }
 
 /// How long the leader may take to answer for the group before this member answers alone.
-const ASK_LEADER: Duration = Duration::from_millis(1000);
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// How long a member may take to examine itself: three rounds of calls to EC2 of a second each, and its files.
-const EXAMINATION: Duration = Duration::from_millis(3500);
+const EXAMINATION_TIMEOUT: Duration = Duration::from_millis(3500);
 
-/// How long a member may take to list its service ports. The rest of [`EXAMINATION`] is for connecting to them.
+/// How long a member may take to list its service ports. The rest of [`EXAMINATION_TIMEOUT`] is for connecting to them.
 const SERVICE_PORTS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// How long a request waits for a switchover, unless it says otherwise.
@@ -292,7 +292,7 @@ impl AdminHandler {
             let group = group.clone();
             async move {
                 let verb = raft::Verb::Examine(proto::ExamineRequest {});
-                match group.ask(&name, verb, &self.who, EXAMINATION).await {
+                match group.ask(&name, verb, &self.who, EXAMINATION_TIMEOUT).await {
                     Ok(raft::Answer::Findings(answer)) => Some(answer),
                     Ok(_) | Err(_) => None,
                 }
@@ -386,7 +386,7 @@ impl AdminHandler {
     async fn view(&self, local: bool) -> Result<proto::Status, Failure> {
         if !local {
             let verb = raft::Verb::Status(proto::StatusRequest { local: true });
-            if let Ok(raft::Answer::Status(status)) = self.forward(verb, ASK_LEADER).await {
+            if let Ok(raft::Answer::Status(status)) = self.forward(verb, LEADER_TIMEOUT).await {
                 return Ok(status);
             }
         }
@@ -408,7 +408,7 @@ impl AdminHandler {
             Err(Undone::Failed(failure)) => return Err(failure),
             Ok(response) => return Ok(response),
         }
-        let deadline = wait(request.wait_ms) + ASK_LEADER;
+        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
         match self.forward(raft::Verb::Transfer(request), deadline).await? {
             raft::Answer::Transfer(response) => Ok(response),
             _ => Err(Failure::no_leader()),
@@ -422,7 +422,7 @@ impl AdminHandler {
             Err(Undone::Failed(failure)) => return Err(failure),
             Ok(response) => return Ok(response),
         }
-        let deadline = wait(request.wait_ms) + ASK_LEADER;
+        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
         match self.forward(raft::Verb::Order(request), deadline).await? {
             raft::Answer::Orders(response) => Ok(response),
             _ => Err(Failure::no_leader()),
@@ -447,7 +447,7 @@ impl AdminHandler {
             (Err(Undone::NotLeader), Asked::ByAMember) => return Err(Failure::no_leader()),
             (Err(Undone::Failed(failure)), _) => return Err(failure),
         };
-        let deadline = wait(request.wait_ms) + ASK_LEADER;
+        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
         match self.forward(raft::Verb::Members(request), deadline).await? {
             raft::Answer::Members(members) => {
                 Ok(proto::Members { last_move: moved.or(members.last_move.clone()), ..members })

@@ -22,10 +22,10 @@ use crate::model::{Time, WallMs};
 const WARNINGS: [(i64, i64); 3] = [(30, 3), (7, 12), (1, 90)];
 
 /// How often the dates are checked. A warning can be late by this much.
-const LOOK_EVERY: Duration = Duration::from_secs(3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// How long the same warning is not repeated, even if clocks and lists change meanwhile.
-const TELL_EVERY: Duration = Duration::from_secs(86_400);
+const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
 const STALE: &str = "tls.crl should have been renewed: what it names is refused as before, and what was revoked since \
     is not known here; put the CA's new list there (vipctl certs revoke), reload";
@@ -113,7 +113,7 @@ pub struct Told(BTreeMap<Worry, Time>);
 impl Told {
     /// The warnings to log now: those that were not logged within the last day.
     pub fn due(&mut self, worries: Vec<Worry>, now: Time) -> Vec<Worry> {
-        self.0.retain(|_, at| now.since(*at) < TELL_EVERY);
+        self.0.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
         let new: Vec<Worry> = worries.into_iter().filter(|worry| !self.0.contains_key(worry)).collect();
         self.0.extend(new.iter().map(|worry| (*worry, now)));
         new
@@ -138,7 +138,7 @@ impl Credentials {
                     }
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 

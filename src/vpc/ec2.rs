@@ -40,6 +40,7 @@ use super::{
 use crate::clock;
 use crate::config::AwsConfig;
 use crate::decide::{Gate, Permit};
+use crate::model::route::ASSOCIATION_TIMEOUT;
 use crate::model::route::READ_DEADLINE;
 use crate::model::{AllocationId, EniId, Name, RouteTableId, Vip};
 
@@ -50,7 +51,7 @@ const DESCRIBE_INTERFACES: &str = "DescribeNetworkInterfaces";
 const PAGES_MAX: usize = 100;
 /// How long before they expire credentials are renewed (with jitter, at least half of this time). Every member calls EC2
 /// at least once a minute, so one of these calls renews them, not a swap.
-const RENEW_BEFORE: Duration = Duration::from_secs(240);
+const RENEWAL_MARGIN: Duration = Duration::from_secs(240);
 
 /// One request that has ended, for the metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -160,7 +161,7 @@ impl Ec2 {
         let own = aws_config::defaults(BehaviorVersion::latest())
             .region(Region::new(region))
             .http_client(network.credentials_client())
-            .identity_cache(IdentityCache::lazy().buffer_time(RENEW_BEFORE).build())
+            .identity_cache(IdentityCache::lazy().buffer_time(RENEWAL_MARGIN).build())
             .load()
             .await;
         let own = fetched(own);
@@ -531,11 +532,19 @@ impl Ec2 {
             Verb::Associate(private_ip) => {
                 let request = self.own.associate_address().allocation_id(id).allow_reassociation(true);
                 let request = request.private_ip_address(private_ip.to_string()).set_dry_run(dry);
+                let timeouts = TimeoutConfig::builder().connect_timeout(self.timeout);
+                let timeouts = timeouts.operation_attempt_timeout(self.timeout_of(&call)).build();
                 let request = request.network_interface_id(swap.eni.as_str()).customize();
+                let request =
+                    request.config_override(aws_sdk_ec2::Config::builder().timeout_config(timeouts));
                 let output = self.run(&call, request.interceptor(call.clone()).send()).await?;
                 Ok(output.request_id().and_then(request_id))
             }
         }
+    }
+
+    fn timeout_of(&self, call: &Call) -> Duration {
+        if call.action == Verb::ASSOCIATE { self.timeout.max(ASSOCIATION_TIMEOUT) } else { self.timeout }
     }
 
     /// Runs one request to its end, then shuts its door and reports it.
@@ -556,7 +565,7 @@ impl Ec2 {
             let attempt = Attempt {
                 action: call.action,
                 endpoint: &self.endpoint,
-                timeout: self.timeout,
+                timeout: self.timeout_of(call),
                 signed: call.signed(),
                 signed_at: call.signed_at(),
                 nothing_left: call.shut(),
@@ -574,9 +583,14 @@ impl Cloud for Ec2 {
         fault!(wait "vpc.look");
         let tables = self.tables_now();
         let (found, elastic_ips) =
-            tokio::try_join!(self.in_time(self.read_managed(&tables, stamp)), self.read_elastic_ips(stamp))?;
-        let mut observed = routes::observed_routes(&tables.listed, &self.vips, found)?;
-        observed.set_elastic_ips(&self.elastic_ips, elastic_ips);
+            tokio::join!(self.in_time(self.read_managed(&tables, stamp)), self.read_elastic_ips(stamp));
+        let mut observed = routes::observed_routes(&tables.listed, &self.vips, found?)?;
+        match elastic_ips {
+            Ok(all) => observed.set_elastic_ips(&self.elastic_ips, all),
+            Err(error) if self.vips.is_empty() => return Err(error),
+            // The overlay addresses do not depend on this call.
+            Err(error) => observed.elastic_ip_error = Some(error.to_string()),
+        }
         Ok(observed)
     }
 

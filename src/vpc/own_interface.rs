@@ -12,7 +12,7 @@ use crate::decide::Event;
 use crate::model::EniId;
 
 /// How often the interface is read. A reload reads it at once.
-const READ_EVERY: Duration = Duration::from_secs(60);
+const READ_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reads the interface until the process ends, and reports whether this member may own the VIP.
 ///
@@ -41,7 +41,7 @@ pub async fn watch(
                 return;
             }
         }
-        let _ = tokio::time::timeout(READ_EVERY, config.changed()).await;
+        let _ = tokio::time::timeout(READ_INTERVAL, config.changed()).await;
     }
 }
 

@@ -14,7 +14,7 @@ use crate::model::{RouteTableId, Time};
 /// routes each, which are EC2's quotas for one table.
 pub(super) const PAGE_SIZES: [i32; 3] = [100, 25, 5];
 /// How long smaller answers are asked for. They take more calls, and EC2 may have been slow for a moment only.
-const SMALLER_FOR: Duration = Duration::from_secs(600);
+const SMALL_PAGES_PERIOD: Duration = Duration::from_secs(600);
 /// How many tables one filter names. EC2 accepts 200 values.
 const IDS_MAX: usize = 100;
 /// How many routes the unmanaged tables of a VPC may have if every read includes them. That is about 300 KiB of XML.
@@ -41,7 +41,9 @@ impl Tables {
     pub(super) fn page_size(&self) -> i32 {
         let [largest, ..] = PAGE_SIZES;
         let small = *self.small_pages.lock().unwrap_or_else(PoisonError::into_inner);
-        small.filter(|(_, since)| clock::now().since(*since) < SMALLER_FOR).map_or(largest, |(size, _)| size)
+        small
+            .filter(|(_, since)| clock::now().since(*since) < SMALL_PAGES_PERIOD)
+            .map_or(largest, |(size, _)| size)
     }
 
     /// Makes the next pages smaller, because pages of `size` are too large. False if `size` is already the smallest.
@@ -112,7 +114,8 @@ impl Tables {
 
     /// Stops reading the whole VPC for a while only, because any request can time out.
     pub(super) fn note_vpc_too_slow(&self) {
-        *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(clock::now() + SMALLER_FOR);
+        *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(clock::now() + SMALL_PAGES_PERIOD);
     }
 }
 

@@ -11,13 +11,13 @@ use crate::config::InForce;
 use crate::decide::Gate;
 
 /// How often the owner reads the VPC's tables. A reload reads them at once.
-const READ_EVERY: Duration = Duration::from_secs(600);
+const READ_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The interval after a read that failed, or that found an unmanaged table.
-const READ_AGAIN: Duration = Duration::from_secs(60);
+const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How soon a new owner starts its first read.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reads the tables while this member owns the VIP, until the process exits. Other members need not read them, because
 /// `status` shows the owner's view. After a failed read, the earlier result stays.
@@ -49,9 +49,9 @@ pub async fn watch(
             Err(error) => tracing::debug!(%error, "the VPC's route tables cannot be read"),
         }
         let pause = match (owns, is_clean) {
-            (false, _) => LOOK_EVERY,
-            (true, true) => READ_EVERY,
-            (true, false) => READ_AGAIN,
+            (false, _) => OWNER_CHECK_INTERVAL,
+            (true, true) => READ_INTERVAL,
+            (true, false) => REREAD_INTERVAL,
         };
         let _ = tokio::time::timeout(pause, config.changed()).await;
     }

@@ -69,6 +69,7 @@ fn what_takes_a_restart_is_named_and_stays() {
         ("admin.socket", "/run/vipd/admin.sock", "/run/vipd/other.sock"),
         ("members", "priority = 100", "priority = 200"),
         ("vip.addresses", "192.168.77.10/32", "192.168.77.11/32"),
+        ("vip.elastic_ips", "lifetime_s = 0", "lifetime_s = 0\nelastic_ips = [\"eipalloc-0a\"]"),
         ("vip.interface", "interface  = \"lo\"", "interface = \"eth1\""),
         ("vip.lifetime_s", "lifetime_s = 0", "lifetime_s = 9"),
         ("relay.limit_s", "limit_s = 600", "limit_s = 0"),

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::doctor::{bad, fails};
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
-use crate::status::others;
+use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, text, until};
+use crate::status::{eni, others};
 
 const FIRST: &str = "eipalloc-01";
 const PUBLIC: [&str; 3] = ["203.0.113.10", "203.0.113.11", "203.0.113.12"];
@@ -68,6 +68,45 @@ fn the_address_follows_a_planned_move_a_kill_and_a_zone_loss() {
     let calls: Vec<String> = lab.swaps().iter().map(|call| call.action.clone()).collect();
     assert_eq!(calls, ["AssociateAddress"; 4], "one call for each owner");
     lab.assert_fenced();
+}
+
+#[test]
+fn a_slow_association_is_made_once() {
+    let (lab, first) = Lab::public("eipslow", &[]);
+    lab.ok(&["ec2", "delay", "3400", "--action", "AssociateAddress"]);
+    let (since, second) = (lab.now_ns(), others(&first)[0]);
+    lab.make_move(second);
+    lab.reaches("internet", PUBLIC[0], second);
+    assert_eq!(lab.swaps_since(since).len(), 1);
+}
+
+#[test]
+fn routes_are_repaired_and_addresses_move_while_only_their_read_fails() {
+    let lab = Lab::up_with("eipread", &["--elastic-ips", "1", "--set", "aws.reconcile_s=1"]);
+    let first = lab.steady();
+    lab.reaches("internet", PUBLIC[0], &first);
+    lab.ok(&["ec2", "error", "InternalError", "--action", "DescribeAddresses"]);
+    lab.says(&first, "the read fails", |s| {
+        s.problems.iter().chain(&s.warnings).any(|p| p.contains("InternalError"))
+    });
+    lab.ok(&["ec2", "set-route", "--table", "rtb-0a", "--eni", &eni(others(&first)[0])]);
+    until("the route is repaired", BOUND, || {
+        holds(lab.routes().iter().all(|(_, target)| *target == Some(eni(&first))), || {
+            format!("{:?}", lab.routes())
+        })
+    });
+    lab.ok(&["kill", &first]);
+    lab.answers_instead_of(PUBLIC[0], &first);
+}
+
+#[test]
+fn the_overlay_address_fails_over_without_secondary_addresses() {
+    let none = ["az-a=0", "az-b=0", "az-c=0"].map(|count| ["--secondary-ips", count]).concat();
+    let lab = Lab::up_with("eipnone", &[&["--elastic-ips", "1"], &none[..]].concat());
+    let first = lab.says("az-a", "an owner", |s| s.owner.is_some() && s.state == "degraded").owner.unwrap();
+    lab.reaches("client", VIP, &first);
+    lab.ok(&["kill", &first, "--only", "haproxy"]);
+    until("another member answers", BOUND, || lab.get("client", &format!("{VIP}:8080"), "/"));
 }
 
 #[test]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::calls::Call;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, measured, until};
-use crate::status::others;
 
 /// Every member that may own keeps as many connections as `aws.warm_connections` says, and its first swaps use them.
 #[test]

@@ -13,13 +13,13 @@ use crate::error::{Error, Kind};
 use crate::status::View;
 use crate::{render, status};
 
-const EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often progress is written into a file or a pipe.
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The wait fails if no member with a quorum has answered for this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
 /// vipd resets the remaining connections at `relay.limit_s`. If the last poll was this close to the limit, the
 /// connections that it saw count as reset.
@@ -41,7 +41,7 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
         match status::look(client, &mut session).await {
             // One member's own view may be too old to show that no connection is left.
             Ok(View { short, status }) if short.is_some() || !status.has_quorum() => {
-                if answered.elapsed() > PATIENCE {
+                if answered.elapsed() > SILENCE_LIMIT {
                     return Err(short.unwrap_or_else(|| no_majority(&status)));
                 }
                 session = None;
@@ -72,14 +72,14 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
                         "clients' packets still enter at {member}{}",
                         onward.unwrap_or_default()
                     ));
-                } else if known == answered || known.elapsed() > PATIENCE {
+                } else if known == answered || known.elapsed() > SILENCE_LIMIT {
                     return Ok(lost(&last, found));
                 }
             }
-            Err(error) if answered.elapsed() > PATIENCE => return Err(error),
+            Err(error) if answered.elapsed() > SILENCE_LIMIT => return Err(error),
             Err(_) => {}
         }
-        tokio::time::sleep(EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -126,7 +126,7 @@ struct Progress {
 impl Progress {
     /// On a terminal one line is written again and again.
     fn tell(&mut self, line: &str) {
-        if !self.is_terminal && self.told.is_some_and(|at| at.elapsed() < TOLD_EVERY) {
+        if !self.is_terminal && self.told.is_some_and(|at| at.elapsed() < PROGRESS_INTERVAL) {
             return;
         }
         self.told = Some(Instant::now());

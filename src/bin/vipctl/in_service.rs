@@ -41,15 +41,15 @@ struct Page {
     in_service: Vec<String>,
 }
 
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
     let until = Instant::now() + arguments.wait.unwrap_or_default();
     let in_service = loop {
         match ask(client, arguments).await {
             Ok(names) => break names,
-            Err(error) if Instant::now() + ASK_EVERY > until => return Err(error),
-            Err(_) => sleep(ASK_EVERY).await,
+            Err(error) if Instant::now() + POLL_INTERVAL > until => return Err(error),
+            Err(_) => sleep(POLL_INTERVAL).await,
         }
     };
     match output {

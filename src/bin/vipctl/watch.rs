@@ -15,7 +15,7 @@ use crate::render::{self, Tone, clean, dash, tone};
 use crate::status::{self, View};
 
 // Often enough to see a move happen, and rarely enough that ten watchers cost a member nothing.
-const EVERY: Duration = Duration::from_millis(500);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The kind of output.
 enum Screen {
@@ -37,7 +37,7 @@ async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
         Output::Table if render::on_a_terminal() => Screen::Terminal,
         Output::Table => Screen::Lines,
     };
-    let mut ticks = tokio::time::interval(EVERY);
+    let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let interrupted = tokio::signal::ctrl_c();
     tokio::pin!(interrupted);

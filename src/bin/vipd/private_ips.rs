@@ -60,7 +60,7 @@ impl Keeper {
                 Err(why) => Err(why.clone()),
             };
             if let Some(why) = found.as_ref().err().filter(|why| problem.as_ref() != Some(*why)) {
-                tracing::error!(%why, "this member cannot receive the Elastic IPs, so it may not serve");
+                tracing::error!(%why, "this member cannot receive the Elastic IPs");
             }
             problem = found.as_ref().err().cloned();
             if self.events.send(Event::PrivateIps(found)).await.is_err() {

@@ -14,10 +14,10 @@ use vipd::raft::Group;
 use vipd::relay::{self, Task};
 
 /// How long vipd waits for the kernel when it exits.
-const CLOSES_WITHIN: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long after a failure this member's own name is resolved again.
-const RESOLVES_AGAIN: Duration = Duration::from_secs(5);
+const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
 
 /// What the driver needs of the relay, and what is left to do at shutdown.
 pub struct Started {
@@ -69,7 +69,7 @@ async fn own_address(host: &str, found: &watch::Sender<RelayView>) -> SocketAddr
             tracing::warn!(%problem, "planned moves reset connections: the relay cannot be set up");
             found.send_modify(|view| view.problem = Some(problem));
         }
-        tokio::time::sleep(RESOLVES_AGAIN).await;
+        tokio::time::sleep(RESOLVE_PAUSE).await;
     }
 }
 
@@ -100,7 +100,7 @@ impl Rest {
 
     async fn close(&self) {
         let Some(kernel) = self.kernel.get() else { return };
-        match tokio::time::timeout(CLOSES_WITHIN, kernel.close()).await {
+        match tokio::time::timeout(CLOSE_TIMEOUT, kernel.close()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "the relay's rules could not be removed"),
             Err(_) => tracing::debug!("the relay's rules were not removed in time"),

@@ -18,11 +18,11 @@ use vipd::vpc::ec2::ConnectError;
 use vipd::vpc::imds::ImdsError;
 
 /// How often something is tried again.
-const EVERY: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// cloud-init or a secrets agent may write a file some seconds after the package has started vipd. systemd ends a start
 /// that takes longer than 90 s.
-const FILES_APPEAR: Duration = Duration::from_secs(60);
+const FILE_WAIT: Duration = Duration::from_secs(60);
 
 /// An error that may mean that a file has not been written yet.
 pub trait MissingFile: std::fmt::Display {
@@ -66,8 +66,8 @@ pub fn for_files<T, E: MissingFile>(
     load: impl FnMut() -> Result<T, E>,
     has_waited: &mut bool,
 ) -> Result<T, E> {
-    let patience = if is_service() { FILES_APPEAR } else { Duration::ZERO };
-    appear(load, patience, EVERY / 4, has_waited)
+    let patience = if is_service() { FILE_WAIT } else { Duration::ZERO };
+    appear(load, patience, RETRY_INTERVAL / 4, has_waited)
 }
 
 fn appear<T, E: MissingFile>(
@@ -108,14 +108,14 @@ pub async fn for_room(
                     tracing::error!(
                         "the disk of data_dir is full ({cause}): free some space on that disk; vipd tries again every {} s, and \
                          this member takes no part until then",
-                        EVERY.as_secs()
+                        RETRY_INTERVAL.as_secs()
                     );
                     service.status("waits for free space on the disk of data_dir").await;
                     // systemd ends a start that takes too long.
                     service.ready().await;
                     feeds = Some(tokio::spawn(service.clone().watch(Pulse::default())));
                 }
-                tokio::time::sleep(EVERY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             outcome => {
                 feeds.iter().for_each(JoinHandle::abort);
@@ -138,10 +138,10 @@ where
                 if !std::mem::replace(&mut told, true) {
                     tracing::error!(
                         "{error:#}; asking again every {} s, this member takes no part until then",
-                        EVERY.as_secs()
+                        RETRY_INTERVAL.as_secs()
                     );
                 }
-                tokio::time::sleep(EVERY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             answer => return answer,
         }

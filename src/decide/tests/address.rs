@@ -1,5 +1,7 @@
 //! The address: taken under a permit, let go without one.
 
+use std::time::Duration;
+
 use std::sync::Arc;
 
 use super::world::*;

@@ -1,5 +1,7 @@
 //! Anything may come at any time: `invariants` hold after every step.
 
+use std::time::Duration;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

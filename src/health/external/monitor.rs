@@ -26,7 +26,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const ARRIVALS_MAX: usize = 4;
 
 /// A command that fails this late has probably run into a time limit of its own, such as that of `curl -m 1`.
-const QUEUED_AFTER: Duration = Duration::from_millis(900);
+const LATE_FAILURE_LIMIT: Duration = Duration::from_millis(900);
 
 /// The verdict of each check, by its name.
 pub(super) type Verdicts = BTreeMap<String, Checkup>;
@@ -156,7 +156,7 @@ impl Monitor {
         self.missing_since = None;
         let is_busy = self.own.borrow().busy.is_some();
         let has_waited =
-            self.session.as_ref().is_some_and(|session| session.started.elapsed() >= QUEUED_AFTER);
+            self.session.as_ref().is_some_and(|session| session.started.elapsed() >= LATE_FAILURE_LIMIT);
         match outcome {
             Outcome::Passed => self.note(Probe::Passed),
             // The command may be waiting in the queue of a full HAProxy, so the run proves nothing.

@@ -18,7 +18,7 @@ use super::rules::{self, Rules};
 use super::{Family, Peer, RelayError, filters, nft};
 use crate::model::{Name, Vip};
 use crate::net::loops::outside_interfaces;
-use crate::net::watcher::{GAP, Monitor, QUIET, RETRY, subscribe, sweep};
+use crate::net::watcher::{GAP, LISTING_INTERVAL, Monitor, RETRY_PAUSE, subscribe, sweep};
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
@@ -113,7 +113,7 @@ impl Upkeep {
             }
         }
         // No event shows that a host begins to track connections.
-        Ok(if nat == Nat::Unused { RETRY } else { QUIET })
+        Ok(if nat == Nat::Unused { RETRY_PAUSE } else { LISTING_INTERVAL })
     }
 
     async fn install(&self, device: &Device, rules: Rules) -> Result<Installed, RelayError> {
@@ -216,7 +216,7 @@ async fn watch(upkeep: Weak<Upkeep>) {
             }
             Err(error) => {
                 warn!(%error, "the relay's rules could not be restored, trying again");
-                sleep(RETRY).await;
+                sleep(RETRY_PAUSE).await;
             }
         }
     }

@@ -52,7 +52,7 @@ fn a_clone_behind_the_same_address_is_ignored_and_named_until_it_stops() {
     assert!(!observer.accepts(&proto::ReportRequest { is_clone: true, ..observer.report(42) }, HOME));
     assert!(observer.accepts(&observer.report(17), HOME));
     assert!(observer.names_a_clone());
-    observer.now = observer.now + STRAY_NAMED_FOR;
+    observer.now = observer.now + STRAY_MEMORY;
     assert!(!observer.names_a_clone());
 }
 
@@ -62,7 +62,7 @@ fn a_second_host_is_a_rival_only_while_its_reports_alternate_with_the_members() 
     // The original is an older copy, so it answers no call.
     observer.clones = Clones::new(Time::default());
     let mut kinds_after = |process, source| {
-        observer.now = observer.now + STRAY_NAMED_FOR / 3;
+        observer.now = observer.now + STRAY_MEMORY / 3;
         assert_eq!(observer.accepts(&observer.report(process), source), source == HOME);
         observer.clones.strays(observer.now).iter().map(|stray| stray.kind).collect::<Vec<_>>()
     };

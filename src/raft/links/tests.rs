@@ -51,7 +51,7 @@ async fn fault_31_a_half_open_connection_is_noticed_and_replaced() {
         assert!(waited < Duration::from_secs(10), "not replaced after {waited:?}");
     }
     let replaced = clock::now().since(began);
-    assert!(replaced >= DEAD_AFTER, "a slow answer is no dead connection: {replaced:?}");
+    assert!(replaced >= SILENCE_LIMIT, "a slow answer is no dead connection: {replaced:?}");
 }
 
 /// A network on which it takes long to connect: longer than any call has.

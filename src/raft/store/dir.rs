@@ -58,7 +58,7 @@ pub(super) fn sync_created(dir: &Path) -> Result<(), StoreError> {
 /// How long a start waits for another vipd to leave the directory. A script may send SIGTERM and start vipd again
 /// without waiting for the first process to exit. That process exits within about 100 ms, unless it owns the VIP and
 /// hands over first.
-const LEAVES_WITHIN: Duration = Duration::from_secs(1);
+const PREDECESSOR_WAIT: Duration = Duration::from_secs(1);
 
 /// Locks the directory for this process, until the file is dropped (flock(2)).
 pub(super) fn lock(dir: &Path, member: &Name) -> Result<File, StoreError> {
@@ -69,7 +69,7 @@ pub(super) fn lock(dir: &Path, member: &Name) -> Result<File, StoreError> {
     loop {
         match file.try_lock() {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) if begun.elapsed() < LEAVES_WITHIN => {
+            Err(TryLockError::WouldBlock) if begun.elapsed() < PREDECESSOR_WAIT => {
                 sleep(Duration::from_millis(10))
             }
             Err(TryLockError::WouldBlock) => {

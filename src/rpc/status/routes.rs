@@ -147,7 +147,8 @@ pub fn elastic_ips_move(status: &proto::Status, member: &str) -> Option<String> 
     let moving: Vec<&str> = moving.map(|vip| vip.address.as_str()).collect();
     (!moving.is_empty()).then(|| {
         format!(
-            "AWS takes seconds to move an Elastic IP, and its open connections are reset: {}",
+            "AWS takes seconds to move an Elastic IP, and its open connections are reset: {}; keep HAProxy running on \
+ {member} for ten more seconds",
             moving.join(", ")
         )
     })

@@ -25,10 +25,10 @@ use crate::error::{Error, Kind};
 use crate::{Output, duration, render};
 
 /// The interval between two status requests. They are cheap, because the member answers from its own state.
-const EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// After this time without a response the state becomes FAULT. A restart of vipd takes less.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
 /// How many changes can wait for their scripts. A member remembers 256 moves, and each is at most one change. If the
 /// queue is full, the member is not asked until a script has ended. Its moves are reported then, but a short FAULT is
@@ -146,7 +146,7 @@ impl Follower<'_> {
             let changes = match self.look(&mut session, &states).await {
                 // The member has just started, and has not read its log yet. If that lasts, it has lost its data, or
                 // belongs to another group.
-                Ok(seen) if states.are_newer(seen.standing) && heard.elapsed() < SILENCE => Vec::new(),
+                Ok(seen) if states.are_newer(seen.standing) && heard.elapsed() < SILENCE_LIMIT => Vec::new(),
                 Ok(seen) => {
                     answers = true;
                     said.clear();
@@ -158,7 +158,11 @@ impl Follower<'_> {
                         error.report(Output::Table);
                         said = error.cause;
                     }
-                    if heard.elapsed() < SILENCE { Vec::new() } else { states.silent().into_iter().collect() }
+                    if heard.elapsed() < SILENCE_LIMIT {
+                        Vec::new()
+                    } else {
+                        states.silent().into_iter().collect()
+                    }
                 }
             };
             for state in changes {
@@ -170,7 +174,7 @@ impl Follower<'_> {
             if answers {
                 heard = Instant::now();
             }
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

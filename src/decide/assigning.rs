@@ -145,6 +145,7 @@ impl Engine {
         let reason = |from: &Name| match self.why_not_standing(from) {
             _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
             Some(why) => why,
+            None if zones != current.zones => "the route tables or their zones have changed".to_owned(),
             None => format!("{from} has stood in for another member"),
         };
         let losers: BTreeSet<&Name> =

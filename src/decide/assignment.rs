@@ -53,63 +53,94 @@ pub(super) fn assign(pools: &[Pool], members: &[Candidate], owner: &Name, before
     for pool in at_home {
         let locals: Vec<&Candidate> =
             takers.iter().filter(|taker| pool.locals.contains(&taker.name)).copied().collect();
-        pool.place_locally(&locals, &mut servers);
-        pool.balance(&locals, &mut servers);
+        let mut shares = Shares::new(pool, &servers);
+        shares.place(&locals);
+        shares.balance(&locals);
+        let placed = pool.resources.iter().zip(shares.servers);
+        servers.extend(placed.filter_map(|(resource, server)| Some((resource.clone(), server?))));
     }
+    let mut loads = count(servers.values());
     for resource in abroad.into_iter().flat_map(|pool| &pool.resources) {
-        // These pools have no local taker. A resource that has followed the owner so far stays there if the owner is a
-        // taker. Otherwise it goes to the least loaded taker, and settled ones come first.
+        // A resource that has no better place than the owner does not move at all.
         let is_new = !before.contains_key(resource);
         let place = |taker: &&&Candidate| {
-            let load = servers.values().filter(|server| **server == taker.name).count();
-            (!(is_new && taker.name == *owner), !taker.is_settled, load)
+            (!(is_new && taker.name == *owner), !taker.is_settled, loads.get(&taker.name).copied())
         };
-        if let Some(taker) = takers.iter().min_by_key(place) {
-            servers.entry(resource.clone()).or_insert_with(|| taker.name.clone());
+        if !servers.contains_key(resource)
+            && let Some(taker) = takers.iter().min_by_key(place)
+        {
+            servers.insert(resource.clone(), taker.name.clone());
+            *loads.entry(taker.name.clone()).or_default() += 1;
         }
     }
     servers
 }
 
-impl Pool {
-    fn place_locally(&self, takers: &[&Candidate], servers: &mut Servers) {
-        for resource in &self.resources {
-            let place =
-                |taker: &&&Candidate| (self.load(&taker.name, servers), !self.prefers(resource, &taker.name));
-            if let Some(taker) = takers.iter().min_by_key(place) {
-                servers.entry(resource.clone()).or_insert_with(|| taker.name.clone());
+fn count<'a>(servers: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
+    let mut loads = BTreeMap::new();
+    servers.for_each(|server| *loads.entry(server.clone()).or_default() += 1);
+    loads
+}
+
+/// The servers of one pool's resources, by position, and how many of them each member has.
+struct Shares<'a> {
+    pool: &'a Pool,
+    servers: Vec<Option<Name>>,
+    loads: BTreeMap<Name, usize>,
+}
+
+impl<'a> Shares<'a> {
+    fn new(pool: &'a Pool, servers: &Servers) -> Self {
+        let servers: Vec<Option<Name>> =
+            pool.resources.iter().map(|resource| servers.get(resource).cloned()).collect();
+        Self { pool, loads: count(servers.iter().flatten()), servers }
+    }
+
+    /// Gives each resource without a server to the least loaded of `takers`.
+    fn place(&mut self, takers: &[&Candidate]) {
+        for position in 0..self.servers.len() {
+            let place = |taker: &&&Candidate| (self.load(&taker.name), !self.prefers(position, &taker.name));
+            if self.servers.get(position) == Some(&None)
+                && let Some(taker) = takers.iter().min_by_key(place)
+            {
+                self.give(position, &taker.name);
             }
         }
     }
 
-    /// Each round brings a resource home or evens two loads out, so the loop ends.
-    fn balance(&self, takers: &[&Candidate], servers: &mut Servers) {
+    /// Each round brings a resource to a local member or evens two loads out, so the loop ends.
+    fn balance(&mut self, takers: &[&Candidate]) {
         let settled = || takers.iter().filter(|taker| taker.is_settled).map(|taker| &taker.name);
-        while let Some(receiver) = settled().min_by_key(|name| self.load(name, servers)) {
-            let is_misplaced = |server: &Name| {
-                !self.locals.contains(server)
-                    || self.load(server, servers) >= self.load(receiver, servers) + 2
-            };
-            let misplaced = self.resources.iter().filter_map(|resource| servers.get_key_value(resource));
-            let misplaced = misplaced.filter(|(_, server)| is_misplaced(server));
-            // Move resources with a non-local server first. Otherwise a local member might give up a resource, only to
-            // get one back in a later round.
-            let next = misplaced.min_by_key(|(resource, server)| {
-                (self.locals.contains(server), !self.prefers(resource, receiver))
-            });
-            let Some(resource) = next.map(|(resource, _)| resource.clone()) else { return };
-            servers.insert(resource, receiver.clone());
+        while let Some(receiver) = settled().min_by_key(|name| self.load(name)) {
+            let (is_local, fair) = (|server| self.pool.locals.contains(server), self.load(receiver) + 1);
+            let placed = self
+                .servers
+                .iter()
+                .enumerate()
+                .filter_map(|(position, server)| Some((position, server.as_ref()?)));
+            let misplaced = placed.filter(|(_, server)| !is_local(server) || self.load(server) > fair);
+            // Resources of other zones' members go first, so that no local member gives up one that it would get back.
+            let next = misplaced
+                .min_by_key(|(position, server)| (is_local(server), !self.prefers(*position, receiver)));
+            let Some((position, _)) = next else { return };
+            self.give(position, receiver);
         }
     }
 
-    /// How many of this pool's resources `member` has.
-    fn load(&self, member: &Name, servers: &Servers) -> usize {
-        self.resources.iter().filter(|resource| servers.get(resource) == Some(member)).count()
+    fn give(&mut self, position: usize, to: &Name) {
+        if let Some(from) = self.servers.get_mut(position).and_then(|server| server.replace(to.clone())) {
+            self.loads.entry(from).and_modify(|load| *load -= 1);
+        }
+        *self.loads.entry(to.clone()).or_default() += 1;
+    }
+
+    fn load(&self, member: &Name) -> usize {
+        self.loads.get(member).copied().unwrap_or_default()
     }
 
     /// Breaks ties by position, so that a member that recovers gets back the resource that it had.
-    fn prefers(&self, resource: &Resource, member: &Name) -> bool {
-        let mut pairs = self.resources.iter().zip(self.locals.iter().cycle());
-        pairs.any(|pair| pair == (resource, member))
+    fn prefers(&self, position: usize, member: &Name) -> bool {
+        let locals = &self.pool.locals;
+        position.checked_rem(locals.len()).and_then(|index| locals.get(index)) == Some(member)
     }
 }

@@ -174,6 +174,9 @@ impl Engine {
         let fixes = self.fixes(&observed);
         let all_right = in_sync(&fixes, &observed);
         self.routes.on_observed(asked, observed);
+        if self.has_unasked_table() {
+            self.zones.read_again();
+        }
         self.permissions.retain(&self.managed_resources());
         self.stage = match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Owning(mut owning) => {

@@ -1,6 +1,6 @@
 //! The managed routes, as this member last saw them, and when it reads them again (FENCING.md, F-c).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::plan::{self, Fix, plan};
@@ -192,15 +192,11 @@ impl Engine {
 impl Engine {
     /// Every managed route table: those in the file, then those found by tag.
     pub fn managed_tables(&self) -> Vec<RouteTableId> {
-        let mut tables = self.settings.tables.clone();
         // Before the first read, only the ledger knows the tables that an earlier owner has found by tag.
         let remembered = self.ledger.assignment.zones.keys().filter(|_| self.observed().is_none());
-        for table in self.observed().into_iter().flat_map(|observed| &observed.tables).chain(remembered) {
-            if !tables.contains(table) {
-                tables.push(table.clone());
-            }
-        }
-        tables
+        let found = self.observed().into_iter().flat_map(|observed| &observed.tables).chain(remembered);
+        let mut seen = BTreeSet::new();
+        self.settings.tables.iter().chain(found).filter(|table| seen.insert(*table)).cloned().collect()
     }
 
     /// Every managed route, in the order in which they are swapped.
@@ -240,8 +236,9 @@ impl Engine {
     /// What each managed route needs, by this read.
     pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
         let is_decided = matches!(&self.stage, Stage::Owning(o) if !self.needs_first_assignment(&o.assigner));
-        let destination =
-            |route: &RouteKey| self.destination(route, self.server_of(route)).filter(|_| is_decided);
+        let destination = |route: &RouteKey| {
+            self.destination(route, self.server_of(route)).filter(|_| is_decided && !self.is_new_table(route))
+        };
         plan(observed, &self.settings.vips, self.elastic_ips(), self.settings.create_missing, destination)
     }
 

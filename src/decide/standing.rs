@@ -84,11 +84,13 @@ impl Record {
 
     fn on_failure(&mut self, now: Time, min_hold: Duration) {
         let Some(served) = self.serving_since.take().map(|since| now.since(since)) else { return };
-        self.relapses = match (self.relapses, served.checked_sub(self.wait(min_hold))) {
-            (Some(relapses), None) => Some(relapses),
-            (Some(relapses), Some(back_for)) if back_for < PROBATION => Some(relapses.saturating_add(1)),
-            (None, _) | (Some(_), Some(_)) => Some(0),
-        };
+        // A failure before the return neither counts nor resets the count.
+        let had_returned = served >= self.wait(min_hold);
+        let was_stable = served >= self.wait(min_hold) + PROBATION;
+        self.relapses = Some(match self.relapses {
+            Some(relapses) if !was_stable => relapses.saturating_add(u32::from(had_returned)),
+            Some(_) | None => 0,
+        });
     }
 }
 
@@ -206,16 +208,17 @@ impl Engine {
         let is_heard = acknowledged.is_some_and(|sent| now.since(sent) < timeout);
         let reports = peer.is_some_and(|peer| peer.reachable);
         let was_lost = self.standings.get(name).is_some_and(|record| record.lost_since.is_some());
+        let is_replaced_owner = acknowledged.is_none() && self.has_failed_as_owner(name);
+        // The whole group has just started, and the first report is still to come.
+        let is_starting = peer.is_none() && (is_heard || watched < OWNER_WAIT);
+        let is_overdue = watched >= timeout && !is_starting;
+        // This leader is so new that only the reports can tell.
+        let is_unasked = acknowledged.is_none();
         if is_heard && reports {
             Presence::Present
-        } else if was_lost || (acknowledged.is_none() && self.has_failed_as_owner(name)) {
+        } else if was_lost || is_replaced_owner || is_overdue {
             Presence::Lost
-        } else if peer.is_none() && (is_heard || watched < OWNER_WAIT) {
-            // The whole group has just started.
-            Presence::InDoubt
-        } else if watched >= timeout {
-            Presence::Lost
-        } else if acknowledged.is_none() && reports {
+        } else if is_unasked && reports {
             Presence::Present
         } else {
             Presence::InDoubt

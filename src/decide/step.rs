@@ -138,7 +138,8 @@ impl Engine {
         if !self.is_owner() || self.settings.routing == Routing::Single {
             self.zones = Zones::default();
         } else if self.is_zone_read_due(now) {
-            out.push(self.zones.read(now));
+            let tables = self.tables_needing_subnets().collect();
+            out.extend(self.zones.read(now, tables));
         }
     }
 

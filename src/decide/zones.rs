@@ -1,12 +1,12 @@
 //! The zone of each route table. The owner reads it from the subnets, `aws.table_zones` overrides it, and the ledger
 //! remembers it for the next owner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::timing::{ZONE_READ_INTERVAL, ZONE_RETRY_PAUSE};
 use super::{Effect, Engine, Stage};
 use crate::model::route::{CloudError, SubnetZones};
-use crate::model::{Name, Resource, RouteTableId, Routing, Time};
+use crate::model::{Name, Resource, RouteKey, RouteTableId, Routing, Time};
 
 /// What this member has read as the owner. It is dropped with the ownership, because the next owner may learn more.
 #[derive(Debug, Default)]
@@ -14,10 +14,14 @@ pub(super) struct Zones {
     subnets: Option<SubnetZones>,
     error: Option<String>,
     next_read: Time,
+    /// The tables that were managed when the read in progress began, and when the last finished one began.
+    asking: Option<BTreeSet<RouteTableId>>,
+    asked: BTreeSet<RouteTableId>,
 }
 
 impl Zones {
     pub(super) fn on_read(&mut self, now: Time, result: Result<SubnetZones, CloudError>) {
+        self.asked.extend(self.asking.take().into_iter().flatten());
         match result {
             Ok(subnets) => (self.subnets, self.error) = (Some(subnets), None),
             Err(error) => (self.error, self.next_read) = (Some(error.to_string()), now + ZONE_RETRY_PAUSE),
@@ -28,9 +32,18 @@ impl Zones {
         self.next_read = Time::default();
     }
 
-    pub(super) fn read(&mut self, now: Time) -> Effect {
+    /// Plans the next read. Returns one for now if `tables` is not empty.
+    pub(super) fn read(&mut self, now: Time, tables: BTreeSet<RouteTableId>) -> Option<Effect> {
         self.next_read = now + ZONE_READ_INTERVAL;
-        Effect::ReadZones
+        self.asked.retain(|table| tables.contains(table));
+        self.asking = Some(tables).filter(|tables| !tables.is_empty());
+        self.asking.as_ref().map(|_| Effect::ReadZones)
+    }
+
+    /// Whether the subnets were read before `table` was managed.
+    fn predate(&self, table: &RouteTableId) -> bool {
+        self.subnets.as_ref().is_some_and(|subnets| !subnets.contains_key(table))
+            && !self.asked.contains(table)
     }
 }
 
@@ -38,19 +51,38 @@ impl Engine {
     pub(super) fn is_zone_read_due(&self, now: Time) -> bool {
         // Do not read the zones during a move. The ledger has them, and the swaps need the connections to EC2.
         let is_moving = self.routing() == Routing::Zonal && !self.claim_done();
-        now >= self.zones.next_read
-            && matches!(self.stage, Stage::Owning(_))
-            && !is_moving
-            && self.needs_subnets()
+        now >= self.zones.next_read && matches!(self.stage, Stage::Owning(_)) && !is_moving
     }
 
-    fn needs_subnets(&self) -> bool {
-        self.managed_tables().iter().any(|table| !self.settings.table_zones.contains_key(table))
+    /// The managed tables whose zones follow from their subnets.
+    pub(super) fn tables_needing_subnets(&self) -> impl Iterator<Item = RouteTableId> {
+        self.managed_tables().into_iter().filter(|table| !self.settings.table_zones.contains_key(table))
+    }
+
+    /// Whether a table has appeared whose subnets nobody is reading yet.
+    pub(super) fn has_unasked_table(&self) -> bool {
+        self.zones.asking.is_none() && self.tables_needing_subnets().any(|table| self.zones.predate(&table))
+    }
+
+    /// Whether the table of `route` is about to get a server. Until then it is not pointed at the owner, because it may be
+    /// right already.
+    pub(super) fn is_new_table(&self, route: &RouteKey) -> bool {
+        let RouteKey::Overlay { table, .. } = route else { return false };
+        if self.routing() == Routing::Single || self.ledger.assignment.servers.contains_key(&route.resource())
+        {
+            return false;
+        }
+        let is_unread = self.zones.predate(table) && !self.settings.table_zones.contains_key(table);
+        is_unread
+            || (self.zone_of(table).is_some()
+                && self.standings.iter().any(|(_, record)| record.standing.takes()))
     }
 
     /// Whether the subnets have been read, or cannot be, or need not be.
     pub(super) fn has_asked_for_zones(&self) -> bool {
-        self.zones.subnets.is_some() || self.zones.error.is_some() || !self.needs_subnets()
+        self.zones.subnets.is_some()
+            || self.zones.error.is_some()
+            || self.tables_needing_subnets().next().is_none()
     }
 
     /// The managed tables that have one zone.
@@ -87,9 +119,13 @@ impl Engine {
 
 /// Read access for `status`.
 impl Engine {
-    /// Why the owner cannot read the tables' zones.
+    /// Why the owner cannot read the zone of a table that has no known one.
     pub fn zone_error(&self) -> Option<&str> {
-        self.zones.error.as_deref()
+        let is_unknown = |table: RouteTableId| {
+            let was_read = self.zones.subnets.as_ref().is_some_and(|subnets| subnets.contains_key(&table));
+            !was_read && !self.ledger.assignment.zones.contains_key(&table)
+        };
+        self.zones.error.as_deref().filter(|_| self.tables_needing_subnets().any(is_unknown))
     }
 
     /// Why clients of `table` cross zones in spite of zonal routing; `None` if they do not.

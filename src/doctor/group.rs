@@ -366,7 +366,11 @@ fn crossings(status: &proto::Status) -> Vec<Finding> {
                 format!("give each zone its own route table, or name the zone of {table} in aws.table_zones")
             }
         };
-        let finding = format!("{table} leads to {member}, so its clients cross zones: {why}");
+        let finding = if route.in_sync {
+            format!("{table} leads to {member}, so its clients cross zones: {why}")
+        } else {
+            format!("{table} has yet to move to {member} in another zone: {why}")
+        };
         Some(Finding::new(
             Level::Warn,
             check,

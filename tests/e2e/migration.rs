@@ -87,7 +87,8 @@ impl Hosts<'_> {
             .arg(dir.join("keepalived.conf"));
         command.arg("--pid").arg(dir.join("keepalived.pid")).arg("--vrrp_pid").arg(dir.join("vrrp.pid"));
         command.stdout(log.try_clone().unwrap()).stderr(log);
-        let child = self.lab.within(host, || command.spawn()).expect("./cluster/setup.sh keepalived");
+        let child = self.lab.within(host, || command.spawn());
+        let child = child.unwrap_or_else(|error| panic!("{error}: ./cluster/setup.sh keepalived"));
         self.keepalived.insert(host, child);
     }
 

@@ -217,6 +217,56 @@ fn a_frozen_haproxy_is_replaced_while_ec2_is_down() {
 }
 
 #[test]
+fn a_pause_keeps_the_connections_of_a_stalled_haproxy() {
+    let (lab, owner) = Lab::zonal("zonepause", &[]);
+    let member = others(&owner)[0];
+    let held = lab.hold_from(member);
+    lab.ok(&["vipctl", &owner, "--", "pause"]);
+    lab.ok(&["freeze", member, "--only", "haproxy"]);
+    // Without the pause, vipd closes the connections 1.5 s after the verdict.
+    lab.says(&owner, "the check fails", |s| s.members.iter().any(|m| m.health == "unhealthy"));
+    std::thread::sleep(std::time::Duration::from_millis(1_900));
+    lab.ok(&["continue", member, "--only", "haproxy"]);
+    end_later(held).assert_none_broke("a stall in a pause");
+}
+
+#[test]
+fn status_does_not_call_a_lost_zone_served() {
+    let (lab, owner) = Lab::zonal("zonealone", &[]);
+    let [lost, other] = others(&owner)[..] else { panic!("three members") };
+    lab.ok(&["kill", other, "--only", "vipd"]);
+    lab.substitute_for(other);
+    let (code, refused) = lab.vipctl_json(&owner, &["drain", other, "--until-idle"]);
+    assert!(code == 1 && refused.to_string().contains("cannot be counted"), "{refused}");
+    lab.ok(&["kill", lost]);
+    until("the kernel no longer forwards", BOUND * 3, || {
+        holds(lab.get(&client(lost), &format!("{VIP}:8080"), "/").is_err(), || "answered".into())
+    });
+    lab.says(&owner, "it does not claim to serve", |s| s.state == "no-quorum" && s.clients != "served");
+}
+
+#[test]
+fn an_added_table_that_is_right_is_not_written() {
+    let (lab, owner) = Lab::zonal("zoneadded", &[]);
+    let added = table(others(&owner)[0]);
+    let manage = |tables: Vec<String>| {
+        lab.configure(&[&format!("aws.route_tables={tables:?}")]);
+        MEMBERS.into_iter().for_each(|member| lab.reload(member));
+        until("the tables are assigned", BOUND, || {
+            let (_, routes) = lab.vipctl_json(&owner, &["routes"]);
+            let is_done = |route: &&Value| route["in_sync"] == true && route["zone"].is_string();
+            let all = routes[0]["routes"].as_array().unwrap();
+            holds([all.len(), all.iter().filter(is_done).count()] == [tables.len(); 2], || routes.to_string())
+        });
+    };
+    let since = lab.now_ns();
+    lab.ok(&["ec2", "delay", "150"]);
+    manage(MEMBERS.into_iter().map(table).filter(|table| *table != added).collect());
+    manage(MEMBERS.map(table).to_vec());
+    assert_eq!(lab.tables_swapped_since(since), [""; 0]);
+}
+
+#[test]
 fn a_drain_and_a_restart_fail_no_request() {
     let (lab, owner) = Lab::zonal("zonedrain", &[]);
     lab.routes_lag(&[1_500; 3]);

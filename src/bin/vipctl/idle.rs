@@ -49,6 +49,11 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
             Ok(view) => {
                 answered = Instant::now();
                 let found = find(&view.status, member)?;
+                let has_counted =
+                    last.connections > 0 || found.relay.as_ref().is_some_and(|relay| relay.counted);
+                if is_zonal(&view.status) && !found.reachable && !has_counted {
+                    return Err(uncounted(member));
+                }
                 // A count of zero may be premature. A member that has just started knows nothing of the others'
                 // connections. A former owner has finished counting once it has removed the address or, with zonal
                 // routing, once it reports `counted`.
@@ -87,6 +92,13 @@ fn still_serves(member: &str, state: &RelayState) -> String {
     let left =
         state.ends_in_s.map_or(String::new(), |s| format!("; after {s} s those that are left are reset"));
     format!("{member} still serves {}{left}", render::connections(state.connections))
+}
+
+/// With zonal routing a member counts its connections only after it has lost its tables.
+fn uncounted(member: &str) -> Error {
+    let cause =
+        format!("{member} is drained, but its vipd does not answer, so its connections cannot be counted");
+    Error::new(Kind::Failed, cause, "if its host runs, start vipd there and repeat the command")
 }
 
 fn no_majority(status: &Status) -> Error {

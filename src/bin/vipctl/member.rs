@@ -195,7 +195,10 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
 /// What the removal of `member` does to open connections. The others forward no packets to a host outside of the group.
 fn resets(status: &Status, member: &str) -> Option<String> {
     let serves = |m: &Member| m.name == member && m.relay.as_ref().is_some_and(|relay| relay.connections > 0);
-    let is_serving = status.owner.as_deref() == Some(member) || status.members.iter().any(serves);
+    let mut routes = status.vips.iter().flat_map(|vip| &vip.routes);
+    let has_routes = routes.any(|route| route.member.as_deref() == Some(member));
+    let is_serving =
+        has_routes || status.owner.as_deref() == Some(member) || status.members.iter().any(serves);
     is_serving.then(|| {
         format!(
             "the open connections of {member} are reset; next time, vipctl drain {member} --until-idle lets them end before"

@@ -299,7 +299,10 @@ pub fn route_table(status: &Status) -> String {
             clean(&vip.address),
             clean(&route.route_table),
             dash(target) + &private_ip,
-            member_of(target),
+            match route.member.as_ref().filter(|_| !route.in_sync && is_zonal(status)) {
+                Some(server) => format!("{}, assigned to {}", member_of(target), clean(server)),
+                None => member_of(target),
+            },
             tone(route_state, &route.state),
             if route.in_sync { tone(Tone::Good, "yes") } else { tone(Tone::Bad, "no") },
         ];

@@ -9,9 +9,9 @@
 use std::collections::BTreeSet;
 
 use super::{Directions, Relay, RelayPlan, Situation, Sockets, cannot_serve};
-use crate::decide::Peer;
 use crate::decide::standing::Standing;
 use crate::decide::timing::FAILOVER_PROBE_WAIT;
+use crate::decide::{Peer, Role};
 use crate::model::Name;
 use crate::mutant::{self, Mutant};
 
@@ -35,7 +35,8 @@ impl Relay {
             self.directable(s).map(|host| (host.clone(), directions(host))).collect();
         let own = directions(s.me);
         // A silent host follows directions only while there is a leader to send them.
-        let followed = others.iter().filter(|(host, _)| !is_silent(host) || s.raft.leader.is_some());
+        let is_led = s.claim.is_some() || (s.raft.role != Role::Leader && s.raft.leader.is_some());
+        let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
         RelayPlan {
@@ -113,6 +114,15 @@ impl Relay {
 /// Whether `host` passes new connections to `substitute`. A member whose own HAProxy is dead has nothing to lose.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     let standing = s.standings.of(host);
+    // A pause keeps the clients with a member whose checks fail, as it keeps the tables.
+    let is_lost = s.standings.get(host).is_none_or(|record| record.lost_since.is_some());
+    if s.ledger.paused.is_some()
+        && !is_lost
+        && standing != Standing::Leaving
+        && !s.ledger.drained.contains(host)
+    {
+        return false;
+    }
     standing.gives_way_to(s.standings.of(substitute))
         || (host == s.me && standing == Standing::Out && !s.serves)
 }

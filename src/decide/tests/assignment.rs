@@ -43,6 +43,11 @@ fn each_table_goes_to_its_zone_and_members_of_a_zone_share() {
 }
 
 #[test]
+fn a_member_that_returns_gets_half_of_350_tables() {
+    assert_eq!(assigned(&[Serving; 2], "ab", &[(350, "ab")], &"a".repeat(350)), "ab".repeat(175));
+}
+
+#[test]
 fn the_tables_of_a_failed_member_are_spread_evenly_and_no_other_moves() {
     assert_eq!(assigned(&[Serving, Out, Serving], "ac", ZONES, "abbbbc"), "aacacc");
     assert_eq!(

@@ -76,7 +76,9 @@ fn a_new_group_writes_only_the_routes_that_are_wrong() {
     let mut w = World::zonal_with(|_| {});
     w.lead(1);
     w.run(secs(2));
-    assert_eq!((w.targets(), w.swaps()), ("abc".into(), vec!["rtb-1".into(), "rtb-3".into()]));
+    let mut swaps = w.swaps();
+    swaps.sort();
+    assert_eq!((w.targets(), swaps), ("abc".into(), vec!["rtb-1".into(), "rtb-3".into()]));
     assert!(w.ledger.is_in_sync() && w.ledger.assignment.unconfirmed.is_empty());
 }
 

@@ -296,8 +296,49 @@ fn full() -> Ledger {
         paused: Some(WallMs(u64::MAX)),
         members: (0..MAX_NODES).map(name).collect(),
         removed: (0..REMOVED_KEPT).map(name).collect(),
+        assignment: full_assignment(),
         ..Ledger::default()
     }
+}
+
+fn full_assignment() -> crate::ledger::Assignment {
+    use crate::model::{Epoch, Name, Resource, RouteTableId};
+    let name = |i: usize| -> Name { format!("{:063}", i % 7).parse().unwrap() };
+    let table = |i: usize| -> RouteTableId { format!("rtb-{i:017x}").parse().unwrap() };
+    let tables = || 0..crate::model::route::ROUTES_MAX;
+    let reassignment = |i| crate::ledger::Reassignment {
+        from: name(i),
+        to: name(i),
+        resources: (0..8).map(|i| Resource::Table(table(i))).collect(),
+        count: usize::MAX,
+        reason: "x".repeat(200),
+        term: Term(MAX_NUMBER),
+        epoch: Epoch(MAX_NUMBER),
+        version: MAX_NUMBER,
+        at: WallMs(u64::MAX),
+    };
+    crate::ledger::Assignment {
+        version: MAX_NUMBER,
+        is_zonal: true,
+        zones: tables().map(|i| (table(i), name(i))).collect(),
+        servers: tables().map(|i| (Resource::Table(table(i)), name(i))).collect(),
+        unconfirmed: tables().map(|i| (Resource::Table(table(i)), (0..6).map(name).collect())).collect(),
+        ended: None,
+        history: (0..128).map(reassignment).collect(),
+    }
+}
+
+#[test]
+fn an_assignment_of_every_table_fits_into_one_entry() {
+    let full = full_assignment();
+    let command = Command::Assign {
+        epoch: crate::model::Epoch(MAX_NUMBER),
+        version: MAX_NUMBER,
+        at: WallMs(u64::MAX),
+        reasons: full.servers.values().map(|name| (name.clone(), "x".repeat(200))).collect(),
+        layout: Some(crate::ledger::Layout::new(&full.zones, &full.servers)),
+    };
+    assert!(serde_json::to_vec(&command).unwrap().len() <= MAX_COMMAND_BYTES);
 }
 
 #[test]

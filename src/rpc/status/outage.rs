@@ -154,8 +154,9 @@ impl View<'_> {
             return "; the VIP cannot move without a quorum".to_owned();
         }
         let mut clauses = self.ec2_errors(judged);
-        // Another owner would find the same route missing.
-        if !matches!(judged.verdict, Verdict::NoTarget) {
+        // Another owner would find the same route missing. A table with a zone does not follow the owner.
+        let follows_owner = judged.route.zone.is_none() || self.engine.ledger().paused.is_some();
+        if follows_owner && !matches!(judged.verdict, Verdict::NoTarget) {
             clauses.extend(self.alternative(members, judged.verdict));
         }
         clauses.iter().map(|clause| format!("; {clause}")).collect()

@@ -116,7 +116,8 @@ impl View<'_> {
         let warning = |route: &proto::Route| {
             let (zone, member, why) =
                 (route.zone.as_ref()?, route.member.as_ref()?, route.crosses_zones.as_ref()?);
-            Some(format!("{} of {zone} is served by {member} in another zone: {why}", route.route_table))
+            let state = if route.in_sync { "is served by" } else { "has yet to move to" };
+            Some(format!("{} of {zone} {state} {member} in another zone: {why}", route.route_table))
         };
         vips.iter().take(1).flat_map(|vip| &vip.routes).filter_map(warning).take(CROSSING_NAMED).collect()
     }

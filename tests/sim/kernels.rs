@@ -50,8 +50,17 @@ struct Kernel {
 }
 
 enum Message {
-    Directions { about: usize, gates: [bool; 4], is_by_owner: bool },
-    Answer { from: usize, state: HostState },
+    Directions {
+        about: usize,
+        gates: [bool; 4],
+        /// Whether one message of this round opens a gate `new`.
+        has_target: bool,
+        is_by_owner: bool,
+    },
+    Answer {
+        from: usize,
+        state: HostState,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -187,11 +196,14 @@ impl Kernel {
         match message {
             Message::Answer { from, state } => drop(self.answers.insert(from, (at, state))),
             Message::Directions { is_by_owner: false, .. } if at < self.directed_until => {}
-            Message::Directions { about, gates: [new, holds, last, spare], is_by_owner } => {
+            Message::Directions { about, gates: [new, holds, last, spare], has_target, is_by_owner } => {
+                if new && self.gates.contains_key(&about) {
+                    self.gates.values_mut().for_each(|gates| gates.new = Duration::ZERO);
+                }
                 let Some(gates) = self.gates.get_mut(&about) else { return };
                 let until = |is_open, lifetime| if is_open { at + lifetime } else { Duration::ZERO };
                 *gates = Gates {
-                    new: until(new, NEW_GATE_LIFETIME),
+                    new: if has_target && !new { gates.new } else { until(new, NEW_GATE_LIFETIME) },
                     holds: until(holds, HOLDER_GATE_LIFETIME),
                     last: until(last, HOLDER_GATE_LIFETIME),
                     spare: until(spare, HOLDER_GATE_LIFETIME),
@@ -244,8 +256,11 @@ impl SimRelay {
         if to != self.seat && !known.contains_key(&to) {
             return;
         }
-        for about in known.keys().copied().chain([self.seat]).filter(|about| *about != to).collect::<Vec<_>>()
-        {
+        let subjects: Vec<usize> =
+            known.keys().copied().chain([self.seat]).filter(|about| *about != to).collect();
+        let has_target =
+            subjects.iter().any(|about| directions.new.as_ref() == Some(&self.kernels.names[*about]));
+        for about in subjects {
             let name = &self.kernels.names[about];
             let is = |one: &Option<Name>| one.as_ref() == Some(name);
             let gates = [
@@ -255,7 +270,7 @@ impl SimRelay {
                 is(&directions.spare),
             ];
             if let Some(delay) = self.delay(&hosts, self.seat, to) {
-                hosts.send(to, delay, Message::Directions { about, gates, is_by_owner });
+                hosts.send(to, delay, Message::Directions { about, gates, has_target, is_by_owner });
             }
         }
     }

@@ -27,6 +27,9 @@ pub(super) enum Answer {
 
 /// The bits in the source port of directions. A gate whose bit is clear is closed.
 pub(super) const DIRECTIONS: u16 = 0x100;
+/// Another message has `NEW`, and closes this member's gate as it opens its own. So a new connection finds an open gate
+/// even if that message is lost or late.
+pub(super) const NEW_ELSEWHERE: u16 = 0x20;
 pub(super) const SPARE: u16 = 0x10;
 pub(super) const BY_OWNER: u16 = 0x8;
 pub(super) const NEW: u16 = 0x4;
@@ -70,7 +73,9 @@ impl Messenger {
         let subjects = members().map(|member| &member.name).filter(|name| **name != host.name);
         let mut messages: Vec<(u16, &Name)> = subjects.map(|name| (gates(directions, name), name)).collect();
         messages.sort_by_key(|(gates, _)| std::cmp::Reverse(*gates));
+        let has_target = messages.iter().any(|(gates, _)| gates & NEW != 0);
         for (gates, subject) in messages {
+            let gates = if has_target && gates & NEW == 0 { gates | NEW_ELSEWHERE } else { gates };
             for vip in &self.vips {
                 self.send_datagram(host, subject, (*vip, DIRECTIONS | sender | gates).into(), *vip);
             }

@@ -391,20 +391,28 @@ impl<'a> Table<'a> {
              udp sport & {by_owner} == 0 meta protocol @directed drop\n\
              {subjects}drop\n"
         );
-        let gates = [
-            ("holds", message::HOLDS),
-            ("last", message::LAST),
-            ("spare", message::SPARE),
-            ("new", message::NEW),
-        ];
+        let gates = [("holds", message::HOLDS), ("last", message::LAST), ("spare", message::SPARE)];
+        let (new, any_new) = (message::NEW, message::NEW | message::NEW_ELSEWHERE);
         let about = self.each_member(|name, _| {
+            let open = |gate| {
+                format!("update @{gate}-{name} {{ meta protocol }} update @active {{ meta protocol }}")
+            };
+            let close = |gate, name: &str| format!(" delete @{gate}-{name} {{ meta protocol }}");
             let set = gates.map(|(gate, bit)| {
                 format!(
-                    "udp sport & {bit} != 0 update @{gate}-{name} {{ meta protocol }} update @active {{ meta protocol }}\n\
-                     udp sport & {bit} == 0 delete @{gate}-{name} {{ meta protocol }}\n"
+                    "udp sport & {bit} != 0 {}\nudp sport & {bit} == 0{}\n",
+                    open(gate),
+                    close(gate, name)
                 )
             });
-            chain(&format!("about-{name}"), &format!("{}drop\n", set.concat()))
+            let close_others =
+                self.each_member(|other, _| if other == name { String::new() } else { close("new", other) });
+            let set_new = format!(
+                "udp sport & {new} != 0 {}{close_others}\nudp sport & {any_new} == 0{}\n",
+                open("new"),
+                close("new", name)
+            );
+            chain(&format!("about-{name}"), &format!("{}{set_new}drop\n", set.concat()))
         });
         let back = |(other, gateway): (&Peer, IpAddr)| {
             format!(

@@ -100,6 +100,8 @@ pub(super) struct Relay {
     substitutes: BTreeMap<Name, Name>,
     /// With zonal routing: since when no route has been assigned to this member.
     unassigned_since: Option<Time>,
+    /// Since when this member has known that the routing is zonal.
+    zonal_since: Option<Time>,
     /// Since when HAProxy has been dead or frozen.
     haproxy_lost: Option<Time>,
     /// When the last client packet arrived here after a move, and the lag: the time from learning that no route leads
@@ -246,6 +248,7 @@ impl Relay {
         }
         self.haproxy_lost = s.is_haproxy_lost.then(|| self.haproxy_lost.unwrap_or(s.now));
         self.measure_route_lag(s.me, s.unrouted_since);
+        self.zonal_since = s.ledger.assignment.is_zonal.then(|| self.zonal_since.unwrap_or(s.now));
         let plan = if s.ledger.assignment.is_zonal { self.follow_zones(s) } else { self.plan(s) };
         if plan != self.plan {
             self.plan = plan.clone();

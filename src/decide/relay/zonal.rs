@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use super::{Directions, Relay, RelayPlan, Situation, Sockets, cannot_serve};
 use crate::decide::standing::Standing;
-use crate::decide::timing::FAILOVER_PROBE_WAIT;
+use crate::decide::timing::{DIRECTIONS_LAG, FAILOVER_PROBE_WAIT};
 use crate::decide::{Peer, Role};
 use crate::model::Name;
 use crate::mutant::{self, Mutant};
@@ -39,11 +39,17 @@ impl Relay {
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
+        // Every kernel obeys the owner's last directions for some seconds, and those of single routing name no holders.
+        // So the owner replaces them before it leaves the kernels to their own members.
+        let has_just_begun = self.zonal_since.is_some_and(|since| s.now.since(since) < DIRECTIONS_LAG);
+        let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others);
+        let directed =
+            hosts.filter(|(host, _)| s.claim.is_some() && (has_just_begun || is_silent(host))).collect();
         RelayPlan {
             sockets: self.zonal_sockets(s, &own),
             directions: own,
             claim: s.claim,
-            directed: others.into_iter().filter(|(host, _)| s.claim.is_some() && is_silent(host)).collect(),
+            directed,
             older: BTreeSet::new(),
             outlasts_vipd: true,
         }

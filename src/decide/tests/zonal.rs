@@ -83,6 +83,21 @@ fn a_new_group_writes_only_the_routes_that_are_wrong() {
 }
 
 #[test]
+fn the_owner_replaces_its_directions_of_single_routing() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    w.lead(1);
+    w.run(secs(3));
+    let plans = w
+        .past
+        .iter()
+        .filter_map(|(_, effect)| if let Effect::Relay(plan) = effect { Some(plan) } else { None });
+    let directed: Vec<_> = plans.map(|plan| plan.directed.first()).collect();
+    let (_, newest) = directed.iter().flatten().next_back().expect("directions");
+    assert!(newest.new.is_none() && !newest.holders.is_empty(), "{newest:?}");
+    assert_eq!(directed.last(), Some(&None), "each member directs its own kernel again");
+}
+
+#[test]
 fn zonal_routing_waits_for_an_older_member_and_for_every_file() {
     for routing in [None, Some(Routing::Single)] {
         let mut w = World::zonal_with(|_| {});

@@ -147,7 +147,9 @@ fn moto_shows_the_elastic_ip_on_each_new_owner() {
     let second = owner_after(&first);
     lab.ok(&["kill", &second]);
     let third = owner_after(&second);
-    lab.ok(&["start", &second]);
+    for program in ["haproxy", "vipd"] {
+        lab.ok(&["start", &second, "--only", program]);
+    }
     lab.is_back_in_service(&second);
     lab.ok(&["cut", &third]);
     owner_after(&third);

@@ -227,7 +227,8 @@ fn a_pause_keeps_the_connections_of_a_stalled_haproxy() {
     lab.says(&owner, "the check fails", |s| s.members.iter().any(|m| m.health == "unhealthy"));
     std::thread::sleep(std::time::Duration::from_millis(1_900));
     lab.ok(&["continue", member, "--only", "haproxy"]);
-    end_later(held).assert_none_broke("a stall in a pause");
+    let seen = end_later(held);
+    assert!(seen.broken.is_empty() && seen.hung == 0, "{seen:?}");
 }
 
 #[test]

@@ -202,7 +202,8 @@ fn a_table_that_is_not_managed_and_a_proxy_that_leads_nowhere_are_named() {
     };
     let found = by(None);
     assert!(
-        bad(&found).is_empty() && found.iter().any(|f| f.finding.contains("by the proxy http://proxy:3128"))
+        bad(&found).is_empty()
+            && found.iter().any(|f| f.finding.contains("through the proxy http://proxy:3128"))
     );
     let found = by(Some("refused"));
     assert!(

@@ -61,7 +61,7 @@ pub(super) fn assign(pools: &[Pool], members: &[Candidate], owner: &Name, before
     }
     let mut loads = count(servers.values());
     for resource in abroad.into_iter().flat_map(|pool| &pool.resources) {
-        // A resource that has no better place than the owner does not move at all.
+        // A new resource without a local taker stays with the owner, if the owner is among the best members.
         let is_new = !before.contains_key(resource);
         let place = |taker: &&&Candidate| {
             (!(is_new && taker.name == *owner), !taker.is_settled, loads.get(&taker.name).copied())

@@ -213,7 +213,7 @@ impl Engine {
                 *filter == Any || (serves_some && is_enough)
             }
             Refusal::CutOff(name, _) => needs_no_access(name),
-            // An operator may name a member that EC2 denies tables, if it denies us the same ones.
+            // An operator may name a member with denied tables, provided that EC2 denies us all of those tables too.
             Refusal::Denied(name, _) if matches!(filter, Named(_)) => !self.is_denied_more(name),
             Refusal::Denied(..) if mutant::on(Mutant::DeniedIsRank) => matches!(filter, Any | Owner(_)),
             Refusal::Denied(name, _) => {

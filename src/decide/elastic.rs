@@ -57,6 +57,11 @@ impl Engine {
             Err(why) => return Some(why.clone()),
         };
         let (observed, eni) = (self.observed()?, self.settings.eni.as_ref()?);
+        if let Some(error) =
+            observed.elastic_ip_error.as_ref().filter(|_| observed.own_elastic_ips.is_empty())
+        {
+            return Some(format!("it has never read the Elastic IPs: {error}"));
+        }
         addresses.values().find_map(|ip| {
             let foreign = observed.foreign_ip_on(&Destination { eni: eni.clone(), private_ip: Some(*ip) })?;
             Some(format!(

@@ -15,6 +15,7 @@ use super::{
     WhilePaused,
 };
 use crate::ledger::{Command, Kind};
+use crate::model::route::ASSOCIATION_TIMEOUT;
 use crate::model::{DiskProblem, Epoch, Incarnation, Name, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
 
@@ -208,7 +209,8 @@ impl Engine {
             return self.call_off(now, *h, "proposal failed", out);
         }
         // Calls in flight end within their attempt's time (FENCING.md, F-b).
-        let patience = self.settings.attempt_timeout + CALL_END_MARGIN;
+        let slowest = if h.owning.is_associating() { ASSOCIATION_TIMEOUT } else { Duration::ZERO };
+        let patience = self.settings.attempt_timeout.max(slowest) + CALL_END_MARGIN;
         let waits = !mutant::on(Mutant::CallsInTheAir);
         if waits && h.owning.calls_in_flight() > 0 && now.time.since(h.since) < patience {
             return Stage::HandingOver(h);

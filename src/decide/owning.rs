@@ -212,7 +212,17 @@ impl Owning {
     /// Whether an intent for `route` may be proposed now.
     fn may_propose(&self, route: &RouteKey) -> bool {
         let is_under_way = || self.routes_under_way().any(|other| other == route);
-        !self.is_busy() || (self.urgent.contains(route) && self.proposed.is_none() && !is_under_way())
+        let may_overtake = self.urgent.contains(route) || (!route.is_elastic() && self.is_only_associating());
+        !self.is_busy() || (may_overtake && self.proposed.is_none() && !is_under_way())
+    }
+
+    pub(super) fn is_associating(&self) -> bool {
+        self.in_flight.iter().any(RouteKey::is_elastic)
+    }
+
+    /// An association may take seconds, and the overlay routes do not wait for it.
+    fn is_only_associating(&self) -> bool {
+        self.is_associating() && self.routes_under_way().all(RouteKey::is_elastic)
     }
 
     /// The last call on `route`, if reads may not show it yet.
@@ -364,7 +374,7 @@ impl Engine {
     /// separately, and a swap is idempotent.
     fn repeat_failed_swaps(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         if o.unconfirmed.is_empty()
-            || (o.is_busy() && o.urgent.is_empty())
+            || (o.is_busy() && o.urgent.is_empty() && !o.is_only_associating())
             || !self.has_lease(now.time)
             || mutant::on(Mutant::RetryWithoutRead)
         {

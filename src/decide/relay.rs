@@ -113,7 +113,7 @@ pub(super) struct Relay {
 impl Relay {
     fn plan(&self, s: &Situation<'_>) -> RelayPlan {
         let older = s.peers.keys().filter(|name| is_older(s.peers, name)).cloned().collect();
-        // Until a new owner has the address, the kernels go on following the one before.
+        // A new owner directs no kernel until it can serve. Until then the kernels keep their last directions.
         let claim = s.claim.filter(|_| s.serves);
         let directions = self.directions(s);
         // This host comes first: it has to know the former owners before the others pass packets to it.
@@ -339,7 +339,7 @@ impl Engine {
     }
 
     /// Whether vipd may exit and leave the address on the interface. That is safe if no route leads here and the kernel
-    /// will remove the address by itself. With zonal routing, a member that routes may still lead to leaves it too.
+    /// will remove the address by itself. With zonal routing, the address also stays while routes may lead here.
     pub fn may_end_with_address(&self, now: Time) -> bool {
         if self.has_zonal_address() {
             return !self.has_left_zone() || self.has_limited_addresses();

@@ -173,9 +173,14 @@ impl Engine {
         self.routes.read_error.as_deref()
     }
 
-    /// Why the last swap of this route failed, or why the newest read lacks it; `None` once the route was right again.
+    /// Why the newest read failed, or lacks this route.
+    pub fn read_error_of(&self, route: &RouteKey) -> Option<&str> {
+        self.read_error().or_else(|| self.observed()?.error_of(route))
+    }
+
+    /// Why the last swap of this route failed; `None` once the route was right again.
     pub fn route_error(&self, route: &RouteKey) -> Option<&str> {
-        self.routes.errors.get(route).map(String::as_str).or_else(|| self.observed()?.error_of(route))
+        self.routes.errors.get(route).map(String::as_str)
     }
 
     /// Routes that something else keeps changing, with the number of changes within the last minute.
@@ -236,8 +241,12 @@ impl Engine {
     /// What each managed route needs, by this read.
     pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
         let is_decided = matches!(&self.stage, Stage::Owning(o) if !self.needs_first_assignment(&o.assigner));
+        // Tables beyond the limit get no server, so they must not wait for one.
+        let all_fit =
+            observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
         let destination = |route: &RouteKey| {
-            self.destination(route, self.server_of(route)).filter(|_| is_decided && !self.is_new_table(route))
+            self.destination(route, self.server_of(route))
+                .filter(|_| is_decided && !(all_fit && self.is_new_table(route)))
         };
         plan(observed, &self.settings.vips, self.elastic_ips(), self.settings.create_missing, destination)
     }

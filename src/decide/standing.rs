@@ -84,7 +84,7 @@ impl Record {
 
     fn on_failure(&mut self, now: Time, min_hold: Duration) {
         let Some(served) = self.serving_since.take().map(|since| now.since(since)) else { return };
-        // A failure before the return neither counts nor resets the count.
+        // A failure before the wait has passed leaves `relapses` unchanged, because the resources had not returned yet.
         let had_returned = served >= self.wait(min_hold);
         let was_stable = served >= self.wait(min_hold) + PROBATION;
         self.relapses = Some(match self.relapses {

@@ -68,7 +68,9 @@ impl Engine {
         if matches!(owning.unconfirmed.get(route), None | Some(Progress::Accepted)) {
             return self.target_named(self.server_of(route));
         }
-        match self.routes.observed_since(owning.since).map(|observed| observed.routes.get(route)) {
+        let observed =
+            self.routes.observed_since(owning.since).filter(|observed| observed.error_of(route).is_none());
+        match observed.map(|observed| observed.routes.get(route)) {
             Some(Some(Observed::Active(Some(eni)))) => self.target_behind(eni),
             Some(_) => Target::Outside,
             None => Target::EarlierServer,

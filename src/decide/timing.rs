@@ -128,7 +128,14 @@ pub(super) const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
 
 const _: () = {
     assert!(ms(ASSOCIATION_TIMEOUT) < ms(MOVE_LIMIT), "a slow association ends within its move");
-    assert!(ms(ASSOCIATION_TIMEOUT) < ms(STRANDED_LIMIT), "an owner does not give way during its first call");
+    assert!(
+        ms(ASSOCIATION_TIMEOUT) + ms(MOVE_LIMIT) < ms(STOP_DEADLINE),
+        "a stopping owner waits for its call"
+    );
+    assert!(
+        ms(READ_WAIT) + ms(ASSOCIATION_TIMEOUT) <= ms(STRANDED_LIMIT),
+        "an owner does not give way during its first call"
+    );
     assert!(ms(ADDRESS_WAIT) < ms(MOVE_LIMIT), "a move swaps before it ends");
     assert!(ms(MOVE_LIMIT) + ms(PROPOSAL_WAIT) < ms(STOP_DEADLINE), "a stopping owner sees its move end");
 };

@@ -97,7 +97,8 @@ impl Engine {
             Target::Outside => false,
         };
         let is_partial = served > 0 || stranded.iter().any(is_forwarded);
-        // EC2 is probably down for everybody. A member that does reach it gets the VIP by `advantage_of`.
+        // While our reads fail, a forwarded route justifies no turn, because EC2 is probably down for everybody. A
+        // member that does reach it gets the VIP by `advantage_of`.
         if self.cut_off().is_some() || self.reach.is_uncertain() {
             stranded.retain(|stranded| !is_forwarded(stranded));
         }
@@ -205,12 +206,11 @@ impl Engine {
         } else {
             format!("the route in {table}")
         };
-        let why = match self.route_error(&stranded.route) {
-            Some(error) => format!("{route} could not be changed: {error}"),
-            None if self.observed().is_none() && stranded.route.is_elastic() => {
-                format!("{route} could not be read")
-            }
-            None => format!("EC2 accepts the change of {route}, but does not show it"),
+        let read_error = self.read_error_of(&stranded.route).filter(|_| stranded.route.is_elastic());
+        let why = match (self.route_error(&stranded.route), read_error) {
+            (Some(error), _) => format!("{route} could not be changed: {error}"),
+            (None, Some(error)) => format!("{route} could not be read: {error}"),
+            (None, None) => format!("EC2 accepts the change of {route}, but does not show it"),
         };
         Cause::Unserved.words(me, &why)
     }

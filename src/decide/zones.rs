@@ -14,8 +14,9 @@ pub(super) struct Zones {
     subnets: Option<SubnetZones>,
     error: Option<String>,
     next_read: Time,
-    /// The tables that were managed when the read in progress began, and when the last finished one began.
+    /// The tables for which the read in progress was made.
     asking: Option<BTreeSet<RouteTableId>>,
+    /// The managed tables for which a read has finished.
     asked: BTreeSet<RouteTableId>,
 }
 
@@ -61,7 +62,8 @@ impl Engine {
 
     /// Whether a table has appeared whose subnets nobody is reading yet.
     pub(super) fn has_unasked_table(&self) -> bool {
-        self.zones.asking.is_none() && self.tables_needing_subnets().any(|table| self.zones.predate(&table))
+        self.zones.asking.is_none()
+            && self.tables_needing_subnets().any(|table| !self.zones.asked.contains(&table))
     }
 
     /// Whether the table of `route` is about to get a server. Until then it is not pointed at the owner, because it may be

@@ -35,7 +35,7 @@ pub async fn wait(client: &Client, member: &str) -> Result<String, Error> {
 }
 
 async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result<String, Error> {
-    let mut session = None;
+    let (mut session, mut has_counted) = (None, false);
     let (mut last, mut answered, mut known) = (RelayState::default(), Instant::now(), Instant::now());
     loop {
         match status::look(client, &mut session).await {
@@ -49,7 +49,7 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
             Ok(view) => {
                 answered = Instant::now();
                 let found = find(&view.status, member)?;
-                let has_counted =
+                has_counted |=
                     last.connections > 0 || found.relay.as_ref().is_some_and(|relay| relay.counted);
                 if is_zonal(&view.status) && !found.reachable && !has_counted {
                     return Err(uncounted(member));

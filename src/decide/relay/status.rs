@@ -104,7 +104,7 @@ impl Engine {
         } else {
             let former = self.relay.former_owners.get(name).filter(|former| now < former.until)?;
             let (peer, directions) = (self.peers.get(name)?, &self.relay.plan.directions);
-            // The last report of a member whose vipd has stopped counts while packets are passed to its host.
+            // Use a silent member's last count as long as packets are still forwarded to its host.
             let is_visited = directions.holders.contains(name) || directions.last.as_ref() == Some(name);
             (peer.relay.as_ref().filter(|_| peer.reachable || is_visited)?.open, former.until)
         };

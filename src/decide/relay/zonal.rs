@@ -117,16 +117,13 @@ impl Relay {
     }
 }
 
-/// Whether `host` passes new connections to `substitute`. A member whose own HAProxy is dead has nothing to lose.
+/// Whether `host` passes new connections to `substitute`. The local host does so with any substitute if it cannot serve.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     let standing = s.standings.of(host);
     // A pause keeps the clients with a member whose checks fail, as it keeps the tables.
     let is_lost = s.standings.get(host).is_none_or(|record| record.lost_since.is_some());
-    if s.ledger.paused.is_some()
-        && !is_lost
-        && standing != Standing::Leaving
-        && !s.ledger.drained.contains(host)
-    {
+    let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
+    if s.ledger.paused.is_some() && has_routes && !is_lost && standing != Standing::Leaving {
         return false;
     }
     standing.gives_way_to(s.standings.of(substitute))

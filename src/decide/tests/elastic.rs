@@ -86,6 +86,29 @@ fn an_elastic_ip_moves_while_reads_fail() {
 }
 
 #[test]
+fn a_handover_waits_for_a_slow_association() {
+    let mut w = World::elastic();
+    w.hands.swap = false;
+    w.run(ms(200));
+    assert_eq!(w.air.len(), 1);
+    w.log.clear();
+    w.event(Event::PrivateIps(Err("it has 0 of 1".into())));
+    w.run(secs(3));
+    assert_eq!(w.transfers(), []);
+    w.run(secs(2));
+    assert!(!w.transfers().is_empty());
+}
+
+#[test]
+fn a_member_that_has_never_read_the_elastic_ips_says_so() {
+    let mut w = World::with(|setup| setup.elastic_ips = vec![own()]);
+    w.cloud.elastic_ip_error = Some("denied".into());
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.run(secs(21));
+    assert!(w.engine.fitness().is_unhealthy() && w.engine.serves_some());
+}
+
+#[test]
 fn a_member_with_too_few_addresses_does_not_claim() {
     let mut w = World::elastic();
     w.log.clear();

@@ -240,6 +240,18 @@ fn a_waiting_drain_does_not_undo_an_undrain() {
 }
 
 #[test]
+fn the_zones_of_tagged_tables_are_read_as_soon_as_the_tables_are_found() {
+    let mut w = World::zonal_with(|setup| setup.table_zones.clear());
+    w.event(Event::Configured(Tunable { tables: Vec::new(), ..as_it_is(&w) }));
+    w.hands.look = false;
+    w.lead(1);
+    w.run(ms(100));
+    w.hands.look = true;
+    w.run(secs(2));
+    assert_eq!(w.told(|effect| *effect == Effect::ReadZones).len(), 1);
+}
+
+#[test]
 fn zones_are_read_once_and_remembered() {
     let mut w = World::zonal_with(|setup| setup.table_zones = [(table("rtb-3"), Some(name("zb")))].into());
     w.lead(1);

@@ -56,7 +56,7 @@ impl View<'_> {
         let is_outdated =
             !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
         let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
-        let error = match self.engine.route_error(key).or(self.engine.read_error()) {
+        let error = match self.engine.route_error(key).or(self.engine.read_error_of(key)) {
             Some(error) => error,
             None if is_absent && key.is_elastic() => {
                 "the Elastic IP does not exist in this region and account"

@@ -453,7 +453,10 @@ impl Engine {
                 (is_routed || self.serves_late_clients()) && !mutant::on(Mutant::AddressWhileRouted);
             // A leader without a claim is about to make one, so it keeps its address.
             let is_claiming = matches!(self.stage, Stage::Claiming(_)) && self.raft.removed.is_none();
-            let keeps = is_needed || is_claiming || mutant::on(Mutant::ReleaseAddress);
+            let keeps = is_needed
+                || self.is_closing_connections(now.time)
+                || is_claiming
+                || mutant::on(Mutant::ReleaseAddress);
             if keeps {
                 return AddressGoal::Keep;
             }

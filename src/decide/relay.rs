@@ -22,8 +22,8 @@ pub use self::status::RelayStatus;
 pub use self::view::{HostState, Probed, RelayReport, RelayView};
 use super::standing::Standings;
 use super::timing::{
-    ADDRESS_LINGER, CUT_OFF_GRACE, DIRECTIONS_LAG, FAILOVER_PROBE_WAIT, RELAY_START_WAIT, ROUTE_LAG_MAX,
-    STALL_GRACE,
+    ADDRESS_LINGER, CLOSE_WAIT, CUT_OFF_GRACE, DIRECTIONS_LAG, FAILOVER_PROBE_WAIT, RELAY_START_WAIT,
+    ROUTE_LAG_MAX, STALL_GRACE,
 };
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Role};
 use crate::ledger::Ledger;
@@ -330,6 +330,13 @@ impl Engine {
             && self.ineligible_apart_from_drain().is_none();
         let takes_part = relay.view.problem.is_none() && self.raft.removed.is_none() && owner_takes_part;
         (serves && takes_part && relay.connections(me) != Some(0)).then_some(former.until)
+    }
+
+    /// Whether the connections of a failed HAProxy are being closed. Their resets can only leave while the host has the
+    /// address, and a client that waits for a response would never notice otherwise.
+    pub(super) fn is_closing_connections(&self, now: Time) -> bool {
+        let is_recent = |since| now.since(since) < STALL_GRACE + CLOSE_WAIT;
+        self.relay.plan.sockets == Sockets::Close && self.relay.haproxy_lost.is_some_and(is_recent)
     }
 
     /// Whether clients still open connections here, because their packets follow the old route and the owner cannot take

@@ -281,6 +281,9 @@ pub(super) const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
 /// enough for that verdict, and a closed connection does not come back.
 pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
 
+/// How long the address then stays while those connections are closed, if that does not finish earlier.
+pub(super) const CLOSE_WAIT: Duration = Duration::from_secs(3);
+
 /// How long a former owner keeps its connections while the owner's host does not answer probes.
 pub(super) const CUT_OFF_GRACE: Duration = Duration::from_secs(15);
 

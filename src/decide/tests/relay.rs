@@ -224,6 +224,17 @@ fn a_frozen_haproxys_connections_are_closed_while_routes_still_lead_here() {
 }
 
 #[test]
+fn the_address_stays_until_a_frozen_haproxys_connections_are_closed() {
+    let mut w = World::former();
+    w.unhealthy();
+    w.run(secs(2));
+    assert_eq!((w.plan().sockets, w.present.len()), (Sockets::Close, 1));
+    w.counts(0);
+    w.run(ms(10));
+    assert!(w.present.is_empty());
+}
+
+#[test]
 fn a_member_that_has_owned_the_vip_long_ago_closes_no_connection() {
     let mut w = World::former();
     w.run(LIMIT);
@@ -343,6 +354,11 @@ fn one_that_does_not_serve_or_cannot_take_part_lets_go_as_ever() {
         let mut w = World::former();
         change(&mut w);
         w.run(secs(2));
+        if w.engine.health().is_unhealthy() {
+            // The relay has closed the connections.
+            w.counts(0);
+            w.run(ms(10));
+        }
         assert!(w.present.is_empty());
     }
 }

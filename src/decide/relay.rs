@@ -102,6 +102,8 @@ pub(super) struct Relay {
     unassigned_since: Option<Time>,
     /// Since when this member has known that the routing is zonal.
     zonal_since: Option<Time>,
+    /// With zonal routing: the members whose vipd is silent or has just been, and when that was last so.
+    last_silent: BTreeMap<Name, Time>,
     /// Since when HAProxy has been dead or frozen.
     haproxy_lost: Option<Time>,
     /// When the last client packet arrived here after a move, and the lag: the time from learning that no route leads

@@ -217,6 +217,24 @@ fn a_frozen_haproxy_is_replaced_while_ec2_is_down() {
 }
 
 #[test]
+fn a_host_serves_itself_as_soon_as_its_vipd_is_back() {
+    let (lab, owner) = Lab::zonal("zoneback", &[]);
+    let member = others(&owner)[0];
+    lab.ok(&["ec2", "error", "Unavailable"]);
+    lab.ok(&["freeze", member, "--only", "vipd"]);
+    lab.says(&owner, "the member is silent", |s| s.members.iter().any(|m| !m.reachable));
+    lab.substitute_for(member);
+    lab.ok(&["continue", member, "--only", "vipd"]);
+    lab.says(&owner, "the member is back", |s| s.members.iter().all(|m| m.reachable));
+    let answers = (0..10).map(|_| {
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        lab.get(&client(member), &format!("{VIP}:8080"), "/").unwrap().1
+    });
+    // Without new directions, the kernel would forward for 1.5 s at least.
+    assert!(answers.into_iter().any(|body| body.trim() == member));
+}
+
+#[test]
 fn a_pause_keeps_the_connections_of_a_stalled_haproxy() {
     let (lab, owner) = Lab::zonal("zonepause", &[]);
     let member = others(&owner)[0];

@@ -12,7 +12,7 @@ use super::{Directions, Relay, RelayPlan, Situation, Sockets, cannot_serve};
 use crate::decide::standing::Standing;
 use crate::decide::timing::{DIRECTIONS_LAG, FAILOVER_PROBE_WAIT};
 use crate::decide::{Peer, Role};
-use crate::model::Name;
+use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 
 impl Relay {
@@ -39,12 +39,16 @@ impl Relay {
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
-        // Every kernel obeys the owner's last directions for some seconds, and those of single routing name no holders.
-        // So the owner replaces them before it leaves the kernels to their own members.
-        let has_just_begun = self.zonal_since.is_some_and(|since| s.now.since(since) < DIRECTIONS_LAG);
+        // A kernel obeys the owner's last directions for some seconds. So when the routing has changed or a vipd is back,
+        // the owner replaces them with the present ones before it leaves that kernel to its own member.
+        let is_recent = |at: Time| s.now.since(at) < DIRECTIONS_LAG;
+        self.last_silent.retain(|_, at| is_recent(*at));
+        self.last_silent
+            .extend(others.iter().filter(|(host, _)| is_silent(host)).map(|(host, _)| (host.clone(), s.now)));
+        let is_directed =
+            |host: &Name| self.zonal_since.is_some_and(is_recent) || self.last_silent.contains_key(host);
         let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others);
-        let directed =
-            hosts.filter(|(host, _)| s.claim.is_some() && (has_just_begun || is_silent(host))).collect();
+        let directed = hosts.filter(|(host, _)| s.claim.is_some() && is_directed(host)).collect();
         RelayPlan {
             sockets: self.zonal_sockets(s, &own),
             directions: own,

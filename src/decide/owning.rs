@@ -8,7 +8,7 @@ use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
 use super::timing::{
     ADDRESS_WAIT, HANDOVER_RETRY, MOVE_LIMIT, MOVE_READ_LAG, READ_LAG, READ_WAIT, REFUSED_ADDRESS_WAIT,
-    SIGNATURE_LIFETIME,
+    REWRITE_PAUSE, SIGNATURE_LIFETIME,
 };
 use super::unconfirmed::{Progress, Unconfirmed};
 use super::{Effect, Engine, Notice, Now, Stage};
@@ -29,6 +29,8 @@ pub(super) struct Owning {
     /// Swaps that a committed intent covers, and that were not tried yet.
     to_swap: Vec<Swap>,
     in_flight: BTreeSet<RouteKey>,
+    /// The newest swap of each route, and when it was handed out.
+    sent: BTreeMap<RouteKey, (Time, Swap)>,
     /// When the newest attempt on each route ended. A read that began before proves nothing about that route.
     ended: BTreeMap<RouteKey, Time>,
     /// The newest call on each route that has or may have taken effect.
@@ -149,6 +151,7 @@ impl Owning {
             marks: Marks { claimed: now.time, ..marks },
             to_swap: Vec::new(),
             in_flight: BTreeSet::new(),
+            sent: BTreeMap::new(),
             ended: BTreeMap::new(),
             written: BTreeMap::new(),
             reassigned_after_write: BTreeMap::new(),
@@ -214,6 +217,12 @@ impl Owning {
         let is_under_way = || self.routes_under_way().any(|other| other == route);
         let may_overtake = self.urgent.contains(route) || (!route.is_elastic() && self.is_only_associating());
         !self.is_busy() || (may_overtake && self.proposed.is_none() && !is_under_way())
+    }
+
+    /// A reassignment resets the back-off. The same call still has to wait if the route returns to its server at once.
+    fn has_just_sent(&self, swap: &Swap, now: Time) -> bool {
+        let is_recent = |(at, sent): &(Time, Swap)| sent == swap && now.since(*at) < REWRITE_PAUSE.first;
+        self.sent.get(&swap.route).is_some_and(is_recent) && !mutant::on(Mutant::RewriteBackoff)
     }
 
     pub(super) fn is_associating(&self) -> bool {
@@ -434,8 +443,11 @@ impl Engine {
         let intended =
             |s: &Swap| self.ledger.unsettled.contains_key(&s.route) || mutant::on(Mutant::StillIntended);
         o.to_swap.retain(intended);
-        while !o.to_swap.is_empty() && o.budget.take(now.time) {
-            let swap = o.to_swap.remove(0);
+        while let Some(next) = o.to_swap.iter().position(|swap| !o.has_just_sent(swap, now.time))
+            && o.budget.take(now.time)
+        {
+            let swap = o.to_swap.remove(next);
+            o.sent.insert(swap.route.clone(), (now.time, swap.clone()));
             o.backoff.wrote(&swap.route, now.time);
             o.settled.remove(&swap.route);
             o.in_flight.insert(swap.route.clone());

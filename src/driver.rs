@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Each task makes one call with a deadline. If the engine has to know how it ended, the task sends an event. `step` keeps
-//! the number of tasks small. A panic anywhere terminates the process (`bin/vipd.rs`).
+//! the number of tasks small. A panic anywhere terminates the process (`bin/vipd/phases.rs`).
 
 mod inputs;
 mod lease_low;

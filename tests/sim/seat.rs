@@ -1,5 +1,5 @@
 //! One member: what outlives its daemon (disk, interface, clock), and the daemon itself, wired as
-//! `bin/vipd.rs` wires it.
+//! `bin/vipd/phases.rs` wires it.
 
 use std::sync::Arc;
 use std::time::Duration;

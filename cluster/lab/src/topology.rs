@@ -19,6 +19,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::load::held;
 use crate::spec::{EC2_ADDRESS, EC2_PORT, IMDS_ADDRESS, LINK, Spec, VPC_CIDR, VPC_CIDR_V6, subnet_v6};
 use crate::{gateway, ns};
 
@@ -82,7 +83,8 @@ fn connect_internet(spec: &Spec, router: &str) -> anyhow::Result<()> {
 fn client_sysctls() -> anyhow::Result<()> {
     quiet_sysctls()?;
     // A client opens a connection every few milliseconds for minutes, and must not run out of ports.
-    ns::sysctl("ipv4/ip_local_port_range", "1024 65535")
+    ns::sysctl("ipv4/ip_local_port_range", "1024 65535")?;
+    ns::sysctl("ipv4/ip_local_reserved_ports", &format!("{}-{}", held::FIRST_PORT, held::LAST_PORT))
 }
 
 fn quiet_sysctls() -> anyhow::Result<()> {

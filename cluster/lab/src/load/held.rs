@@ -22,9 +22,9 @@ const HUNG: Duration = Duration::from_millis(3_500);
 /// How many connections are opened at once, and later carry their last request. HAProxy's queue of new connections is
 /// longer.
 const AT_ONCE: usize = 256;
-/// The held connections' own ports.
-const FIRST_PORT: usize = 10_000;
-const LAST_PORT: u16 = 32_000;
+/// The held connections' own ports. The clients' hosts reserve them, so no short request has used one before.
+pub(crate) const FIRST_PORT: usize = 10_000;
+pub(crate) const LAST_PORT: u16 = 32_000;
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: vip\r\n\r\n";
 
 /// Connections to one address.
@@ -180,8 +180,8 @@ impl Client {
     }
 }
 
-/// Connects by a port that no earlier connection of this process has had. After a reset, a former owner may still have the
-/// old connection of a port. If the VIP comes back to it, it answers for that one, and the client waits.
+/// Connects from a port that no earlier connection has had. A former owner may still know an old connection with the
+/// same ports. If the route returns to that host, it keeps the new connection's packets, and the client waits.
 async fn connect(target: SocketAddr) -> io::Result<TcpStream> {
     static NEXT: AtomicUsize = AtomicUsize::new(FIRST_PORT);
     let any: IpAddr =

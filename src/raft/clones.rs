@@ -64,7 +64,7 @@ pub(super) struct Clones {
     began: Time,
     is_clone: AtomicBool,
     /// Wakes the task that holds the lifeline when `is_clone` has changed.
-    pub(super) changed: Notify,
+    changed: Notify,
     hosts: Mutex<Hosts>,
 }
 
@@ -95,6 +95,11 @@ impl Clones {
             self.changed.notify_one();
         }
         has_changed
+    }
+
+    /// Returns when this host has turned out to be a clone, or no longer is one.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
     }
 
     pub(super) fn new(began: Time) -> Self {

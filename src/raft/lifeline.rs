@@ -342,7 +342,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
                 continue;
             }
             changed = changes.changed() => if changed.is_err() { return } else { continue },
-            () = shared.clones.changed.notified() => continue,
+            () = shared.clones.changed() => continue,
             () = runtime::sleep(due.unwrap_or_default().since(clock::now())), if due.is_some() => {}
         }
         let Some(followed) = followed else { continue };

@@ -32,7 +32,7 @@ pub enum NetError {
         "no rule looks the local routing table up for all packets: `ip rule` lists them; ip rule add pref 0 lookup local"
     )]
     NoLocalRule,
-    #[error("the kernel did not answer within {} ms, whether it acted is unknown: the addresses are read again", .0.as_millis())]
+    #[error("the kernel did not answer within {} ms, whether it acted is unknown: vipd lists the addresses again", .0.as_millis())]
     Timeout(Duration),
     #[error("{what} was refused by the kernel ({source}): see the kernel's log (dmesg)")]
     Refused {
@@ -43,7 +43,7 @@ pub enum NetError {
     #[error("a netlink socket could not be opened ({0}): see the limit on open files (ulimit -n)")]
     Socket(#[source] io::Error),
     #[error(
-        "the netlink socket was closed, whether the kernel acted is unknown: the addresses are read again"
+        "the netlink socket was closed, whether the kernel acted is unknown: vipd lists the addresses again"
     )]
     Closed,
     #[error("the kernel's answer to {what} is not understood ({source}): see the kernel's log (dmesg)")]

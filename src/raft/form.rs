@@ -1,5 +1,5 @@
 //! The first start (FENCING.md, hole 9). A group is founded only if every listed member answers, has an empty directory
-//! and has the same list. A member that finds a group asks to be taken in.
+//! and has the same list. A member that finds a group asks to join.
 //!
 //! ```text
 //!   hello to all --- a group answers -----------------------------------> keep its id, join
@@ -90,7 +90,7 @@ impl Shared {
 pub(super) enum Found {
     /// This member founds the group, and initializes Raft with these nodes.
     Founder(BTreeMap<u64, Node>),
-    /// There is a group. This member belongs to it, or will ask to be taken in.
+    /// There is a group. This member belongs to it, or will ask to join.
     Member,
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Fo
     while shared.store.group().is_none() {
         match ask_all(shared).await {
             Search::Group(group) => {
-                tracing::info!(%group, "a group answers: this member asks to be taken in");
+                tracing::info!(%group, "a group answers: this member asks to join");
                 shared.store.set_group(group).await?;
             }
             Search::AllEmpty(members) if shared.is_first() => {

@@ -126,7 +126,7 @@ pub(super) async fn admit(
         let learners = learners.iter().map(|id| id.0).collect();
         change::write(shared, change::Members::RemoveNodes(learners)).await?;
     }
-    tracing::info!(member = %name, incarnation = %newcomer, voter = !out.is_empty(), "taken in");
+    tracing::info!(member = %name, incarnation = %newcomer, voter = !out.is_empty(), "member added");
     Ok(())
 }
 

@@ -127,7 +127,7 @@ impl Shared {
         };
         if let Some(at) = included {
             if self.inclusion.include(at) {
-                tracing::info!(entry = at - 1, "the group has taken this member in again");
+                tracing::info!(entry = at - 1, "the group has added this member again");
                 self.update_elections();
             }
         } else if let Some(at) = excluded

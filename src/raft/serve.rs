@@ -415,7 +415,7 @@ impl Peer for PeerService {
     async fn forward(&self, request: Request<proto::ForwardRequest>) -> Answer<proto::ForwardResponse> {
         let (principal, request) = open(request)?;
         self.admit(&principal, request.envelope.as_ref())?;
-        let verb = request.verb.ok_or_else(|| garbled("no verb in it"))?;
+        let verb = request.verb.ok_or_else(|| garbled("no command in it"))?;
         fault!(wait "serve.forward", error(e) => return Err(internal(e)));
         let forward_handler =
             self.0.forward_handler.get().ok_or_else(|| Status::unavailable("this member is starting"))?;

@@ -77,7 +77,7 @@ impl Reloader {
 pub async fn too_early(service: &Service) -> bool {
     service.reloading().await;
     tracing::warn!(
-        "SIGHUP: this member belongs to no running group yet; the file is read again when it does, and [[members]] by a \
+        "SIGHUP: this member belongs to no running group yet; the file is reloaded when it does, and [[members]] by a \
          restart alone (systemctl restart vipd)"
     );
     service.ready().await;

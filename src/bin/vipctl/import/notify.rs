@@ -117,7 +117,7 @@ fn follow(
     let user = line.words.get(2).map_or(context.script_user(), String::as_str);
     let shell = if command::has_shell_characters(text) { ", and no shell reads the command" } else { "" };
     format!(
-        "vipctl follow runs it: take out what changes the VIP's route, and write {settings} into {folder}/notify.conf. \
+        "vipctl follow runs it: remove what changes the VIP's route, and write {settings} into {folder}/notify.conf. \
          It runs as the unprivileged user vipnotify, no longer as {user}{shell}"
     )
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{AllocationId, EniId, Epoch, Name, Observed, RouteKey, RouteMap, RouteTableId, Term, Vip};
 
 mod denial;
-pub use denial::remedy;
+pub use denial::{NEEDS_LOGIN, remedy};
 
 /// The most routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim names every route that it is about to
 /// change in one log entry, which has to fit into 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The longest takes 92

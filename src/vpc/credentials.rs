@@ -13,6 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
 use super::errors::{short, whole_chain};
+use crate::model::route::NEEDS_LOGIN;
 
 /// A `credential_process` may hang; the next attempt starts another one then.
 const FETCH_MAX: Duration = Duration::from_secs(30);
@@ -77,9 +78,7 @@ fn in_words(text: &str, cause: &mut String) -> String {
     if text.contains("initialization error already taken") && !cause.is_empty() {
         return cause.clone();
     }
-    let by = |how: &str| {
-        format!("the AWS profile gets its credentials by {how}, for which a person has to log in")
-    };
+    let by = |how: &str| format!("the AWS profile gets its credentials by {how}, {NEEDS_LOGIN}");
     // The features of aws-config that vipd is built without.
     let text = match text.split_once("feature(s) enabled: ") {
         Some((_, feature)) if feature.starts_with("sso") => by("SSO"),

@@ -8,6 +8,9 @@ pub fn remedy(text: &str) -> Option<&str> {
     text.rsplit_once(SEPARATOR).map(|(_, remedy)| remedy)
 }
 
+/// Marks credentials that need an interactive login. The SDK passes a provider's error on as text.
+pub const NEEDS_LOGIN: &str = "for which a person has to log in";
+
 /// Separates the advice from the text before it. If an advice contains it, the command is after it.
 const SEPARATOR: &str = "; ";
 
@@ -75,8 +78,7 @@ pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
                      aws.assume_role_external_id";
         return (none, trust);
     }
-    // As vpc/credentials.rs says it.
-    if message.contains("for which a person has to log in") {
+    if message.contains(NEEDS_LOGIN) {
         return (
             none,
             "attach an instance profile, or use a profile with credential_process, role_arn or keys",

@@ -31,13 +31,13 @@ use self::lease_low::LeaseLow;
 use self::log::Lasting;
 use crate::clock;
 use crate::config::{Config, InForce};
-use crate::decide::cause::{self, Cause};
 use crate::decide::timing::{ADDRESS_LINGER, REPORT_TIMEOUT, STOP_DEADLINE};
 use crate::decide::{
     Answer, Change, Effect, Engine, Event, Gate, Now, Peer, Permit, Refusal, RelayPlan, Request, RequestId,
     Requested, RequestedBy, Settings, TransferMode, Tunable, WhilePaused,
 };
 use crate::dns;
+use crate::ledger::cause::{self, Cause};
 use crate::metrics::Metrics;
 use crate::model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRoute};
 use crate::model::{Incarnation, Member, Name, Vip};
@@ -615,7 +615,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 
     fn ask_to_hand_over(&mut self) -> Event {
-        let reason = Cause::Stop.words(&self.adapters.config.config.member, "");
+        let reason = Cause::Stop.reason(&self.adapters.config.config.member, "");
         let what = Requested::Transfer { to: None, reason, mode: TransferMode::Do, by: RequestedBy::Member };
         self.request(what, WhilePaused::Move, STOP_DEADLINE, Waiting::Stop)
     }

@@ -11,14 +11,20 @@ use serde::{Deserialize, Serialize};
 
 mod checkup;
 pub mod disk;
+mod ineligible;
 mod member;
 pub mod route;
 mod route_key;
 
 pub use checkup::{Checkup, ProxiesDown, SERVER_SPREAD};
 pub use disk::{Disk, DiskProblem};
+pub use ineligible::Ineligible;
 pub use member::{Member, USUAL_PRIORITY};
 pub use route_key::{Resource, RouteKey};
+
+/// The delay between two candidates: two round trips within a region and an fsync. The better one wins within that time.
+/// The engine waits for it, and `vipd --check` prints it.
+pub const CANDIDATE_STAGGER: Duration = Duration::from_millis(8);
 
 /// A point on `CLOCK_BOOTTIME`, which goes on while the machine is suspended (clock_gettime(2)). Only `clock.rs` reads
 /// it from the kernel. Points of two machines, or of two boots, cannot be compared.

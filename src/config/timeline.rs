@@ -4,12 +4,10 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::{Config, OnQuorumLoss};
+use crate::model::CANDIDATE_STAGGER;
 
 /// The time in which a wrong route is corrected, apart from one round trip to EC2: R in FENCING.md, F-c.
 const REPAIR: Duration = Duration::from_secs(2);
-
-/// How much later each further candidate starts (`decide/leader_died.rs`).
-const STAGGER: Duration = Duration::from_millis(8);
 
 enum Line {
     Heading(&'static str),
@@ -64,7 +62,11 @@ impl Config {
         vec![
             Heading("failover from a daemon that died on a host that lives"),
             count("detect", "its lifelines end, seen by a majority: no lease is waited for"),
-            row("next candidate", STAGGER, "after the best one, and so on: where that does not win"),
+            row(
+                "next candidate",
+                CANDIDATE_STAGGER,
+                "after the best one, and so on: where that does not win",
+            ),
             count("then", "as below"),
             Heading("failover from a dead host or zone, at worst"),
             row("detect", detect, "lease + longest election timeout"),

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 
 use super::candidates::TargetFilter;
 use super::capability::Doubts;
-use super::cause::Cause;
 use super::elections::transfer_delay;
 use super::owning::{Marks, Owning};
 use super::proposal::Proposal;
 use super::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
 use super::{Effect, Engine, Notice, Now, Peer, RaftView, Stage};
-use crate::ledger::{Claim, Command, Handover};
+use crate::ledger::{Cause, Claim, Command, Handover};
 use crate::model::{DiskProblem, Name, Time};
 use crate::mutant::{self, Mutant};
 
@@ -122,7 +121,7 @@ impl Engine {
         if is_owner && self.ledger.paused.is_some() && self.may_claim() {
             return None;
         }
-        let ineligible = self.ineligible();
+        let ineligible = self.ineligible().map(|why| why.to_string());
         // After a restart of the whole group the VIP stays where it is, if its owner is running.
         let group_restarted = self.past_leaders.restores_owner();
         if group_restarted
@@ -149,15 +148,14 @@ impl Engine {
         // count as they stand, because no DryRun can recheck them during a move.
         let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
         let to = self.best_except(&filter, &self.excluded_targets(now))?;
-        Some((self.reason_to_prefer(&to, &filter), filter))
+        Some((self.reason_to_prefer(&to, &filter).text, filter))
     }
 
     /// An optional handover (a failback or an operator's request) after which this member was elected instead of the
     /// target. We give the leadership back only once per handover, because the owner may be unable to win an election.
     fn failed_handover(&self) -> Option<&Handover> {
         let (me, handover) = (&self.settings.me, self.ledger.handover.as_ref()?);
-        let was_optional =
-            matches!(Cause::of(&handover.from, &handover.reason), Cause::Failback | Cause::Operator);
+        let was_optional = matches!(handover.cause(), Cause::Failback | Cause::Operator);
         let is_bystander = handover.from != *me && handover.to != *me;
         let is_new = self.transfers.gave_back != Some(handover.term);
         (was_optional && is_bystander && is_new && !mutant::on(Mutant::GiveBack)).then_some(handover)
@@ -241,7 +239,7 @@ impl Engine {
     /// Whether the owner has given this member a turn (`turns.rs`). It then claims even if others look better, because
     /// the owner has weighed what their reports do not show.
     fn has_turn(&self) -> bool {
-        let is_turn = |handover: &Handover| Cause::of(&handover.from, &handover.reason) == Cause::Unserved;
+        let is_turn = |handover: &Handover| handover.cause() == Cause::Unserved;
         self.was_chosen() && !self.serves_nobody() && self.ledger.handover.as_ref().is_some_and(is_turn)
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::decide::Permit;
 use crate::decide::membership::{Change, MemberChange};
 use crate::decide::relay::{RelayPlan, RelayReport, RelayView};
-use crate::ledger::{Command, Kind, Ledger, Phases, Reassignment};
+use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
 use crate::model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
 use crate::model::{
     AllocationId, Checkup, Disk, DiskProblem, EniId, Epoch, Health, Incarnation, Member, Name, OnQuorumLoss,
@@ -308,7 +308,7 @@ pub enum Requested {
     Transfer {
         /// `None`: the best member, healthy ones first.
         to: Option<Name>,
-        reason: String,
+        reason: Reason,
         mode: TransferMode,
         by: RequestedBy,
     },
@@ -319,7 +319,7 @@ pub enum Requested {
 
 impl Request {
     /// The move that this request needs first. Its result answers the request.
-    pub(super) fn as_transfer(&self, reason: String) -> Self {
+    pub(super) fn as_transfer(&self, reason: Reason) -> Self {
         let what = Requested::Transfer { to: None, reason, mode: TransferMode::Do, by: RequestedBy::Member };
         Self { id: self.id, what, while_paused: self.while_paused, deadline: self.deadline }
     }
@@ -580,7 +580,7 @@ impl Refusal {
                 "do what the end of the message says, or choose another member with --to; vipctl iam-policy prints all that the role needs"
             }
             Refusal::CutOff(..) => {
-                "see its way to EC2 (vipctl doctor: security groups, NAT or VPC endpoint, DNS, credentials), or choose another member with --to"
+                "check its path to EC2 (vipctl doctor: security groups, NAT or VPC endpoint, DNS, credentials), or choose another member with --to"
             }
             Refusal::Drained(_) => "run vipctl undrain NAME first, or choose another member with --to",
             Refusal::Paused => "vipctl resume ends the pause; --force moves the VIP anyway",

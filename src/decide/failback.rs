@@ -6,10 +6,9 @@ use super::Engine;
 use super::backoff::Backoff;
 use super::candidates::TargetFilter;
 use super::capability::Service;
-use super::cause::Cause;
 use super::leaving::Waits;
-use super::owning::Owning;
 use super::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST};
+use crate::ledger::{Cause, Reason};
 use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 
@@ -23,31 +22,45 @@ pub(super) fn return_wait(min_hold: Duration, failures: u32) -> Duration {
     backoff.after(failures).max(min_hold)
 }
 
+/// The member to which the VIP is to go back, and since when that member has been fit for it.
+#[derive(Debug, Default)]
+pub(super) struct FailbackTimer(Option<(Name, Time)>);
+
+impl FailbackTimer {
+    /// Times `to`, and returns whether it has been fit for `wait`. The timer then stops, so the wait begins again if the
+    /// handover is called off.
+    fn expires(&mut self, now: Time, to: &Name, wait: Duration) -> bool {
+        let since = self.started_for(to).unwrap_or(now);
+        let has_expired = now.since(since) >= wait;
+        self.0 = (!has_expired).then(|| (to.clone(), since));
+        has_expired
+    }
+
+    fn stop(&mut self) {
+        self.0 = None;
+    }
+
+    fn started_for(&self, to: &Name) -> Option<Time> {
+        self.0.as_ref().filter(|(name, _)| name == to).map(|(_, since)| *since)
+    }
+}
+
 impl Engine {
     /// The member to which the VIP goes back now, and why. That member must have been fit for the whole wait, while
     /// this one owned the VIP.
-    pub(super) fn fails_back(&self, now: Time, owning: &mut Owning) -> Option<(Name, String)> {
+    pub(super) fn fails_back(&self, now: Time, timer: &mut FailbackTimer) -> Option<(Name, Reason)> {
         let Some((to, reason)) = self.preferred_owner(now) else {
-            owning.preferred = None;
+            timer.stop();
             return None;
         };
-        let since = match owning.preferred.take() {
-            Some((name, since)) if name == to => since,
-            Some(_) | None => now,
-        };
-        if now.since(since) < self.failback_wait(&to) {
-            owning.preferred = Some((to, since));
-            return None;
-        }
-        // `preferred` stays empty, so the wait begins again if this handover is called off.
-        Some((to, reason))
+        timer.expires(now, &to, self.failback_wait(&to)).then_some((to, reason))
     }
 
     /// The failback that is waiting, for `status`.
-    pub(super) fn waiting_failback(&self, now: Time, owning: &Owning) -> Option<Waits> {
+    pub(super) fn waiting_failback(&self, now: Time, timer: &FailbackTimer) -> Option<Waits> {
         let (to, reason) = self.preferred_owner(now)?;
-        let (_, since) = owning.preferred.as_ref().filter(|(name, _)| *name == to)?;
-        Some(Waits { left: self.failback_wait(&to).saturating_sub(now.since(*since)), to, reason })
+        let waited = now.since(timer.started_for(&to)?);
+        Some(Waits { left: self.failback_wait(&to).saturating_sub(waited), to, reason: reason.text })
     }
 
     fn failback_wait(&self, name: &Name) -> Duration {
@@ -55,7 +68,7 @@ impl Engine {
     }
 
     /// The best member with a higher priority than this one, if nothing is wrong with it.
-    fn preferred_owner(&self, now: Time) -> Option<(Name, String)> {
+    fn preferred_owner(&self, now: Time) -> Option<(Name, Reason)> {
         let may_fail_back = self.settings.failback && self.ledger.paused.is_none();
         if !may_fail_back || !self.claim_done() || !self.has_lease(now) {
             return None;
@@ -64,7 +77,7 @@ impl Engine {
         let me = &self.settings.me;
         let (ours, theirs) = (self.priority(me), self.priority(&to));
         (theirs > ours).then(|| {
-            let reason = Cause::Failback.words(me, &format!("{to} has priority {theirs}, {me} has {ours}"));
+            let reason = Cause::Failback.reason(me, &format!("{to} has priority {theirs}, {me} has {ours}"));
             (to, reason)
         })
     }

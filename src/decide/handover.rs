@@ -14,7 +14,7 @@ use super::{
     Answer, Effect, Engine, Notice, Now, RaftView, Refusal, Request, RequestId, RequestedBy, Stage,
     WhilePaused,
 };
-use crate::ledger::{Command, Kind};
+use crate::ledger::{Command, Kind, Reason};
 use crate::model::route::ASSOCIATION_TIMEOUT;
 use crate::model::{DiskProblem, Epoch, Incarnation, Name, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
@@ -26,7 +26,7 @@ pub(super) struct HandingOver {
     to: Name,
     /// The conditions that the target has to meet until the transfer.
     filter: TargetFilter,
-    reason: String,
+    reason: Reason,
     since: Time,
     /// When the record of this handover was proposed. The wall time distinguishes it from other handovers of this term.
     recorded: Option<(Time, WallMs)>,
@@ -42,7 +42,7 @@ impl HandingOver {
     }
 
     fn is_record(&self, term: Term, to: &Name, at: WallMs) -> bool {
-        term == self.owning.term && *to == self.to && self.recorded.is_some_and(|(_, mine)| mine == at)
+        term == self.owning.term() && *to == self.to && self.recorded.is_some_and(|(_, mine)| mine == at)
     }
 }
 
@@ -118,7 +118,7 @@ impl Engine {
         now: Now,
         request: &Request,
         to: Option<&Name>,
-        reason: &str,
+        reason: &Reason,
         by: RequestedBy,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
@@ -134,9 +134,8 @@ impl Engine {
         self.transfers.requested = Some(now.time);
         let Request { id, deadline, .. } = *request;
         self.transfers.watching =
-            Some(Watching { id, deadline, to: to.clone(), from_epoch: Some(owning.epoch) });
-        self.stage =
-            self.begin_handover(now, owning, Departure { to, filter, reason: reason.to_owned() }, out);
+            Some(Watching { id, deadline, to: to.clone(), from_epoch: Some(owning.epoch()) });
+        self.stage = self.begin_handover(now, owning, Departure { to, filter, reason: reason.clone() }, out);
         Ok(())
     }
 
@@ -144,7 +143,7 @@ impl Engine {
     /// was requested from another member.
     fn too_soon(&self, now: Now) -> Duration {
         let claimed = match (&self.stage, &self.ledger.claim) {
-            (Stage::Owning(o), Some(claim)) if claim.kind == Kind::Switchover => Some(o.since),
+            (Stage::Owning(o), Some(claim)) if claim.kind == Kind::Switchover => Some(o.since()),
             _ => None,
         };
         let last = self.transfers.requested.max(claimed);
@@ -193,7 +192,7 @@ impl Engine {
         // Every request body that is polled from here on finds the gate closed.
         self.published = None;
         out.insert(0, Effect::Gate(None));
-        out.push(Effect::Report(Notice::HandingOver { to: to.clone(), reason: reason.clone() }));
+        out.push(Effect::Report(Notice::HandingOver { to: to.clone(), reason: reason.text.clone() }));
         let handover =
             HandingOver { owning, to, filter, reason, since: now.time, recorded: None, failed: false };
         self.continue_handover(now, Box::new(handover), out)
@@ -221,7 +220,8 @@ impl Engine {
                 from: self.settings.me.clone(),
                 to: h.to.clone(),
                 term: self.term(),
-                reason: h.reason.clone(),
+                reason: h.reason.text.clone(),
+                cause: Some(h.reason.cause),
                 at: now.wall,
             }));
             return Stage::HandingOver(h);

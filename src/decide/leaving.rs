@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use super::candidates::TargetFilter;
 use super::capability::{Advantage, Doubts, Grade};
-use super::cause::Cause;
 use super::owning::Owning;
 use super::{Engine, Stage};
+use crate::ledger::{Cause, Reason};
 use crate::model::{Health, Name, Time};
 use crate::mutant::{self, Mutant};
 
@@ -32,7 +32,7 @@ pub(super) struct Departure {
     pub(super) to: Name,
     /// The conditions that the target has to meet until the transfer.
     pub(super) filter: TargetFilter,
-    pub(super) reason: String,
+    pub(super) reason: Reason,
 }
 
 impl Engine {
@@ -43,7 +43,7 @@ impl Engine {
         }
         let better = self.for_better_member(now, owning);
         better.or_else(|| self.next_turn(now, owning)).or_else(|| {
-            let (to, reason) = self.fails_back(now, owning)?;
+            let (to, reason) = self.fails_back(now, owning.failback_timer_mut())?;
             Some(Departure { to, filter: TargetFilter::Fit, reason })
         })
     }
@@ -56,7 +56,7 @@ impl Engine {
         }
         let held_back =
             self.better_members(owning).and_then(|filter| self.first_after_min_hold(now, &filter));
-        held_back.or_else(|| self.waiting_failback(now, owning))
+        held_back.or_else(|| self.waiting_failback(now, owning.failback_timer()))
     }
 
     /// The first rule. `policy.min_hold_s` keeps the VIP from going back and forth while HAProxy's health changes. An
@@ -87,31 +87,31 @@ impl Engine {
     }
 
     /// The reason that the ledger keeps when this member gives way to `to`, which `filter` has chosen.
-    pub(super) fn reason_to_prefer(&self, to: &Name, filter: &TargetFilter) -> String {
+    pub(super) fn reason_to_prefer(&self, to: &Name, filter: &TargetFilter) -> Reason {
         let me = &self.settings.me;
         let advantage = match filter {
             TargetFilter::Better(doubts) => self.advantage_of(to, *doubts),
             _ => None,
         };
         match advantage {
-            Some(Advantage::ReachesEc2) => Cause::Ec2.words(me, self.cut_off().unwrap_or_default()),
-            Some(Advantage::Permission) => Cause::Permission.words(me, &self.denial().unwrap_or_default()),
+            Some(Advantage::ReachesEc2) => Cause::Ec2.reason(me, self.cut_off().unwrap_or_default()),
+            Some(Advantage::Permission) => Cause::Permission.reason(me, &self.denial().unwrap_or_default()),
             Some(Advantage::Service) | None => self.why_not_serving(),
         }
     }
 
     /// The reason that the ledger keeps when this member leaves because it does not answer clients itself.
-    pub(super) fn why_not_serving(&self) -> String {
+    pub(super) fn why_not_serving(&self) -> Reason {
         let me = &self.settings.me;
         let address_problem = self.address_problem();
         let health = if address_problem.is_some() { self.health() } else { &self.fitness() };
         match (self.ineligible(), health, address_problem) {
-            (Some(why), _, _) => Cause::Ineligible.words(me, &why),
-            (None, Health::Unhealthy(why), _) => Cause::Health.words(me, why),
-            (None, _, Some(why)) => Cause::Ineligible.words(me, &why),
-            (None, Health::Unknown(why) | Health::Absent(why), None) => Cause::Health.words(me, why),
+            (Some(why), _, _) => Reason::ineligible(me, &why),
+            (None, Health::Unhealthy(why), _) => Cause::Health.reason(me, why),
+            (None, _, Some(why)) => Cause::Ineligible.reason(me, &why),
+            (None, Health::Unknown(why) | Health::Absent(why), None) => Cause::Health.reason(me, why),
             (None, Health::Healthy | Health::NotChecked, None) => {
-                Cause::Unserved.words(me, "the VIP is not on its interface")
+                Cause::Unserved.reason(me, "the VIP is not on its interface")
             }
         }
     }
@@ -138,6 +138,6 @@ impl Engine {
     fn first_after_min_hold(&self, now: Time, filter: &TargetFilter) -> Option<Waits> {
         let targets = self.hold_times(now).filter(|(name, _)| self.is_target(name, filter));
         let (to, left) = targets.min_by_key(|(_, left)| *left)?;
-        Some(Waits { to: to.clone(), left, reason: self.reason_to_prefer(to, filter) })
+        Some(Waits { to: to.clone(), left, reason: self.reason_to_prefer(to, filter).text })
     }
 }

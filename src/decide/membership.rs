@@ -15,10 +15,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::cause::Cause;
 use super::timing::{JOINT_MEMBERSHIP_LIMIT, LEARNER_GRACE, MEMBERSHIP_CHECK_INTERVAL};
 use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role};
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::{Incarnation, Member, Name, Time};
 
 /// The most incarnations in the membership. A group has a handful of members, and each may be about to be replaced. The
@@ -246,7 +245,7 @@ impl Engine {
     ) -> Result<Next, Refusal> {
         if *leaver == self.settings.me {
             self.target(now, None, request.while_paused)?;
-            return Ok(Next::HandOver(request.as_transfer(Cause::Membership.words(leaver, ""))));
+            return Ok(Next::HandOver(request.as_transfer(Cause::Membership.reason(leaver, ""))));
         }
         // If this leader has no claim of its own, the routes still lead to the previous owner, and nobody can take them
         // over.

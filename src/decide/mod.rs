@@ -24,7 +24,6 @@ mod assignment;
 mod backoff;
 mod candidates;
 mod capability;
-pub mod cause;
 mod claiming;
 mod dispatch;
 mod elastic;
@@ -80,7 +79,7 @@ pub use promise::{AppendVerdict, Promise};
 pub use relay::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayStatus, RelayView, Sockets};
 
 use crate::ledger::Ledger;
-use crate::model::{Checkup, Disk, Epoch, Health, Incarnation, Name, Routing, Term, Time, Vip};
+use crate::model::{Checkup, Disk, Epoch, Health, Incarnation, Ineligible, Name, Routing, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 use address::Addresses;
 use claiming::Claiming;
@@ -219,7 +218,7 @@ impl Engine {
     /// The proof that this member may change routes now. `None` in every stage but `Owning`, and outside the lease.
     fn permit(&self, now: Time) -> Option<Permit> {
         let epoch = match &self.stage {
-            Stage::Owning(owning) => owning.epoch,
+            Stage::Owning(owning) => owning.epoch(),
             Stage::HandingOver(_) | Stage::Transferred { .. } if mutant::on(Mutant::ClosedBeforeTransfer) => {
                 self.ledger.claim.as_ref()?.epoch
             }
@@ -326,28 +325,29 @@ impl Engine {
     }
 
     /// Why this member must not own the VIP; `None` if it may.
-    pub fn ineligible(&self) -> Option<String> {
+    pub fn ineligible(&self) -> Option<Ineligible> {
         let is_drained =
             self.ledger.drained.contains(&self.settings.me) && !mutant::on(Mutant::DrainedLeader);
-        let drained = || is_drained.then(|| cause::DRAINED.to_owned());
-        self.ineligible_apart_from_drain().or_else(drained)
+        self.ineligible_apart_from_drain().or(is_drained.then_some(Ineligible::Drained))
     }
 
     /// Why this member must not own the VIP, apart from an operator's drain.
-    pub fn ineligible_apart_from_drain(&self) -> Option<String> {
+    pub fn ineligible_apart_from_drain(&self) -> Option<Ineligible> {
         if self.is_witness(&self.settings.me) {
-            return Some("it is a witness".to_owned());
+            return Some(Ineligible::Witness);
         }
         if self.is_leaving_group() {
-            return Some(cause::LEAVES_GROUP.to_owned());
+            return Some(Ineligible::LeavesGroup);
         }
         if self.settings.eni.is_none() {
-            return Some("its network interface is not known".to_owned());
+            return Some(Ineligible::UnknownInterface);
         }
         let here = self.eni_problem.clone().or_else(|| self.without_interface.clone());
         // A member that can still serve overlay addresses only ranks lower (`shortfall`).
         let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
-        here.or_else(|| self.reach.no_interface().map(str::to_owned)).or_else(serves_nothing)
+        here.or_else(|| self.reach.no_interface().map(str::to_owned))
+            .or_else(serves_nothing)
+            .map(Ineligible::Host)
     }
 
     /// Why no member may own the VIP, so that the last claim stays in force. Only a leader knows.
@@ -363,7 +363,7 @@ impl Engine {
     }
 
     /// Whether configuration, orders and membership allow this member to own the VIP. Its health, its
-    /// interface and its way to EC2 do not matter here.
+    /// interface and its path to EC2 do not matter here.
     fn may_claim(&self) -> bool {
         let me = &self.settings.me;
         let is_drained = self.ledger.drained.contains(me);

@@ -4,10 +4,9 @@
 //! A drained owner hands over only after the ledger has the order. If it handed over first and then died, the
 //! order would be lost, and the VIP could come back to a member that its operator believes drained.
 
-use super::cause::Cause;
 use super::proposal::Proposal;
 use super::{Directive, Effect, Engine, Now, Refusal, Request, Role, WhilePaused};
-use crate::ledger::{Command, Ledger};
+use crate::ledger::{Cause, Command, Ledger};
 use crate::model::{Name, Time};
 
 /// The most orders that may wait for the log. People give them, and each waits for one round trip.
@@ -165,7 +164,7 @@ impl Engine {
         // Whether the group is paused was checked when the order came in.
         let while_paused = WhilePaused::Move;
         match self.target(now, None, while_paused) {
-            Ok(_) => Ok(Some(Request { while_paused, ..request.as_transfer(Cause::Drain.words(me, "")) })),
+            Ok(_) => Ok(Some(Request { while_paused, ..request.as_transfer(Cause::Drain.reason(me, "")) })),
             Err(refusal @ Refusal::UnderWay(_)) => Err(refusal),
             Err(refusal) => Err(Refusal::StillOwns(me.clone(), refusal.to_string())),
         }

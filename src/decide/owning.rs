@@ -4,33 +4,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::assigning::Assigner;
+use super::failback::FailbackTimer;
 use super::plan::{Budget, Contention, Fix, RewriteBackoff};
 use super::proposal::Proposal;
 use super::timing::{
     ADDRESS_WAIT, HANDOVER_RETRY, MOVE_LIMIT, MOVE_READ_LAG, READ_LAG, READ_WAIT, REFUSED_ADDRESS_WAIT,
-    REWRITE_PAUSE, SIGNATURE_LIFETIME,
+    SIGNATURE_LIFETIME,
 };
+use super::turns::StrandedTimers;
 use super::unconfirmed::{Progress, Unconfirmed};
 use super::{Effect, Engine, Notice, Now, Stage};
 use crate::ledger::{Claim, Command, Kind, Phases, REQUEST_IDS_KEPT};
 use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, create_command};
-use crate::model::{EniId, Epoch, Name, Resource, RouteKey, Term, Time, WallMs};
+use crate::model::{EniId, Epoch, Resource, RouteKey, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
 
 /// The state of an owner under one claim.
 #[derive(Debug)]
 pub(super) struct Owning {
-    pub(super) epoch: Epoch,
-    pub(super) term: Term,
-    pub(super) since: Time,
+    epoch: Epoch,
+    term: Term,
+    since: Time,
     /// Whether the move before this one is so recent that reads may still show the routes from before it.
     follows_recent_move: bool,
     marks: Marks,
     /// Swaps that a committed intent covers, and that were not tried yet.
     to_swap: Vec<Swap>,
     in_flight: BTreeSet<RouteKey>,
-    /// The newest swap of each route, and when it was handed out.
-    sent: BTreeMap<RouteKey, (Time, Swap)>,
     /// When the newest attempt on each route ended. A read that began before proves nothing about that route.
     ended: BTreeMap<RouteKey, Time>,
     /// The newest call on each route that has or may have taken effect.
@@ -39,10 +39,9 @@ pub(super) struct Owning {
     reassigned_after_write: BTreeMap<RouteKey, Time>,
     /// Reassigned routes for which no intent has been proposed yet. They do not wait for other swaps to end.
     urgent: BTreeSet<RouteKey>,
-    pub(super) assigner: Assigner,
-    pub(super) unconfirmed: Unconfirmed,
-    /// Since when each stranded route has led to nobody who serves.
-    pub(super) stranded_since: BTreeMap<RouteKey, Time>,
+    assigner: Assigner,
+    unconfirmed: Unconfirmed,
+    stranded: StrandedTimers,
     /// When EC2 last accepted a swap while others waited for the budget.
     advanced_at: Option<Time>,
     proposed: Option<Proposed>,
@@ -72,8 +71,7 @@ pub(super) struct Owning {
     has_to_correct: bool,
     /// Routes that were right in some read under this claim. A later correction counts as a repair.
     was_in_sync: BTreeSet<RouteKey>,
-    /// The member to which the VIP is to go back, and since when it has been fit for it.
-    pub(super) preferred: Option<(Name, Time)>,
+    failback: FailbackTimer,
     contention: Contention,
 }
 
@@ -151,14 +149,13 @@ impl Owning {
             marks: Marks { claimed: now.time, ..marks },
             to_swap: Vec::new(),
             in_flight: BTreeSet::new(),
-            sent: BTreeMap::new(),
             ended: BTreeMap::new(),
             written: BTreeMap::new(),
             reassigned_after_write: BTreeMap::new(),
             urgent: BTreeSet::new(),
             assigner: Assigner::begin(now.time, claim.epoch, claim.kind, &engine.ledger.assignment),
             unconfirmed: Unconfirmed::default(),
-            stranded_since: BTreeMap::new(),
+            stranded: StrandedTimers::default(),
             advanced_at: None,
             proposed: None,
             proposed_at: now.time,
@@ -176,7 +173,7 @@ impl Owning {
             in_sync: false,
             has_to_correct: true,
             was_in_sync: BTreeSet::new(),
-            preferred: None,
+            failback: FailbackTimer::default(),
             contention: Contention::default(),
         };
         owning.plan_first_swaps(claim.kind, engine);
@@ -212,17 +209,44 @@ impl Owning {
         }
     }
 
+    pub(super) fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    pub(super) fn term(&self) -> Term {
+        self.term
+    }
+
+    /// When the claim was applied.
+    pub(super) fn since(&self) -> Time {
+        self.since
+    }
+
+    pub(super) fn assigner(&self) -> &Assigner {
+        &self.assigner
+    }
+
+    pub(super) fn unconfirmed(&self) -> &Unconfirmed {
+        &self.unconfirmed
+    }
+
+    pub(super) fn stranded(&self) -> &StrandedTimers {
+        &self.stranded
+    }
+
+    pub(super) fn failback_timer(&self) -> &FailbackTimer {
+        &self.failback
+    }
+
+    pub(super) fn failback_timer_mut(&mut self) -> &mut FailbackTimer {
+        &mut self.failback
+    }
+
     /// Whether an intent for `route` may be proposed now.
     fn may_propose(&self, route: &RouteKey) -> bool {
         let is_under_way = || self.routes_under_way().any(|other| other == route);
         let may_overtake = self.urgent.contains(route) || (!route.is_elastic() && self.is_only_associating());
         !self.is_busy() || (may_overtake && self.proposed.is_none() && !is_under_way())
-    }
-
-    /// A reassignment resets the back-off. The same call still has to wait if the route returns to its server at once.
-    fn has_just_sent(&self, swap: &Swap, now: Time) -> bool {
-        let is_recent = |(at, sent): &(Time, Swap)| sent == swap && now.since(*at) < REWRITE_PAUSE.first;
-        self.sent.get(&swap.route).is_some_and(is_recent) && !mutant::on(Mutant::RewriteBackoff)
     }
 
     pub(super) fn is_associating(&self) -> bool {
@@ -338,7 +362,8 @@ impl Engine {
         self.follow_assignment(now.time, &mut o, out);
         // A handover closes the gate in this step, and the fence would stop swaps of the same step. So the
         // handover is decided first.
-        self.time_outage(now.time, &mut o);
+        let overdue = self.overdue_routes(now.time, &o);
+        o.stranded.keep(now.time, overdue);
         let may_leave = now.time >= o.leave_at && self.has_lease(now.time);
         if may_leave && let Some(departure) = self.departure(now.time, &mut o) {
             return self.begin_handover(now, o, departure, out);
@@ -364,7 +389,6 @@ impl Engine {
             }
             o.unconfirmed.on_reassigned(route.clone());
             o.was_in_sync.remove(&route);
-            o.backoff.forget(&route);
             o.contention.expect_change(&route);
             // A route that seems to be right already waits for a read.
             let destination = self.destination(&route, self.server_of(&route));
@@ -394,11 +418,12 @@ impl Engine {
             // An Elastic IP always waits for the read, which shows whether it would displace another one.
             let has_waited =
                 now.time.since(*ended) >= READ_WAIT || (o.urgent.contains(*route) && !route.is_elastic());
-            has_waited && o.backoff.allows(route, now.time) && o.may_propose(route)
+            has_waited && o.may_propose(route)
         };
         let due = o.unconfirmed.not_accepted().filter(is_due);
         let due = due.filter(|_| !self.needs_first_assignment(&o.assigner));
-        let swaps = due.filter_map(|route| self.swap_to_server(route)).take(ROUTES_MAX).collect();
+        let swaps = due.filter_map(|route| self.swap_to_server(route));
+        let swaps = swaps.filter(|swap| o.backoff.allows(swap, now.time)).take(ROUTES_MAX).collect();
         self.propose_swaps(now, o, swaps, out);
     }
 
@@ -443,12 +468,9 @@ impl Engine {
         let intended =
             |s: &Swap| self.ledger.unsettled.contains_key(&s.route) || mutant::on(Mutant::StillIntended);
         o.to_swap.retain(intended);
-        while let Some(next) = o.to_swap.iter().position(|swap| !o.has_just_sent(swap, now.time))
-            && o.budget.take(now.time)
-        {
-            let swap = o.to_swap.remove(next);
-            o.sent.insert(swap.route.clone(), (now.time, swap.clone()));
-            o.backoff.wrote(&swap.route, now.time);
+        while !o.to_swap.is_empty() && o.budget.take(now.time) {
+            let swap = o.to_swap.remove(0);
+            o.backoff.wrote(&swap, now.time);
             o.settled.remove(&swap.route);
             o.in_flight.insert(swap.route.clone());
             out.push(Effect::Swap(swap, permit));
@@ -683,7 +705,7 @@ impl Engine {
                     if o.may_be_associated(&swap, now.time) {
                         continue;
                     }
-                    if o.backoff.allows(&route, now.time) && o.may_propose(&route) {
+                    if o.backoff.allows(&swap, now.time) && o.may_propose(&route) {
                         swaps.push(swap);
                     }
                     if o.contention.wrong(&route, now.time) {

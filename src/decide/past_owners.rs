@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::RaftView;
-use super::cause::Cause;
 use super::timing::PROBATION;
-use crate::ledger::{Ledger, Move};
+use crate::ledger::{Cause, Ledger, Move};
 use crate::model::{Name, Term, Time};
 
 /// The turns in which a member did not bring the routes to itself.
@@ -58,7 +57,7 @@ impl PastOwners {
         if let Some(missed) = known.handover.as_ref().filter(|handover| handover.to != new.member) {
             let record = self.records.entry(missed.to.clone()).or_default();
             record.fail_turn(now);
-            if Cause::of(&missed.from, &missed.reason) == Cause::Failback {
+            if missed.cause() == Cause::Failback {
                 record.failed_failbacks = record.failed_failbacks.saturating_add(1);
             }
         }
@@ -74,7 +73,7 @@ impl PastOwners {
     /// `had_routes`: whether the member that loses the VIP had brought every route to itself.
     fn on_move(&mut self, now: Time, moved: &Move, had_routes: bool) {
         let Some(from) = &moved.from else { return };
-        let cause = Cause::of_move(moved);
+        let cause = moved.cause();
         let record = self.records.entry(from.clone()).or_default();
         record.lost = Some(now);
         let was_powerless = matches!(cause, Some(Cause::Ec2 | Cause::Permission)) && !had_routes;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::timing::{REWRITE_MEMORY, REWRITE_PAUSE};
+use super::timing::{BUDGET_REFILL_INTERVAL, CONTENTION_WINDOW, REWRITE_MEMORY, REWRITE_PAUSE};
 use crate::model::route::{Destination, ObservedRoutes, Swap, Verb};
-use crate::model::{AllocationId, Observed, RouteKey, RouteTableId, Time, Vip};
+use crate::model::{AllocationId, EniId, Observed, RouteKey, RouteTableId, Time, Vip};
 use crate::mutant::{self, Mutant};
 
 /// The action for one route.
@@ -91,21 +91,26 @@ pub fn in_sync(fixes: &[(RouteKey, Fix)], observed: &ObservedRoutes) -> bool {
     observed.absent.is_empty() && !fixes.is_empty() && fixes.iter().all(|(_, fix)| *fix == Fix::None)
 }
 
-/// Limits how often a route is rewritten.
+/// Limits how often a route is pointed at the same interface. A swap to another interface is no rewrite, and does not wait.
 #[derive(Debug, Default)]
 pub struct RewriteBackoff(BTreeMap<RouteKey, Step>);
 
 #[derive(Debug)]
 struct Step {
+    eni: EniId,
     not_before: Time,
     wait: Duration,
     last: Time,
 }
 
 impl RewriteBackoff {
-    /// Whether `route` may be written at `now`.
-    pub fn allows(&self, route: &RouteKey, now: Time) -> bool {
-        self.0.get(route).is_none_or(|s| now >= s.not_before) || mutant::on(Mutant::RewriteBackoff)
+    /// Whether `swap` may be sent at `now`.
+    pub fn allows(&self, swap: &Swap, now: Time) -> bool {
+        self.repeated_by(swap).is_none_or(|step| now >= step.not_before) || mutant::on(Mutant::RewriteBackoff)
+    }
+
+    fn repeated_by(&self, swap: &Swap) -> Option<&Step> {
+        self.0.get(&swap.route).filter(|step| step.eni == swap.eni)
     }
 
     /// EC2 asks for fewer calls, so `route` waits up to half as long again. The extra time differs between tables, so
@@ -126,18 +131,16 @@ impl RewriteBackoff {
         }
     }
 
-    /// The route has another server now. Its first swap is no rewrite, and does not wait.
-    pub fn forget(&mut self, route: &RouteKey) {
-        self.0.remove(route);
-    }
-
-    /// Notes that `route` is being written at `now`.
-    pub fn wrote(&mut self, route: &RouteKey, now: Time) {
-        let wait = match self.0.get(route) {
+    /// Notes that `swap` is being sent at `now`.
+    pub fn wrote(&mut self, swap: &Swap, now: Time) {
+        let wait = match self.repeated_by(swap) {
             Some(s) if now.since(s.last) < REWRITE_MEMORY => REWRITE_PAUSE.next(s.wait),
             Some(_) | None => REWRITE_PAUSE.first,
         };
-        self.0.insert(route.clone(), Step { not_before: now + wait, wait, last: now });
+        self.0.insert(
+            swap.route.clone(),
+            Step { eni: swap.eni.clone(), not_before: now + wait, wait, last: now },
+        );
     }
 }
 
@@ -153,9 +156,8 @@ struct Changes {
 }
 
 impl Contention {
-    /// This many changes within a minute are not an accident.
+    /// This many changes within [`CONTENTION_WINDOW`] are not an accident.
     pub const MANY: usize = 5;
-    const WINDOW: Duration = Duration::from_secs(60);
     const KEPT: usize = 16;
 
     /// A read showed `route` as it should be.
@@ -190,7 +192,7 @@ impl Contention {
 
 impl Changes {
     fn within(&self, now: Time) -> usize {
-        self.at.iter().filter(|at| now.since(**at) < Contention::WINDOW).count()
+        self.at.iter().filter(|at| now.since(**at) < CONTENTION_WINDOW).count()
     }
 }
 
@@ -204,7 +206,6 @@ pub struct Budget {
 
 impl Budget {
     pub const BURST: u32 = 50;
-    const REFILL_INTERVAL: Duration = Duration::from_millis(200);
 
     /// Starts with the whole burst.
     pub fn full(now: Time) -> Self {
@@ -213,9 +214,9 @@ impl Budget {
 
     /// Takes one call from the budget. False if none is left.
     pub fn take(&mut self, now: Time) -> bool {
-        while self.tokens < Self::BURST && now.since(self.refilled) >= Self::REFILL_INTERVAL {
+        while self.tokens < Self::BURST && now.since(self.refilled) >= BUDGET_REFILL_INTERVAL {
             self.tokens += 1;
-            self.refilled = self.refilled + Self::REFILL_INTERVAL;
+            self.refilled = self.refilled + BUDGET_REFILL_INTERVAL;
         }
         if self.tokens == Self::BURST {
             self.refilled = now;

@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
-use super::timing::REPORT_TIMEOUT;
+use super::timing::{ABSENCE_MIN, REPORT_TIMEOUT, TOLERATED_SYNC};
 use super::{Engine, RaftView, Role, Settings};
 use crate::model::{DiskProblem, Incarnation, Name, Time};
 use crate::mutant::{self, Mutant};
 
-/// How long a voter may acknowledge nothing until the leader counts it as absent: at least a second, because a busy host
-/// sometimes stalls for some hundred milliseconds.
+/// How long a voter may acknowledge nothing until the leader counts it as absent.
 pub fn absent_after(election_max: Duration) -> Duration {
-    (election_max * 2).max(Duration::from_secs(1))
+    (election_max * 2).max(ABSENCE_MIN)
 }
 
 /// The extra time for an answer of a member with a slow disk. It acknowledges nothing while it syncs, and may have two
 /// more syncs ahead of the one that is awaited.
 pub(super) fn sync_allowance(disk: Option<DiskProblem>) -> Duration {
     match disk {
-        Some(DiskProblem::Slow(sync)) => sync.min(Duration::from_secs(1)) * 3,
+        Some(DiskProblem::Slow(sync)) => sync.min(TOLERATED_SYNC) * 3,
         Some(DiskProblem::Full(_) | DiskProblem::Stalled(_)) | None => Duration::ZERO,
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::plan::{self, Fix, plan};
 use super::timing::{
-    CUT_OFF_READ_INTERVAL, FAST_READ_INTERVAL, FAST_READ_PERIOD, FOLLOWER_READ_INTERVAL, READ_LAG,
-    READ_TIMEOUT, SIGNATURE_LIFETIME,
+    CUT_OFF_READ_INTERVAL, FAST_READ_INTERVAL, FAST_READ_PERIOD, FIRST_READS, FOLLOWER_READ_INTERVAL,
+    READ_LAG, READ_TIMEOUT, SIGNATURE_LIFETIME,
 };
 use super::{Effect, Engine, Now, Stage};
 use crate::ledger::Ledger;
@@ -240,7 +240,8 @@ impl Engine {
 
     /// What each managed route needs, by this read.
     pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
-        let is_decided = matches!(&self.stage, Stage::Owning(o) if !self.needs_first_assignment(&o.assigner));
+        let is_decided =
+            matches!(&self.stage, Stage::Owning(o) if !self.needs_first_assignment(o.assigner()));
         // Tables beyond the limit get no server, so they must not wait for one.
         let all_fit =
             observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
@@ -270,11 +271,9 @@ impl Engine {
         }
         let stray = self.ledger.stray && !mutant::on(Mutant::Stray);
         let failed = self.routes.read_error.is_some();
-        let age = now.time.since(o.since);
-        if age < Duration::from_millis(500) {
-            Duration::from_millis(250)
-        } else if age < Duration::from_secs(1) {
-            Duration::from_millis(500)
+        let age = now.time.since(o.since());
+        if let Some((_, interval)) = FIRST_READS.into_iter().find(|(until, _)| age < *until) {
+            interval
         } else if age < FAST_READ_PERIOD
             || (stray && age < SIGNATURE_LIFETIME)
             || o.has_to_correct()

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::capability::Service;
-use super::cause::Cause;
 use super::failback::return_wait;
 use super::presence::sync_allowance;
 use super::timing::{OWNER_WAIT, PROBATION};
 use super::{Engine, Role};
-use crate::ledger::Kind;
+use crate::ledger::{Cause, Kind};
 use crate::model::{Health, Incarnation, Name, Time};
 use crate::mutant::{self, Mutant};
 
@@ -243,7 +242,7 @@ impl Engine {
         let Some(record) = self.standings.get(name) else { return Some(Cause::Membership.words(name, "")) };
         let (health, ineligible) = match self.peers.get(name) {
             Some(peer) => (peer.health.clone(), peer.ineligible.clone()),
-            None => (self.fitness(), self.ineligible_apart_from_drain()),
+            None => (self.fitness(), self.ineligible_apart_from_drain().map(|why| why.to_string())),
         };
         match (ineligible, health) {
             _ if self.ledger.drained.contains(name) => Some(Cause::Drain.words(name, "")),

@@ -43,7 +43,7 @@ impl Engine {
                 served += 1;
                 continue;
             }
-            let may_be_right = owning.unconfirmed.get(&route) == Some(Progress::Contradicted);
+            let may_be_right = owning.unconfirmed().get(&route) == Some(Progress::Contradicted);
             let is_at_server = target == self.target_named(self.server_of(&route));
             stranded.push(Stranded { route, target, is_at_server, service, may_be_right });
         }
@@ -53,7 +53,7 @@ impl Engine {
     /// Whether no route can be stranded. This is the usual state, and it is cheap to check.
     pub(super) fn serves_every_route(&self, owning: &Owning) -> bool {
         let mut addresses = self.settings.vips.iter().copied().map(Some).chain([None]);
-        owning.unconfirmed.is_empty() && addresses.all(|vip| self.own_service(vip) < Service::Absent)
+        owning.unconfirmed().is_empty() && addresses.all(|vip| self.own_service(vip) < Service::Absent)
     }
 
     fn can_be_swapped(&self, route: &RouteKey) -> bool {
@@ -65,11 +65,11 @@ impl Engine {
     /// accepted yet, or a read contradicts the accepted swap. In those two cases the newest read under this claim
     /// decides.
     fn target_of(&self, route: &RouteKey, owning: &Owning) -> Target {
-        if matches!(owning.unconfirmed.get(route), None | Some(Progress::Accepted)) {
+        if matches!(owning.unconfirmed().get(route), None | Some(Progress::Accepted)) {
             return self.target_named(self.server_of(route));
         }
         let observed =
-            self.routes.observed_since(owning.since).filter(|observed| observed.error_of(route).is_none());
+            self.routes.observed_since(owning.since()).filter(|observed| observed.error_of(route).is_none());
         match observed.map(|observed| observed.routes.get(route)) {
             Some(Some(Observed::Active(Some(eni)))) => self.target_behind(eni),
             Some(_) => Target::Outside,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::backoff::Backoff;
+pub(super) use crate::model::CANDIDATE_STAGGER;
 use crate::model::route::{ASSOCIATION_TIMEOUT, READ_DEADLINE};
 
 /// How often the engine takes a step without an event: while it waits for something, and at rest.
@@ -26,9 +27,12 @@ const _: () = {
 
 // Elections and claims
 
-/// The delay between two candidates: two round trips within a region and an fsync. The better one wins within that
-/// time.
-pub(super) const CANDIDATE_STAGGER: Duration = Duration::from_millis(8);
+/// How long a voter must have acknowledged nothing at least to count as absent. A busy host sometimes stalls for some
+/// hundred milliseconds.
+pub(super) const ABSENCE_MIN: Duration = Duration::from_secs(1);
+
+/// The longest sync for which a member with a slow disk gets extra time.
+pub(super) const TOLERATED_SYNC: Duration = Duration::from_secs(1);
 
 /// How long a member ignores its leader after it has seen that leader's process end. A leader that still sends afterwards
 /// is alive.
@@ -183,12 +187,24 @@ pub(super) const REWRITE_PAUSE: Backoff =
 /// A route that was left alone for this long starts again with the first pause.
 pub(super) const REWRITE_MEMORY: Duration = Duration::from_secs(60);
 
+/// The time within which changes of a route by somebody else are counted.
+pub(super) const CONTENTION_WINDOW: Duration = Duration::from_secs(60);
+
+/// How often EC2's budget for changes grows by one call.
+pub(super) const BUDGET_REFILL_INTERVAL: Duration = Duration::from_millis(200);
+
 /// How often a member that does not own the VIP reads the routes. The read shows whether EC2 answers, renews the
 /// credentials, and keeps a connection open.
 pub(super) const FOLLOWER_READ_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The same while EC2 does not answer. A member that EC2 answers again may be the only one that can take over.
 pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The first reads after a claim, which end the move: up to each age of the claim, the interval between them.
+pub(super) const FIRST_READS: [(Duration, Duration); 2] = [
+    (Duration::from_millis(500), Duration::from_millis(250)),
+    (Duration::from_secs(1), Duration::from_millis(500)),
+];
 
 /// How long after a claim the routes are read often.
 pub(super) const FAST_READ_PERIOD: Duration = Duration::from_secs(15);
@@ -204,6 +220,7 @@ pub(super) const INTERFACE_GONE_PERIOD: Duration = Duration::from_secs(60);
 
 const _: () = {
     assert!(ms(FAST_READ_PERIOD) >= ms(READ_LAG), "reads are frequent for as long as they may lag");
+    assert!(ms(FIRST_READS[1].1) < ms(FAST_READ_INTERVAL), "reads slow down as a claim ages");
     assert!(ms(REWRITE_MEMORY) > ms(REWRITE_PAUSE.longest), "a pause does not reset the back-off");
     assert!(
         ms(STRANDED_LIMIT) > 3 * ms(REWRITE_PAUSE.first),

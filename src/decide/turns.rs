@@ -4,14 +4,17 @@
 //! The owner usually cannot know whether the other member will do better. So a member whose turn has failed waits twice
 //! as long each time, and the VIP comes to rest if nobody can serve.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use super::candidates::TargetFilter;
 use super::capability::Service;
-use super::cause::Cause;
 use super::leaving::Departure;
 use super::owning::Owning;
 use super::stranded::{Stranded, Target};
 use super::timing::{COSTLY_TURN_RETRY, FREE_TURN_RETRY, READ_LAG, STRANDED_LIMIT};
 use super::{Engine, Peer};
+use crate::ledger::{Cause, Reason};
 use crate::model::{Name, RouteKey, Routing, Time};
 use crate::mutant::{self, Mutant};
 
@@ -31,19 +34,39 @@ struct Outage {
     is_partial: bool,
 }
 
+/// Since when each stranded route has led to nobody who serves.
+#[derive(Debug, Default)]
+pub(super) struct StrandedTimers(BTreeMap<RouteKey, Time>);
+
+impl StrandedTimers {
+    /// Starts a timer for each of `routes` that has none, and stops all others.
+    pub(super) fn keep(&mut self, now: Time, routes: Vec<RouteKey>) {
+        let mut running = std::mem::take(&mut self.0);
+        self.0.extend(routes.into_iter().map(|route| running.remove_entry(&route).unwrap_or((route, now))));
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn has_run(&self, route: &RouteKey, now: Time, limit: Duration) -> bool {
+        self.0.get(route).is_some_and(|since| now.since(*since) >= limit)
+    }
+}
+
 impl Engine {
-    /// Records since when each route has been stranded. A route that needs a swap is not timed while a long move is
-    /// still making progress, because the owner cannot retry a failed swap until it has tried all the others.
-    pub(super) fn time_outage(&self, now: Time, owning: &mut Owning) {
+    /// The stranded routes whose time counts. A route that needs a swap is left out while a long move is still making
+    /// progress, because the owner cannot retry a failed swap until it has tried all the others.
+    pub(super) fn overdue_routes(&self, now: Time, owning: &Owning) -> Vec<RouteKey> {
         if self.serves_every_route(owning) {
-            return owning.stranded_since.clear();
+            return Vec::new();
         }
         let is_advancing = owning.is_advancing(now, STRANDED_LIMIT);
         let stranded = self.outage(owning).stranded.into_iter();
-        let overdue = stranded.filter(|stranded| !is_advancing || stranded.is_at_server);
-        let since = |route: &RouteKey| owning.stranded_since.get(route).copied().unwrap_or(now);
-        owning.stranded_since =
-            overdue.map(|Stranded { route, .. }| (route.clone(), since(&route))).collect();
+        stranded
+            .filter(|stranded| !is_advancing || stranded.is_at_server)
+            .map(|stranded| stranded.route)
+            .collect()
     }
 
     /// Whether the ledger and the owner's report show that all clients are served.
@@ -54,13 +77,13 @@ impl Engine {
 
     /// The handover that gives another member its turn, if one is due.
     pub(super) fn next_turn(&self, now: Time, owning: &Owning) -> Option<Departure> {
-        if owning.stranded_since.is_empty() || mutant::on(Mutant::Turns) {
+        if owning.stranded().is_empty() || mutant::on(Mutant::Turns) {
             return None;
         }
         let mut outage = self.outage(owning);
         outage.stranded.retain(|stranded| {
             let limit = if stranded.may_be_right { READ_LAG } else { STRANDED_LIMIT };
-            owning.stranded_since.get(&stranded.route).is_some_and(|since| now.since(*since) >= limit)
+            owning.stranded().has_run(&stranded.route, now, limit)
         });
         let first = outage.stranded.first()?;
         if let Some(to) = self.next_in_turn(now, &outage) {
@@ -73,7 +96,7 @@ impl Engine {
         Some(Departure {
             to,
             filter: TargetFilter::Voter,
-            reason: Cause::Unserved.words(&self.settings.me, &why),
+            reason: Cause::Unserved.reason(&self.settings.me, &why),
         })
     }
 
@@ -189,17 +212,17 @@ impl Engine {
     }
 
     /// The reason that the ledger keeps.
-    fn why_stranded(&self, stranded: &Stranded, to: &Name) -> String {
+    fn why_stranded(&self, stranded: &Stranded, to: &Name) -> Reason {
         let (me, table) = (&self.settings.me, &stranded.route.resource());
         if stranded.target == Target::Here {
             return self.why_not_serving();
         }
         if stranded.target == Target::Member(to.clone()) {
             let why = format!("the route in {table} still leads to {to}, which lacks the address");
-            return Cause::Unserved.words(me, &why);
+            return Cause::Unserved.reason(me, &why);
         }
         if let Some(why) = self.denial().filter(|_| self.permissions.is_denied(table)) {
-            return Cause::Permission.words(me, &why);
+            return Cause::Permission.reason(me, &why);
         }
         let route = if stranded.route.is_elastic() {
             format!("the association of {table}")
@@ -212,6 +235,6 @@ impl Engine {
             (None, Some(error)) => format!("{route} could not be read: {error}"),
             (None, None) => format!("EC2 accepts the change of {route}, but does not show it"),
         };
-        Cause::Unserved.words(me, &why)
+        Cause::Unserved.reason(me, &why)
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Driver;
-use crate::decide::{Notice, Waits, cause};
-use crate::ledger::{Kind, Phases, Reassignment};
+use crate::decide::{Notice, Waits};
+use crate::ledger::{Kind, Phases, Reassignment, cause};
 use crate::model::route::{Outcome, Swap};
 use crate::model::{Checkup, EniId, Health, Name, Observed, Resource, RouteKey};
 use crate::net::Interface;

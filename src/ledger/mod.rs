@@ -23,10 +23,13 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::assignment::{Assignment, Layout, Reassignment};
+use self::cause::known_cause;
+pub use self::cause::{Cause, Reason};
 use crate::model::{Epoch, Name, Resource, RouteKey, Term, WallMs};
 use crate::mutant::{self, Mutant};
 
 mod assignment;
+pub mod cause;
 #[cfg(test)]
 mod tests;
 
@@ -80,6 +83,9 @@ pub enum Command {
         to: Name,
         term: Term,
         reason: String,
+        /// Absent in entries of versions before 0.3.
+        #[serde(default, deserialize_with = "known_cause", skip_serializing_if = "Option::is_none")]
+        cause: Option<Cause>,
         at: WallMs,
     },
     /// The handover that the leader of `term` announced at `at` was called off.
@@ -205,6 +211,14 @@ pub struct Handover {
     pub to: Name,
     pub term: Term,
     pub reason: String,
+    /// Absent in records of versions before 0.3. Use [`Self::cause`].
+    #[serde(
+        rename = "cause",
+        default,
+        deserialize_with = "known_cause",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub stored_cause: Option<Cause>,
     pub at: WallMs,
 }
 
@@ -253,6 +267,14 @@ pub struct Move {
     pub term: Term,
     pub epoch: Epoch,
     pub reason: String,
+    /// Absent in records of versions before 0.3. Use [`Self::cause`].
+    #[serde(
+        rename = "cause",
+        default,
+        deserialize_with = "known_cause",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub stored_cause: Option<Cause>,
     pub at: WallMs,
     pub total_us: Option<u64>,
     /// Every route table showed the new target when the move ended.
@@ -358,13 +380,14 @@ impl Ledger {
                     last.request_ids = request_ids.iter().take(REQUEST_IDS_KEPT).cloned().collect();
                 }
             }
-            Command::Handover { from, to, term: of, reason, at } => {
+            Command::Handover { from, to, term: of, reason, cause, at } => {
                 if of.0 == term {
                     self.handover = Some(Handover {
                         from: from.clone(),
                         to: to.clone(),
                         term: *of,
                         reason: reason.chars().take(REASON_CHARS).collect(),
+                        stored_cause: *cause,
                         at: *at,
                     });
                 }
@@ -421,10 +444,10 @@ impl Ledger {
             (Some(_), None) => Kind::Failover,
         };
         if kind != Kind::Renewal {
-            let reason = match (kind, planned) {
-                (Kind::First, _) => "first start of the group".to_owned(),
-                (_, Some(h)) => h.reason,
-                (_, None) => "leader lost".to_owned(),
+            let (reason, stored_cause) = match (kind, planned) {
+                (Kind::First, _) => ("first start of the group".to_owned(), None),
+                (_, Some(h)) => (h.reason, h.stored_cause),
+                (_, None) => ("leader lost".to_owned(), None),
             };
             self.moves.push_back(Move {
                 kind,
@@ -433,6 +456,7 @@ impl Ledger {
                 term,
                 epoch,
                 reason,
+                stored_cause,
                 at,
                 total_us: None,
                 in_sync: false,

@@ -21,6 +21,7 @@ fn handover(from: &str, to: &str, term: u64) -> Command {
         to: name(to),
         term: Term(term),
         reason: "asked".into(),
+        cause: None,
         at: WallMs(1),
     }
 }

@@ -11,10 +11,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::forwarded;
 use super::status::{REASSIGNMENT, routes};
 use crate::config::reachable_address;
-use crate::decide::cause::ASKED;
 use crate::decide::{
     Answer, Directive, MemberChange, Refusal, Requested, RequestedBy, TransferMode, WhilePaused,
 };
+use crate::ledger::Reason;
 use crate::log_limit::Refusals;
 use crate::model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
 use crate::proto;
@@ -508,7 +508,7 @@ impl AdminHandler {
     ) -> Result<proto::TransferLeaderResponse, Undone> {
         let what = Requested::Transfer {
             to: request.to.as_deref().map(member).transpose()?,
-            reason: ASKED.to_owned(),
+            reason: Reason::asked(),
             mode: if request.dry_run { TransferMode::DryRun } else { TransferMode::Do },
             by: RequestedBy::Operator,
         };
@@ -525,7 +525,7 @@ impl AdminHandler {
                     kind: "switchover".to_owned(),
                     from: from.map(|n| n.to_string()),
                     to: to.to_string(),
-                    reason: ASKED.to_owned(),
+                    reason: Reason::asked().text,
                     ..proto::Move::default()
                 };
                 let status = self.ask(Query::Status).await?;

@@ -158,7 +158,7 @@ impl View<'_> {
             lease_ms: u64::try_from(self.config.timing.lease().as_millis()).unwrap_or(u64::MAX),
             incarnation: d.incarnation().to_string(),
             // All members know from the ledger who is drained.
-            not_eligible: d.ineligible_apart_from_drain().unwrap_or_default(),
+            not_eligible: d.ineligible_apart_from_drain().map(|why| why.to_string()).unwrap_or_default(),
             quarantined: self.quarantined,
             cloud_error: d.cut_off().unwrap_or_default().to_owned(),
             config_refused: self.refused.unwrap_or_default().to_owned(),

@@ -86,7 +86,10 @@ fn fault_75_without_its_interface_a_member_is_no_target_and_an_owner_hands_over(
     let gone = || Event::InterfaceGone(Some("its interface vip0 is gone".into()));
     let mut w = World::new();
     w.event(gone());
-    assert_eq!(w.engine.ineligible_apart_from_drain().as_deref(), Some("its interface vip0 is gone"));
+    assert_eq!(
+        w.engine.ineligible_apart_from_drain(),
+        Some(Ineligible::Host("its interface vip0 is gone".into()))
+    );
     w.lead(1);
     assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
 

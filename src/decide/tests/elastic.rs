@@ -75,7 +75,7 @@ fn a_foreign_elastic_ip_is_not_displaced_even_if_it_has_just_come() {
     w.associate(table("eipalloc-2"), "eni-a", SECONDARY);
     w.run(secs(19));
     assert_eq!(w.associations(), 0);
-    assert!(w.engine.ineligible().is_some_and(|why| why.contains("eipalloc-2")));
+    assert!(w.engine.ineligible().is_some_and(|why| why.to_string().contains("eipalloc-2")));
 }
 
 #[test]

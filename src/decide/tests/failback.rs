@@ -1,9 +1,8 @@
 //! Going back to the highest priority, and never for the sake of it.
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::*;
 
 fn gone(peer: &mut Peer) {
@@ -201,7 +200,14 @@ fn elected_instead(reason: Cause) -> World {
     let reason = reason.words(&name("b"), "why");
     w.apply(
         Term(1),
-        &Command::Handover { from: name("b"), to: name("c"), term: Term(1), reason, at: w.wall() },
+        &Command::Handover {
+            from: name("b"),
+            to: name("c"),
+            term: Term(1),
+            reason,
+            cause: None,
+            at: w.wall(),
+        },
     );
     w.lead(2);
     w

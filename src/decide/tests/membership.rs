@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::*;
 
 const D: Incarnation = Incarnation(4);

@@ -1,9 +1,8 @@
 //! Drain, undrain, pause, resume: what the ledger keeps, and what follows from it.
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::*;
 
 fn drain(who: &str) -> Directive {
@@ -262,7 +261,7 @@ fn while_paused_nothing_moves_by_itself_nor_when_asked() {
 #[test]
 fn with_force_it_moves_while_paused() {
     let mut w = paused();
-    let reason = "a is stopping".into();
+    let reason = Cause::Stop.reason(&name("a"), "");
     let what =
         Requested::Transfer { to: Some(name("c")), reason, mode: TransferMode::Do, by: RequestedBy::Member };
     w.request(1, what, WhilePaused::Move);

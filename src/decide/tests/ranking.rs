@@ -1,8 +1,8 @@
 //! The one rule, as a table: for which other member does an owner leave at once?
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
+use crate::ledger::Cause;
 use crate::model::*;
 
 /// The state of a member. The owner has two VIPs and two tables.

@@ -1,9 +1,8 @@
 //! Who can change a route at all, and what EC2's refusals lead to.
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::route::{CloudError, Outcome};
 use crate::model::*;
 
@@ -242,7 +241,7 @@ fn fault_41_an_owner_whose_routes_are_black_holes_hands_over() {
     w.cloud.routes.insert(route("rtb-2"), Observed::Blackhole(Some(eni("eni-a"))));
     w.until(|w| !w.transfers().is_empty());
     assert_eq!(w.transfers(), [B]);
-    let why = w.engine.ineligible().expect("it may not own");
+    let why = w.engine.ineligible().expect("it may not own").to_string();
     assert!(why.contains("eni-a is gone") && why.contains("rtb-2"), "{why}");
     // The new owner's routes do not show it; it comes back as EC2 tells it again.
     w.follow(3, Some(B));
@@ -315,12 +314,13 @@ fn fault_35_a_throttled_table_backs_off_and_the_others_go_on() {
 fn fault_35_what_was_throttled_together_does_not_come_back_together() {
     let mut pace = super::super::plan::RewriteBackoff::default();
     let routes: Vec<_> = (0..50).map(|n| route(&format!("rtb-{n:03}"))).collect();
+    let swap = |r: &RouteKey| route::Swap { route: r.clone(), eni: eni("eni-a"), verb: route::Verb::Replace };
     let start = Time::from_millis(1000);
     for r in &routes {
-        (0..5).for_each(|_| pace.wrote(r, start));
+        (0..5).for_each(|_| pace.wrote(&swap(r), start));
         pace.throttled(r);
     }
-    let free = |at: Time| routes.iter().filter(|r| pace.allows(r, at)).count();
+    let free = |at: Time| routes.iter().filter(|r| pace.allows(&swap(r), at)).count();
     assert_eq!(free(start + ms(9_999)), 0, "the back-off itself");
     let (early, late) = (free(start + ms(11_000)), free(start + ms(14_000)));
     assert!(early < 25 && late > early && late < 50, "{early}, {late}");

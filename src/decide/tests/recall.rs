@@ -92,7 +92,14 @@ fn another_proposals_failure_calls_nothing_off() {
     let (_, mine) = w.log.back().cloned().expect("the record");
     w.event(Event::ProposalFailed(Command::Calm { epoch: w.claim().epoch }));
     if let Command::Handover { from, to, term, reason, .. } = mine {
-        w.event(Event::ProposalFailed(Command::Handover { from, to, term, reason, at: WallMs(1) }));
+        w.event(Event::ProposalFailed(Command::Handover {
+            from,
+            to,
+            term,
+            reason,
+            cause: None,
+            at: WallMs(1),
+        }));
     }
     assert!(w.engine.is_handing_over() && w.answers.is_empty());
     w.apply_all();

@@ -1,8 +1,8 @@
 //! DryRuns, and what follows where EC2 does not let a member change routes.
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
+use crate::ledger::Cause;
 use crate::model::route::{CloudError, Outcome, Swap, Verb};
 use crate::model::*;
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::*;
 
 fn stories(w: &World) -> usize {

@@ -424,7 +424,7 @@ fn moved_here_on_purpose() -> World {
     let mut w = World::new();
     w.claimed_by("b", 1, &[]);
     let (from, to, reason) = (name("b"), name("a"), "asked".to_owned());
-    w.apply(Term(1), &Command::Handover { from, to, term: Term(1), reason, at: WallMs(1) });
+    w.apply(Term(1), &Command::Handover { from, to, term: Term(1), reason, cause: None, at: WallMs(1) });
     w.lead(2);
     w.acknowledge();
     w.put_addresses();

@@ -1,9 +1,8 @@
 //! Routes that lead to nobody who serves: the retry without a read, and the turns of the other members.
 
 use super::world::*;
-use crate::decide::cause::Cause;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::route::{CloudError, Outcome};
 use crate::model::*;
 
@@ -44,7 +43,14 @@ fn c_fails_its_turn(w: &mut World) {
     w.follow(term, Some(C));
     w.claimed_by("c", term, &[]);
     let reason = Cause::Unserved.words(&name("c"), "refused");
-    let back = Command::Handover { from: name("c"), to: name("a"), term: Term(term), reason, at: w.wall() };
+    let back = Command::Handover {
+        from: name("c"),
+        to: name("a"),
+        term: Term(term),
+        reason,
+        cause: None,
+        at: w.wall(),
+    };
     w.apply(Term(term), &back);
     w.lead(term + 1);
 }
@@ -251,7 +257,14 @@ fn a_member_takes_its_turn_although_others_look_better() {
         let reason = cause.words(&name("b"), "refused");
         w.apply(
             Term(1),
-            &Command::Handover { from: name("b"), to: name("a"), term: Term(1), reason, at: w.wall() },
+            &Command::Handover {
+                from: name("b"),
+                to: name("a"),
+                term: Term(1),
+                reason,
+                cause: None,
+                at: w.wall(),
+            },
         );
         w.lead(2);
         assert_eq!((w.claims(), w.transfers()), if takes_it { (1, vec![]) } else { (0, vec![C]) });

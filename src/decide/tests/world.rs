@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::decide::cause::Cause;
 use crate::decide::*;
-use crate::ledger::{Command, Ledger};
+use crate::ledger::{Cause, Command, Ledger};
 use crate::model::route::{CloudError, Destination, ObservedRoutes, Outcome, Swap, Verb};
 use crate::model::*;
 
@@ -265,6 +264,7 @@ impl World {
             to: name(to),
             term: Term(term),
             reason: "asked".into(),
+            cause: None,
             at: WallMs(0),
         };
         self.apply(Term(term), &handover)
@@ -375,7 +375,12 @@ impl World {
     }
 
     pub fn ask_by(&mut self, id: u64, to: Option<&str>, mode: TransferMode, by: RequestedBy) -> Vec<Effect> {
-        let what = Requested::Transfer { to: to.map(name), reason: "asked".into(), mode, by };
+        let what = Requested::Transfer {
+            to: to.map(name),
+            reason: crate::ledger::Reason { cause: Cause::Operator, text: "asked".into() },
+            mode,
+            by,
+        };
         self.request(id, what, WhilePaused::Refuse)
     }
 
@@ -489,7 +494,7 @@ impl World {
     /// What the handover that the ledger has is counted under.
     pub fn cause(&self) -> Cause {
         let handover = self.ledger.handover.as_ref().expect("a handover");
-        Cause::of(&handover.from, &handover.reason)
+        handover.cause()
     }
 
     pub fn open(&self) -> bool {

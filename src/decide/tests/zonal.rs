@@ -200,6 +200,17 @@ fn a_swap_in_flight_ends_before_the_route_goes_elsewhere() {
 }
 
 #[test]
+fn a_swap_waits_only_if_it_repeats_the_last_one() {
+    let to = |who| route::Swap { route: route("rtb-2"), eni: eni(who), verb: route::Verb::Replace };
+    let (mut backoff, start) = (crate::decide::plan::RewriteBackoff::default(), Time::from_millis(1_000));
+    (0..3).for_each(|_| backoff.wrote(&to("eni-b"), start));
+    assert!(!backoff.allows(&to("eni-b"), start + ms(3_999)) && backoff.allows(&to("eni-a"), start));
+    backoff.wrote(&to("eni-a"), start);
+    assert!(backoff.allows(&to("eni-b"), start), "the route returns");
+    assert!(!backoff.allows(&to("eni-a"), start + ms(999)) && backoff.allows(&to("eni-a"), start + secs(1)));
+}
+
+#[test]
 fn a_pause_holds_the_tables_unless_their_member_is_lost() {
     let mut w = World::in_zones();
     w.apply(Term(1), &Command::Pause { at: WallMs(0) });

@@ -75,6 +75,7 @@ fn note(text: &str) -> Command {
         to: name("az-b"),
         term: Term(3),
         reason: text.to_owned(),
+        cause: None,
         at: WallMs(1),
     }
 }
@@ -272,6 +273,7 @@ fn full() -> Ledger {
     let name = |i: usize| -> crate::model::Name { format!("{i:063}").parse().unwrap() };
     let us = Some(u64::MAX);
     let a_move = |i: usize| Move {
+        stored_cause: None,
         kind: Kind::Switchover,
         from: Some(name(i)),
         to: name(i),

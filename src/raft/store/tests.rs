@@ -59,6 +59,7 @@ fn note(term: u64, index: u64, text: &str) -> Entry {
         to: name("az-b"),
         term: Term(term),
         reason: text.to_owned(),
+        cause: None,
         at: WallMs(index),
     });
     Entry { log_id: id(term, index), payload }

@@ -281,6 +281,7 @@ fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
 #[test]
 fn fault_66_a_history_has_a_bound_and_leaves_out_the_oldest_request_ids_first() {
     let a_move = |i: u64, ids: usize, reason: usize| Move {
+        stored_cause: None,
         kind: Kind::Switchover,
         from: Some("az-a".parse().unwrap()),
         to: "az-b".parse().unwrap(),

@@ -1,0 +1,27 @@
+//! Why a member must not own the VIP.
+
+use std::fmt;
+
+/// The sentences are stored in the reasons of moves, so their wording is fixed (`ledger/cause.rs`).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Ineligible {
+    Witness,
+    LeavesGroup,
+    /// Neither the configuration nor the instance metadata names the member's network interface.
+    UnknownInterface,
+    /// Clients' packets would not reach the host, or its responses would be dropped. The text says why.
+    Host(String),
+    Drained,
+}
+
+impl fmt::Display for Ineligible {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Witness => "it is a witness",
+            Self::LeavesGroup => "it leaves the group",
+            Self::UnknownInterface => "its network interface is not known",
+            Self::Host(why) => why,
+            Self::Drained => "it is drained",
+        })
+    }
+}

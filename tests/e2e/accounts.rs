@@ -17,6 +17,7 @@ fn a_table_with_a_route_for_the_vip_that_is_not_managed_is_named() {
     let steady = |s: &Status| s.state == "steady" && s.owner.is_some();
     let owner = lab.says("az-a", "steady", steady).owner.unwrap();
     let to = if owner == "az-b" { "az-c" } else { "az-b" };
+    lab.accepts_moves(&owner, to);
     assert_eq!(lab.vipctl_json(&owner, &["transfer-leader", "--to", to]).0, 0);
     // rtb-0a is the client's own, and still leads to az-a.
     let words = "vipd does not manage rtb-0a (192.168.77.10/32 to eni-0a)";

@@ -91,7 +91,8 @@ fn a_disabled_frontend_moves_the_vip_unless_the_check_is_switched_off() {
     });
     drop(lab);
 
-    let lab = Lab::up_with("process", &["--set", "health.http=", "--set", "health.haproxy_serving=false"]);
+    let lab =
+        Lab::up_with("busyprocess", &["--set", "health.http=", "--set", "health.haproxy_serving=false"]);
     let owner = lab.steady();
     let before = lab.status(&owner).unwrap();
     lab.tell_haproxy(&owner, "disable frontend vip");

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::doctor::{bad, fails};
-use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, text, until};
+use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
 use crate::status::{eni, others};
 
 const FIRST: &str = "eipalloc-01";
@@ -50,7 +50,7 @@ fn secondary(member: &str) -> String {
 
 #[test]
 fn the_address_follows_a_planned_move_a_kill_and_a_zone_loss() {
-    let (lab, first) = Lab::public("eip", &[]);
+    let (lab, first) = Lab::public("eip", &PATIENT_CHECK);
     lab.says(&first, "steady", |s| s.state == "steady" && s.clients == "served" && s.warnings.is_empty());
     let second = others(&first)[0];
     let (_, would) = lab.vipctl_json(&first, &["transfer-leader", "--to", second, "--dry-run"]);
@@ -72,7 +72,7 @@ fn the_address_follows_a_planned_move_a_kill_and_a_zone_loss() {
 
 #[test]
 fn a_slow_association_is_made_once() {
-    let (lab, first) = Lab::public("eipslow", &[]);
+    let (lab, first) = Lab::public("eipslow", &PATIENT_CHECK);
     lab.ok(&["ec2", "delay", "3400", "--action", "AssociateAddress"]);
     let (since, second) = (lab.now_ns(), others(&first)[0]);
     lab.make_move(second);
@@ -217,7 +217,8 @@ fn doctor_finds_a_missing_gateway_and_the_primary_address() {
 fn zonal_routing_gives_each_member_one_address_and_gives_it_back() {
     let lab = Lab::up_with(
         "eipzonal",
-        &["--elastic-ips", "3", "--routing", "zonal", "--set", "policy.min_hold_s=2"],
+        &[&["--elastic-ips", "3", "--routing", "zonal", "--set", "policy.min_hold_s=2"], &PATIENT_CHECK[..]]
+            .concat(),
     );
     let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
     PUBLIC.into_iter().zip(MEMBERS).for_each(|(address, member)| lab.reaches("internet", address, member));

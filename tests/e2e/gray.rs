@@ -130,7 +130,7 @@ fn the_vip_passes_through_the_witness_when_the_members_are_cut_apart() {
 
 #[test]
 fn the_last_owner_serves_again_after_a_restart_without_a_quorum() {
-    let lab = up("alone", &[]);
+    let lab = up("grayalone", &[]);
     let owner = lab.steady();
     for member in others(&owner) {
         lab.ok(&["kill", member]);

@@ -166,6 +166,7 @@ fn fault_69_a_follower_forwards_and_a_group_that_stands_still_is_no_answer_in_ti
     let lab = Lab::up("still");
     let owner = lab.steady();
     let follower = others(&owner)[0];
+    lab.accepts_moves(&owner, follower);
     let (code, would) = lab.vipctl_json(follower, &["transfer-leader", "--to", follower, "--dry-run"]);
     assert_eq!((code, &would["from"]), (0, &owner.as_str().into()), "{would}");
     assert_eq!(lab.vipctl_json(follower, &["status"]).1["seen_by"], owner.as_str());

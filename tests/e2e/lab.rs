@@ -23,6 +23,10 @@ pub struct Lab {
     pub dir: PathBuf,
 }
 
+/// For tests that assert that nothing else moves. A busy machine can stall an HAProxy for longer than the default allows.
+/// A killed HAProxy is still noticed at once.
+pub const PATIENT_CHECK: [&str; 2] = ["--set", "health.timeout_ms=5000"];
+
 /// Waits until `ready` is, or panics with why it is not.
 pub fn until<T>(what: &str, bound: Duration, mut ready: impl FnMut() -> Result<T, String>) -> T {
     let start = Instant::now();

@@ -81,6 +81,7 @@ fn eni<'a>(made: &'a Value, member: &str) -> &'a Value {
 /// Asks for a switchover to a member that is not the owner; its name.
 fn moved(lab: &Lab, owner: &str) -> &'static str {
     let to = others(owner)[0];
+    lab.accepts_moves(owner, to);
     let (code, moved) = lab.vipctl_json(owner, &["transfer-leader", "--to", to]);
     assert_eq!((code, &moved["to"]), (0, &to.into()), "{moved}");
     to

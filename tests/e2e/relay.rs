@@ -40,6 +40,11 @@ impl Lab {
         });
     }
 
+    /// Waits until `member` has set up its relay. A new group is steady before that, and refuses a move to the member.
+    pub fn accepts_moves(&self, owner: &str, member: &str) {
+        self.says(owner, &format!("{member} accepts a move"), |s| !s.member(member).quarantined);
+    }
+
     /// Each member knows that the others can take part.
     pub fn relay_is_ready(&self) -> String {
         let owner = self.steady();
@@ -76,6 +81,7 @@ fn a_transfer_resets_no_connection_and_status_shows_what_is_left() {
     let lab = Lab::up("keeps");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
+    lab.accepts_moves(&first, to);
     let (code, would) = lab.vipctl_json(&first, &["transfer-leader", "--to", to, "--dry-run"]);
     assert_eq!((code, &would["warnings"]), (0, &serde_json::json!([])), "{would}");
     let clients = lab.clients(CLIENTS);
@@ -203,7 +209,7 @@ fn a_failback_resets_no_connection() {
         "members.az-a.priority=200",
     ];
     let lab = Lab::up_with("keptback", &sets);
-    lab.routes_come_to("az-a");
+    lab.says("az-a", "az-a owns the VIP", |s| s.owner.as_deref() == Some("az-a"));
     lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
     lab.move_to("az-b");
@@ -512,7 +518,7 @@ fn moves_by(reason: Reason, many: usize) {
     let more: &[&str] = if matches!(reason, Reason::Failback) { &failback } else { &[] };
     let lab = Lab::up_with(&name, &[&["--set", "relay.limit_s=3600"], more].concat());
     if matches!(reason, Reason::Failback) {
-        lab.routes_come_to("az-a");
+        lab.says("az-a", "az-a owns the VIP", |s| s.owner.as_deref() == Some("az-a"));
     }
     let mut owner = lab.relay_is_ready();
     lab.routes_lag(&[2_500, 0, 30_000]);

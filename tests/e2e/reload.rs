@@ -183,6 +183,7 @@ fn fault_28_a_move_that_waits_for_min_hold_is_said_and_a_reload_ends_it() {
     // The third is no target, so that only the first is left.
     lab.ok(&["kill", third, "--only", "haproxy"]);
     lab.says(&first, "the third is ill", |s| s.problems.iter().any(|p| p.starts_with(&is_ill(third))));
+    lab.accepts_moves(&first, second);
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", second]);
     assert_eq!(code, 0, "{moved}");
     lab.address_goes(&first);

@@ -8,6 +8,7 @@ fn fault_10_after_a_restart_of_all_the_vip_stays_where_it_is() {
     let owner = lab.steady();
     // Not the first of the list, which would be everybody's first guess.
     let to = if owner == "az-c" { "az-b" } else { "az-c" };
+    lab.accepts_moves(&owner, to);
     assert_eq!(lab.vipctl_json(&owner, &["transfer-leader", "--to", to]).0, 0);
     // Whoever is elected, it stays: four times, since chance elects.
     for _ in 0..4 {

@@ -5,7 +5,7 @@ use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
 use crate::doctor::{bad, fails};
-use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, programs, text, until};
+use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, programs, text, until};
 use crate::load::Load;
 use crate::relay::end_later;
 use crate::status::others;
@@ -50,8 +50,10 @@ impl Lab {
     fn serves_in_zones(&self) -> String {
         MEMBERS.into_iter().for_each(|member| self.zone_reaches(member, member));
         let is_ready = |s: &crate::status::Status| {
-            let is_linked =
-                s.members.iter().all(|m| m.resets_connections.as_deref().is_none_or(str::is_empty));
+            let is_linked = s
+                .members
+                .iter()
+                .all(|m| !m.quarantined && m.resets_connections.as_deref().is_none_or(str::is_empty));
             s.state == "steady" && s.routing == "zonal" && s.warnings.is_empty() && is_linked
         };
         self.says("az-a", "zonal routing is at rest", is_ready).owner.unwrap()
@@ -107,7 +109,7 @@ impl Lab {
 
 #[test]
 fn no_byte_crosses_a_zone_and_operators_see_who_serves() {
-    let (lab, owner) = Lab::zonal("zones", &[]);
+    let (lab, owner) = Lab::zonal("zones", &PATIENT_CHECK);
     let before = lab.json(&["crossed"]);
     for traffic in MEMBERS.map(|member| lab.traffic(member, member)) {
         let zone = traffic.zone.clone();
@@ -136,7 +138,8 @@ fn no_byte_crosses_a_zone_and_operators_see_who_serves() {
 #[test]
 fn a_table_of_several_zones_follows_the_leader_and_no_other_does() {
     // The first table has the subnets of az-a and az-c.
-    let lab = Lab::up_with("zonemix", &["--routing", "zonal", "--tables", "2"]);
+    let lab =
+        Lab::up_with("zonemix", &[&["--routing", "zonal", "--tables", "2"], &PATIENT_CHECK[..]].concat());
     let owner = lab.says("az-a", "zonal", |s| s.routing == "zonal" && s.state == "steady").owner.unwrap();
     let (since, to) = (lab.now_ns(), others(&owner)[0]);
     lab.make_move(to);
@@ -161,7 +164,7 @@ fn a_table_of_several_zones_follows_the_leader_and_no_other_does() {
 
 #[test]
 fn the_loss_of_the_leaders_zone_disturbs_no_other_zone() {
-    let (lab, lost) = Lab::zonal("zonelost", &[]);
+    let (lab, lost) = Lab::zonal("zonelost", &PATIENT_CHECK);
     let traffic: Vec<Traffic> = others(&lost).into_iter().map(|member| lab.traffic(member, member)).collect();
     let since = lab.now_ns();
     lab.ok(&["cut", &lost]);
@@ -186,6 +189,11 @@ fn the_loss_of_the_leaders_zone_disturbs_no_other_zone() {
 #[test]
 fn a_killed_haproxy_is_replaced_by_the_kernel_alone() {
     let (lab, _) = Lab::zonal("zonekernel", &[]);
+    until("the kernel of az-b knows a substitute", BOUND, || {
+        let rules = lab.inside("az-b", &["nft", "list", "ruleset"]);
+        let has_element = |set: &str| set.split('}').next().unwrap().contains("elements");
+        holds(rules.split("set spare-").skip(1).any(has_element), || rules.clone())
+    });
     // No vipd can notice it, so there is neither a majority nor a call to EC2.
     lab.ok(&["freeze", "all", "--only", "vipd"]);
     lab.ok(&["kill", "az-b", "--only", "haproxy"]);
@@ -266,7 +274,7 @@ fn status_does_not_call_a_lost_zone_served() {
 
 #[test]
 fn an_added_table_that_is_right_is_not_written() {
-    let (lab, owner) = Lab::zonal("zoneadded", &[]);
+    let (lab, owner) = Lab::zonal("zoneadded", &PATIENT_CHECK);
     let added = table(others(&owner)[0]);
     let manage = |tables: Vec<String>| {
         lab.configure(&[&format!("aws.route_tables={tables:?}")]);

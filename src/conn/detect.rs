@@ -15,7 +15,7 @@ const HTTP2: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// How long the first bytes may take to arrive. A member sends them at once, and TCP repeats a lost packet
 /// within one second (RFC 6298).
-const DEADLINE: Duration = Duration::from_secs(2);
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The protocol of a connection to the peer port.
 pub(crate) enum Protocol {
@@ -28,7 +28,7 @@ pub(crate) enum Protocol {
 /// closes the connection without an answer.
 pub(crate) async fn detect(mut wire: Wire) -> Option<Protocol> {
     let mut preface = [0; 24];
-    tokio::time::timeout(DEADLINE, wire.read_exact(&mut preface)).await.ok()?.ok()?;
+    tokio::time::timeout(PREFACE_TIMEOUT, wire.read_exact(&mut preface)).await.ok()?.ok()?;
     match preface {
         HTTP2 => Some(Protocol::Http2(Rewound { preface, given: 0, wire })),
         PREFACE => Some(Protocol::Lifeline(wire)),

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::NetError;
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
-use super::watcher::{GAP, LISTING_INTERVAL, Monitor, RETRY_PAUSE, subscribe, sweep};
+use super::watcher::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 use crate::model::Vip;
 
 /// Marks vipd's rules, as `proto` in `ip rule`, so that vipd adopts those that a killed vipd left. iproute2's rt_protos
@@ -139,7 +139,7 @@ impl Rules {
                     if !news(open, wait).await {
                         monitor = None;
                     }
-                    tokio::time::sleep(GAP).await;
+                    tokio::time::sleep(LISTING_PAUSE).await;
                 }
             }
         }

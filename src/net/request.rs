@@ -26,7 +26,7 @@ use crate::model::Vip;
 
 /// The kernel answers within microseconds, unless another process holds its RTNL lock. A second is far above that, and
 /// short enough for the engine to decide again with the next tick. A request may still take effect after it.
-const DEADLINE: Duration = Duration::from_secs(1);
+const NETLINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lifetime that never ends (INFINITY_LIFE_TIME in net/addrconf.h).
 const FOREVER: u32 = u32::MAX;
@@ -66,7 +66,7 @@ where
             _ = sending.join_next() => Err(NetError::Closed),
         }
     };
-    tokio::time::timeout(DEADLINE, asked).await.unwrap_or(Err(NetError::Timeout(DEADLINE)))
+    tokio::time::timeout(NETLINK_TIMEOUT, asked).await.unwrap_or(Err(NetError::Timeout(NETLINK_TIMEOUT)))
 }
 
 /// The interface's index. The name is looked up for each request, because an interface can be deleted and created again

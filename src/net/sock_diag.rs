@@ -17,7 +17,7 @@ const DATAGRAM: usize = 1 << 15;
 
 /// How long this thread runs before it yields. It has the same real-time priority as the heartbeat thread, which on a
 /// single core cannot run until this thread yields.
-const TURN: Duration = Duration::from_millis(5);
+const WORK_SLICE: Duration = Duration::from_millis(5);
 
 /// Sends one request and passes each socket of the answer on. ENOENT as the answer about one socket means that there is
 /// none.
@@ -60,7 +60,7 @@ pub(super) fn ask(
             let length = (message.header.length as usize).next_multiple_of(4).max(4);
             rest = rest.get(length..).unwrap_or_default();
         }
-        if worked_since.elapsed() > TURN {
+        if worked_since.elapsed() > WORK_SLICE {
             std::thread::yield_now();
             worked_since = Instant::now();
         }

@@ -20,7 +20,7 @@ pub(super) const GROUPS: [MulticastGroup; 3] =
 
 /// The pause between two listings. A storm of changes then causes at most 50 listings a second. The first one after a
 /// quiet time is not delayed.
-pub(super) const GAP: Duration = Duration::from_millis(20);
+pub(super) const LISTING_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause after a failed listing, and before a broken monitor is opened again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -114,7 +114,7 @@ async fn follow(
                 warn!(interface = addresses.interface(), "the interface is gone or renamed");
             }
         }
-        tokio::time::sleep(GAP).await;
+        tokio::time::sleep(LISTING_PAUSE).await;
     }
 }
 

@@ -23,7 +23,7 @@ use crate::runtime;
 
 /// How often the others are asked while there is no group.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
-const DEADLINE: Duration = Duration::from_millis(500);
+const FORMATION_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The way out if a member's directory was emptied while the group was being founded. A group that runs must not be
 /// emptied.
@@ -184,7 +184,10 @@ pub(super) async fn hello(shared: &Shared, member: &Member) -> Result<proto::Hel
         incarnation: shared.me.0,
     };
     let (name, address) = (member.name.as_str(), &member.peer);
-    shared.links.call(name, address, DEADLINE, |mut c| async move { c.hello(request).await }).await
+    shared
+        .links
+        .call(name, address, FORMATION_CALL_TIMEOUT, |mut c| async move { c.hello(request).await })
+        .await
 }
 
 /// Makes every member store the group's id. Repeats that until all have.
@@ -202,7 +205,9 @@ async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError>
                 members: list(&shared.members),
             };
             let (to, address) = (name.as_str(), &member.peer);
-            let call = shared.links.call(to, address, DEADLINE, |mut c| async move { c.form(request).await });
+            let call = shared
+                .links
+                .call(to, address, FORMATION_CALL_TIMEOUT, |mut c| async move { c.form(request).await });
             if let Err(error) = call.await {
                 missing.push(format!("{name}: {error}"));
             }

@@ -11,7 +11,7 @@ use super::RelayError;
 
 /// A script takes a few milliseconds, or 0.2 s if it empties a large set; other programs that change rules at the same
 /// time delay it.
-const DEADLINE: Duration = Duration::from_secs(5);
+const NFT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Carries out `script`: all of it, or nothing.
 ///
@@ -36,7 +36,7 @@ pub(super) async fn run(script: String) -> Result<(), RelayError> {
         }
     };
     let finish = async { tokio::join!(feed, child.wait_with_output()).1 };
-    let output = match tokio::time::timeout(DEADLINE, finish).await {
+    let output = match tokio::time::timeout(NFT_TIMEOUT, finish).await {
         Ok(output) => output.map_err(io)?,
         Err(_elapsed) => return Err(io(io::ErrorKind::TimedOut.into())),
     };

@@ -18,7 +18,7 @@ use super::rules::{self, Rules};
 use super::{Family, Peer, RelayError, filters, nft};
 use crate::model::{Name, Vip};
 use crate::net::loops::outside_interfaces;
-use crate::net::watcher::{GAP, LISTING_INTERVAL, Monitor, RETRY_PAUSE, subscribe, sweep};
+use crate::net::watcher::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 
 #[derive(Debug)]
 pub(super) struct Upkeep {
@@ -211,7 +211,7 @@ async fn watch(upkeep: Weak<Upkeep>) {
         match outcome {
             Ok(wait) => {
                 // The first change after a quiet time is not delayed.
-                sleep(GAP.saturating_sub(began.elapsed())).await;
+                sleep(LISTING_PAUSE.saturating_sub(began.elapsed())).await;
                 let _ = timeout(wait, next_change(&mut monitors)).await;
             }
             Err(error) => {

@@ -203,7 +203,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(Cause::of_sentence(&name("a"), &"a may not own: it leaves the group"), Cause::Membership);
+        assert_eq!(Cause::of_sentence(&name("a"), "a may not own: it leaves the group"), Cause::Membership);
         // The stop of another member is not this owner's, so the text counts as an operator's.
         assert_eq!(Cause::of_sentence(&name("a"), "b is stopping"), Cause::Operator);
     }
@@ -220,6 +220,12 @@ mod tests {
         ledger.apply(3, 2, &claim("b", Term(2)));
         let restored: Ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
         [announced, restored.last_move().unwrap().cause()]
+    }
+
+    #[test]
+    fn the_stored_names_of_the_causes_are_fixed() {
+        let names = r#"["health","stop","drain","failback","ec2","ineligible","permission","unserved","membership","operator"]"#;
+        assert_eq!(serde_json::to_string(&Cause::ALL).unwrap(), names);
     }
 
     #[test]

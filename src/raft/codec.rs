@@ -24,7 +24,7 @@ pub const MAX_CONFIGS: usize = 7;
 pub const MAX_COMMAND_BYTES: usize = 32 * 1024;
 /// Half of tonic's default limit for a message (4 MiB).
 pub const MAX_SNAPSHOT_BYTES: usize = 2 * 1024 * 1024;
-/// The most values in a ledger's JSON. 256 past moves have 21 000 of them: 82 each, with their request ids. The rest is
+/// The most values in a ledger's JSON. 256 past moves have 21 000 of them: 83 each, with their request ids. The rest is
 /// enough for more than eight thousand unsettled routes. Beside its text, a value takes 60 bytes in memory at most.
 const MAX_LEDGER_VALUES: usize = 64 * 1024;
 /// The most values in the commands of one append, which are JSON too. A route takes 60 bytes for three values, so 4 MiB

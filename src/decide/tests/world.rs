@@ -494,7 +494,7 @@ impl World {
     /// What the handover that the ledger has is counted under.
     pub fn cause(&self) -> Cause {
         let handover = self.ledger.handover.as_ref().expect("a handover");
-        handover.cause()
+        handover.stored_cause.expect("the engine stores the cause")
     }
 
     pub fn open(&self) -> bool {

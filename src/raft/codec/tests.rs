@@ -273,7 +273,7 @@ fn full() -> Ledger {
     let name = |i: usize| -> crate::model::Name { format!("{i:063}").parse().unwrap() };
     let us = Some(u64::MAX);
     let a_move = |i: usize| Move {
-        stored_cause: None,
+        stored_cause: Some(crate::ledger::Cause::Membership),
         kind: Kind::Switchover,
         from: Some(name(i)),
         to: name(i),

@@ -189,7 +189,7 @@ impl Metrics {
                 "vipd_learner_for_seconds",
                 "How long a member has been a learner that no change under way makes a voter; 0 where none is, and on all but the leader",
             )?,
-            repairs: add(&r, IntCounter::new("vipd_route_repairs_total", "Routes put right outside a move"))?,
+            repairs: add(&r, IntCounter::new("vipd_route_repairs_total", "Routes corrected outside a move"))?,
             address_repairs: add(
                 &r,
                 IntCounter::new(

@@ -135,7 +135,7 @@ fn rules(traffic: &Traffic) -> String {
     let head =
         ["traffic", "kernel us, without", "with the rules", "added", "rate, without", "with the rules"];
     format!(
-        "**What the rules cost ordinary traffic.** The goal is under 5 % of the kernel's time. The owner has {} nftables\n\
+        "**What the rules cost ordinary traffic.** The owner has {} nftables\n\
          rules, and {} with `relay.limit_s = 0` (*without*). Median (quartiles) of {slices} slices.\n\n{}",
         count(Path::Direct),
         count(Path::WithoutRules),

@@ -7,7 +7,7 @@ use super::{Config, OnQuorumLoss};
 use crate::model::CANDIDATE_STAGGER;
 
 /// The time in which a wrong route is corrected, apart from one round trip to EC2: R in FENCING.md, F-c.
-const REPAIR: Duration = Duration::from_secs(2);
+const REPAIR_TIME: Duration = Duration::from_secs(2);
 
 enum Line {
     Heading(&'static str),
@@ -60,12 +60,12 @@ impl Config {
         let detect = self.timing.worst_detection();
         let attempt = self.aws.attempt_timeout;
         vec![
-            Heading("failover from a daemon that died on a host that lives"),
+            Heading("failover from a daemon that died on a running host"),
             count("detect", "its lifelines end, seen by a majority: no lease is waited for"),
             row(
                 "next candidate",
                 CANDIDATE_STAGGER,
-                "after the best one, and so on: where that does not win",
+                "after the previous candidate, if that one does not win",
             ),
             count("then", "as below"),
             Heading("failover from a dead host or zone, at worst"),
@@ -106,11 +106,11 @@ impl Config {
 
     fn repair_lines(&self) -> Vec<Line> {
         vec![
-            Heading("a wrong route is put right, while a majority lives"),
-            row("R", REPAIR, "plus one EC2 round trip, once visible, after a claim"),
+            Heading("a wrong route is corrected, while a majority is running"),
+            row("R", REPAIR_TIME, "plus one EC2 round trip, once visible, after a claim"),
             row(
                 "later",
-                self.aws.reconcile + REPAIR,
+                self.aws.reconcile + REPAIR_TIME,
                 "aws.reconcile_s + R, plus one EC2 round trip, once visible",
             ),
         ]

@@ -56,7 +56,8 @@ impl Assigner {
         }
     }
 
-    /// Adopts the ledger's assignment. Returns the resources whose server has changed, or `None` if it is the same one.
+    /// Adopts the ledger's assignment. Returns the resources whose server has changed, or `None` if the assignment's
+    /// version is unchanged.
     pub(super) fn follow(
         &mut self,
         now: Time,

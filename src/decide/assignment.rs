@@ -5,8 +5,8 @@
 //!
 //! 1. A resource stays with its server, unless that server gives way to a better member ([`Standing::gives_way_to`]).
 //! 2. A resource without a server goes to one of the best members: a local one if possible, and the least loaded.
-//! 3. A resource moves to a settled local member if its current server is not local. It also moves if its server has at
-//!    least two more of the pool's resources than that member.
+//! 3. A resource moves to a settled local member if its current server is not local. It also moves to a settled local
+//!    member that has at least two fewer resources of the same [`Pool`] than its server.
 //!
 //! A table without a zone is not assigned. It follows the owner, as every route does with single routing.
 
@@ -119,7 +119,8 @@ impl<'a> Shares<'a> {
                 .enumerate()
                 .filter_map(|(position, server)| Some((position, server.as_ref()?)));
             let misplaced = placed.filter(|(_, server)| !is_local(server) || self.load(server) > fair);
-            // Resources of other zones' members go first, so that no local member gives up one that it would get back.
+            // Take resources from members of other zones first. Otherwise a local member could lose a resource and get it
+            // back in a later round.
             let next = misplaced
                 .min_by_key(|(position, server)| (is_local(server), !self.prefers(*position, receiver)));
             let Some((position, _)) = next else { return };

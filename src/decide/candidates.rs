@@ -38,7 +38,8 @@ pub(super) enum TargetFilter {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rank<'a> {
     grade: Grade,
-    /// A sick disk delays the member's election, but does not affect its clients. So it is no reason to leave.
+    /// A sick disk lowers the rank, because it delays the member's election. It is not part of `grade`, because clients
+    /// are not affected.
     has_sick_disk: bool,
     is_quarantined: bool,
     priority: Reverse<u32>,

@@ -89,7 +89,7 @@ impl Capability {
 pub(super) struct Doubts {
     /// Do not move the VIP just because our health is `Unknown` or `Absent`. We may still be serving clients.
     pub(super) health: bool,
-    /// EC2 has denied us a table, and the policy may have been corrected since.
+    /// Do not move the VIP just because EC2 has denied us a table. The policy may have been corrected since.
     pub(super) denial: bool,
 }
 
@@ -197,8 +197,8 @@ impl Engine {
     }
 }
 
-/// The service that we credit the other member with. Its unknown health counts as better only if we serve nobody. While
-/// our own health is in doubt, nobody counts as better.
+/// The service that we credit the other member with. A member of unknown health counts as better only if we serve
+/// nobody. While our own health is in doubt, nobody counts as better.
 fn proven_service(theirs: Service, ours: Service, doubts: Doubts) -> Service {
     let ours_is_in_doubt = doubts.health && matches!(ours, Service::Unknown | Service::Absent);
     let theirs_is_in_doubt = theirs == Service::Unknown && ours != Service::Nothing;

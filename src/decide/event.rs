@@ -589,7 +589,7 @@ impl Refusal {
                 "it hands over as soon as another member may own; vipctl undrain NAME takes it back"
             }
             Refusal::StillServes(_) => {
-                "vipctl routes shows which have not moved, and why; vipctl undrain NAME takes the order back"
+                "vipctl routes shows which have not moved, and why; vipctl undrain NAME cancels the drain"
             }
             Refusal::Undrained(_) => "find out who ran vipctl undrain before you drain it again",
             Refusal::NotLogged => "vipctl status shows whether it is in force; you may repeat it",
@@ -602,7 +602,7 @@ impl Refusal {
             Refusal::NotInTime(..) | Refusal::Elsewhere(..) => {
                 "vipctl status shows where the VIP is; ask again if need be"
             }
-            Refusal::NotInSync(_) => "vipctl routes shows which table is not in sync, and why",
+            Refusal::NotInSync(_) => "vipctl routes shows what is not in sync, and why",
             Refusal::Member(_) => "vipctl member list shows the members; choose another name",
             Refusal::SameAddress(..) => "give the new member an address of its own",
             Refusal::Votes(_) => "nothing is left to do; vipctl member list shows the voters",

@@ -4,8 +4,8 @@
 //! 2. Routes have led to nobody who serves for some seconds, whatever the cause (`turns.rs`).
 //! 3. The member with the highest priority is back (`failback.rs`).
 //!
-//! A pause suspends all three, except that the second one still finishes a move that is half done. They also wait while
-//! the owner's failing check may be about to fail on the other members too (`shared_failure.rs`).
+//! A pause suspends all three, except that the second one still finishes a move that is half done. All three also wait
+//! after a health check fails on the owner, to see whether it fails on the other members too (`shared_failure.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -37,7 +37,7 @@ pub struct RelayPlan {
     pub directions: Directions,
     /// The claim under which this member directs the kernels. `None` unless it has a permit and can serve.
     pub claim: Option<Epoch>,
-    /// The kernels that it directs under that claim, in the order in which it does so.
+    /// The directions that this member sends under `claim`, by host, in sending order.
     pub directed: Vec<(Name, Directions)>,
     /// The members of version 0.2.
     pub older: BTreeSet<Name>,
@@ -65,7 +65,8 @@ pub enum Sockets {
     #[default]
     Ignore,
     Count,
-    /// Nobody can use them any more. They would swallow the packets of a client that uses its port again.
+    /// Close the sockets, because HAProxy can no longer serve them. A stale socket would swallow the packets of a client
+    /// that reuses its port.
     Close,
 }
 
@@ -102,7 +103,7 @@ pub(super) struct Relay {
     unassigned_since: Option<Time>,
     /// Since when this member has known that the routing is zonal.
     zonal_since: Option<Time>,
-    /// With zonal routing: the members whose vipd is silent or has just been, and when that was last so.
+    /// With zonal routing: when each member's vipd was last silent. An entry expires after `DIRECTIONS_LAG`.
     last_silent: BTreeMap<Name, Time>,
     /// Since when HAProxy has been dead or frozen.
     haproxy_lost: Option<Time>,
@@ -155,7 +156,7 @@ impl Relay {
             serving.partition(|name| is_older(s.peers, name) || has_older_rules(name));
         let last = older.first().copied().or(is_there.then_some(owner));
         // For `DIRECTIONS_LAG` after a move, the owner stays in `holders` even if it is the last stop. Kernels that
-        // still follow the former owner use a different last stop.
+        // still follow the former owner use a different last stop, so only `holders` brings their packets to the new owner.
         let is_settled =
             self.former_owners.iter().all(|(_, former)| s.now.since(former.since) >= DIRECTIONS_LAG);
         if is_settled {
@@ -176,7 +177,7 @@ impl Relay {
         match s.peers.get(owner) {
             _ if !self.reaches(s.peers, owner) => false,
             Some(peer) if peer.reachable => peer.answers_clients(),
-            // The owner's HAProxy may have died with its vipd. So a host that can serve does not rely on it.
+            // The owner's vipd is silent, and its HAProxy may be dead too. Forward to the owner only if this host cannot serve.
             _ => !s.serves && self.view.state_of(owner).is_some_and(|state| state.has_address),
         }
     }

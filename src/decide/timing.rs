@@ -27,8 +27,7 @@ const _: () = {
 
 // Elections and claims
 
-/// How long a voter must have acknowledged nothing at least to count as absent. A busy host sometimes stalls for some
-/// hundred milliseconds.
+/// The shortest silence after which a voter counts as absent. A busy host sometimes stalls for some hundred milliseconds.
 pub(super) const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
 /// The longest sync for which a member with a slow disk gets extra time.

@@ -217,18 +217,18 @@ impl Engine {
         if stranded.target == Target::Here {
             return self.why_not_serving();
         }
-        if stranded.target == Target::Member(to.clone()) {
-            let why = format!("the route in {table} still leads to {to}, which lacks the address");
-            return Cause::Unserved.reason(me, &why);
-        }
-        if let Some(why) = self.denial().filter(|_| self.permissions.is_denied(table)) {
-            return Cause::Permission.reason(me, &why);
-        }
         let route = if stranded.route.is_elastic() {
             format!("the association of {table}")
         } else {
             format!("the route in {table}")
         };
+        if stranded.target == Target::Member(to.clone()) {
+            let why = format!("{route} still leads to {to}, which lacks the address");
+            return Cause::Unserved.reason(me, &why);
+        }
+        if let Some(why) = self.denial().filter(|_| self.permissions.is_denied(table)) {
+            return Cause::Permission.reason(me, &why);
+        }
         let read_error = self.read_error_of(&stranded.route).filter(|_| stranded.route.is_elastic());
         let why = match (self.route_error(&stranded.route), read_error) {
             (Some(error), _) => format!("{route} could not be changed: {error}"),

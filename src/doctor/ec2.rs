@@ -178,8 +178,8 @@ fn too_many(config: &Config, tables: &[TableFacts]) -> Option<Finding> {
                 "{n} route tables times {vips} VIPs are {} routes, and a claim holds {ROUTES_MAX}",
                 n * vips
             ),
-            "after a failover the rest is swapped as repairs are: late, one look after the other",
-            "take the tag from some tables, or divide the VIPs or tables among several groups",
+            "after a failover the remaining routes change late, one batch after each read",
+            "remove the tag from some tables, or divide the VIPs or tables among several groups",
         )
     })
 }
@@ -207,7 +207,7 @@ fn of_one_vpc(seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
         })
         .collect();
     if all.is_empty() && own.is_some() && !tables.is_empty() {
-        all.push(Finding::ok(check, format!("tables and interface are of {vpc}")));
+        all.push(Finding::ok(check, format!("the tables and the interface are in {vpc}")));
     }
     all
 }
@@ -511,7 +511,7 @@ pub fn permissions(
             Level::Warn,
             PERMISSION,
             format!("not known yet for {}", unknown.join(", ")),
-            "EC2 is asked about one table a minute, and about four more with each vipctl doctor, never near a move",
+            "vipd checks one table or Elastic IP a minute, and about four more with each vipctl doctor, but none during a move",
             "vipctl doctor, in a quarter of a minute",
         ));
     }

@@ -176,7 +176,7 @@ fn targets(status: &proto::Status) -> Finding {
             Level::Warn,
             check,
             format!("fit to take over: {}; but {}", names.join(", "), denied.join("; ")),
-            "after a failover to such a member, the clients of that table do not reach it",
+            "after a failover to such a member, the clients of that table or Elastic IP do not reach it",
             "add what is named to the role's policy; vipctl iam-policy prints all of it",
         );
     }
@@ -329,7 +329,7 @@ fn routes(status: &proto::Status) -> Vec<Finding> {
                 if missing {
                     format!("{}; or aws.create_missing = true", create_command(table, address, eni))
                 } else {
-                    "vipctl routes; the owner puts it right as soon as EC2 lets it".to_owned()
+                    "vipctl routes; the owner corrects it as soon as EC2 allows".to_owned()
                 },
             ));
         }
@@ -424,7 +424,10 @@ fn agree(status: &proto::Status) -> Vec<Finding> {
         ));
     }
     if all.is_empty() {
-        all.push(Finding::ok("configuration", "VIPs, route tables, timings, policy and versions are alike"));
+        all.push(Finding::ok(
+            "configuration",
+            "VIPs, route tables, timings, policy and versions are the same",
+        ));
     }
     all
 }

@@ -35,15 +35,24 @@ fn fields(route: &RouteKey) -> (impl tracing::Value, impl tracing::Value) {
     (tracing::field::display(route.resource()), route.vip().map(tracing::field::display))
 }
 
+fn noun(route: &RouteKey) -> &'static str {
+    if route.is_elastic() { "Elastic IP" } else { "route" }
+}
+
 pub(super) fn swap_ended(swap: &Swap, outcome: &Outcome) {
     let (table, vip) = fields(&swap.route);
+    let (done, failed) = if swap.route.is_elastic() {
+        ("Elastic IP associated", "Elastic IP not associated")
+    } else {
+        ("route swapped", "route not swapped")
+    };
     match outcome {
         Outcome::Done { request_id } => {
             let request_id = request_id.as_deref().unwrap_or("");
-            tracing::info!(table, vip, eni = %swap.eni, request_id, "route swapped");
+            tracing::info!(table, vip, eni = %swap.eni, request_id, "{done}");
         }
         Outcome::Refused(error) | Outcome::Unknown(error) => {
-            tracing::warn!(table, vip, %error, "route not swapped")
+            tracing::warn!(table, vip, %error, "{failed}")
         }
         Outcome::Fenced(why) => tracing::warn!(table, vip, %why, "call stopped by the fence"),
     }
@@ -162,7 +171,13 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     Some(Observed::Missing) | None => "nothing",
                 };
                 let (table, vip) = fields(&swap.route);
-                tracing::warn!(table, vip, target, "the route was changed by someone else: correcting it");
+                tracing::warn!(
+                    table,
+                    vip,
+                    target,
+                    "the {} was changed by someone else: correcting it",
+                    noun(&swap.route)
+                );
             }
             Notice::RouteMissing { route, words } => {
                 let (table, vip) = fields(&route);
@@ -186,7 +201,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     table,
                     vip,
                     times,
-                    "the route was changed by someone else again and again within a minute: vipd now corrects it less often"
+                    "the {} was changed by someone else again and again within a minute: vipd now corrects it less often",
+                    noun(&route)
                 );
             }
             Notice::MoveEnded { kind, .. } => self.move_ended(kind),

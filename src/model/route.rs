@@ -232,7 +232,7 @@ pub enum CloudError {
     Timeout { action: &'static str, ms: u64 },
     /// The limit is for all pages of a read together.
     #[error(
-        "{action}: the route tables could not be read within {seconds} s, so no route is checked; take the tag from tables that vipd need not manage, or find out why EC2 answers slowly"
+        "{action}: the route tables could not be read within {seconds} s, so no route is checked; remove the tag from tables that vipd need not manage, or find out why EC2 answers slowly"
     )]
     SlowRead { action: &'static str, seconds: u64 },
     #[error(

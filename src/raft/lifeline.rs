@@ -54,7 +54,7 @@ const PROBES: u32 = 3;
 const GREETING_MAX: usize = 512;
 
 /// How long the greeting and its answer may take.
-const DEADLINE: Duration = Duration::from_secs(1);
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The most lifelines that a leader holds for one incarnation: the one in use, its replacement, and two whose end was
 /// lost on the way. If there is one more, the oldest is reset, which nobody takes for an end.
@@ -162,7 +162,7 @@ impl Lifelines {
     /// connection may be dropped. Nothing was said to the sender yet, so the sender does not conclude that this process
     /// has exited.
     pub async fn greet(&self, mut wire: Wire, principal: &Principal) -> Option<Greeted> {
-        match runtime::timeout(DEADLINE, self.greeted(&mut wire, principal)).await {
+        match runtime::timeout(OPENING_TIMEOUT, self.greeted(&mut wire, principal)).await {
             Ok(Ok(from)) => return Some(Greeted { wire, from }),
             Ok(Err(why)) => tracing::debug!(%why, "a lifeline was refused"),
             Err(_) => tracing::debug!("a lifeline's greeting did not arrive in time"),
@@ -179,9 +179,9 @@ impl Lifelines {
             Err(error) => return tracing::warn!(%error, "a lifeline cannot be held"),
         };
         if let Err(error) = probe(&kept) {
-            tracing::warn!(%error, "a lifeline is not probed: it counts until this process ends if the other host dies");
+            tracing::warn!(%error, "a lifeline is not probed: it counts until this process exits if the other host dies");
         }
-        match runtime::timeout(DEADLINE, say_held(&mut wire)).await {
+        match runtime::timeout(OPENING_TIMEOUT, say_held(&mut wire)).await {
             Ok(Ok(())) => {
                 tracing::debug!(%from, "holds a lifeline");
                 let ours = self.0.lifelines.add(from);
@@ -397,7 +397,7 @@ async fn open(shared: &Shared, followed: &Followed) -> Option<Held> {
     fault!(wait "lifeline.open");
     let greeting = proto::LifelineGreeting { envelope: Some(shared.envelope(*leader)), term: term.0 };
     let opening = shared.links.lifeline(&node.name, &node.peer, greeting.encode_to_vec());
-    match runtime::timeout(DEADLINE, opening).await {
+    match runtime::timeout(OPENING_TIMEOUT, opening).await {
         Ok(Ok(held)) => return Some(held),
         Ok(Err(error)) => tracing::debug!(leader = %node.name, %error, "no lifeline to the leader"),
         Err(_) => tracing::debug!(leader = %node.name, "no lifeline to the leader in time"),

@@ -1,7 +1,7 @@
-//! The way to EC2 and STS: by the proxy that the environment names, or directly.
+//! The way to EC2 and STS: through the proxy that the environment names, or directly.
 //!
 //! ```text
-//!   HTTPS_PROXY, and the host is not in NO_PROXY --> by the proxy <--a way that fails is left for the other--> directly
+//!   HTTPS_PROXY, and the host is not in NO_PROXY --> through the proxy <--a way that fails is left for the other--> directly
 //!   everything else, and always what IMDS and containers are asked (GET, PUT) ------------------------------> directly
 //! ```
 //!
@@ -70,9 +70,9 @@ pub struct Reached {
     pub past: Option<String>,
 }
 
-/// Says in an error which way was taken.
+/// Says in an error which path was taken.
 #[derive(Debug, thiserror::Error)]
-#[error("by the proxy {proxy}")]
+#[error("through the proxy {proxy}")]
 struct ByProxy {
     proxy: String,
     source: ConnectorError,

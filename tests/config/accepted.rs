@@ -152,9 +152,9 @@ raft
   usable lease                112.8 ms   lease - 1 % - margin: route calls start within it
   quarantine after start        126 ms   lease + margin, or the longest lease ever granted: no vote, no campaign
 
-failover from a daemon that died on a host that lives
+failover from a daemon that died on a running host
   detect                             -   its lifelines end, seen by a majority: no lease is waited for
-  next candidate                  8 ms   after the best one, and so on: where that does not win
+  next candidate                  8 ms   after the previous candidate, if that one does not win
   then                               -   as below
 
 failover from a dead host or zone, at worst
@@ -168,7 +168,7 @@ health
   HAProxy dead                  ~15 ms   by the end of a held connection, and no new one
   HTTP check failing            450 ms   health.interval_ms + health.timeout_ms x 2
 
-a wrong route is put right, while a majority lives
+a wrong route is corrected, while a majority is running
   R                            2000 ms   plus one EC2 round trip, once visible, after a claim
   later                       12000 ms   aws.reconcile_s + R, plus one EC2 round trip, once visible
 

@@ -82,7 +82,7 @@ async fn for_https_a_tunnel_is_asked_for() {
     };
     let tunnel = &between.asked()[0];
     assert_eq!((tunnel.method.as_str(), tunnel.path.as_str()), ("CONNECT", ec2.addr.to_string().as_str()));
-    assert!(error.to_string().contains(&format!("by the proxy http://{}", between.addr)), "{error}");
+    assert!(error.to_string().contains(&format!("through the proxy http://{}", between.addr)), "{error}");
     assert!(!error.to_string().contains("secret"), "{error}");
 }
 

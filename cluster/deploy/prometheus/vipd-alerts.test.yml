@@ -109,15 +109,15 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', severity: 'warning'}
             exp_annotations:
               summary: 'az-a hears no leader'
-              description: 'It is cut off from the others, or waits to be taken in. vipctl status on it and on another member says which, and names a closed port.'
+              description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'warning'}
             exp_annotations:
               summary: 'az-b hears no leader'
-              description: 'It is cut off from the others, or waits to be taken in. vipctl status on it and on another member says which, and names a closed port.'
+              description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
           - exp_labels: {job: 'vipd-edge', instance: 'az-c', severity: 'warning'}
             exp_annotations:
               summary: 'az-c hears no leader'
-              description: 'It is cut off from the others, or waits to be taken in. vipctl status on it and on another member says which, and names a closed port.'
+              description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
   - name: 'every vipd of one group is down, one of another; a third job is none of ours'
     interval: 10s
     input_series:
@@ -155,7 +155,7 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-c', severity: 'warning'}
             exp_annotations:
               summary: 'az-c hears no leader'
-              description: 'It is cut off from the others, or waits to be taken in. vipctl status on it and on another member says which, and names a closed port.'
+              description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
       - {eval_time: 3m, alertname: VipdNoLeader}
   - name: 'nobody may own'
     interval: 10s

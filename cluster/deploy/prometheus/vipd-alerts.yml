@@ -102,7 +102,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} hears no leader"
-          description: "It is cut off from the others, or waits to be taken in. vipctl status on it and on another member says which, and names a closed port."
+          description: "It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port."
       - alert: VipdHaproxyUnhealthy
         expr: vipd_haproxy_healthy == 0 unless vipd_is_witness == 1
         for: 1m

@@ -8,7 +8,7 @@ use clap::{Args, CommandFactory as _};
 use crate::Cli;
 use crate::error::{Error, Kind};
 
-/// Write the manual pages, one per verb, into a directory
+/// Write the manual pages, one per command, into a directory
 #[derive(Args)]
 pub struct Arguments {
     dir: PathBuf,

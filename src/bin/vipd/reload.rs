@@ -77,8 +77,8 @@ impl Reloader {
 pub async fn too_early(service: &Service) -> bool {
     service.reloading().await;
     tracing::warn!(
-        "SIGHUP: this member belongs to no running group yet; the file is reloaded when it does, and [[members]] by a \
-         restart alone (systemctl restart vipd)"
+        "SIGHUP: this member belongs to no running group yet, so the reload waits until it does. A change of [[members]] \
+         needs a restart (systemctl restart vipd)"
     );
     service.ready().await;
     true

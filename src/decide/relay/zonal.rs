@@ -39,8 +39,8 @@ impl Relay {
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
-        // A kernel obeys the owner's last directions for some seconds. So when the routing has changed or a vipd is back,
-        // the owner replaces them with the present ones before it leaves that kernel to its own member.
+        // A kernel obeys the owner's last directions for some seconds. So the owner keeps sending current ones for
+        // `DIRECTIONS_LAG` after the routing has changed or a vipd is back.
         let is_recent = |at: Time| s.now.since(at) < DIRECTIONS_LAG;
         self.last_silent.retain(|_, at| is_recent(*at));
         self.last_silent
@@ -97,7 +97,7 @@ impl Relay {
             resources.any(|(resource, _)| s.ledger.server_of(resource) == Some(name))
         };
         // At equal standing, prefer the member that has taken over the routes of `host`, then any member with routes.
-        // The owner may have taken a member's routes away because of a failure that we have not seen yet.
+        // A member without routes comes last, because the owner may have seen it fail before we have.
         let rank = |name: &&Name| {
             (s.standings.of(name), !inherits(name), !assignment.has_server(name), *name < host)
         };
@@ -121,7 +121,7 @@ impl Relay {
     }
 }
 
-/// Whether `host` passes new connections to `substitute`. The local host does so with any substitute if it cannot serve.
+/// Whether `host` passes new connections to `substitute`. If the local host cannot serve, it accepts any substitute.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     let standing = s.standings.of(host);
     // A pause keeps the clients with a member whose checks fail, as it keeps the tables.

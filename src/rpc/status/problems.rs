@@ -66,8 +66,8 @@ impl View<'_> {
         for (route, times) in self.engine.contended() {
             let action = if route.is_elastic() { "AssociateAddress" } else { "ReplaceRoute" };
             problems.push(format!(
-                "{route} was changed by someone else {times} times within a minute: it is put right ever more \
-                 slowly; CloudTrail names who, a few minutes later: aws cloudtrail lookup-events --start-time $(date -ud \
+                "{route} was changed by someone else {times} times within a minute: vipd corrects it less and \
+                 less often; CloudTrail names who, a few minutes later: aws cloudtrail lookup-events --start-time $(date -ud \
                  '-20 min' +%FT%TZ) --lookup-attributes AttributeKey=EventName,AttributeValue={action} --query \
                  \"Events[? ! contains(CloudTrailEvent, ' vipd/')].CloudTrailEvent\""
             ));

@@ -56,7 +56,7 @@ pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> 
     }
     let foreign: Vec<&str> = foreign.into_iter().collect();
     format!(
-        "{how}; unless {} is a firewall on the way to the VIP: then leave the table as it is",
+        "{how}; unless {} is a firewall on the path to the VIP: then leave the table as it is",
         foreign.join(" or ")
     )
 }
@@ -129,7 +129,7 @@ mod tests {
         let said = |target: &str| {
             problems(&[route("rtb-0c", target)], Some("eni-0b"), &["eni-0a", "eni-0b"], &config.aws).remove(0)
         };
-        let unless = "; unless eni-0f is a firewall on the way to the VIP: then leave the table as it is";
+        let unless = "; unless eni-0f is a firewall on the path to the VIP: then leave the table as it is";
         assert!(said("eni-0f").ends_with(unless), "{}", said("eni-0f"));
         assert!(!said("eni-0a").contains("firewall") && !said("vgw-0a").contains("firewall"));
     }

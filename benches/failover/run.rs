@@ -109,7 +109,9 @@ impl Run {
             samples.into_iter().partition(|sample| sample.broke_and_recovered() && stood(sample));
         let report = Report::new(&load, &counted);
         let outage_ms = report.outages.iter().fold(0.0, |sum, outage| sum + outage.ms);
-        let after_takeover = counted.iter().skip_while(|s| !s.result.as_ref().is_ok_and(|by| *by != from));
+        let by_new_owner = counted.iter().filter(|s| s.result.as_ref().is_ok_and(|by| *by != from));
+        let takeover_ns = by_new_owner.map(|sample| sample.end_ns).min().unwrap_or(u64::MAX);
+        let after_takeover = counted.iter().filter(|sample| sample.start_ns >= takeover_ns);
         let spans = |at_ns: u64| {
             report.outages.iter().any(|o| o.from_boot_ns <= at_ns && o.to_boot_ns.is_none_or(|to| at_ns < to))
         };

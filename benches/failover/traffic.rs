@@ -22,7 +22,7 @@ use vip_lab::control::Request;
 use vip_lab::ec2::lag::LONGEST_LAG_MS;
 use vip_lab::ns;
 
-use crate::bed::{Bed, Site};
+use crate::bed::{Bed, PATIENCE, Site, until};
 use crate::daemons::Daemons as _;
 use crate::plan::{Fault, Group, Profile};
 use crate::vipd::Vipd;
@@ -214,7 +214,11 @@ impl Lab {
             Ok((TcpListener::bind(SocketAddr::from(([0, 0, 0, 0], PORT)))?, count_rules()?))
         })?;
         set_socket_timeout(&listener, Timeout::Recv, Some(SOCKET_TIMEOUT))?;
-        Ok(Self { path, address, listener, entry, owner, rules, bed })
+        let lab = Self { path, address, listener, entry, owner, rules, bed };
+        // In a new group, a host forwards only after the owner has answered a probe. Until then it serves by itself.
+        let client = lab.bed.spec.namespace("client")?;
+        until("the path to the owner", PATIENCE, || ns::within(&client, || Ok(lab.connect().is_ok())))?;
+        Ok(lab)
     }
 
     /// Fails if the VIP has moved meanwhile, because the figures would then belong to another path.

@@ -38,16 +38,14 @@ pub(super) enum JoinError {
     NotLeader,
     #[error("the request is of another cluster or group")]
     Stranger,
-    #[error(
-        "the group has no member {0}: vipctl member add {0} --peer HOST:PORT on another member takes it in"
-    )]
+    #[error("the group has no member {0}: vipctl member add {0} --peer HOST:PORT on another member adds it")]
     NoMember(String),
     #[error("{0} is running at {1} with another data directory: two members cannot have the same name")]
     AnotherLives(String, String),
     #[error("{1}, where the group knows {0}, does not answer with that data directory")]
     NotAtItsAddress(String, String),
     #[error(
-        "the group knows {name} at {known}, this host is {here}: vipctl member replace {name} --peer {peer} on another member takes it in"
+        "the group knows {name} at {known}, this host is {here}: vipctl member replace {name} --peer {peer} on another member adds it"
     )]
     Elsewhere { name: String, known: String, here: String, peer: String },
     #[error(

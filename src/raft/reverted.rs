@@ -19,7 +19,7 @@
 //!
 //! The counts are kept in memory. If every member that heard the newer count has restarted since, nobody notices.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, pending};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -81,6 +81,33 @@ impl Copies {
         self.saved_counts.lock().unwrap_or_else(PoisonError::into_inner).get(&of).copied().unwrap_or(0)
     }
 
+    /// Compares the changes that this directory has `saved` with the count that another member has heard from it. Returns
+    /// true if that shows for the first time that the directory is an older copy.
+    fn compare(&self, saved: u64, known: u64, has_permit: impl FnOnce() -> bool) -> bool {
+        if known <= saved || self.is_reverted() || mutant::on(Mutant::OlderCopy) {
+            return false;
+        }
+        // Ignore the report while we hold a permit. Otherwise one false message could depose a valid leader.
+        if has_permit() {
+            tracing::debug!(
+                known,
+                saved,
+                "ignoring a report that this data directory is an older copy: this member leads"
+            );
+            return false;
+        }
+        self.set(Directory::OlderCopy);
+        tracing::error!(
+            saved,
+            known,
+            "this data directory is an older copy of itself: it lacks entries or votes that this member had saved and reported \
+             to the others, as after restoring a backup or a disk snapshot. This member does not vote. It starts over with an \
+             empty directory as soon as the other members have a majority, so bring them back; do not empty data_dir by hand. \
+             In a group of two, restart vipd on the other member, and then here"
+        );
+        true
+    }
+
     /// Whether this member's directory is known to be an older copy.
     pub(super) fn is_reverted(&self) -> bool {
         *self.own.borrow() != Directory::Current
@@ -115,67 +142,51 @@ enum Directory {
 impl Shared {
     /// Another member has heard from this directory that it had saved `known` changes.
     pub(super) fn compare_saved(&self, known: u64) {
-        let saved = self.store.saved_changes();
-        if known <= saved || self.copies.is_reverted() || mutant::on(Mutant::OlderCopy) {
-            return;
+        let has_permit = || self.gate.current().is_some_and(|permit| clock::now() < permit.deadline());
+        if self.copies.compare(self.store.saved_changes(), known, has_permit) {
+            self.update_elections();
         }
-        // Ignore the report while we hold a permit. Otherwise one false message could depose a valid leader.
-        if self.gate.current().is_some_and(|permit| clock::now() < permit.deadline()) {
-            return tracing::debug!(
-                known,
-                saved,
-                "ignoring a report that this data directory is an older copy: this member leads"
-            );
-        }
-        self.copies.set(Directory::OlderCopy);
-        tracing::error!(
-            saved,
-            known,
-            "this data directory is an older copy of itself: it lacks entries or votes that this member had saved and reported \
-             to the others, as after restoring a backup or a disk snapshot. This member does not vote. It starts over with an \
-             empty directory as soon as the other members have a majority, so bring them back; do not empty data_dir by hand. \
-             In a group of two, restart vipd on the other member, and then here"
-        );
-        self.update_elections();
     }
+}
 
-    /// Whether the voters without `who` are a majority and follow this leader.
-    fn have_majority_without(&self, who: Incarnation) -> bool {
-        let Some(raft) = self.raft.get() else { return false };
-        let metrics = raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        // The lease is as long as the longest election timeout.
-        let (now, patience) = (clock::now(), absent_after(Duration::from_millis(self.lease_ms)));
-        let is_present = |id: Incarnation| {
-            id == self.me
-                || self.contacts.last_answer(id).is_some_and(|answered| now.since(answered) < patience)
-        };
-        metrics.membership_config.get_joint_config().iter().all(|config| {
-            let present = config.iter().map(|id| Incarnation(*id)).filter(|id| *id != who && is_present(*id));
-            present.count() * 2 > config.len()
-        })
-    }
+/// Whether each set of `voters` has a majority of present members without `who`.
+fn has_majority_without(
+    voters: &[BTreeSet<u64>],
+    who: Incarnation,
+    is_present: impl Fn(Incarnation) -> bool,
+) -> bool {
+    voters.iter().all(|set| {
+        let present = set.iter().map(|id| Incarnation(*id)).filter(|id| *id != who && is_present(*id));
+        present.count() * 2 > set.len()
+    })
+}
 
-    /// The leader's answer to a member whose directory is an older copy. Nobody needs its log if the others have a
-    /// majority. Without a majority it may hold the last copy of an entry.
-    pub(super) fn may_start_over(&self, request: &proto::JoinRequest) -> Result<(), JoinError> {
-        self.raft.get().filter(|raft| raft.is_leader()).ok_or(JoinError::NotLeader)?;
-        self.is_of_this_group(request)?;
-        let (name, old) = (truncate(&request.member), Incarnation(request.incarnation));
-        if !self.have_majority_without(old) {
-            return Err(JoinError::NoMajorityWithout(name));
-        }
-        tracing::warn!(
-            member = %name,
-            incarnation = %old,
-            "its data directory is an older copy of itself: it lacks entries that it had acknowledged. It starts over with an \
-             empty directory and joins again"
-        );
-        // The member says itself that it no longer uses this directory. So its successor need not wait until the old
-        // one has been silent.
-        self.contacts.forget_answer(old);
-        Ok(())
+/// The leader's answer to a member whose directory is an older copy. Nobody needs its log if the others have a majority.
+/// Without a majority it may hold the last copy of an entry.
+pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) -> Result<(), JoinError> {
+    let raft = shared.raft.get().filter(|raft| raft.is_leader()).ok_or(JoinError::NotLeader)?;
+    shared.is_of_this_group(request)?;
+    let (name, old) = (truncate(&request.member), Incarnation(request.incarnation));
+    let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
+    // The lease is as long as the longest election timeout.
+    let (now, patience) = (clock::now(), absent_after(Duration::from_millis(shared.lease_ms)));
+    let is_present = |id| {
+        id == shared.me
+            || shared.contacts.last_answer(id).is_some_and(|answered| now.since(answered) < patience)
+    };
+    if !has_majority_without(&voters, old, is_present) {
+        return Err(JoinError::NoMajorityWithout(name));
     }
+    tracing::warn!(
+        member = %name,
+        incarnation = %old,
+        "its data directory is an older copy of itself: it lacks entries that it had acknowledged. It starts over with an \
+         empty directory and joins again"
+    );
+    // The member says itself that it no longer uses this directory. So its successor need not wait until the old one has
+    // been silent.
+    shared.contacts.forget_answer(old);
+    Ok(())
 }
 
 /// Waits until this directory turns out to be an older copy, and abandons it once the leader agrees.

@@ -257,7 +257,7 @@ impl Peer for PeerService {
         fault!(wait "serve.join", error(e) => return Err(internal(e)));
         let reverted = request.reverted;
         let answer = if reverted {
-            self.0.may_start_over(&request)
+            super::reverted::allow_start_over(&self.0, &request)
         } else {
             super::join::admit(&self.0, request, from).await
         };

@@ -355,8 +355,7 @@ fn the_first_problem_says_what_to_type() {
 #[test]
 fn a_host_that_is_not_taken_in_says_so_and_blames_nobody() {
     let mut scene = Scene::new();
-    let reason =
-        "the group has no member az-a: vipctl member add az-a --peer HOST:PORT takes it in".to_owned();
+    let reason = "the group has no member az-a: vipctl member add az-a --peer HOST:PORT adds it".to_owned();
     let told = View { not_taken_in: reason.clone(), ..scene.view() }.status().problems;
     assert_eq!(told[0], format!("{reason}; until then this host is not a member"));
     assert!(!told.iter().any(|p| p.contains("systemctl restart vipd there")), "{told:#?}");

@@ -61,6 +61,7 @@ fn several_vips_of_both_families_move_together() {
     };
     let first = on("az-a");
     let second = crate::status::others(&first)[0];
+    lab.accepts_moves(&first, second);
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", second]);
     assert_eq!((code, &moved["to"]), (0, &second.into()), "{moved}");
     assert_eq!(on(&first), second);

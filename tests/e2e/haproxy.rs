@@ -58,6 +58,7 @@ fn fault_81_members_that_cannot_ask_haproxy_say_so_and_the_vip_is_served() {
     lab.gauge_is(&first, "vipd_haproxy_healthy", Some("1"));
     // It moves as at other times: by order, and from a dead owner.
     let to = others(&first)[0];
+    lab.accepts_moves(&first, to);
     let (code, moved) = lab.vipctl_json(&first, &["transfer-leader", "--to", to]);
     assert_eq!((code, &moved["to"]), (0, &to.into()), "{moved}");
     lab.client_reaches(to);

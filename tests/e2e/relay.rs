@@ -49,6 +49,9 @@ impl Lab {
     pub fn relay_is_ready(&self) -> String {
         let owner = self.steady();
         self.targets_keep_connections(&owner);
+        self.says(&owner, "every member accepts a move", |s| {
+            s.members.iter().all(|m| !m.reachable || !m.quarantined)
+        });
         self.says(&owner, "every host forwards to the owner", |s| {
             let relays = s.members.iter().filter(|m| m.name != owner).filter_map(|m| m.relay.as_ref());
             relays.filter(|relay| relay.can_forward).all(|relay| relay.forwards_to.as_ref() == Some(&owner))
@@ -81,7 +84,6 @@ fn a_transfer_resets_no_connection_and_status_shows_what_is_left() {
     let lab = Lab::up("keeps");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
-    lab.accepts_moves(&first, to);
     let (code, would) = lab.vipctl_json(&first, &["transfer-leader", "--to", to, "--dry-run"]);
     assert_eq!((code, &would["warnings"]), (0, &serde_json::json!([])), "{would}");
     let clients = lab.clients(CLIENTS);

@@ -61,6 +61,7 @@ fn tells(line: &str, header: &str) -> bool {
 fn no_secret_is_in_a_log_or_an_answer_whatever_the_filter() {
     let lab = Lab::up_with("secrets", &["--set", "log.filter=\"trace\"", "--set", "aws.reconcile_s=1"]);
     let owner = lab.steady();
+    lab.accepts_moves(&owner, others(&owner)[0]);
     let mut said: Vec<(String, String)> = Vec::new();
     let mut ask = |member: &str, verb: &[&str]| {
         let output = lab.vipctl(member, verb);

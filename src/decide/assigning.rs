@@ -1,5 +1,5 @@
 //! The owner keeps the ledger's assignment up to date (`assignment.rs`), and changes the routing when all members ask
-//! for that. The swaps follow the ledger, never a proposal.
+//! for that. Routes change only after the ledger has committed an assignment, never while it is only proposed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(super) struct Assigner {
     epoch: Epoch,
     since: Time,
     is_first: bool,
-    /// The version and the servers that the swaps follow.
+    /// The version and the servers of the last adopted assignment. The owner points the routes at these servers.
     followed: (u64, Servers),
     /// The members as they were at the last review, and when that was.
     reviewed: Option<(Time, Vec<Candidate>)>,
@@ -75,7 +75,7 @@ impl Assigner {
         Some(changes(&before, &newer.servers, me).map(|(resource, _)| resource.clone()).collect())
     }
 
-    /// Proposes to record that a read has shown these resources at their servers.
+    /// Proposes a `Confirm` entry for `resources`. EC2 has shown that each of them points at its server.
     pub(super) fn confirm(&mut self, now: Time, resources: Vec<Resource>, out: &mut Vec<Effect>) {
         if resources.is_empty() {
             self.confirm = Proposal::new(now);
@@ -160,14 +160,15 @@ impl Engine {
         })
     }
 
-    /// The routing changes only when every member that reports asks for it. So it does not flap with the leadership
-    /// while the files are edited one after the other.
+    /// The routing changes only when every member that reports asks for it. Otherwise each new leader could switch the
+    /// routing while an operator is still editing the members' configuration files.
     fn next_routing(&self, now: Time, assigner: &Assigner) -> Routing {
         let wanted = self.settings.routing;
         let is_undecided = |(_, record): (&Name, &Record)| {
             matches!(record.standing, Standing::InDoubt | Standing::Unverified)
         };
-        // The first assignment should neither miss a member nor rewrite a route that is right.
+        // Wait up to `OWNER_WAIT` for every member's standing and for a read of the routes. Otherwise the first
+        // assignment could miss a member, or rewrite a route that is already right.
         let is_informed =
             !self.standings.iter().any(is_undecided) && self.routes.observed_from(assigner.since).is_some();
         let may_begin =
@@ -186,8 +187,7 @@ impl Engine {
             standing: record.standing,
             is_settled: !self.is_paused()
                 && record.wait_left(now, self.settings.min_hold).is_some_and(|left| left.is_zero()),
-            // As with single routing, a pause does not keep clients with a member that has died or stops.
-            is_held: self.is_paused() && record.lost_since.is_none() && !self.is_told_to_leave(name),
+            is_held: self.is_paused() && record.stays_in_pause(),
         };
         self.standings.iter().map(candidate).collect()
     }
@@ -240,7 +240,7 @@ impl Engine {
         others.filter(is_older)
     }
 
-    /// The members that report, may serve, and ask for another routing than this one.
+    /// The reachable members whose `vip.routing` differs from the local one. Witnesses do not count.
     fn dissenters(&self) -> impl Iterator<Item = &Name> {
         let differs = |routing: Option<Routing>| routing != Some(self.settings.routing);
         let peers = self.peers.iter().filter(move |(_, peer)| peer.reachable && differs(peer.routing));

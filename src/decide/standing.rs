@@ -62,6 +62,8 @@ pub(super) struct Record {
     pub(super) standing: Standing,
     /// Since when its vipd has been silent.
     pub(super) lost_since: Option<Time>,
+    /// Whether it is drained or stopping, whatever its health.
+    is_told_to_leave: bool,
     /// Since when it has served without a failure. A drain is no failure.
     serving_since: Option<Time>,
     /// How often in a row it has failed again soon after its return. `None` before its first failure.
@@ -69,8 +71,19 @@ pub(super) struct Record {
 }
 
 impl Record {
-    const NEW: Self =
-        Self { standing: Standing::InDoubt, lost_since: None, serving_since: None, relapses: None };
+    const NEW: Self = Self {
+        standing: Standing::InDoubt,
+        lost_since: None,
+        is_told_to_leave: false,
+        serving_since: None,
+        relapses: None,
+    };
+
+    /// Whether a pause keeps the member's routes and new connections with it. As with single routing, it does not if the
+    /// member is silent, drained or stopping.
+    pub(super) fn stays_in_pause(&self) -> bool {
+        self.lost_since.is_none() && !self.is_told_to_leave
+    }
 
     /// How long the member still has to serve before resources return to it. `None` while it does not serve.
     pub(super) fn wait_left(&self, now: Time, min_hold: Duration) -> Option<Duration> {
@@ -154,8 +167,9 @@ impl Engine {
             }
         }
         record.lost_since = (presence == Presence::Lost).then(|| record.lost_since.unwrap_or(now));
+        record.is_told_to_leave = self.is_told_to_leave(name);
         record.standing = match standing {
-            _ if !self.is_told_to_leave(name) => standing,
+            _ if !record.is_told_to_leave => standing,
             Standing::Absent | Standing::Out => Standing::Out,
             _ => Standing::Leaving,
         };

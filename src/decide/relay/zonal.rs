@@ -2,14 +2,15 @@
 //!
 //! - A host that should not serve passes new connections to a substitute. Healthy hosts are told their substitute too
 //!   (`Directions::spare`), so that the kernel can fall back without vipd as soon as HAProxy stops listening.
-//! - Every member that has the address may have connections, without a time limit. So no change of a route resets one.
+//! - Every member that has the address may have connections, without a time limit. A packet that finds no socket is
+//!   passed on to those members, so connections survive any change of a route.
 //! - Each member directs its own kernel, because it knows its own health first. The owner directs those whose vipd is
 //!   silent.
 
 use std::collections::BTreeSet;
 
 use super::{Directions, Relay, RelayPlan, Situation, Sockets, cannot_serve};
-use crate::decide::standing::Standing;
+use crate::decide::standing::{Record, Standing};
 use crate::decide::timing::{DIRECTIONS_LAG, FAILOVER_PROBE_WAIT};
 use crate::decide::{Peer, Role};
 use crate::model::{Name, Time};
@@ -39,8 +40,8 @@ impl Relay {
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
-        // A kernel obeys the owner's last directions for some seconds. So the owner keeps sending current ones for
-        // `DIRECTIONS_LAG` after the routing has changed or a vipd is back.
+        // A kernel obeys the owner's last directions for some seconds. Those would be stale after the routing becomes
+        // zonal or a silent vipd returns, so the owner sends current ones for another `DIRECTIONS_LAG`.
         let is_recent = |at: Time| s.now.since(at) < DIRECTIONS_LAG;
         self.last_silent.retain(|_, at| is_recent(*at));
         self.last_silent
@@ -97,7 +98,8 @@ impl Relay {
             resources.any(|(resource, _)| s.ledger.server_of(resource) == Some(name))
         };
         // At equal standing, prefer the member that has taken over the routes of `host`, then any member with routes.
-        // A member without routes comes last, because the owner may have seen it fail before we have.
+        // A member without routes comes last: the owner may have taken its routes because of a failure that we have not
+        // seen yet.
         let rank = |name: &&Name| {
             (s.standings.of(name), !inherits(name), !assignment.has_server(name), *name < host)
         };
@@ -124,10 +126,9 @@ impl Relay {
 /// Whether `host` passes new connections to `substitute`. If the local host cannot serve, it accepts any substitute.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     let standing = s.standings.of(host);
-    // A pause keeps the clients with a member whose checks fail, as it keeps the tables.
-    let is_lost = s.standings.get(host).is_none_or(|record| record.lost_since.is_some());
+    // During a pause, a host with routes keeps its new connections even if its health checks fail.
     let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
-    if s.ledger.paused.is_some() && has_routes && !is_lost && standing != Standing::Leaving {
+    if s.ledger.paused.is_some() && has_routes && s.standings.get(host).is_some_and(Record::stays_in_pause) {
         return false;
     }
     standing.gives_way_to(s.standings.of(substitute))

@@ -226,6 +226,21 @@ fn a_pause_holds_the_tables_unless_their_member_is_lost() {
 }
 
 #[test]
+fn a_pause_keeps_no_clients_on_a_stopping_member_that_is_unhealthy() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::relay::takes_part));
+    w.lead(1);
+    w.run(secs(16));
+    w.apply(Term(1), &Command::Pause { at: WallMs(0) });
+    w.unhealthy();
+    w.run(secs(3));
+    w.finds(|_| {});
+    assert_eq!(w.plan().directions.new, None, "the pause holds");
+    w.event(Event::Stopping);
+    assert_eq!(w.plan().directions.new, Some(name("b")));
+}
+
+#[test]
 fn a_drain_is_answered_when_a_read_shows_the_table_elsewhere() {
     let mut w = World::in_zones();
     w.hands.fresh = false;

@@ -1,12 +1,12 @@
 //! Assigns route tables and Elastic IPs to members. [`assign`] is a function of its arguments alone.
 //!
-//! The *local* members of a route table are those in its zone. For an Elastic IP, all members are local. The rules move
-//! as few resources as possible:
+//! A resource's *server* is the member that it is assigned to. The *local* members of a route table are those in its
+//! zone. For an Elastic IP, all members are local. The rules move as few resources as possible:
 //!
 //! 1. A resource stays with its server, unless that server gives way to a better member ([`Standing::gives_way_to`]).
 //! 2. A resource without a server goes to one of the best members: a local one if possible, and the least loaded.
-//! 3. A resource moves to a settled local member if its current server is not local. It also moves to a settled local
-//!    member that has at least two fewer resources of the same [`Pool`] than its server.
+//! 3. A local member that has served for long enough (is *settled*) takes resources from servers that are not local. A
+//!    settled member also takes resources from a local server that has at least two more of the same [`Pool`].
 //!
 //! A table without a zone is not assigned. It follows the owner, as every route does with single routing.
 
@@ -47,7 +47,8 @@ pub(super) fn assign(pools: &[Pool], members: &[Candidate], owner: &Name, before
     let kept =
         resources.filter_map(|resource| before.get_key_value(resource)).filter(|(_, server)| keeps(server));
     let mut servers: Servers = kept.map(|(resource, server)| (resource.clone(), server.clone())).collect();
-    // Pools with a local taker come first, so that the others see the true load of each member.
+    // Place the pools with a local taker first. The other pools are placed by each member's total load, which has to
+    // include those placements.
     let (at_home, abroad): (Vec<&Pool>, Vec<&Pool>) =
         pools.iter().partition(|pool| takers.iter().any(|taker| pool.locals.contains(&taker.name)));
     for pool in at_home {
@@ -108,7 +109,8 @@ impl<'a> Shares<'a> {
         }
     }
 
-    /// Each round brings a resource to a local member or evens two loads out, so the loop ends.
+    /// Moves resources to the settled `takers` (rule 3). The loop terminates, because each round brings a resource to a
+    /// local member or narrows the gap between two loads.
     fn balance(&mut self, takers: &[&Candidate]) {
         let settled = || takers.iter().filter(|taker| taker.is_settled).map(|taker| &taker.name);
         while let Some(receiver) = settled().min_by_key(|name| self.load(name)) {

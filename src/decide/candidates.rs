@@ -93,8 +93,8 @@ impl Engine {
         Rank { applied: Reverse(applied), is_quarantined, ..self.election_rank(member) }
     }
 
-    /// The ranking by which followers campaign. It leaves out how much of the log each one has applied. A member knows
-    /// its own position as of now and the others' as of a second ago, so each would consider itself the first.
+    /// The ranking by which followers campaign. It leaves out how much of the log each one has applied. A member's own
+    /// log index is current, but the others' are up to a second old, so each member would rank itself first.
     pub(super) fn election_rank<'a>(&self, member: &'a Member) -> Rank<'a> {
         let mut capability = Capability { has_routes: false, ..self.capability(&member.name) };
         if member.name == self.settings.me && mutant::on(Mutant::OneRanking) {
@@ -159,7 +159,8 @@ impl Engine {
     /// The objections that end by themselves in a moment.
     fn unready(&self, name: &Name, peer: &Peer) -> impl Iterator<Item = Refusal> {
         let lagging = self.too_far_behind(peer).map(|lag| Refusal::Lagging(name.clone(), lag));
-        // A member in quarantine accepts no leadership (FENCING.md, hole 2), and the term would be used up for nothing.
+        // A member in quarantine has just started, and accepts no leadership yet (FENCING.md, hole 2). A transfer to it
+        // would waste a term.
         let quarantined = peer.quarantined.then(|| Refusal::Quarantined(name.clone()));
         lagging.into_iter().chain(quarantined)
     }
@@ -208,7 +209,7 @@ impl Engine {
         };
         match objection {
             Refusal::Unhealthy(name, _) => {
-                // Accept a member that serves only some VIPs if we do no better ourselves, or if it is to get a turn.
+                // A member that serves only some VIPs is acceptable if we do no better, or if the filter is `Turn`.
                 let serves_some = self.capability(name).service == Service::SomeVips;
                 let is_enough = *filter == Turn || self.own_capability().outcome() >= Service::SomeVips;
                 *filter == Any || (serves_some && is_enough)
@@ -225,7 +226,7 @@ impl Engine {
         }
     }
 
-    /// Why the VIP would not move to `name` at once if its owner could no longer serve; `None` if it would.
+    /// Why `name` could not take over at once from an owner that has stopped serving; `None` if it could.
     pub fn unfit(&self, name: &Name) -> Option<String> {
         let serves_some = self.capability(name).service == Service::SomeVips;
         let counts = |objection: &Refusal| match objection {

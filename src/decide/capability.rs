@@ -198,7 +198,7 @@ impl Engine {
 }
 
 /// The service that we credit the other member with. A member of unknown health counts as better only if we serve
-/// nobody. While our own health is in doubt, nobody counts as better.
+/// nobody. While our own health is in doubt, nobody's service counts as better.
 fn proven_service(theirs: Service, ours: Service, doubts: Doubts) -> Service {
     let ours_is_in_doubt = doubts.health && matches!(ours, Service::Unknown | Service::Absent);
     let theirs_is_in_doubt = theirs == Service::Unknown && ours != Service::Nothing;

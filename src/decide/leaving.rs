@@ -1,11 +1,12 @@
 //! When an owner hands over by itself. There are three rules, in this order:
 //!
 //! 1. The owner has become ineligible, or another member is better (`capability.rs`).
-//! 2. Routes have led to nobody who serves for some seconds, whatever the cause (`turns.rs`).
+//! 2. A route has been stranded for some seconds: it leads to no member that serves, whatever the cause (`turns.rs`).
 //! 3. The member with the highest priority is back (`failback.rs`).
 //!
-//! A pause suspends all three, except that the second one still finishes a move that is half done. All three also wait
-//! after a health check fails on the owner, to see whether it fails on the other members too (`shared_failure.rs`).
+//! A pause suspends all three, except that the second one still finishes a move that is half done. Unless the owner is
+//! ineligible, all three also wait after a health check fails on the owner, to see whether it fails on the other
+//! members too (`shared_failure.rs`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -59,8 +60,9 @@ impl Engine {
         held_back.or_else(|| self.waiting_failback(now, owning.failback_timer()))
     }
 
-    /// The first rule. `policy.min_hold_s` keeps the VIP from going back and forth while HAProxy's health changes. An
-    /// owner that must not own the VIP, or that has no address, does not wait for it.
+    /// The first rule. `policy.min_hold_s` keeps the VIP from going back and forth while HAProxy's health changes. The
+    /// owner ignores `policy.min_hold_s` if it is ineligible or cannot set a VIP, and only recent owners could take
+    /// over.
     fn for_better_member(&self, now: Time, owning: &Owning) -> Option<Departure> {
         let filter = self.better_members(owning).filter(|_| !self.is_paused())?;
         let cannot_wait = self.ineligible().is_some() || self.address_problem().is_some();
@@ -86,7 +88,7 @@ impl Engine {
         Some(TargetFilter::Better(Doubts { health: true, denial: asks_again || tries_again }))
     }
 
-    /// The reason that the ledger keeps when this member gives way to `to`, which `filter` has chosen.
+    /// The reason that the ledger stores for a handover. `to` is the target, and `filter` is the filter that chose it.
     pub(super) fn reason_to_prefer(&self, to: &Name, filter: &TargetFilter) -> Reason {
         let me = &self.settings.me;
         let advantage = match filter {

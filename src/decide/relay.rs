@@ -46,7 +46,7 @@ pub struct RelayPlan {
     pub outlasts_vipd: bool,
 }
 
-/// Where a kernel sends the packets that it cannot serve. It ignores its own name.
+/// Where a kernel sends the packets that it cannot serve. A kernel skips any entry that names its own host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directions {
     /// The member that takes new connections. `None`: each host serves those that enter there.
@@ -107,8 +107,8 @@ pub(super) struct Relay {
     last_silent: BTreeMap<Name, Time>,
     /// Since when HAProxy has been dead or frozen.
     haproxy_lost: Option<Time>,
-    /// When the last client packet arrived here after a move, and the lag: the time from learning that no route leads
-    /// here until that packet.
+    /// When the last client packet entered here after a move, and how late that packet was. The delay counts from the
+    /// moment when this member learned that no route leads here.
     route_lag: Option<(Time, Duration)>,
 }
 
@@ -151,12 +151,14 @@ impl Relay {
             .filter(|(name, former)| *name != owner && self.is_holder(s, name, former));
         let serving = is_there.then_some(owner).into_iter().chain(former.map(|(name, _)| name));
         let has_older_rules = |name| self.view.state_of(name).is_some_and(|state| state.has_older_rules);
-        // The owner is the last stop, unless a member of version 0.2 has to be: that version passes nothing on.
+        // The last stop (`Directions::last`) is normally the owner. A serving member of version 0.2 takes that place,
+        // because that version does not pass forwarded packets on.
         let (older, mut holders): (Vec<&Name>, Vec<&Name>) =
             serving.partition(|name| is_older(s.peers, name) || has_older_rules(name));
         let last = older.first().copied().or(is_there.then_some(owner));
-        // For `DIRECTIONS_LAG` after a move, the owner stays in `holders` even if it is the last stop. Kernels that
-        // still follow the former owner use a different last stop, so only `holders` brings their packets to the new owner.
+        // For `DIRECTIONS_LAG` after a move, the owner stays in `holders` even if it is the last stop. Some kernels may
+        // still have the former owner's directions, which name another last stop. Their packets reach the new owner
+        // only through `holders`.
         let is_settled =
             self.former_owners.iter().all(|(_, former)| s.now.since(former.since) >= DIRECTIONS_LAG);
         if is_settled {
@@ -177,7 +179,8 @@ impl Relay {
         match s.peers.get(owner) {
             _ if !self.reaches(s.peers, owner) => false,
             Some(peer) if peer.reachable => peer.answers_clients(),
-            // The owner's vipd is silent, and its HAProxy may be dead too. Forward to the owner only if this host cannot serve.
+            // The owner's vipd is silent, and its HAProxy may be dead too. Forward to the owner only if this host
+            // cannot serve.
             _ => !s.serves && self.view.state_of(owner).is_some_and(|state| state.has_address),
         }
     }
@@ -229,7 +232,7 @@ impl Relay {
         match peers.get(name) {
             Some(Peer { relay: Some(report), .. }) => report.forwards && report.problem.is_none(),
             Some(Peer { reachable: true, .. }) => false,
-            // Its vipd has been silent since this one started, so only its kernel can tell.
+            // The vipd of `name` is silent, and we have no relay report from it. Judge by its kernel's probe response.
             _ => !state.has_older_rules,
         }
     }
@@ -261,7 +264,7 @@ impl Relay {
 }
 
 /// Whether forwarding to `peer` is useless: either its relay is off, or it is ineligible, so EC2 may drop its
-/// responses. A drain does not set `ineligible`.
+/// responses. A drained member can still serve, because a drain does not set `ineligible`.
 fn cannot_serve(peer: &Peer) -> bool {
     peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
 }
@@ -335,21 +338,22 @@ impl Engine {
         (serves && takes_part && relay.connections(me) != Some(0)).then_some(former.until)
     }
 
-    /// Whether the connections of a failed HAProxy are being closed. Their resets can only leave while the host has the
-    /// address, and a client that waits for a response would never notice otherwise.
+    /// Whether the connections of a failed HAProxy are being closed. The address has to stay meanwhile, because the
+    /// kernel needs it to send the resets. Without a reset, a client that waits for a response would hang.
     pub(super) fn is_closing_connections(&self, now: Time) -> bool {
         let is_recent = |since| now.since(since) < STALL_GRACE + CLOSE_WAIT;
         self.relay.plan.sockets == Sockets::Close && self.relay.haproxy_lost.is_some_and(is_recent)
     }
 
-    /// Whether clients still open connections here, because their packets follow the old route and the owner cannot take
-    /// them over.
+    /// Whether this host still serves new connections itself. That happens while packets follow the old route and this
+    /// host does not forward them to the owner.
     pub(super) fn serves_late_clients(&self) -> bool {
         self.relay.view.has_traffic && !self.relay.forwards(&self.settings.me) && !self.serves_nobody()
     }
 
     /// Whether vipd may exit and leave the address on the interface. That is safe if no route leads here and the kernel
-    /// will remove the address by itself. With zonal routing, the address also stays while routes may lead here.
+    /// will remove the address by itself. With zonal routing, vipd may also exit while routes may still lead here,
+    /// because their clients need the address.
     pub fn may_end_with_address(&self, now: Time) -> bool {
         if self.has_zonal_address() {
             return !self.has_left_zone() || self.has_limited_addresses();

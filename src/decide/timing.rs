@@ -179,7 +179,8 @@ pub(super) const MOVE_READ_LAG: Duration = READ_LAG.saturating_mul(4);
 /// created, or needs no swap.
 pub(super) const READ_WAIT: Duration = Duration::from_secs(1);
 
-/// The pause between two writes of one route. Reads may lag behind writes, and something else may keep changing the route.
+/// The pause between two writes of one route to the same target. Reads may lag behind writes, and something else may
+/// keep changing the route.
 pub(super) const REWRITE_PAUSE: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
 

@@ -511,7 +511,7 @@ pub fn permissions(
             Level::Warn,
             PERMISSION,
             format!("not known yet for {}", unknown.join(", ")),
-            "vipd checks one table or Elastic IP a minute, and about four more with each vipctl doctor, but none during a move",
+            "vipd checks one table or Elastic IP a minute, and about four more with each vipctl doctor, but none during or shortly after a move",
             "vipctl doctor, in a quarter of a minute",
         ));
     }

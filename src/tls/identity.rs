@@ -16,7 +16,7 @@ pub enum Role {
     Member,
     /// May use every verb, on the operators' port.
     Operator,
-    /// May use the verbs that change nothing, on the operators' port.
+    /// May use the commands that change nothing, on the operators' port.
     Viewer,
 }
 

@@ -1,9 +1,7 @@
-//! The way to EC2 and STS: through the proxy that the environment names, or directly.
+//! The path to EC2 and STS: through the proxy that the environment names, or directly.
 //!
-//! ```text
-//!   HTTPS_PROXY, and the host is not in NO_PROXY --> through the proxy <--a way that fails is left for the other--> directly
-//!   everything else, and always what IMDS and containers are asked (GET, PUT) ------------------------------> directly
-//! ```
+//! - With `HTTPS_PROXY`, a host that is not in `NO_PROXY` is called through the proxy. If one path fails, the other is tried.
+//! - Everything else is called directly, and so are IMDS and a container's credentials endpoint.
 //!
 //! Many hosts have the variable set for other programs, and reach EC2 only without it. So the proxy has to prove
 //! itself.

@@ -494,7 +494,10 @@ impl World {
     /// What the handover that the ledger has is counted under.
     pub fn cause(&self) -> Cause {
         let handover = self.ledger.handover.as_ref().expect("a handover");
-        handover.stored_cause.expect("the engine stores the cause")
+        let as_older_members_read_it =
+            crate::ledger::Handover { stored_cause: None, ..handover.clone() }.cause();
+        assert_eq!(handover.stored_cause, Some(as_older_members_read_it));
+        handover.cause()
     }
 
     pub fn open(&self) -> bool {

@@ -232,7 +232,7 @@ impl Engine {
         self.settings.routing == Routing::Zonal || !self.settings.elastic_ips.is_empty()
     }
 
-    /// The other members that are not known to follow zonal routing and Elastic IPs.
+    /// The other members that have not reported support for zonal routing and Elastic IPs (version 0.3).
     fn older_members(&self) -> impl Iterator<Item = &Name> {
         let others =
             self.raft.members().map(|(_, member)| &member.name).filter(|name| **name != self.settings.me);

@@ -5,8 +5,9 @@
 //!
 //! 1. A resource stays with its server, unless that server gives way to a better member ([`Standing::gives_way_to`]).
 //! 2. A resource without a server goes to one of the best members: a local one if possible, and the least loaded.
-//! 3. A local member that has served for long enough (is *settled*) takes resources from servers that are not local. A
-//!    settled member also takes resources from a local server that has at least two more of the same [`Pool`].
+//! 3. A member is *settled* once it has served for long enough. A settled local member that is among the best takes
+//!    resources from servers that are not local. A settled member also takes resources from a local server that has at
+//!    least two more of the same [`Pool`].
 //!
 //! A table without a zone is not assigned. It follows the owner, as every route does with single routing.
 
@@ -141,7 +142,8 @@ impl<'a> Shares<'a> {
         self.loads.get(member).copied().unwrap_or_default()
     }
 
-    /// Breaks ties by position, so that a member that recovers gets back the resource that it had.
+    /// Whether `member` is the default server of the resource at `position`; the local members take the positions in
+    /// turn. Ties go to the default server, so a member that recovers gets its old resource back.
     fn prefers(&self, position: usize, member: &Name) -> bool {
         let locals = &self.pool.locals;
         position.checked_rem(locals.len()).and_then(|index| locals.get(index)) == Some(member)

@@ -23,8 +23,8 @@ pub(super) enum TargetFilter {
     Named(Name),
     /// Fit members that are proven to be better than the local one.
     Better(Doubts),
-    /// Members that would serve clients, even if they seem unable to change a route. EC2 may refuse their reads and
-    /// still accept their swaps.
+    /// Members that would serve clients, even if they seem unable to change a route. EC2 may refuse a member's reads
+    /// and still accept its route changes.
     Turn,
     /// The previous owner. The routes lead to it already, so it need not be able to change them.
     Owner(Name),

@@ -60,9 +60,9 @@ impl Engine {
         held_back.or_else(|| self.waiting_failback(now, owning.failback_timer()))
     }
 
-    /// The first rule. `policy.min_hold_s` keeps the VIP from going back and forth while HAProxy's health changes. The
-    /// owner ignores `policy.min_hold_s` if it is ineligible or cannot set a VIP, and only recent owners could take
-    /// over.
+    /// The first rule. `policy.min_hold_s` keeps the VIP from going back and forth while HAProxy's health changes. So
+    /// recent owners are skipped. But if nobody else qualifies, an owner that is ineligible or cannot set a VIP hands
+    /// over to one of them anyway.
     fn for_better_member(&self, now: Time, owning: &Owning) -> Option<Departure> {
         let filter = self.better_members(owning).filter(|_| !self.is_paused())?;
         let cannot_wait = self.ineligible().is_some() || self.address_problem().is_some();

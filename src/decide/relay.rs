@@ -75,7 +75,7 @@ pub(super) struct Situation<'a> {
     pub(super) now: Time,
     pub(super) me: &'a Name,
     pub(super) owner: Option<&'a Name>,
-    /// The claim of the open permit.
+    /// The epoch of this member's permit to act as owner; `None` if it has no permit now.
     pub(super) claim: Option<Epoch>,
     pub(super) raft: &'a RaftView,
     pub(super) peers: &'a BTreeMap<Name, Peer>,
@@ -217,7 +217,8 @@ impl Relay {
             self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
         match self.connections(s.me) {
             _ if !are_useless => Sockets::Count,
-            // Another program may have the VIP on another interface, as keepalived does during a migration.
+            // We have not owned the VIP lately, so do not close these sockets. They may belong to a VIP that another
+            // program has set, as keepalived does during a migration.
             _ if !has_owned_lately => Sockets::Ignore,
             Some(0) => Sockets::Ignore,
             Some(_) | None => Sockets::Close,
@@ -263,8 +264,8 @@ impl Relay {
     }
 }
 
-/// Whether forwarding to `peer` is useless: either its relay is off, or it is ineligible, so EC2 may drop its
-/// responses. A drained member can still serve, because a drain does not set `ineligible`.
+/// Whether forwarding to `peer` is useless, because its relay is off or it is ineligible. EC2 may drop the responses of
+/// an ineligible host. A drained member can still serve, because a drain does not set `ineligible`.
 fn cannot_serve(peer: &Peer) -> bool {
     peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
 }
@@ -352,8 +353,8 @@ impl Engine {
     }
 
     /// Whether vipd may exit and leave the address on the interface. That is safe if no route leads here and the kernel
-    /// will remove the address by itself. With zonal routing, vipd may also exit while routes may still lead here,
-    /// because their clients need the address.
+    /// will remove the address by itself. With zonal routing, vipd also leaves the address behind if a route may still
+    /// lead here, because that route's clients need it.
     pub fn may_end_with_address(&self, now: Time) -> bool {
         if self.has_zonal_address() {
             return !self.has_left_zone() || self.has_limited_addresses();
@@ -375,8 +376,9 @@ impl Engine {
             && !mutant::on(Mutant::HandOverWithoutEc2)
     }
 
-    /// The member to which `host` passes new connections, as far as this member knows. A host whose vipd is silent does so
-    /// only while there is a leader to direct it.
+    /// The member to which `host` passes new connections, as far as this member knows. A host whose vipd is silent
+    /// counts as forwarding only while a leader directs its kernel. With single routing, that leader has to be the
+    /// target.
     pub fn forwarding_target(&self, host: &Name) -> Option<&Name> {
         if self.routing() == Routing::Zonal {
             return self.relay.substitutes.get(host);

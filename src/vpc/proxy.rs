@@ -1,6 +1,7 @@
 //! The path to EC2 and STS: through the proxy that the environment names, or directly.
 //!
-//! - With `HTTPS_PROXY`, a host that is not in `NO_PROXY` is called through the proxy. If one path fails, the other is tried.
+//! - With `HTTPS_PROXY`, a host that is not in `NO_PROXY` is called through the proxy. If one path keeps failing, the other
+//!   is tried.
 //! - Everything else is called directly, and so are IMDS and a container's credentials endpoint.
 //!
 //! Many hosts have the variable set for other programs, and reach EC2 only without it. So the proxy has to prove

@@ -116,7 +116,8 @@ impl Relay {
         }
     }
 
-    /// How many connections are open here; `None` while routes are assigned here, and until the first count after that.
+    /// How many connections are open here. `None` while this member is the owner or has routes assigned, and afterwards
+    /// until the connections have been counted.
     pub(super) fn zonal_connections(&self) -> Option<usize> {
         let (at, count) = self.view.connections?;
         (at >= self.unassigned_since?).then_some(count)

@@ -27,8 +27,8 @@ pub(super) fn return_wait(min_hold: Duration, failures: u32) -> Duration {
 pub(super) struct FailbackTimer(Option<(Name, Time)>);
 
 impl FailbackTimer {
-    /// Times `to`, and returns whether it has been fit for `wait`. The timer then stops, so the wait begins again if the
-    /// handover is called off.
+    /// Starts or continues the timer for `to`, and returns whether it has run for `wait`. An expired timer stops, so the
+    /// wait begins again if the handover is called off.
     fn expires(&mut self, now: Time, to: &Name, wait: Duration) -> bool {
         let since = self.started_for(to).unwrap_or(now);
         let has_expired = now.since(since) >= wait;

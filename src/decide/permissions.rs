@@ -205,7 +205,7 @@ impl Engine {
     pub(super) fn denial(&self) -> Option<String> {
         let (_, first) = self.permissions.denials().next()?;
         let more = self.permissions.denials().count() - 1;
-        let more = if more > 0 { format!(" (and {more} more denials)") } else { String::new() };
+        let more = if more > 0 { format!(" (and {more} more denied)") } else { String::new() };
         Some(format!("{}{more}", first.why))
     }
 

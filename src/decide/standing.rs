@@ -62,7 +62,7 @@ pub(super) struct Record {
     pub(super) standing: Standing,
     /// Since when its vipd has been silent.
     pub(super) lost_since: Option<Time>,
-    /// Whether it is drained or stopping, whatever its health.
+    /// Whether the member is drained or stopping, whatever its health.
     is_told_to_leave: bool,
     /// Since when it has served without a failure. A drain is no failure.
     serving_since: Option<Time>,

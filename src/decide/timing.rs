@@ -200,7 +200,8 @@ pub(super) const FOLLOWER_READ_INTERVAL: Duration = Duration::from_secs(20);
 /// The same while EC2 does not answer. A member that EC2 answers again may be the only one that can take over.
 pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The first reads after a claim, which end the move: up to each age of the claim, the interval between them.
+/// The first reads after a claim come sooner, because they end the move. Each pair is an age of the claim, and the
+/// interval between reads until that age.
 pub(super) const FIRST_READS: [(Duration, Duration); 2] = [
     (Duration::from_millis(500), Duration::from_millis(250)),
     (Duration::from_secs(1), Duration::from_millis(500)),

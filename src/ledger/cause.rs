@@ -133,7 +133,7 @@ impl Cause {
     }
 }
 
-/// Reads a stored cause. One that only a newer version knows counts as absent, so the record stays readable.
+/// Reads a stored cause. An unknown cause comes from a newer version. It counts as absent, so the record stays readable.
 pub(super) fn known_cause<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Cause>, D::Error> {
     let Some(name) = Option::<String>::deserialize(from)? else { return Ok(None) };
     Ok(Cause::deserialize(serde::de::value::StrDeserializer::<D::Error>::new(&name)).ok())

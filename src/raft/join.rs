@@ -45,7 +45,7 @@ pub(super) enum JoinError {
     #[error("{1}, where the group knows {0}, does not answer with that data directory")]
     NotAtItsAddress(String, String),
     #[error(
-        "the group knows {name} at {known}, this host is {here}: vipctl member replace {name} --peer {peer} on another member adds it"
+        "the group knows {name} at {known}, this host is {here}: vipctl member replace {name} --peer {peer} on another member lets this host join"
     )]
     Elsewhere { name: String, known: String, here: String, peer: String },
     #[error(

@@ -14,7 +14,7 @@ use crate::model::Name;
 pub enum Role {
     /// Speaks Raft with the other members, on the peer port.
     Member,
-    /// May use every verb, on the operators' port.
+    /// May use every command, on the operators' port.
     Operator,
     /// May use the commands that change nothing, on the operators' port.
     Viewer,

@@ -5,8 +5,9 @@
 //!   { "member": "az-a", "group": { ... }, "ca": "-----BEGIN ...", ... }
 //! ```
 //!
-//! root installs it, so it has no command or configuration text. `vipd.toml` is written from its values, and checked
-//! first. The checksum finds damage. It does not prove who made the bundle.
+//! A bundle holds only values, never commands or configuration text, because root installs it. `vipd.toml` is generated
+//! from those values, and checked before it is written. The checksum detects damage. It does not prove who made the
+//! bundle.
 
 use std::net::Ipv4Addr;
 
@@ -40,8 +41,8 @@ const FORMAT: &str = "1";
 pub struct Bundle {
     pub member: Name,
     pub group: Group,
-    /// The group before the change that this bundle brings. It tells the change from edits on a host that has no record
-    /// of its last installation.
+    /// The group before the change that this bundle brings. `vipctl install` uses it to detect local edits if the host
+    /// has no record of its last installation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<Group>,
     /// The TLS files, in PEM.
@@ -83,7 +84,7 @@ pub struct Host {
     /// Further keys of its entry in `[[members]]`.
     #[serde(default, skip_serializing_if = "Document::is_empty")]
     pub entry: Document,
-    /// Keys for its own file alone.
+    /// Keys that go only into this host's `vipd.toml`.
     #[serde(default, skip_serializing_if = "Document::is_empty")]
     pub only: Document,
 }
@@ -98,7 +99,7 @@ pub enum BundleError {
     OtherFormat,
     #[error("it is damaged or incomplete: its checksum is wrong")]
     Damaged,
-    /// Without serde's message, which could quote the key.
+    /// serde's message is omitted, because it could quote the private key.
     #[error("it has an invalid value in line {line}")]
     Invalid { line: usize },
     #[error("it describes no valid group: {0}")]
@@ -110,7 +111,7 @@ impl Bundle {
         Ok(seal(&serde_json::to_string_pretty(self)?))
     }
 
-    /// Accepts what editors and terminals do to a text: a byte order mark, CRLF, and blank lines around it.
+    /// Parses a bundle. Tolerates what editors and terminals add: a byte order mark, CRLF, and surrounding blank lines.
     pub fn read(bytes: &[u8]) -> Result<Self, BundleError> {
         if bytes.len() as u64 > MAX_BYTES {
             return Err(BundleError::TooLong);
@@ -132,7 +133,7 @@ impl Bundle {
     }
 }
 
-/// Puts the first line before `body`.
+/// Prepends the header line, which has the format version and the checksum of `body`.
 pub(crate) fn seal(body: &str) -> String {
     format!("{MAGIC}{FORMAT} crc32={:08x}\n{body}\n", crc32fast::hash(body.as_bytes()))
 }

@@ -19,13 +19,15 @@ const FRESH_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 /// A lookup that has taken this long counts as failed until it ends.
 const LOOKUP_OVERDUE: Duration = Duration::from_secs(1);
 
-/// The pause after a failed lookup. Raft dials a silent member twenty times a second.
+/// The pause after a failed lookup. Without it, every dial would start a lookup, and Raft dials a silent member twenty
+/// times a second.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// How long a failure is reported. A name that is still in use is looked up again within this time.
 const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 
-/// The names come from the configuration, the membership and the environment, so there are few.
+/// The state of each name. The table stays small, because names come only from the configuration, the membership and
+/// the environment.
 static NAMES: Mutex<BTreeMap<String, Entry>> = Mutex::new(BTreeMap::new());
 
 /// A name that does not resolve.
@@ -44,7 +46,7 @@ impl Unresolved {
     }
 }
 
-/// The addresses of `host`, a name or an IP address. If its lookup fails, they are those of the last one that did not.
+/// Resolves `host`, a name or an IP address. If the lookup fails, returns the addresses of the last successful one.
 pub async fn lookup(host: &str) -> Result<Vec<IpAddr>, Unresolved> {
     match host.parse() {
         Ok(address) => Ok(vec![address]),

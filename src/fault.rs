@@ -15,8 +15,8 @@
 //! | `error`, `error:ERRNO` | fails with EIO, or with that error |
 //! | `panic`, `abort` | ends the process in that way |
 //!
-//! `pause` and `delay` need `fault!(wait "...")`, and `error` needs `fault!(..., error(e) => ...)`. An action that a
-//! place does not support ends the process, so that no test takes it for done.
+//! `pause` and `delay` need `fault!(wait "...")`, and `error` needs `fault!(..., error(e) => ...)`. An unsupported
+//! action terminates the process, so that no test wrongly assumes that its fault was injected.
 
 /// A place where a test can make something go wrong.
 ///

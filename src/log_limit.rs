@@ -1,4 +1,4 @@
-//! Limits how many refusals and orders are logged, so that no caller can fill the disk.
+//! Limits how many refused requests and operators' orders are logged, so that no caller can fill the disk.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -30,8 +30,8 @@ struct Window {
 }
 
 impl Refusals {
-    /// Logs a refusal as a warning, or at level debug if there were too many. The next warning says how many were left
-    /// out. So a caller with many requests can hide what others try, but not that there was more.
+    /// Logs a refusal as a warning, or at level debug if there were too many. The next warning says how many were
+    /// suppressed. So a flood of requests can hide other callers' attempts, but the log shows that lines are missing.
     pub fn log(&self, from: &dyn fmt::Display, what: fmt::Arguments<'_>) {
         match left_out(&self.refused, REFUSALS_MAX, clock::now()) {
             Some(0) => tracing::warn!(%from, "{what}"),
@@ -40,8 +40,8 @@ impl Refusals {
         }
     }
 
-    /// Counts an order, and says how to log it. `Some`: as a line, with the number of orders that were left out since
-    /// the last line, if any. `None`: only at level debug.
+    /// Counts an order, and says how to log it. `None` means at level debug only. `Some(n)` means as a normal line,
+    /// where `n` is the number of orders suppressed since the last line, if any.
     pub fn count_order(&self) -> Option<Option<NonZeroU64>> {
         left_out(&self.orders, ORDERS_MAX, clock::now()).map(NonZeroU64::new)
     }

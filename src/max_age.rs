@@ -1,8 +1,8 @@
 //! A connection that this end closes at a certain age, whatever the other end does.
 //!
-//! A member limits the connections that it has opened (`raft/links.rs`), and also those that it has accepted
-//! (`conn/caller.rs`). The other end may have changed meanwhile, and one whose certificate was revoked would keep its
-//! connection.
+//! A member limits the age of the connections that it has opened (`raft/links.rs`), and also of those that it has
+//! accepted (`conn/caller.rs`). The other end may have changed since the handshake. Without a limit, a peer whose
+//! certificate was revoked would keep its connection.
 
 use std::future::Future as _;
 use std::io;
@@ -30,8 +30,8 @@ impl<W> MaxAge<W> {
         self.until.set(tokio::time::sleep(age));
     }
 
-    /// Called by every operation, not only by reads. If the other end accepts no data, HTTP/2 does not read: it first
-    /// waits to write, for ever. The same task reads and writes, so one timer wakes it.
+    /// Fails once the connection is too old. Every operation calls this, not only reads: if the other end accepts no
+    /// data, HTTP/2 waits for ever to write and never reads. The same task reads and writes, so one timer wakes it.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.until.as_mut().poll(cx).is_ready() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }

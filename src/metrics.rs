@@ -13,7 +13,7 @@ use prometheus::{
 /// The media type of [`Metrics::text`].
 pub const MEDIA_TYPE: &str = TEXT_FORMAT;
 
-/// What vipd calls, and the outcomes that raise an alert.
+/// The EC2 operations that vipd calls, and the outcomes that raise an alert.
 const OPERATIONS: [&str; 8] = [
     "DescribeRouteTables",
     "DescribeSubnets",
@@ -155,7 +155,8 @@ impl Metrics {
         })
     }
 
-    /// Makes the counters start at 0. `increase()` would not see a counter that starts with its first event.
+    /// Creates the counters at 0. Prometheus's `increase()` would miss the first event of a counter that only appears
+    /// with that event.
     pub fn start_at_zero(&self, moves: &[(&str, &str)], fences: &[&str]) {
         for (kind, reason) in moves {
             self.moves.with_label_values(&[*kind, *reason]);

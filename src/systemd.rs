@@ -1,4 +1,5 @@
-//! Talks to the service manager (sd_notify(3), systemd.service(5)), and keeps this process's memory to itself.
+//! Talks to the service manager (sd_notify(3), systemd.service(5)), and keeps this process's memory out of swap and
+//! core dumps.
 //!
 //! ```text
 //!   driver's loop --turn()--> Pulse <--reads-- Systemd::watch --WATCHDOG=1--> systemd
@@ -41,8 +42,8 @@ struct Watch {
 }
 
 impl Watch {
-    /// Whether there was progress since the last ping. Before there is a driver, it is enough that the runtime works.
-    /// It waits for IMDS or for the other members then, as long as that takes.
+    /// Whether there was progress since the last ping. Before the driver starts, a working runtime is enough, because
+    /// vipd may wait indefinitely for IMDS or for the other members.
     fn may_ping(&mut self, turns: u64) -> bool {
         let moved = turns == 0 || turns != self.seen;
         self.seen = turns;
@@ -50,7 +51,7 @@ impl Watch {
     }
 }
 
-/// The way to the service manager. Without one, messages are dropped. Cheap to clone.
+/// The client for the service manager. If there is no service manager, messages are dropped. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Systemd {
     socket: Option<OsString>,
@@ -68,12 +69,12 @@ impl Systemd {
         }
     }
 
-    /// The ports are served. `systemctl start` waits for this message.
+    /// Reports that vipd serves its ports. `systemctl start` waits for this message.
     pub async fn ready(&self) {
         self.notify("READY=1").await;
     }
 
-    /// The configuration is read again, until [`ready`](Self::ready).
+    /// Reports that a reload has begun. [`ready`](Self::ready) reports its end.
     pub async fn reloading(&self) {
         // With this time systemd can distinguish the reload from earlier ones (sd_notify(3)).
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
@@ -140,12 +141,13 @@ pub fn lock_memory() -> io::Result<()> {
     Ok(mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)?)
 }
 
-/// Keeps this process's memory off the disk, because it contains the private key and the AWS credentials. The limit
-/// alone is not enough: a kernel that pipes cores to a program ignores it (core(5)). Other processes of the same user
-/// cannot read the memory either (ptrace(2)).
+/// Disables core dumps, because this process's memory contains the private key and the AWS credentials. `RLIMIT_CORE`
+/// alone is not enough: a kernel that pipes cores to a program ignores it (core(5)). So the process is also marked as
+/// not dumpable, which keeps other processes of the same user from reading its memory (ptrace(2)).
 pub fn dump_no_core() -> io::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-    // Under vipd's unit, LimitCORE=0 has done this already, and the filter of system calls does not allow more.
+    // Skip setrlimit(2) if the limit is already 0. vipd's unit sets LimitCORE=0, and its system call filter forbids the
+    // call.
     let none = Rlimit { current: Some(0), maximum: Some(0) };
     if getrlimit(Resource::Core) == none { Ok(()) } else { Ok(setrlimit(Resource::Core, none)?) }
 }

@@ -77,7 +77,7 @@ pub fn main() -> ExitCode {
     if args.remove_relay {
         return relay::remove_all();
     }
-    // This comes before any key is read.
+    // Disable core dumps before any key is read, so that no dump can contain a key.
     if let Err(error) = dump_no_core() {
         eprintln!("warning: cores of this process are not switched off: {error}");
     }

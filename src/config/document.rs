@@ -12,7 +12,8 @@ use super::{ConfigError, raw, report};
 const TABLES: [&str; 12] =
     ["peer", "admin", "members", "vip", "aws", "raft", "health", "policy", "relay", "metrics", "log", "tls"];
 
-/// A `path` is a dotted key whose parts contain no dot.
+/// A tree of TOML tables. The methods take a `path`, which is a dotted key such as `vip.routing`. No part of a path may
+/// itself contain a dot.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Document(pub Map<String, Value>);
@@ -82,7 +83,7 @@ impl Document {
         keys.into_iter().map(change).filter(|change| change.old != change.new).collect()
     }
 
-    /// The edits that led from this document to `edited`, and that `replacement` would undo.
+    /// Finds the edits between this document and `edited`, and returns those that `replacement` would undo.
     pub fn edits_lost(&self, edited: &Self, replacement: &Self) -> Vec<KeyChange> {
         let values = replacement.values();
         let mut edits = self.changes_to(edited);
@@ -107,7 +108,7 @@ fn merge(table: &mut Map<String, Value>, other: &Map<String, Value>) {
 }
 
 fn flatten(path: &[&str], table: &Map<String, Value>, values: &mut BTreeMap<String, Value>) {
-    // An external check exists through its table, which may be empty.
+    // Even an empty `[health.checks.NAME]` defines a check, so record the table itself as a value.
     if let [.., "checks", _] = path {
         values.insert(dotted(path), Value::Object(Map::new()));
     }
@@ -140,7 +141,7 @@ impl KeyChange {
         (!added.is_empty() || !removed.is_empty()).then_some((added, removed))
     }
 
-    /// Whether a key with this value has the change, perhaps among others.
+    /// Whether `value` already includes this change. An array may have other changes as well.
     fn is_part_of(&self, value: Option<&Value>) -> bool {
         let has_elements = self.elements().zip(strings(value)).is_some_and(|((added, removed), all)| {
             added.iter().all(|one| all.contains(one)) && !removed.iter().any(|one| all.contains(one))
@@ -244,7 +245,7 @@ mod tests {
 
     #[test]
     fn an_edit_is_lost_unless_the_replacement_has_it() {
-        // As installed, as edited, the replacement; what is lost.
+        // Each case: the installed file, the edited file, the replacement, and the lost edit.
         let cases = [
             ("t = ['a']", "t = ['a', 'b']", "t = ['a', 'c']", "t: added \"b\""),
             ("t = ['a']", "t = ['a', 'b']", "t = ['c', 'b']", ""),

@@ -28,10 +28,10 @@ const LEVELS: [(&str, &str); 9] = [
     ("informational", "info"),
 ];
 
-/// `text` as `tracing_subscriber` reads it. `None` if it is blank.
+/// Converts `text` to the syntax of `tracing_subscriber`. Returns `None` if `text` is blank.
 ///
-/// `tracing_subscriber` takes a single word that is not a level for the name of a module, and silences everything else.
-/// So a filter is refused if it drops vipd's own errors, unless it says `off`.
+/// `tracing_subscriber` treats a misspelt level as the name of a module, and silences all other modules. So a filter
+/// that would drop vipd's own errors is refused, unless it explicitly says `off`.
 ///
 /// # Errors
 /// The text is not a filter, or it would silence vipd by mistake.
@@ -45,7 +45,7 @@ pub fn log_filter(text: &str) -> Result<Option<String>, FilterError> {
     EnvFilter::builder().parse(&filter)?;
     let is_off =
         parts.iter().any(|part| part.rsplit('=').next().is_some_and(|l| l.eq_ignore_ascii_case("off")));
-    // `Targets` cannot read filters for spans (`[span{field=value}]`).
+    // `Targets` cannot parse filters for spans (`[span{field=value}]`), so those skip this check.
     let drops_errors = filter
         .parse::<Targets>()
         .is_ok_and(|targets| !targets.would_enable("vipd::driver", &tracing::Level::ERROR));

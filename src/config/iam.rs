@@ -29,7 +29,7 @@ pub struct Whereabouts {
 pub struct Policies {
     /// For the role of the members' instances.
     pub instance: Policy,
-    /// For `aws.assume_role_arn`. Without it, the instances' role does everything.
+    /// For the role in `aws.assume_role_arn`. `None` if that key is not set, and the instances' role makes all calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routes: Option<Policy>,
 }
@@ -70,7 +70,8 @@ impl Config {
         let is_zonal = self.vip.routing == Routing::Zonal && !self.vip.addresses.is_empty();
         let interfaces = (checks || is_elastic).then_some("ec2:DescribeNetworkInterfaces");
         let addresses = is_elastic.then_some("ec2:DescribeAddresses");
-        // With Elastic IPs only, doctor still looks for the route to the internet gateway.
+        // Even a group with only Elastic IPs reads the route tables, because doctor looks for the route to the internet
+        // gateway.
         let tables =
             || ["ec2:DescribeRouteTables"].into_iter().chain(is_zonal.then_some("ec2:DescribeSubnets"));
         let own_changes = || self.fix(at).into_iter().chain(self.associate(at));
@@ -98,7 +99,8 @@ impl Config {
         fixes.then(|| statement("FixSourceDestCheck", action, self.interfaces(at)))
     }
 
-    /// The leader may associate an address with any member's interface.
+    /// The statement for moving Elastic IPs. It covers every member's interface, because the leader may choose any of
+    /// them.
     fn associate(&self, at: &Whereabouts) -> Option<Statement> {
         let addresses = self.vip.elastic_ips.iter().map(|id| self.own_arn(at, "elastic-ip", id.as_str()));
         let resources = addresses.chain(self.interfaces(at)).collect();
@@ -115,7 +117,8 @@ impl Config {
         }
     }
 
-    /// The ARN of something in the instance's account. With an assumed role, callers may know only the tables' account.
+    /// The ARN of a resource in the instance's account. With an assumed role the account is `*`, because callers may
+    /// know only the account of the route tables.
     fn own_arn(&self, at: &Whereabouts, kind: &str, id: &str) -> String {
         self.arn(at, at.host_account.as_ref().filter(|_| self.aws.assume_role_arn.is_none()), kind, id)
     }

@@ -66,7 +66,7 @@ impl Default for Environment {
 impl Environment {
     fn read() -> Self {
         let usual = Self::default();
-        // A value that is not Unicode is not a name either, and is refused as one.
+        // Convert lossily, so that a value that is not Unicode is refused later as an invalid name.
         let member = std::env::var_os(MEMBER_ENV).map(|v| v.to_string_lossy().into_owned());
         // systemd names the directories that it has created for the unit, so each instance of vipd@.service gets its
         // own. A drop-in may add more directories; the unit's own is the first.
@@ -99,7 +99,7 @@ pub struct Config {
     pub peer_listen: SocketAddr,
     pub admin_listen: Option<SocketAddr>,
     pub admin_socket: Option<PathBuf>,
-    /// The group of the unix socket. Its processes are operators there.
+    /// The group of the unix socket. Processes in this group count as operators when they connect to the socket.
     pub admin_group: Option<String>,
     /// In the file's order. `member` is among them.
     pub members: Vec<Member>,
@@ -120,7 +120,7 @@ impl Config {
     /// This member's own entry in the list of members.
     pub fn own(&self) -> Member {
         let listed = self.members.iter().find(|m| m.name == self.member);
-        // The check has made sure that it is listed.
+        // The fallback is never used, because a configuration that does not list this member is refused.
         listed.cloned().unwrap_or_else(|| Member {
             name: self.member.clone(),
             peer: self.peer_listen.to_string(),
@@ -131,7 +131,8 @@ impl Config {
         })
     }
 
-    /// The socket on which checkers report. `None` without `admin.socket`, or if its path leaves no room.
+    /// The socket on which `vipctl check` reports results: the path of `admin.socket` plus `.check`. `None` without
+    /// `admin.socket`, or if that path would be too long.
     pub fn check_socket(&self) -> Option<PathBuf> {
         self.admin_socket.as_deref().and_then(check_socket_beside)
     }
@@ -173,8 +174,8 @@ impl Config {
     /// counts as none. Reads the TLS files, but nothing else.
     ///
     /// # Errors
-    /// If the text is not TOML, or has an unknown key or a wrong type, the first of these. Otherwise everything that is
-    /// wrong, in the order of the file, each with its line, column, cause and next step.
+    /// A syntax error, an unknown key or a wrong type stops the parsing, so only the first one is reported. Otherwise
+    /// all mistakes are reported in the order of the file, each with its line, column, cause and next step.
     pub fn parse(text: &[u8], origin: &str, env_member: Option<String>) -> Result<Self, ConfigError> {
         let environment = Environment { member: env_member, ..Environment::default() };
         Self::parse_for(text, origin, environment, Host::This)
@@ -221,12 +222,12 @@ pub struct AwsConfig {
     pub private_ips: Vec<Ipv4Addr>,
     pub endpoint_url: Option<String>,
     pub assume_role_arn: Option<String>,
-    /// What the role's trust policy demands of whoever assumes it from another account.
+    /// The external ID that the role's trust policy requires of callers from another account.
     pub assume_role_external_id: Option<String>,
     /// Whether requests to EC2 and STS go through the proxy that the environment names.
     pub use_proxy: bool,
     pub create_missing: bool,
-    /// Whether the instance metadata is asked for notices that this host leaves.
+    /// Whether vipd reads AWS's notices for this host, such as a Spot interruption, from the instance metadata.
     pub read_notices: bool,
     pub source_dest_check: SourceDestCheck,
     pub attempt_timeout: Duration,
@@ -268,8 +269,8 @@ impl Timing {
         self.usable_lease() / 2
     }
 
-    /// How long after its start a member neither votes nor campaigns, unless it has stored a longer lease (FENCING.md,
-    /// hole 2).
+    /// How long a member neither votes nor campaigns after it starts. The wait is longer if the member's store records
+    /// a longer lease from before the start (FENCING.md, hole 2).
     pub fn quarantine(&self) -> Duration {
         self.lease() + self.margin()
     }

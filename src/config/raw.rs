@@ -254,7 +254,8 @@ fn mistake(text: &Text, e: &toml::de::Error, reason: Reason, label: &'static str
     ConfigError::new(vec![Mistake::new(text, reason, vec![(span, label)])])
 }
 
-/// serde says only in words what it expected. Words that are not understood here are kept.
+/// Converts serde's error message into a reason and a label. serde reports what it expected only as text. Unrecognized
+/// text is passed on.
 fn shape(message: &str) -> (Reason, &'static str) {
     if let Some((key, expected)) =
         message.strip_prefix("unknown field `").and_then(|rest| rest.split_once("`, expected "))

@@ -33,7 +33,8 @@ impl InForce {
     }
 }
 
-/// Lists every field, without `..`. So a new key does not compile until this function says what a reload does with it.
+/// Returns the configuration after a reload, and the changed keys that need a restart. The pattern lists every field,
+/// without `..`, so a new key does not compile until this function handles it.
 fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     let mut restart = Vec::new();
     let mut kept = |key: &'static str, same: bool| {
@@ -84,7 +85,8 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     kept("tls.insecure", insecure == old.tls.insecure);
     kept("metrics.listen", metrics_listen == old.metrics_listen);
     let config = Config {
-        // The group remembers its members, so the entries of the others matter only at the next start.
+        // The running group has its own record of the members, so the file's entries for other members matter only at
+        // the next start.
         members: if is_own_same { members } else { displayed(&old.members, &members) },
         vip: VipConfig { routing, ..old.vip.clone() },
         aws: merge_aws(&old.aws, aws, &mut kept),
@@ -96,8 +98,8 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     (config, restart)
 }
 
-/// EC2's client keeps its region, credentials, endpoint and timeouts, because its pool of warm connections depends on
-/// them. The ENI is the target of claims that have been made.
+/// Merges `[aws]`. The region, credentials, endpoint and timeouts need a restart, because the pool of warm connections
+/// depends on them. So does the ENI, because existing claims name it as their target.
 fn merge_aws(old: &AwsConfig, newer: AwsConfig, kept: &mut impl FnMut(&'static str, bool)) -> AwsConfig {
     let AwsConfig {
         region,
@@ -138,7 +140,7 @@ fn merge_aws(old: &AwsConfig, newer: AwsConfig, kept: &mut impl FnMut(&'static s
     }
 }
 
-/// The zone and the operators' address of a member are only displayed, so they may change.
+/// Returns `member` without its zone and admin address. A reload may change both.
 fn without_display(member: &Member) -> Member {
     Member { admin: None, zone: None, ..member.clone() }
 }

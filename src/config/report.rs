@@ -90,8 +90,8 @@ impl Mistake {
         &self.help
     }
 
-    /// `places` are the bytes in question with a word about each, the wrong value first. Without any, the mistake is
-    /// reported at the start of the file.
+    /// `places` are the byte ranges to mark, each with a label. The wrong value comes first. If `places` is empty, the
+    /// mistake is reported at the start of the file.
     pub(super) fn new(text: &Text, reason: Reason, places: Vec<Place>) -> Self {
         let help = reason.help().map(|h| h.to_string()).unwrap_or_default();
         let (line, column) = places.first().map_or((1, 1), |(span, _)| text.position(span.start));
@@ -137,7 +137,7 @@ impl Text {
         self.as_str().get(..self.as_str().floor_char_boundary(offset)).unwrap_or("")
     }
 
-    /// miette refuses to show a place that is not in the text.
+    /// Limits `span` to the text, because miette refuses to show a span outside it.
     fn clamp(&self, span: Range<usize>) -> Range<usize> {
         let start = self.before(span.start).len();
         start..self.before(span.end).len().max(start)
@@ -165,8 +165,8 @@ impl miette::SourceCode for Text {
     }
 }
 
-/// Decodes the file's bytes, which must not be too many. TOML requires UTF-8. A byte order mark, as Windows writes it,
-/// says in which Unicode encoding the file is, so a file with a mark is read too.
+/// Decodes a file of at most `MAX_FILE_BYTES`. TOML requires UTF-8, but UTF-16 is accepted too if the file begins with
+/// a byte order mark, as Windows writes it.
 pub(super) fn decode(bytes: &[u8], origin: &str) -> Result<Text, ConfigError> {
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_FILE_BYTES {
         return Err(ConfigError::TooLong { origin: origin.to_owned() });
@@ -191,7 +191,8 @@ fn decode_utf8(bytes: &[u8], named: impl Fn(String) -> Text) -> Result<Text, Con
         Ok(text) => Ok(named(text.to_owned())),
         Err(error) => {
             let offset = error.valid_up_to();
-            // Up to the bad byte the lossy text has the same offsets. In its place it has a replacement character.
+            // `offset` is valid in the lossy text too: that text is unchanged up to the bad byte, which becomes a
+            // replacement character.
             let text = named(String::from_utf8_lossy(bytes).into_owned());
             let reason = Reason::NotUtf8 { offset, byte: bytes.get(offset).copied().unwrap_or_default() };
             let place = (offset..offset + char::REPLACEMENT_CHARACTER.len_utf8(), "not UTF-8");

@@ -36,7 +36,7 @@ pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// The pause after accept(2) fails. If the process has no descriptors left, the next call would fail at once.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Connections of the unix socket have no address. They are counted under this one.
+/// The placeholder address under which connections to the unix socket are counted.
 const NO_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 /// How many identified connections may wait for tonic. It takes each one at once, so the queue is normally

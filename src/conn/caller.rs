@@ -19,8 +19,8 @@ use crate::tls::Principal;
 /// revoked or has expired does not stay connected. Members replace their connections earlier (`raft/links.rs`).
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// How long requests in flight may continue after that. The longest one waits for a switchover (`rpc/admin_handler.rs`,
-/// 300 s).
+/// How long requests in flight may continue after `AGE_MAX`. The slowest request waits for a switchover
+/// (`rpc/admin_handler.rs`, 300 s).
 const GRACE: Duration = Duration::from_secs(360);
 
 /// How long a connection may last.
@@ -40,7 +40,7 @@ impl Age {
 /// How long the first byte of a connection may take. A client sends HTTP/2's preface at once.
 const FIRST_BYTE: Duration = Duration::from_secs(5);
 
-/// The caller of a request, which carries it in its extensions.
+/// The caller of a request. It is stored in the request's extensions.
 #[derive(Clone, Debug)]
 pub struct Caller {
     pub from: Origin,

@@ -36,7 +36,7 @@ pub(crate) async fn detect(mut wire: Wire) -> Option<Protocol> {
     }
 }
 
-/// A connection that gives back its first bytes, so that HTTP/2 can read them.
+/// A connection that replays the preface that `detect` has consumed, so that HTTP/2 can read it.
 #[derive(Debug)]
 pub(crate) struct Rewound {
     preface: [u8; 24],

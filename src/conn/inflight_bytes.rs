@@ -91,7 +91,7 @@ struct Incoming {
     deadline: Pin<Box<Sleep>>,
 }
 
-/// The length of what precedes a gRPC message: one byte that says whether it is compressed, and its length.
+/// The size of a gRPC message's prefix: one byte for the compression flag, and four for the message's length.
 const HEAD_BYTES: usize = 5;
 
 impl Incoming {

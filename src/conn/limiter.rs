@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub struct ConnectionLimits {
     /// The most connections in total from addresses that do not belong to members.
     pub others_total: usize,
-    /// The most connections from one such address.
+    /// The most connections from one address that does not belong to a member.
     pub per_other_address: usize,
     /// The most connections from one member's address. Others cannot take these slots.
     pub per_member_address: usize,
@@ -68,7 +68,7 @@ impl ConnectionSlot {
     }
 }
 
-/// An IPv6 socket shows an IPv4 address in IPv6 notation. Both count as the same.
+/// Converts an IPv4-mapped IPv6 address to IPv4, so that both notations count as one address.
 fn plain(address: IpAddr) -> IpAddr {
     address.to_canonical()
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::limiter::{ConnectionLimiter, ConnectionLimits};
 use crate::dns;
 
-/// Each member has at most two connections for calls to each other member: the current one and its replacement.
-/// Lifelines take no slot. Dead connections are replaced within a second and closed here within 20 s. An address counts
-/// as a member's once a member's name resolves to it.
+/// The limits of the peer port. Each member has at most two gRPC connections to each other member: the current one and
+/// its replacement. Lifelines take no slot. Dead connections are replaced within a second and closed here within 20 s.
+/// An address counts as a member's once a member's name resolves to it.
 pub(crate) const PEERS: ConnectionLimits = ConnectionLimits {
     others_total: 64,
     per_other_address: 16,
@@ -17,7 +17,8 @@ pub(crate) const PEERS: ConnectionLimits = ConnectionLimits {
     half_for_operators: false,
 };
 
-/// Operators are few, but may share one address. Half the slots are kept for them, because dashboards are many.
+/// The limits of the operators' port. Operators are few, but may share one address. Half the slots are reserved for
+/// them, so that dashboards cannot take them all.
 pub(crate) const OPERATORS: ConnectionLimits = ConnectionLimits {
     others_total: 64,
     per_other_address: 16,
@@ -36,8 +37,8 @@ pub(crate) const LOCAL: ConnectionLimits = ConnectionLimits {
 /// How much one port receives at a time.
 #[derive(Debug)]
 pub(crate) struct Bounds {
-    /// Streams that one connection may have open. A member uses fewer than ten, unless many operators wait for the
-    /// leader through it. An operator uses one.
+    /// How many streams one connection may have open. A member uses fewer than ten, unless it is delegating many
+    /// operators' requests to the leader. An operator uses one.
     pub streams: u32,
     /// HTTP/2's flow control: how much may be sent on a stream, and on a connection, before this end has read it.
     pub stream_window_bytes: u32,
@@ -74,10 +75,11 @@ pub(crate) const NAMES_MAX_BYTES: usize = 4 * 1024;
 /// The maximum size of the headers of a request. vipd's own requests have about ten short headers.
 pub(crate) const HEADERS_MAX_BYTES: u32 = 8 * 1024;
 
-/// Streams that the other end reset before vipd looked at them (CVE-2023-44487). One more closes the connection.
+/// How many streams the other end may reset before vipd has looked at them (CVE-2023-44487). Exceeding the limit closes
+/// the connection.
 pub(crate) const RESETS_PENDING_MAX: usize = 20;
 
-/// Streams that vipd reset because of protocol errors. One more closes the connection.
+/// How many streams vipd may reset because of protocol errors. Exceeding the limit closes the connection.
 pub(crate) const RESETS_OF_ERRORS_MAX: usize = 32;
 
 /// The interval of HTTP/2's keepalive pings. A half-open connection is noticed within two intervals.
@@ -86,8 +88,8 @@ pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 /// How long a request may take to arrive. The longest, of 4 MiB, takes a second on a slow network.
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long the answer to a request may take. The longest request waits for a switchover (`rpc/admin_handler.rs`,
-/// 300 s) through another member.
+/// How long the answer to a request may take. The slowest request is a switchover that another member has delegated
+/// (`rpc/admin_handler.rs`, 300 s).
 pub(crate) const REQUEST_DEADLINE: Duration = Duration::from_secs(330);
 
 /// How often the members' names are resolved. A member with a new address counts as a stranger until the next
@@ -102,7 +104,7 @@ pub(crate) async fn track_member_addresses(limiter: ConnectionLimiter, peers: im
     loop {
         let mut found = Vec::new();
         for peer in &peers() {
-            // A name may have several addresses. It keeps them while DNS fails.
+            // A name may have several addresses. While DNS fails, the lookup returns the last known ones.
             let looked_up = tokio::time::timeout(LOOK_UP_DEADLINE, dns::lookup_with_port(peer)).await;
             match looked_up {
                 Ok(Ok(addresses)) => found.extend(addresses.iter().map(SocketAddr::ip)),

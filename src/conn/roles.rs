@@ -13,7 +13,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/vipd.v1.Admin/TransferLeader", &[Operator]),
     ("/vipd.v1.Admin/Order", &[Operator]),
     ("/vipd.v1.Admin/GetIamPolicies", &[Operator, Viewer]),
-    // It changes nothing, but each one costs calls to EC2, whose budget the next move needs.
+    // Diagnose changes nothing, but its calls to EC2 use up the request budget that the next move needs.
     ("/vipd.v1.Admin/Diagnose", &[Operator]),
     ("/vipd.v1.Peer/Hello", &[Member]),
     ("/vipd.v1.Peer/Form", &[Member]),

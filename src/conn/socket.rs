@@ -68,8 +68,8 @@ impl SocketAuthenticator {
         Ok(Self { own: (Uid::effective(), own_group), group: group.transpose()?, lookups })
     }
 
-    /// Identifies the process at the other end. A process that does not belong to an operator belongs to a
-    /// viewer, because the socket's mode admits nobody else.
+    /// Identifies the process at the other end. Anybody but an operator is a viewer, because the socket's mode admits
+    /// only these two roles.
     pub async fn principal(&self, peer: &UCred) -> Principal {
         let (uid, gid) = (Uid::from_raw(peer.uid()), Gid::from_raw(peer.gid()));
         let operator = self.is_operator(uid, gid)
@@ -123,10 +123,10 @@ fn bind(path: &Path) -> Result<UnixListener, SocketError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(failed(error)),
     }
-    // With this umask, only vipd's own user may open the socket until its group and mode are set. A umask
-    // applies to the whole process, so files that other threads create meanwhile get fewer permissions,
-    // never more. The owner's x bit is not masked. Without it, another thread could not enter a directory
-    // that it creates meanwhile. On a socket, the bit grants nothing.
+    // With this umask, only vipd's own user may open the socket until its group and mode are set. A umask applies to
+    // the whole process, so files that other threads create meanwhile get fewer permissions, never more. The umask
+    // leaves the owner's x bit, so that another thread can enter a directory that it creates meanwhile. On a socket,
+    // the bit grants nothing.
     let before = umask(Mode::RWXG | Mode::RWXO);
     let bound = UnixListener::bind(path);
     umask(before);

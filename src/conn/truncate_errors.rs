@@ -1,6 +1,6 @@
 //! Shortens the error messages of a port. gRPC sends them percent-encoded in headers. HTTP/2's flow control does not
-//! hold headers back, and `inflight_bytes.rs` does not count them. Without this, an error that quotes the sender's text
-//! would occupy three times its length until the sender reads it.
+//! apply to headers, and `inflight_bytes.rs` does not count them. Without truncation, an error that quotes the sender's
+//! text would occupy three times that text's length in memory until the sender reads the response.
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::MapOk;

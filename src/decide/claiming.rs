@@ -13,7 +13,7 @@ use crate::mutant::{self, Mutant};
 pub(super) struct Claiming {
     marks: Marks,
     since: Time,
-    /// The length of the log when this member was elected. Every entry committed before is in it.
+    /// The length of the log when this member was elected. This covers every entry committed before the election.
     log_end: u64,
     claim: Proposal,
     /// Whether `Notice::Claiming` was reported.
@@ -115,8 +115,8 @@ impl Engine {
             Some(id) => {
                 self.trigger(id, out);
                 self.transfers.gave_back = self.ledger.handover.as_ref().map(|handover| handover.term);
-                // The owner before a restart is preferred only once. If the leadership comes back to this
-                // member, it may claim the VIP itself.
+                // After a restart, this member gives way to the previous owner only once. If the leadership comes back
+                // to this member, it may claim the VIP itself.
                 self.past_leaders.stop_restoring();
                 Stage::Transferred { since: now.time }
             }

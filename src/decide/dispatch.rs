@@ -136,8 +136,8 @@ impl Engine {
         self.zones.read_again();
     }
 
-    /// Notes the report of another member. An owner that has lost EC2 has to know which members reach it, so this
-    /// member reads the routes at once.
+    /// Notes the report of another member. If the owner newly reports that it cannot reach EC2, this member reads the
+    /// routes at once. The read tests our own path to EC2, and the owner needs to know which members still have one.
     fn on_peer_report(&mut self, now: Now, name: Name, peer: Peer) {
         let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
         if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {

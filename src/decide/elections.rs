@@ -1,7 +1,7 @@
 //! When a member must not start an election, because disks are slow.
 //!
-//! The target of a transfer syncs its own vote before it asks for others. The voters wait for that, or their election
-//! timeouts would always come first.
+//! The target of a transfer syncs its own vote before it asks for the other votes. The voters wait for that sync.
+//! Otherwise their election timeouts would always expire before the target's request arrives.
 //!
 //! openraft starts its election timeout before it saves a vote. If the save takes longer than the timeout, two
 //! candidates that have split the vote both start again the moment that their saves end, and split it again. A random
@@ -38,7 +38,8 @@ pub struct Elections {
 }
 
 impl Elections {
-    /// The first pause is shorter than any election timeout, so it delays no election on a fast disk.
+    /// Starts with no votes. The first pause is shorter than any election timeout, so it delays no election on a fast
+    /// disk.
     pub fn new(election_min: Duration) -> Self {
         let range = Backoff { first: election_min / 2, longest: ELECTION_PAUSE_MAX };
         Self { range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }

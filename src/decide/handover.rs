@@ -89,7 +89,7 @@ impl Transfers {
     }
 }
 
-/// An operator, or the stop of this member, waits for a switchover to end.
+/// A request that waits for a switchover to end. It comes from an operator, or from this member as it stops.
 #[derive(Debug)]
 struct Watching {
     id: RequestId,
@@ -140,8 +140,8 @@ impl Engine {
         Ok(())
     }
 
-    /// The time until operators may move the VIP again. A new owner counts from its own claim, because the last move
-    /// was requested from another member.
+    /// The time until operators may move the VIP again. A new owner counts from its own claim, because only the
+    /// previous owner saw the request for the last move.
     fn too_soon(&self, now: Now) -> Duration {
         let claimed = match (&self.stage, &self.ledger.claim) {
             (Stage::Owning(o), Some(claim)) if claim.kind == Kind::Switchover => Some(o.since()),
@@ -256,7 +256,7 @@ impl Engine {
                 Stage::HandingOver(h)
             };
         }
-        // The handover itself adds entries to the log, which the target may not have reported yet.
+        // Ignore lag: the handover itself adds entries to the log, which the target may not have reported yet.
         let is_lag = |refusal: &Refusal| matches!(refusal, Refusal::Lagging(..));
         if let Some(refusal) = self.facts().refusal(&h.to, &h.filter).filter(|refusal| !is_lag(refusal)) {
             out.push(Effect::Report(Notice::NotClaiming { reason: refusal.to_string(), to: None }));
@@ -284,8 +284,8 @@ impl Engine {
         out.push(Effect::Transfer(id));
     }
 
-    /// Before the trigger nothing has changed, and the permit opens again. The record in the ledger is recalled, so
-    /// that a later failover is not taken for this switchover.
+    /// Cancels a handover whose transfer was not triggered. Nothing has changed yet, so the permit opens again. The
+    /// record in the ledger is recalled, so that a later failover is not taken for this switchover.
     fn call_off(&mut self, now: Now, mut h: HandingOver, why: &'static str, out: &mut Vec<Effect>) -> Stage {
         if let Some(w) = self.transfers.watching.take() {
             let refusal = Refusal::CalledOff(why, self.settings.me.clone());

@@ -22,13 +22,15 @@ impl HostNotices {
         self.worst
     }
 
-    /// A notice is near early enough for the open connections to get all of `relay_limit`.
+    /// Picks the most urgent notice, and reports when it changes. A scheduled event counts as near once the time left
+    /// is at most `relay_limit` plus a margin, so that open connections get the full limit to finish.
     pub(super) fn follow(&mut self, now: WallMs, relay_limit: Duration, out: &mut Vec<Effect>) {
         let is_near = |time: WallMs| {
             Duration::from_millis(time.0.saturating_sub(now.0)) <= relay_limit + SCHEDULED_EVENT_MARGIN
         };
         let judged = self.all.iter().map(|one| HostNotice { is_near: one.time.is_some_and(is_near), ..*one });
-        // A termination wins over a Spot interruption, because a lifecycle hook waits for it. It has no time.
+        // A termination wins over a Spot interruption, because a lifecycle hook waits for the termination. Its notice
+        // carries no time, and `Reverse` ranks `None` highest.
         let worst = judged.max_by_key(|notice| (notice.outlook(), Reverse(notice.time.map(|time| time.0))));
         if worst != self.worst {
             self.worst = worst;

@@ -1,13 +1,13 @@
 //! Whether this member is in service: it votes, has caught up with the leader, and can serve the VIP.
 //!
-//! Hosts that are replaced or upgraded one after the other wait for this. Until then the group may not lose another
-//! member.
+//! A rolling upgrade or replacement waits for this state before it moves on to the next host. Until then the group
+//! cannot afford to lose another member.
 
 use super::{Engine, Role};
 use crate::model::Health;
 
 impl Engine {
-    /// What keeps this member from being in service, in words that follow its name and a colon; `None` if nothing does.
+    /// Why this member is not in service; `None` if it is. The text is worded to follow `NAME: `.
     ///
     /// A drained member is in service, because it could take the VIP over as soon as operators let it.
     pub fn not_in_service(&self, hears_quorum: bool, is_quarantined: bool) -> Option<String> {
@@ -33,7 +33,8 @@ impl Engine {
         }
     }
 
-    /// Compares with the leader's report. This member's own log does not show which entries are missing.
+    /// Why this member has not caught up with the log; `None` if it has. The leader's report is the reference, because
+    /// the local log does not show which entries are missing.
     fn lacks_entries(&self) -> Option<String> {
         if self.raft.role == Role::Leader {
             return None;

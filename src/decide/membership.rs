@@ -42,7 +42,7 @@ pub enum MemberChange {
 /// One change of the membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Add the member that answers at this address under this name as a learner. Wait for its answer until this time.
+    /// Add `member` as a learner, once it answers at its address and under its name. Give up at `until`.
     Learn {
         member: Member,
         until: Time,
@@ -64,7 +64,7 @@ pub enum Change {
     },
     /// Update the membership's description of a member, apart from its name and address.
     Describe(Incarnation, Member),
-    /// Write the second entry of a change of the voters whose leader is gone.
+    /// Finish a change of the voters that a lost leader left half done, by writing its second entry.
     Finish,
 }
 
@@ -256,7 +256,8 @@ impl Engine {
         }
     }
 
-    /// Whether a majority of `voters`, and of `more` that are about to join, answers now.
+    /// Checks that a majority answers now, out of `voters` plus `more` members that are about to join. The joining
+    /// members count as answering.
     fn majority_answers(
         &self,
         voters: &BTreeSet<Incarnation>,
@@ -277,8 +278,8 @@ impl Engine {
         )))
     }
 
-    /// Whether this incarnation answers now. A report of another incarnation of the same name does not count:
-    /// that one is about to replace it and has no vote.
+    /// Whether this incarnation answers now. A report of another incarnation of the same name does not count: the other
+    /// incarnation is about to replace `id`, and has no vote.
     fn answers(&self, id: Incarnation) -> bool {
         let speaks = |p: &Peer| p.reachable && p.says.as_ref().is_none_or(|(speaker, _)| *speaker == id);
         let peer = self.raft.nodes.get(&id).and_then(|m| self.peers.get(&m.name));
@@ -290,7 +291,8 @@ impl Engine {
         if !self.raft.is_joint() {
             return self.outdated_description().map(|(id, member)| Change::Describe(id, member));
         }
-        // A leader that is not among the new voters hands over instead. It would lead a group to which it does not belong.
+        // A leader that is not among the new voters hands over instead. If it finished the change, it would lead a
+        // group to which it does not belong.
         (!self.is_leaving_group() && now.since(self.changing.since) >= JOINT_MEMBERSHIP_LIMIT)
             .then_some(Change::Finish)
     }
@@ -334,9 +336,9 @@ impl Engine {
         self.raft.members().find(fits).map(|(_, m)| m.name.clone())
     }
 
-    /// Learners that are not being promoted, and for how long at least. An interrupted `vipctl` command
-    /// leaves such a learner, and only an operator can continue (docs/decisions/0024). `None` on a member
-    /// that does not lead.
+    /// The learners that nobody is promoting, and a lower bound on how long they have waited. An interrupted `vipctl`
+    /// command leaves such a learner, and only an operator can continue (docs/decisions/0024). `None` on a member that
+    /// does not lead.
     pub fn lingering(&self, now: Time) -> Option<(Duration, Vec<&Name>)> {
         let busy = self.changing.current.is_some() || self.raft.is_joint();
         let age = now.since(self.changing.since);

@@ -144,9 +144,9 @@ pub struct Engine {
     permissions: Permissions,
     relay: Relay,
     lease: Lease,
-    /// The end of the newest lease, which may have passed. Without any lease yet, it is the start of this
-    /// process. `on_quorum_loss = "release"` counts from it, and not from the end of the permit: a member
-    /// that hands over has no permit, but still has its lease.
+    /// The end of the newest lease, which may have passed. Without any lease yet, it is the start of this process.
+    /// `on_quorum_loss = "release"` counts from this time, and not from the end of the permit: a member that hands over
+    /// has no permit, but still has its lease.
     lease_end: Option<Time>,
     stage: Stage,
     transfers: Transfers,

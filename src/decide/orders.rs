@@ -144,7 +144,7 @@ impl Engine {
                 }
                 WhilePaused::Refuse | WhilePaused::Move => Ok(()),
             },
-            // A member that has left the group may still be drained.
+            // The ledger may still list a member as drained after it has left the group, so its name is accepted too.
             Directive::Undrain(name) if !known(name) && !self.ledger.drained.contains(name) => {
                 Err(Refusal::Unknown(name.clone()))
             }
@@ -152,7 +152,7 @@ impl Engine {
         }
     }
 
-    /// The transfer that has to follow an order that is in force: a drained owner hands over.
+    /// Returns the transfer that an applied order requires. Only a drain of the local owner requires one.
     pub(super) fn transfer_after(
         &self,
         now: Now,

@@ -1,5 +1,6 @@
-//! Whether EC2 lets this member change the routes. It learns that from the answers to its swaps, and from one DryRun a
-//! minute, one table after the other, never near a move. After a change of the policy it checks denied tables sooner.
+//! Whether EC2 lets this member change the routes. The member learns this from the responses to its swaps, and from one
+//! DryRun a minute. The DryRuns check the tables in rotation, and pause around a move. After a change of the IAM
+//! policy, denied tables are checked sooner.
 //!
 //! An Elastic IP counts as a table here, because EC2 grants the permission for each one too.
 //!
@@ -37,7 +38,7 @@ pub struct Permissions {
     not_found: BTreeMap<Resource, Time>,
     /// When another member last began to report a denial of each table.
     denial_reported: BTreeMap<Resource, Time>,
-    /// When this member last learned that EC2 allows a member a table that it had denied that member before.
+    /// When this member last learned that a denial has ended, for itself or for another member.
     policy_corrected: Option<Time>,
     /// When the next DryRun is due.
     next: Time,
@@ -47,9 +48,10 @@ pub struct Permissions {
     last: Option<Time>,
     /// When a move was last seen under way.
     moved: Time,
-    /// Whether the last table checked was an urgent one. Then the next is the one checked longest ago.
+    /// Whether the last regular check went to an urgent table: one denied to this member or to the owner. If so, the
+    /// next check goes to the table that was checked longest ago.
     hurried: bool,
-    /// Whether the endpoint ignores the DryRun flag and carries the call out. Then no other DryRun is sent
+    /// Whether the endpoint ignores the DryRun flag and carries the call out. If so, no further DryRun is sent
     /// (FENCING.md, section 4).
     ignored: bool,
 }
@@ -210,7 +212,7 @@ impl Engine {
     }
 
     /// The denied table to recheck, if the policy may have been corrected since our newest denial. An owner rechecks
-    /// before it hands over. A single repeated denial ends the doubt for all tables.
+    /// before it hands over. If EC2 denies this table again, the other denials count as confirmed too.
     pub(super) fn doubted_denial(&self) -> Option<&Resource> {
         if self.permissions.ignored {
             return None;
@@ -222,8 +224,8 @@ impl Engine {
         corrected.is_some_and(|at| at > newest.at).then_some(oldest)
     }
 
-    /// When this member last learned that the policy may have been corrected: EC2 allows another member a table that it
-    /// denies this one, or allows any member a table that it denied before.
+    /// When this member last learned that the policy may have been corrected. There are two signs: another member may
+    /// change a table that is denied to us, or any member's denial has ended.
     fn last_sign_of_correction(&self) -> Option<Time> {
         let others = self.peers.values().filter(|peer| peer.reachable);
         let allowed = others.flat_map(|peer| {
@@ -240,7 +242,8 @@ impl Engine {
         unchecked.find(|table| self.managed_resources().contains(table))
     }
 
-    /// Whether a move is under way or may begin. It needs EC2's budget for itself.
+    /// Whether a move is under way or may begin. DryRuns pause meanwhile, because they count against the EC2 rate limit
+    /// that the move needs.
     pub(super) fn may_move(&self) -> bool {
         let claimed = self.ledger.claim.as_ref().is_some_and(|claim| !claim.done);
         let is_changing_owner =

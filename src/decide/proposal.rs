@@ -47,8 +47,9 @@ impl Proposal {
 }
 
 impl Engine {
-    /// How long an entry may take to be committed before its purpose is given up. On a slow disk it waits for the syncs of
-    /// earlier entries too, and each attempt that is given up too early would delay the next one.
+    /// How long to wait for an entry to be committed before abandoning the action that needs it. Slow disks get extra
+    /// time, because the entry queues behind the syncs of earlier entries. Giving up too early would add to that queue,
+    /// and delay the next attempt.
     pub fn commit_wait(&self) -> Duration {
         let disks = self.peers.values().filter(|peer| peer.reachable).map(|peer| peer.disk);
         PROPOSAL_WAIT + disks.chain([self.disk.problem()]).map(sync_allowance).max().unwrap_or_default()

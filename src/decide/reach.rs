@@ -15,7 +15,8 @@ pub(super) struct Reach {
     /// When EC2 last answered a read.
     seen: Option<Time>,
     lost: Option<Lost>,
-    /// Whether a route led to this member by its newest read as the owner, and nobody else has owned the VIP since.
+    /// Whether the newest read showed a route to this member while it was the owner. Cleared when another member owns
+    /// the VIP.
     is_led_to: bool,
     no_interface: Option<(Time, String)>,
 }

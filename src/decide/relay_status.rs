@@ -17,7 +17,7 @@ pub struct RelayStatus {
     pub has_traffic: bool,
     /// The member to which its host passes new connections.
     pub forwards_to: Option<Name>,
-    /// Whether its host is to pass new connections on, but their handshakes do not complete.
+    /// Whether its host is directed to forward new connections, but their handshakes do not complete.
     pub is_stalled: bool,
 }
 
@@ -82,7 +82,7 @@ impl Engine {
         self.relay.view().has_started && self.relay.view().problem.is_none()
     }
 
-    /// With zonal routing: whether this member has counted its connections since its last route went to another one.
+    /// With zonal routing: whether this member has counted its connections since its last route went to another member.
     pub fn has_counted_connections(&self) -> bool {
         self.routing() == Routing::Zonal && self.relay.zonal_connections().is_some()
     }

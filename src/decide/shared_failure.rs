@@ -1,8 +1,8 @@
 //! A failure that all members share moves nothing.
 //!
-//! A backend without servers, or a check that answers "no", often has a cause outside the host. The members notice such a
-//! cause at different times, and notice its end at different times. So the local member counts as worse than another one
-//! only after the difference has lasted longer than that spread.
+//! A backend without servers, or a check that answers "no", often has a cause outside the host. The members notice such
+//! a cause at different times, and notice its end at different times. So the local member counts as worse than another
+//! one only after the difference has lasted longer than the possible delay between members (the *spread*).
 
 use super::{Engine, Peer};
 use crate::model::{SERVER_SPREAD, Time};
@@ -24,7 +24,8 @@ impl Engine {
         (self.now.since(since) >= SERVER_SPREAD).then(|| down.why.clone())
     }
 
-    /// A member that does not report its proxies may have the same ones down, so it does not count.
+    /// Whether a rival has fewer proxies down than the local member. Unhealthy rivals are ignored. A member that does
+    /// not report its proxies may have the same ones down, so it does not count.
     fn has_more_proxies_down(&self) -> bool {
         let ours = self.checkup.proxies_down.as_ref().map_or(0, |down| down.count);
         let has_fewer = |peer: &Peer| peer.proxies_down.is_some_and(|theirs| theirs < ours);

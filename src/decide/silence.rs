@@ -1,8 +1,9 @@
 //! A leader without a lease lets the others elect.
 //!
-//! Every append binds its receiver for a lease, even if the acknowledgement comes too late to count. So a leader behind
-//! a slow link could neither act nor be replaced. Such a leader sends no appends for a moment, which frees the voters.
-//! Silence can only shorten a lease, so it does not touch the fence.
+//! A voter that receives an append promises to vote for nobody else for the length of a lease, even if its
+//! acknowledgement arrives too late to give the leader that lease. So a leader behind a slow link could neither act nor
+//! be replaced. To prevent this, the leader sends no appends for a moment, and the promises expire. Silence can only
+//! shorten a lease, so it does not weaken the fence.
 
 use std::time::Duration;
 
@@ -16,19 +17,20 @@ const SILENT_TIMEOUTS: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Silence {
-    /// When the current wait for a lease began. After a silence, the wait begins at its end.
+    /// When the current wait for a lease began. The wait restarts when a silence ends.
     blocking_since: Option<Time>,
     /// The newest term in which a silence was logged.
     reported: Term,
 }
 
 impl Silence {
-    /// This member does not keep the others from electing.
+    /// Stops the timer. Called while this member is not blocking an election.
     pub(super) fn reset(&mut self) {
         self.blocking_since = None;
     }
 
-    /// Falls silent when it is time. If the others elect nobody, the leader sends again, and so on in turns.
+    /// Pauses this leader's appends once it has lacked a lease for too long. If the others elect nobody, the leader
+    /// resumes sending, and the cycle repeats.
     pub(super) fn on_blocking(
         &mut self,
         now: Time,
@@ -52,7 +54,8 @@ impl Silence {
 
 impl Engine {
     /// Whether this leader has no lease, and may be what keeps the others from electing. A leader that is in touch with
-    /// nobody binds nobody. It keeps sending, so that it still leads when the others are back and the VIP need not move.
+    /// nobody holds no promises, so it blocks no election. It keeps sending, so that it still leads when the others are
+    /// back and the VIP need not move.
     pub(super) fn may_block_election(&self, now: Time) -> bool {
         if self.raft.role != Role::Leader
             || self.has_lease(now)

@@ -1,7 +1,8 @@
 //! A member that is told to stop: it hands over, waits for what clients still need, and exits.
 //!
-//! If only vipd stops, the kernel goes on forwarding and HAProxy goes on serving. If the host goes down, both end with it.
-//! So vipd then stays until no client needs the host, and the service manager stops HAProxy and the network after it.
+//! If only vipd stops, the kernel goes on forwarding and HAProxy goes on serving. If the host goes down, both end with
+//! it. In that case vipd keeps running until no client needs the host. The service manager stops HAProxy and the
+//! network only after vipd has exited.
 
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ enum Handover {
 }
 
 impl Stopping {
-    /// A second signal can only widen the stop to the host.
+    /// The state after a stop signal. A second signal can only escalate a stop of vipd to a stop of the host.
     pub(super) fn on_signal(before: Option<Self>, now: Time, what: Stop) -> Self {
         let first = Self { what, since: now, routed_until: now, handover: Handover::Due(now) };
         before.map_or(first, |before| Self { what: before.what.max(what), ..before })
@@ -105,7 +106,8 @@ impl Engine {
                 out.push(Effect::Report(Notice::StopHandover(answer.map(drop))));
                 Handover::Ended
             }
-            // A member that waits for its last clients is elected again if its successor fails.
+            // Hand over once more: a member that waits for its last clients can be elected again if its successor
+            // fails.
             None if stopping.handover == Handover::Ended
                 && self.is_last_owner()
                 && self.serves_last_clients() =>
@@ -199,8 +201,8 @@ impl Engine {
         has_to_move && self.standings.has_substitute_for(me)
     }
 
-    /// Whether the host is going down, and clients still need it. It waits only if another member stays to serve them.
-    /// An owner whose handover has failed waits too, because the next attempt may succeed.
+    /// Whether the host is going down, and clients still need it. This member waits for them only if another member
+    /// stays to serve them. An owner whose handover has failed waits too, because the next attempt may succeed.
     fn serves_last_clients(&self) -> bool {
         let Some(stopping) = self.stopping.filter(|stopping| stopping.what == Stop::Host) else {
             return false;

@@ -33,7 +33,7 @@ impl Zones {
         self.next_read = Time::default();
     }
 
-    /// Plans the next read. Returns one for now if `tables` is not empty.
+    /// Returns a request to read the zones now, unless `tables` is empty, and schedules the next read.
     pub(super) fn read(&mut self, now: Time, tables: BTreeSet<RouteTableId>) -> Option<Effect> {
         self.next_read = now + ZONE_READ_INTERVAL;
         self.asked.retain(|table| tables.contains(table));
@@ -68,8 +68,8 @@ impl Engine {
             && self.tables_needing_subnets().any(|table| !self.zones.asked.contains(&table))
     }
 
-    /// Whether the table of `route` is about to get a server. Until then it is not pointed at the owner, because it may be
-    /// right already.
+    /// Whether the table of `route` is about to get a server. Until then the route is not pointed at the owner, because
+    /// it may already lead to its future server.
     pub(super) fn is_new_table(&self, route: &RouteKey) -> bool {
         let RouteKey::Overlay { table, .. } = route else { return false };
         if self.routing() == Routing::Single || self.ledger.assignment.servers.contains_key(&route.resource())
@@ -143,7 +143,8 @@ impl Engine {
         }
     }
 
-    /// A table without a subnet has no clients of its own, so they cross nothing.
+    /// Why `table` has no zone. `None` for a table without subnets, because it has no clients whose traffic could cross
+    /// zones.
     fn why_without_zone(&self, table: &RouteTableId) -> Option<String> {
         match self.zones.subnets.as_ref().and_then(|subnets| subnets.get(table)) {
             _ if self.settings.tunable.table_zones.contains_key(table) => {

@@ -1,6 +1,6 @@
-//! Network agents that may remove the VIP from an ENI that they manage (FAULTS 78). vipd adds it again within a second,
-//! each time. None of them should be switched off for that, because they renew the host's own address. On `lo` they
-//! leave the VIP alone.
+//! Finds network agents that may remove the VIP from an ENI that they manage (FAULTS 78). vipd restores the VIP within
+//! a second each time. Disabling an agent is the wrong fix, because it also renews the host's own address. The fix is
+//! to put the VIP on `lo`, where the agents leave it alone.
 //!
 //! They are found by their units and control groups. Their processes cannot be seen, because vipd's unit hides them
 //! (`ProtectProc=invisible`).
@@ -92,7 +92,7 @@ fn lo_of_networkd(root: &Root) -> Option<String> {
     // The first file that matches an interface is the one that counts (systemd.network(5)).
     let (text, file) = files.find(|(text, _)| {
         let names = values(text, "Name=");
-        // With a type beside it, `*` means the network cards.
+        // `Name=*` matches `lo` only without `Type=`, which restricts the match to network cards.
         let all = values(text, "Type=").is_empty();
         names.iter().flat_map(|names| names.split_whitespace()).any(|name| name == "lo" || name == "*" && all)
     })?;
@@ -101,7 +101,8 @@ fn lo_of_networkd(root: &Root) -> Option<String> {
     (!keeps).then_some(file)
 }
 
-/// systemd 257 removes every address that it did not set from a `lo` that it manages, except 127.0.0.1 and ::1.
+/// The warning for a `lo` that systemd-networkd manages. systemd 257 then removes every address that it did not set,
+/// except 127.0.0.1 and ::1.
 fn managed_lo(file: &str) -> Finding {
     Finding::new(
         Level::Warn,

@@ -77,8 +77,8 @@ pub fn validity(path: &str, now: WallMs, lifetime: Option<Lifetime>) -> Finding 
     }
 }
 
-/// Checks whether a revocation list is up to date. `next` is when its successor was due, if the list names a time. It
-/// is `None` if the file could not be read.
+/// Checks whether a revocation list is up to date. `next` is when the list's next update is due: `Some(None)` if the
+/// list names no time, and `None` if the file could not be read.
 pub fn list(path: &str, now: WallMs, next: Option<Option<WallMs>>) -> Finding {
     match next {
         None => Finding::new(

@@ -105,7 +105,8 @@ fn gateway(interface: &InterfaceAddresses, default_route: &Result<Option<String>
         Ok(Some(target)) if target.starts_with("igw-") => {
             Finding::ok(GATEWAY, format!("{subnet} reaches the internet by {target}"))
         }
-        // A firewall's endpoint may have the gateway behind it.
+        // Only a NAT gateway is certainly wrong. Another target, such as a firewall's endpoint, may lead on to an
+        // internet gateway.
         Ok(Some(target)) => Finding::new(
             if target.starts_with("nat-") { Level::Fail } else { Level::Warn },
             GATEWAY,
@@ -157,7 +158,8 @@ fn secondary_addresses(
     Finding::ok(SECONDARY, format!("{eni} receives the Elastic IPs on {}", chosen.join(", ")))
 }
 
-/// RHEL makes a secondary address that exists at launch the interface's first one, and connections then leave from it.
+/// Warns if outgoing connections use a secondary address as their source. That happens on RHEL, which puts a secondary
+/// address first on the interface if the address exists at launch.
 fn secondary_source(interface: &InterfaceAddresses, source: Option<IpAddr>) -> Option<Finding> {
     let source = interface.secondary.iter().find(|ip| source == Some(IpAddr::V4(**ip)))?;
     let primary = interface.primary;
@@ -170,7 +172,8 @@ fn secondary_source(interface: &InterfaceAddresses, source: Option<IpAddr>) -> O
     ))
 }
 
-/// EC2 has just answered, and vipd calls it from the primary address. So only an Elastic IP on that address is a danger.
+/// Checks that access to EC2 does not depend on one of the group's Elastic IPs. EC2 has just answered, and vipd calls
+/// it from the primary address, so only that address is checked.
 fn ec2_path(
     config: &Config,
     eni: &EniId,

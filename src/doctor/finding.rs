@@ -8,7 +8,7 @@ pub enum Level {
     Ok,
     /// Something is wrong or could not be verified, but the next failover is not known to fail.
     Warn,
-    /// The next failover would fail, or at least one to this member.
+    /// The next failover would fail, at least if this member is its target.
     Fail,
 }
 

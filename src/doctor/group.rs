@@ -169,7 +169,7 @@ fn majority(status: &proto::Status) -> Finding {
     )
 }
 
-/// The start of the reason why the leader would not hand over to a member. The member's own findings have all of it.
+/// Why the leader would not hand over to `member`, truncated. The member's own findings have the full reason.
 fn unfit(member: &proto::Member) -> Option<String> {
     member.unfit.as_deref().map(|why| cut(why, UNFIT_MAX))
 }
@@ -214,7 +214,7 @@ fn targets(status: &proto::Status) -> Finding {
             mend,
         );
     }
-    // Such a member takes over, and leaves the tables that EC2 denies it as they are.
+    // A member that lacks the permission for some tables still takes over, but leaves those tables unchanged.
     let denied = |m: &&proto::Member| {
         let tables: Vec<_> =
             m.rights.iter().filter(|right| !right.allowed).map(|right| &right.route_table).collect();
@@ -279,7 +279,8 @@ fn zones(status: &proto::Status) -> Option<Finding> {
 
 fn state_of_group(status: &proto::Status) -> Vec<Finding> {
     let check = "state";
-    // A leader of version 0.3 does not say which of its problems is which.
+    // Fall back to `summary` if the status has no problem of this kind. A leader of version 0.3 does not label its
+    // problems with a kind.
     let reported = |kind: Kind, summary: &str| {
         let problem = status.problem_details.iter().find(|problem| problem.kind() == kind);
         finding(check, problem.unwrap_or(&Problem::new(kind, summary)))

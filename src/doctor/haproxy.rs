@@ -1,7 +1,8 @@
 //! Checks whether HAProxy listens for the VIP on this member (FAULTS 84).
 //!
-//! The configuration says which ports are meant for clients. The kernel's sockets say what HAProxy has bound: a line
-//! may have been changed without a reload, and its address may be a name or a variable.
+//! HAProxy's configuration says which ports are meant for clients. Only the kernel's sockets say what HAProxy has
+//! actually bound, because a `bind` line may have been changed without a reload, and its address may be a name or a
+//! variable.
 //!
 //! A standby does not have the VIP. The kernel refuses to bind an address that the host does not have, unless
 //! `ip_nonlocal_bind` is set or the socket asks for it (`transparent`, bind(2), ip(7)). A wildcard address needs
@@ -31,7 +32,7 @@ const LINES_SHOWN: usize = 8;
 
 const SSH_PORT: u16 = 22;
 
-/// One finding for each VIP. `network` does not have vipd's own sockets.
+/// One finding for each VIP. The caller has removed vipd's own sockets from `network`.
 pub fn bind(root: &Root, network: &Network, vips: &[Vip]) -> Vec<Finding> {
     let binds = config::binds(root);
     let judge =
@@ -50,7 +51,7 @@ pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
     bound_ports(root).collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }
 
-/// The same ports, as far as the configuration shows them.
+/// Like `ports`, but skips the `bind` lines whose ports are unknown.
 pub fn known_ports(root: &Root) -> Vec<RangeInclusive<u16>> {
     bound_ports(root).flatten().collect()
 }
@@ -93,7 +94,7 @@ impl<'a> Listeners<'a> {
         service
     }
 
-    /// The sockets that may have come from the line.
+    /// The listening sockets that match the address and ports of this `bind` line.
     fn sockets_of(&self, bind: &Bind) -> Vec<&'a Listener> {
         let fits = |at: SocketAddr| bind.has_port(at.port()) && bind.ip.is_none_or(|ip| ip == at.ip());
         self.network.listeners.iter().filter(|socket| fits(socket.address)).collect()
@@ -107,12 +108,14 @@ impl<'a> Listeners<'a> {
             .filter(|socket| socket.covers(self.vip.ip()) && self.inside(socket).is_none())
     }
 
-    /// The interface to which the socket is tied, if no packet from the VPC arrives on it.
+    /// The internal interface to which the socket is bound. `None` if the socket is not bound to an interface, or is
+    /// bound to one that receives packets from the VPC.
     fn inside(&self, socket: &'a Listener) -> Option<&'a String> {
         socket.interface.as_ref().filter(|name| !self.network.outside.contains(name))
     }
 
-    /// Whether HAProxy uses the line, and it binds neither loopback nor another VIP.
+    /// Whether the `bind` line is meant for this VIP's clients: HAProxy uses the line, and its address is neither
+    /// loopback nor another VIP.
     fn is_for_clients(&self, bind: &Bind, vips: &[Vip]) -> bool {
         let is_private =
             |ip: IpAddr| ip.is_loopback() || ip != self.vip.ip() && vips.iter().any(|vip| vip.ip() == ip);
@@ -133,13 +136,15 @@ impl<'a> Listeners<'a> {
         if let Some(ip) = bind.ip {
             return ip == self.vip.ip() && !bind.transparent;
         }
-        // The socket may be that of another line with the same ports.
+        // The address is a name or a variable, so look for a socket on the VIP. That socket proves nothing if any line
+        // with the same ports is `transparent`, because the socket may belong to that line.
         let may_be_transparent =
             self.binds.iter().any(|other| other.transparent && other.ports == bind.ports);
         !may_be_transparent && self.sockets_of(bind).iter().any(|socket| socket.address.ip() == self.vip.ip())
     }
 
-    /// An interface that can receive the VIP's packets, and on which nothing listens on one of the line's ports.
+    /// Finds an interface on which no socket listens for the `bind` line. Only interfaces that can receive the VIP's
+    /// packets are considered.
     fn deaf_interface(&self, bind: &Bind) -> Option<&'a String> {
         let sockets: Vec<_> = self.serving().filter(|socket| bind.has_port(socket.address.port())).collect();
         let hears = |name: &String| {
@@ -199,7 +204,7 @@ impl<'a> Listeners<'a> {
         Finding::ok(CHECK, found)
     }
 
-    /// Says why nothing answers for a line, and how to change that.
+    /// Returns why no socket serves the VIP for this `bind` line, and the fix.
     fn explain(&self, bind: &Bind) -> (String, &'static str) {
         let add_wildcard = match self.vip.ip() {
             IpAddr::V4(_) => {
@@ -236,14 +241,15 @@ impl<'a> Listeners<'a> {
         (format!("{} binds {}{why}", bind.place, bind.address), how)
     }
 
-    /// Names the lines that nobody answers for, and how to change them.
+    /// Returns a description of the `bind` lines that do not serve the VIP, and their fixes.
     fn lines_to_fix(&self, bad: &[&Bind]) -> (String, String) {
         let (lines, fixes): (Vec<_>, BTreeSet<_>) =
             bad.iter().take(LINES_SHOWN).map(|bind| self.explain(bind)).unzip();
         (lines.join("; "), Vec::from_iter(fixes).join(". Or: "))
     }
 
-    /// Some lines are answered, others are not: often the statistics are, and the service is not.
+    /// The warning if only some `bind` lines listen for the VIP. Often the statistics page does, and the service does
+    /// not.
     fn partly(&self, ports: &str, bad: &[&Bind]) -> Finding {
         let (lines, how) = self.lines_to_fix(bad);
         Finding::new(
@@ -336,7 +342,8 @@ fn bound_here(vip: Vip, at: SocketAddr) -> Finding {
     )
 }
 
-/// The line's socket is tied to one of several outside interfaces, and not to `deaf`.
+/// The warning if several interfaces receive packets from the VPC, and the line's socket is bound to one other than
+/// `deaf`.
 fn tied(bind: &Bind, deaf: &str) -> Finding {
     Finding::new(
         Level::Warn,

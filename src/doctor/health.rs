@@ -101,8 +101,8 @@ fn healthy(config: &HealthConfig, checkup: &Checkup) -> Finding {
     )
 }
 
-/// The finding if `health.haproxy_socket` does not exist. The member's health does not show that while another check
-/// passes.
+/// The finding if `health.haproxy_socket` does not exist. It needs a finding of its own, because the member's health
+/// does not reveal a missing socket while another check passes.
 pub fn missing_socket(root: &Root, config: &HealthConfig) -> Option<Finding> {
     let path = config.haproxy_socket.as_ref().filter(|path| root.lacks(path))?;
     let (level, why) = if config.http.is_some() || !config.tcp.is_empty() || !config.checks.is_empty() {

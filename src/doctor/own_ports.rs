@@ -36,7 +36,7 @@ pub fn ephemeral(root: &Root, own: &[SocketAddr]) -> Finding {
             format!("vipd's ports are reserved, or outside the ephemeral range {shown}"),
         );
     }
-    // Writing the sysctl replaces the whole list.
+    // Writing the sysctl replaces the whole list, so the suggested command repeats the ports that are already reserved.
     let list = format!("{},{}", reserved.trim(), exposed.join(","));
     Finding::new(
         Level::Warn,

@@ -1,7 +1,7 @@
 //! Shows what the members' probes of each other's service ports have found, and compares their lists of ports.
 //!
-//! A member is probed at its own address, which a filter may close while it admits the clients of the VIP. A port that does
-//! not answer therefore proves no fault, and gives a warning that says what was tried.
+//! The probes go to a member's own address, not to the VIP. A firewall may block that address and still admit the VIP's
+//! clients. So a port that does not answer proves no fault, and the finding is only a warning that says what was tried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -40,7 +40,7 @@ pub fn judge(
 ) -> Vec<Finding> {
     let Some(own) = examined.get(&member.name).filter(|_| !member.witness) else { return vec![] };
     let Some(listed) = &own.service_ports else { return vec![too_old(&member.version)] };
-    // `haproxy-bind` reports a member that listens on no port.
+    // A member that listens on no port is already reported by the check `haproxy-bind`.
     if listed.ports.is_empty() {
         return vec![];
     }
@@ -57,7 +57,7 @@ pub fn judge(
     if by_verdict.is_empty() {
         all.push(not_probed(listed));
     }
-    // One open port is no reason for an `ok` beside a warning.
+    // Omit the `ok` for the open ports if there is any other finding.
     if by_verdict.len() > 1 || !all.is_empty() {
         by_verdict.remove(&Verdict::Open);
     }
@@ -69,7 +69,7 @@ pub fn judge(
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Open,
-    /// No member reaches the port, although that works with another member.
+    /// No member reaches the port on this host, although the same port is reachable on another member.
     ClosedHere,
     ClosedEverywhere,
 }
@@ -144,7 +144,8 @@ fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePor
         return None;
     }
     let lacking: BTreeSet<_> = lacking.into_iter().map(shown).collect();
-    // A single port may be meant for the owner's host alone, such as a page of statistics.
+    // Fail only if this member has none of the owner's ports. A single missing port may be meant for the owner's host
+    // alone, such as a statistics page.
     let level = if shared.is_empty() { Level::Fail } else { Level::Warn };
     Some(Finding::new(
         level,

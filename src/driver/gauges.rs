@@ -268,7 +268,8 @@ impl Snapshot<'_> {
         self.status.get_or_init(|| self.view.status())
     }
 
-    /// A sample for each member's relay. Only the owner has them, so that a sum counts each once.
+    /// A sample for each member's relay. Only the owner exports them, so that a sum over all members counts each relay
+    /// once.
     fn relays(&self, value: fn(&Member, &RelayState) -> Option<f64>) -> Vec<Sample> {
         let members = self.status().members.iter().filter(|_| self.engine().is_owner());
         members
@@ -276,7 +277,7 @@ impl Snapshot<'_> {
             .collect()
     }
 
-    /// Each route that has a server, and that server. Only the owner has them.
+    /// Each assigned route, with the name of the member that serves it. Empty unless this member is the owner.
     fn assigned_routes(&self) -> impl Iterator<Item = (&Route, &str)> {
         let routes =
             self.status().vips.iter().flat_map(|vip| &vip.routes).filter(|_| self.engine().is_owner());
@@ -336,7 +337,7 @@ fn served_from_other_zones(snapshot: &Snapshot<'_>) -> Vec<Sample> {
 mod tests {
     use super::*;
 
-    /// An alert would take a 0 for a member that does not serve.
+    /// If these gauges started at 0, an alert would conclude that the member does not serve.
     #[test]
     fn whether_a_member_serves_is_absent_until_it_is_known() {
         let names: Vec<&str> = at_start().map(|gauge| gauge.name).collect();

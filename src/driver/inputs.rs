@@ -46,9 +46,9 @@ pub(super) enum Update {
 pub(super) type Updates = SelectAll<BoxStream<'static, Update>>;
 
 impl Inputs {
-    /// Merges the watched sources into one stream, in the order in which they change. The stream polls only a source that
-    /// has changed, so the answer to a heartbeat does not cost a wait on each of them. It begins with the ledger, the
-    /// interface and the health.
+    /// Merges the watched sources into one stream, in the order in which they change. The stream polls only the sources
+    /// that have changed, so the driver does not poll them all again after every heartbeat response. The first items
+    /// are the current values of the ledger, the interface and the health.
     pub(super) fn updates(&self, group: &Group) -> Updates {
         stream::select_all([
             values(group.applied(), Update::Applied),

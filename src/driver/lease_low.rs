@@ -1,4 +1,5 @@
-//! How close the lease came to its end. It is measured before each event, and so just before a renewal counts.
+//! Tracks how close the lease came to expiring. The remaining time is sampled before each event, which includes the low
+//! point just before each renewal.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ pub(super) struct LeaseLow {
 }
 
 impl LeaseLow {
-    /// `deadline` is that of the open permit. Without a permit there is no lease that could end.
+    /// Records how much of the lease is left. `deadline` is that of the open permit. Without a permit there is no lease
+    /// that could end.
     pub fn note(&mut self, now: Time, deadline: Option<Time>) {
         if now.since(self.since) >= WINDOW {
             *self = Self { since: now, least: None, before: self.least };
@@ -27,7 +29,7 @@ impl LeaseLow {
         }
     }
 
-    /// `None` if there was no lease.
+    /// The least remaining lease time in the two windows; `None` if there was no lease.
     pub fn lowest(&self) -> Option<Duration> {
         self.least.into_iter().chain(self.before).min()
     }

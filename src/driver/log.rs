@@ -1,4 +1,4 @@
-//! What the log says of the engine's notices, and of changes that an operator looks for in it.
+//! Logs the engine's notices, and the changes of state that matter to an operator.
 
 use std::time::Duration;
 
@@ -267,8 +267,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.measure_move();
     }
 
-    /// Records the phases of a move once the routes are in sync, or once the next move has begun. That can be after the
-    /// move counts as ended, which it does after some seconds whatever EC2 does.
+    /// Records the phases of a move once the routes are in sync, or once the next move has begun. This can be later
+    /// than `move_ended`, because a move counts as ended after a few seconds even if EC2 has not changed the routes
+    /// yet.
     pub(super) fn measure_move(&mut self) {
         let mut moves = self.engine.ledger().moves.iter().rev().enumerate();
         let Some((later_moves, moved)) = moves.find(|(_, moved)| Some(moved.epoch) == self.unmeasured) else {

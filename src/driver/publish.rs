@@ -30,7 +30,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.adapters.stamp.send_if_modified(|old| std::mem::replace(old, stamp) != stamp);
     }
 
-    /// Updates the other gauges once a second, and logs what the whole status shows.
+    /// Once a second, updates the `EACH_SECOND` gauges, and logs a waiting move, a missing majority and silent members.
     pub(super) fn publish_status(&mut self) {
         let now = clock::now();
         if now.since(self.status_published) < Duration::from_secs(1) {

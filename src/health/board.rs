@@ -13,14 +13,16 @@ use crate::model::{Checkup, Health, ProxiesDown};
 /// How often the log names a check that has no useful result while another one passes.
 const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How long a load counts after a reading has shown it. It bridges one reading that is late, or that finds a free slot.
+/// How long HAProxy counts as busy after a reading has shown load. This tolerates one reading that is late, or that
+/// happens to find a free slot.
 const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
 
-/// How long a count of the proxies stays valid without a newer one. After a reload there is none until HAProxy has checked
-/// its servers. Without the old count, each reload would restart the comparison with the other members.
+/// How long a count of the proxies stays valid without a newer one. After a reload there is no new count until HAProxy
+/// has checked its servers. Without the old count, each reload would restart the comparison with the other members.
 const COUNT_MEMORY: Duration = Duration::from_secs(FIRST_CHECKS_S);
 
-/// How long two processes must both be running to be reported. In a reload they are for a moment.
+/// How long two processes must both be running to be reported. During a reload, the old and the new process overlap
+/// briefly.
 const OVERLAP_MAX: Duration = Duration::from_secs(3);
 
 /// The newest result of one check.
@@ -29,7 +31,7 @@ pub(super) struct Entry {
     pub verdict: Verdict,
     /// See [`Checkup::spread`].
     pub spread: Duration,
-    /// The load that has kept the newest probe from its answer.
+    /// Set if the newest probe got no response because HAProxy is busy. Describes the load.
     pub busy: Option<String>,
 }
 
@@ -54,12 +56,13 @@ struct State {
     doubted: Option<Instant>,
 }
 
-/// Notices a second HAProxy. The check's held connection stays with its process until that stops, while each reading reaches
-/// the process that has bound the socket last.
+/// Notices a second HAProxy. The health check stays connected to one process until that process stops. Each reading
+/// opens a new connection, and so reaches the process that bound the socket last. If the two process ids keep
+/// differing, two HAProxys are running.
 #[derive(Default)]
 struct Processes {
     newest: Option<u32>,
-    /// The checked process, if it is not the newest one, and since when that is so.
+    /// Set while the health check is connected to an older process: its id, and when that was first seen.
     older: Option<(u32, Instant)>,
     /// See [`Checkup::two_processes`].
     both: Option<[u32; 2]>,
@@ -102,7 +105,8 @@ impl Board {
         }
     }
 
-    /// A missing reading is no evidence, so the earlier ones stay until they are too old.
+    /// Records a reading and publishes the result. A missing reading proves nothing, so the earlier values stay until
+    /// they expire. If HAProxy is lost too, the count of proxies and the process id are cleared.
     pub(super) fn show_reading(&self, reading: Option<Reading>) {
         let (mut state, now) = (self.lock(), Instant::now());
         if let Some(Reading { load, is_idle, down, process }) = reading {

@@ -26,15 +26,15 @@ use super::judge::Probe;
 /// The longest head of an answer. hyper's own limit is 400 KiB.
 const MAX_HEAD: usize = 16 * 1024;
 
-/// The longest body of an answer. It is read only so that its connection can be held, and a longer one is not worth
-/// that.
+/// The longest body of an answer. The body is read only to keep its connection usable. If the body is longer, the
+/// connection is dropped instead.
 const MAX_BODY: usize = 64 * 1024;
 
-/// How often a connection is held. So a server that closes each one at once costs four more probes a second, and not a
-/// whole core.
+/// The shortest time between two attempts to hold a connection open. A server that closes each connection at once then
+/// costs four more probes a second, and not a whole core.
 const HOLD_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long it may take to open the connection to be held. The verdict is already known then.
+/// The timeout for opening a connection that will be held. The probe has already passed by then.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The address and path for an HTTP check. Made only from an absolute `http://` URL.
@@ -92,12 +92,12 @@ pub(super) struct HttpCheck {
     url: String,
     timeout: Duration,
     target: Result<Target, UrlError>,
-    /// Whether a refused connection is one failure among `health.fall`, because the configuration sets `fall`.
-    /// Otherwise it is proof of death.
+    /// True if the configuration sets `health.fall`. A refused connection then counts as one failure towards that
+    /// limit. Otherwise a refusal proves that HAProxy has died.
     counts_each: bool,
     held: Option<Held>,
-    /// A request on the held connection. It outlasts its probe, because giving it up would end the connection, and a full
-    /// HAProxy accepts no other.
+    /// A request on the held connection. It may outlive its probe, because cancelling the request would close the
+    /// connection, and an HAProxy at its connection limit accepts no new one.
     asking: Option<Pin<Box<dyn Future<Output = Option<Held>> + Send>>>,
     held_at: Option<Instant>,
 }
@@ -127,7 +127,7 @@ enum GetError {
     Request(#[source] hyper::http::Error),
 }
 
-/// hyper's errors say what failed. Only their sources say why.
+/// Formats `error` with its source. hyper's errors say what failed, and only their sources say why.
 fn with_sources(error: &hyper::Error) -> String {
     error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }
@@ -151,8 +151,8 @@ impl HttpCheck {
     }
 
     /// Sends one GET. The timeout covers everything from the first packet to the head of the answer. 200 to 399 passes,
-    /// as in HAProxy's own `option httpchk`. If the answer is late, the held connection shows whether the server is only
-    /// full.
+    /// as in HAProxy's own `option httpchk`. If the answer is late, a request on the held connection shows whether the
+    /// server works and has only reached its connection limit.
     pub(super) async fn probe(&mut self) -> Probe {
         let target = match &self.target {
             Ok(target) => target,
@@ -238,8 +238,8 @@ impl Held {
         is_good(response.status()).then(|| Held::Kept { task, body: Some(response.into_body()), sender })
     }
 
-    /// Returns true when the server has closed the connection. Returns false if its body is too long for it to be held.
-    /// Cancel-safe.
+    /// Returns true when the server has closed the connection. Returns false if the response body is too long, so that
+    /// the connection cannot be held. Cancel-safe.
     async fn closed(&mut self) -> bool {
         match self {
             Held::Kept { task, body, .. } => {
@@ -253,11 +253,13 @@ impl Held {
                         return false;
                     }
                 }
-                // The connection has closed. If its task had panicked instead, the process would terminate.
+                // The task ends when the connection closes. Its result can be ignored, because a panic in the task
+                // would terminate the process.
                 let _ = task.await;
                 true
             }
-            // An answer without a request is that of a timeout (408). The server closes the connection after it.
+            // No request was sent, so any data is a timeout response (408), after which the server closes the
+            // connection.
             Held::Bare(stream) => {
                 let _ = stream.read(&mut [0; 64]).await;
                 true
@@ -282,8 +284,8 @@ fn is_good(status: StatusCode) -> bool {
     (200..400).contains(&status.as_u16())
 }
 
-/// Tries again at once if nobody listens, or if the connection ended without an answer. A reload may leave such a
-/// moment, and a dying process accepts connections until its socket is closed.
+/// Sends a GET. Unless `counts_each` is set, retries at once if the connection is refused or closes without a response.
+/// A reload may leave the port closed for a moment, and a dying process accepts connections until its socket is closed.
 async fn look(target: &Target, counts_each: bool) -> Result<Answer, GetError> {
     let mut answer = get(target).await;
     for pause in AGAIN_AFTER {
@@ -312,7 +314,8 @@ async fn get(target: &Target) -> Result<Answer, GetError> {
         .await
         .map_err(GetError::Exchange)?;
     let request = request(target).map_err(GetError::Request)?;
-    // Its result is not needed: if the connection breaks, the request fails. It ends with `sender` at the latest.
+    // The task's result is not needed: if the connection breaks, the request fails. The task ends at the latest when
+    // `sender` is dropped.
     let task = tokio::spawn(async move { drop(connection.await) });
     let response = sender.send_request(request).await.map_err(GetError::Exchange)?;
     Ok(Answer { response, task, sender })

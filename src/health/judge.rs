@@ -34,11 +34,11 @@ pub(super) enum Probe {
     /// Nobody listens, and a second attempt right afterwards found nobody either. If the process was seen alive before,
     /// it has died. If it never was, it has not started, or the path is wrong.
     Absent(String),
-    /// Like `Absent`, but on a port that should be served. If the process was never seen alive, this is a failure like
-    /// others.
+    /// Like `Absent`, but on a port that should be served. If the process was never seen alive, the probe counts as
+    /// `Failed`.
     Refused(String),
-    /// Somebody listens, but did not answer a new connection: the process is frozen, or has no room for one more. That
-    /// is no verdict. But if nobody listens later, the process has died.
+    /// Somebody listens, but did not answer a new connection: the process is frozen, or has no room for one more. The
+    /// verdict is unknown. But the process counts as seen alive, so a later `Absent` proves that it has died.
     Silent(String),
     /// Nothing can be said: the socket cannot be read, or is not HAProxy's.
     Mute(String),
@@ -52,14 +52,15 @@ pub(super) enum Probe {
 ///       +----------------------- Failed x fall -------------------+
 /// ```
 ///
-/// Refused counts as Absent or Failed. Absent does not change Unjudged, and Mute and Silent change nothing. But until
-/// the next other probe the verdict is Absent or Unknown.
+/// Refused counts as Absent if the process was ever seen alive, and otherwise as Failed. Mute and Silent leave the
+/// condition unchanged, and so does Absent if the process was never seen alive. These three override the verdict until
+/// the next probe: Mute and Silent with Unknown, Absent with Absent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Judge {
     rise: u32,
     fall: u32,
     condition: Condition,
-    /// How many probes in a row have passed while Down, or failed otherwise.
+    /// Counts consecutive probes: successes while the condition is `Down`, and failures while it is not.
     run: u32,
     /// Whether any probe passed, or found somebody who listens.
     seen_alive: bool,
@@ -129,7 +130,7 @@ impl Judge {
         (self.rise, self.fall, self.run) = (rise.max(1), fall.max(1), 0);
     }
 
-    /// How much later than this member the others may find the newest failure, if each probes once in `interval`.
+    /// How much later the other members may detect the newest failure, assuming that each probes once per `interval`.
     pub(super) fn spread(&self, interval: Duration) -> Duration {
         if self.was_rejected { (interval + REPORT_DELAY).min(LONGEST_SPREAD) } else { Duration::ZERO }
     }
@@ -196,8 +197,8 @@ impl Judge {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Verdict {
     pub health: Health,
-    /// Whether the verdict proves little: a side channel has not answered, or only the kernel has. A weak failure does not
-    /// count against a check that passes and is not weak.
+    /// Whether the verdict proves little: the runtime socket has not answered, or a TCP check has passed, for which the
+    /// kernel alone suffices. A weak failure is ignored if another check passes with a strong verdict.
     pub is_weak: bool,
 }
 
@@ -240,15 +241,16 @@ pub(super) fn combine(verdicts: &[Verdict]) -> Health {
     }
 }
 
-/// Combines the spreads of the failing checks. The shortest counts, because one failure that is certainly local justifies an
-/// immediate handover.
+/// Combines the spreads of the failing checks. A spread is how much later the other members may detect the same
+/// failure. The shortest counts, because one failure that is certainly local justifies an immediate handover.
 pub(super) fn combine_spreads(
     failing: impl Iterator<Item = Duration>,
     proxies: Option<&ProxiesDown>,
 ) -> Duration {
     let shortest = failing.min().unwrap_or_default();
     if !shortest.is_zero() && proxies.is_some_and(|down| down.count > 0) {
-        // The check may fail for lack of servers, which each HAProxy notices in its own time.
+        // The cause may be a backend without servers. Wait longer, because each HAProxy detects that at a different
+        // time.
         shortest.max(SERVER_SPREAD)
     } else {
         shortest

@@ -1,8 +1,9 @@
 //! Checks whether HAProxy is healthy.
 //!
-//! The HTTP check sees what clients see. The runtime socket is a side channel with few connections. If it does not
-//! answer, that counts at first only if the HTTP check does not pass, or is not configured. If it stays silent, HAProxy is
-//! frozen, and another program serves the page. If nobody listens on the socket any more, that always counts.
+//! The HTTP check sees what clients see. The runtime socket is a side channel with few connections. So a socket that
+//! does not answer is tolerated at first, provided that an HTTP check is configured and passes. If the socket stays
+//! silent, HAProxy counts as frozen even if the HTTP check passes, because another program may serve that page. If
+//! nobody listens on the socket any more, HAProxy always counts as unhealthy.
 //!
 //! ```text
 //!   RuntimeSocket --Probe--> Judge --Verdict--+
@@ -12,9 +13,9 @@
 //! ```
 //!
 //! A check makes one probe, once, with a deadline. Its judge counts the results and gives the verdict, without a clock
-//! or IO. Each check runs by itself, so one that hangs does not delay the other. A probe that times out while HAProxy is
-//! busy counts as passed, because the clients would fill the next HAProxy too. [`external`] adds the checks that run
-//! outside vipd.
+//! or IO. Each check runs by itself, so one that hangs does not delay the other. A probe that times out while HAProxy
+//! is busy counts as passed, because after a failover the same clients would overload the next HAProxy. [`external`]
+//! adds the checks that run outside vipd.
 
 mod board;
 pub mod external;
@@ -62,7 +63,7 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let (tx, rx) = watch::channel(Checkup::default());
     let tx = Arc::new(tx);
     if checks.is_empty() {
-        // The sender is kept as long as somebody reads. A receiver would report its end as a change.
+        // Keep the sender alive while there are receivers. They would see a dropped sender as a change.
         tokio::spawn(async move { tx.closed().await });
         return rx;
     }
@@ -126,8 +127,9 @@ const FIRST_VERDICT_WAIT: Duration = Duration::from_secs(5);
 /// stops the old process, so one attempt is mostly enough.
 const AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(5)];
 
-/// The pause between two probes that a closed connection causes. So a server that closes after each answer costs 50
-/// probes a second, and not a whole core. The first one after a quiet time is not delayed.
+/// A closed connection triggers an early probe. This is the shortest pause between two early probes, so that a server
+/// that closes after each answer costs 50 probes a second, and not a whole core. The first early probe after a quiet
+/// time is not delayed.
 const STIR_GAP: Duration = Duration::from_millis(20);
 
 /// How long HAProxy may be too busy to answer on its runtime socket while it answers clients. If one of its threads hangs
@@ -233,14 +235,15 @@ impl Runner {
             }
         };
         if matches!(probe, Probe::Rejected(_)) && !self.judge.verdict().is_unhealthy() {
-            // The reading shows whether a backend has just lost its servers.
+            // Request a reading now, to learn whether a backend has just lost its servers.
             self.reading_due.notify_one();
         }
         match (probe, self.board.load()) {
             (Probe::TimedOut(_) | Probe::Busy(_), Some(Load::Full(why) | Load::Throttled(why))) => {
                 Probe::Busy(why)
             }
-            // Open connections work and new ones do not, as behind a full table of tracked connections.
+            // HAProxy is idle, so load does not explain why open connections work and new ones do not. A full conntrack
+            // table has that effect.
             (Probe::Busy(_), None) if self.board.was_idle_within(self.timeout + READING_GAP) => {
                 Probe::Rejected(NO_NEW_CONNECTIONS.to_owned())
             }

@@ -24,11 +24,11 @@ const MAX_ANSWER: u64 = 4 << 20;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A limit counts as reached from this share on, because a reading may fall between one client's end and the next one's
-/// start.
+/// A limit counts as reached at this percentage. It is below 100, because a reading may be taken after one client has
+/// left and before the next is accepted.
 const REACHED_PERCENT: u64 = 95;
 
-/// An HAProxy that waits for less than this share of its time may be too busy to accept connections.
+/// An HAProxy that is idle for less than this percentage of its time may be too busy to accept connections.
 const IDLE_PERCENT: u64 = 10;
 
 /// How many proxies a reason names, and how many characters of each name.
@@ -59,7 +59,8 @@ pub(super) enum Load {
 pub(super) async fn read(path: &Path) -> Option<Reading> {
     let answer = ask(path, COMMANDS).await?;
     let mut reading = parse(&answer)?;
-    // A new process calls its servers up until it has checked them, and would look better than the other members.
+    // A new process reports its servers as UP until it has checked them. Discard its count until then, or this member
+    // would look better than the others.
     if Info(&answer).number("Uptime_sec") < FIRST_CHECKS_S {
         let servers = ask(path, SERVERS_COMMAND).await;
         if servers.is_none_or(|servers| has_unchecked_server(&servers)) {
@@ -80,14 +81,16 @@ async fn ask(path: &Path, commands: &[u8]) -> Option<String> {
     tokio::time::timeout(READ_TIMEOUT, exchange).await.ok()?
 }
 
-/// A server's `check_status` is `INI` before its first check, and `* INI` during it.
+/// Whether any server has not finished its first check. Its `check_status` is `INI` before that check, and `* INI`
+/// during it.
 fn has_unchecked_server(servers: &str) -> bool {
     let mut rows = servers.lines().map(|line| line.split(','));
     let column = rows.next().and_then(|mut header| header.position(|name| name == "check_status"));
     column.is_some_and(|column| rows.any(|mut row| matches!(row.nth(column), Some("INI" | "* INI"))))
 }
 
-/// An empty line ends each of the two answers. Without it the answer is incomplete, and would hide proxies.
+/// Parses the responses to `show info` and `show stat`. Each must end with an empty line, because a truncated response
+/// would hide proxies.
 pub(super) fn parse(answer: &str) -> Option<Reading> {
     let (info, rest) = answer.split_once("\n\n")?;
     let (table, _) = rest.split_once("\n\n")?;
@@ -190,7 +193,8 @@ struct Proxy<'a> {
 }
 
 impl Proxy<'_> {
-    /// A backend that is configured without servers, such as that of a statistics page, is `UP`.
+    /// Whether the proxy is down, stopped or paused. A backend that is configured without servers, such as that of a
+    /// statistics page, is `UP`.
     fn is_down(&self) -> bool {
         matches!(self.status, "DOWN" | "STOP" | "PAUSED")
     }
@@ -209,7 +213,8 @@ impl Proxy<'_> {
     }
 }
 
-/// The places of the needed columns in the answer to `show stat`. None of them follows a column that may hold a comma.
+/// The indexes of the needed columns in the answer to `show stat`. Splitting at commas is safe, because these columns
+/// come before any column that may contain a comma.
 struct Columns([usize; 10]);
 
 impl Columns {

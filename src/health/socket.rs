@@ -18,8 +18,8 @@ use super::proxies::Info;
 /// closing it after 10 idle seconds (HAProxy's management guide, section 9.3). A day is longer than any interval.
 const GREETING: &[u8] = b"prompt; set timeout cli 1d\n";
 
-/// The question of each probe. It needs only the lowest level (`user`), and goes through HAProxy's own event loop. The
-/// answer says whether the process is an old one that is stopping.
+/// The command that each probe sends. It needs only the lowest privilege level (`user`), and goes through HAProxy's own
+/// event loop. The answer says whether the process is an old one that is stopping.
 const QUESTION: &[u8] = b"show info\n";
 
 /// The longest answer. HAProxy 2.6 sends about 3 KiB, a twentieth of this.
@@ -38,10 +38,10 @@ struct Held {
     stream: UnixStream,
     /// The part of the awaited answer that has arrived.
     heard: Vec<u8>,
-    /// Whether anything was answered on it. Then HAProxy has accepted it as one of its connections.
+    /// Whether HAProxy has ever answered on this connection, which proves that it has accepted the connection.
     is_served: bool,
-    /// Whether a question is unanswered. The next probe then waits for that answer instead of asking again, so that a
-    /// frozen HAProxy does not wake up to many questions.
+    /// Whether a command is unanswered. The next probe then waits for that answer instead of sending another command,
+    /// so that commands do not pile up while HAProxy is frozen.
     asked: bool,
     /// The id of the process that has answered.
     process: Option<u32>,
@@ -118,7 +118,7 @@ impl RuntimeSocket {
                 Exchange::Stopping | Exchange::Closed => self.held = None,
             }
         }
-        // A reload or a death has closed the connection. After a reload somebody answers now.
+        // HAProxy has reloaded or died. A new connection tells which: after a reload, the new process answers.
         let mut probe = self.open(was_held).await;
         for pause in AGAIN_AFTER {
             if matches!(probe, Probe::Passed | Probe::Mute(_) | Probe::Silent(_)) {
@@ -143,8 +143,8 @@ impl RuntimeSocket {
         let held = self.held.insert(held);
         match held.exchange().await {
             Exchange::Serves => Probe::Passed,
-            // The process accepted this connection just before it stopped listening. Somebody answers, and the next
-            // probe shows who.
+            // The process accepted this connection just before it stopped listening. The probe passes because HAProxy
+            // did answer. The next probe connects again, and shows whether a new process has taken over.
             Exchange::Stopping => {
                 self.held = None;
                 Probe::Passed
@@ -177,7 +177,8 @@ impl RuntimeSocket {
         }
     }
 
-    /// HAProxy accepts a limited number of connections there. A further one waits, as with a frozen process.
+    /// The result if a new connection gets no response. HAProxy limits the connections to its runtime socket, so a full
+    /// socket looks the same as a frozen process.
     fn full(&self, what: &str) -> Probe {
         Probe::Silent(self.says(&format!(
             "{what}: others may hold all its connections (`stats maxconn` in the section global of haproxy.cfg, 10 if not \
@@ -203,8 +204,8 @@ impl RuntimeSocket {
 }
 
 impl Held {
-    /// Asks, unless a question is open, and reads until the answer is complete. Cancel-safe: received bytes are kept,
-    /// and a question is marked as asked before its first byte leaves.
+    /// Sends the command, unless one is still unanswered, and reads until the answer is complete. Cancel-safe: received
+    /// bytes are kept, and the command is marked as sent before its first byte leaves.
     async fn exchange(&mut self) -> Exchange {
         if !self.asked {
             self.asked = true;
@@ -249,8 +250,8 @@ const PROMPT: [char; 4] = ['\r', '\n', '>', ' '];
 /// The prompt of the master process of `haproxy -W -S` (management guide, section 9.5).
 const MASTER: &str = "master>";
 
-/// An answer to `show info` begins with `Name: ` and ends with an empty line (management guide, section 9.3). Prompts
-/// may precede and follow it.
+/// Classifies the bytes received so far. A response to `show info` begins with `Name: ` and ends with an empty line
+/// (management guide, section 9.3). Prompts may precede and follow it.
 fn understand(heard: &[u8]) -> Answer {
     let text = String::from_utf8_lossy(heard);
     let text = text.trim_start_matches(PROMPT);

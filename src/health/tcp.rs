@@ -15,8 +15,8 @@ pub(super) struct TcpCheck {
     /// `HOST:PORT`
     address: String,
     timeout: Duration,
-    /// Whether a refused connection is one failure among `health.fall`, because the configuration sets `fall`.
-    /// Otherwise it is proof of death.
+    /// True if the configuration sets `health.fall`. A refused connection then counts as one failure towards that
+    /// limit. Otherwise a refusal proves that HAProxy has died.
     counts_each: bool,
 }
 
@@ -39,7 +39,7 @@ impl TcpCheck {
         }
     }
 
-    /// Tries again at once if nobody listens, because a reload may leave such a moment.
+    /// Retries at once if the connection is refused, because a reload of HAProxy may close the port for a moment.
     async fn connect(&self) -> io::Result<TcpStream> {
         for pause in AGAIN_AFTER {
             match TcpStream::connect(&self.address).await {

@@ -23,7 +23,7 @@ pub enum Cause {
     Ineligible,
     /// EC2 does not allow the owner to change every route.
     Permission,
-    /// Routes have led to nobody who serves for some seconds, and the owner could not change that.
+    /// For some seconds, routes have not led to a serving member, and the owner could not repair them.
     Unserved,
     /// The owner is leaving the group.
     Membership,
@@ -46,7 +46,8 @@ impl Reason {
         Self { cause: Cause::Operator, text: ASKED.to_owned() }
     }
 
-    /// A drain or a removal keeps its cause if the move comes late, because no other member could take the VIP before.
+    /// The reason for a move away from an ineligible owner. A drain or a removal is recorded as such, even if the move
+    /// had to wait for a target.
     pub fn ineligible(owner: &Name, why: &Ineligible) -> Self {
         let cause = match why {
             Ineligible::Drained => Cause::Drain,
@@ -159,7 +160,7 @@ impl Move {
     }
 }
 
-/// The label under which a move is counted. There are few, whatever text comes from people and HAProxy.
+/// The metric label of a move. It comes from a small fixed set, never from the text of an operator or of HAProxy.
 pub fn label(moved: &Move) -> &'static str {
     match moved.kind {
         Kind::First => FIRST,

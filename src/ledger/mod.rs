@@ -33,15 +33,15 @@ pub mod cause;
 #[cfg(test)]
 mod tests;
 
-/// How many past moves are kept. That is enough for months with one a night, and a snapshot stays under 200 KiB.
+/// How many past moves are kept. At one move a night they cover months, and a snapshot stays under 200 KiB.
 pub const MOVES_KEPT: usize = 256;
 
 /// The longest reason and the most request ids that are kept of one move.
 const REASON_CHARS: usize = 300;
 pub const REQUEST_IDS_KEPT: usize = 64;
 
-/// How many names of removed members are kept: the newest ones. Each removal takes an operator's order, and a group has
-/// a handful of members.
+/// How many names of removed members are kept; the oldest are dropped. The limit is ample, because each removal takes
+/// an operator's order and a group has only a handful of members.
 pub const REMOVED_KEPT: usize = 256;
 
 /// One entry of the log.
@@ -119,7 +119,7 @@ pub enum Command {
         /// With single routing: the server of each Elastic IP. Empty unless every member has version 0.4.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         elastic_ips: BTreeMap<Resource, Name>,
-        /// Why each member that loses a resource does so.
+        /// For each member that loses a resource, the reason.
         reasons: BTreeMap<Name, String>,
     },
     /// A read shows that these resources lead where the assignment of `version` says.
@@ -165,7 +165,8 @@ pub struct Ledger {
     pub claim: Option<Claim>,
     /// A move that was announced and not yet made.
     pub handover: Option<Handover>,
-    /// The routes with a call of the newest claim whose outcome is not known, and the serial of the intent.
+    /// The routes for which a call's outcome is still unknown, each with the serial of its intent. Only calls under the
+    /// newest claim are listed.
     #[serde(with = "pairs")]
     pub unsettled: BTreeMap<RouteKey, u64>,
     /// Whether an earlier claim left calls whose outcome is not known.
@@ -181,8 +182,8 @@ pub struct Ledger {
     /// The names of the members, by the newest membership.
     #[serde(rename = "seated", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub members: BTreeSet<Name>,
-    /// The names of removed members, the newest last, at most [`REMOVED_KEPT`]. Nobody gets in under such a name, even
-    /// where a file still lists it. Snapshots of older versions lack this field.
+    /// The names of removed members, the newest last, at most [`REMOVED_KEPT`]. A sender with one of these names is
+    /// refused, even if a configuration file still lists it. Snapshots of older versions lack this field.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<Name>,
     /// Whether every member can follow zonal routing and Elastic IPs. It is set only in groups that use one of them.
@@ -299,13 +300,13 @@ impl Ledger {
         gone
     }
 
-    /// Whether the owner has not yet read back the newest move as right everywhere. A renewal moves nothing, so the
-    /// move before it still counts.
+    /// Whether the newest move still lacks a read that confirms every route. A renewal moves nothing, so the move
+    /// before it still counts.
     pub fn is_out_of_sync(&self) -> bool {
         self.claim.is_some() && self.moves.back().is_some_and(|m| !m.in_sync)
     }
 
-    /// Whether the owner has ended its move, and has read every route back as right.
+    /// Whether the owner has finished its move, and a read has confirmed every route.
     pub fn is_in_sync(&self) -> bool {
         self.claim.as_ref().is_some_and(|claim| claim.done) && !self.is_out_of_sync()
     }
@@ -324,7 +325,7 @@ impl Ledger {
         !self.is_out_of_sync() && !self.assignment.is_zonal && self.assignment.unconfirmed.is_empty()
     }
 
-    /// The last owner that has read every route back as leading to it.
+    /// The most recent owner for which a read confirmed every route.
     pub fn last_routed(&self) -> Option<&Name> {
         self.moves.iter().rev().find(|moved| moved.in_sync).map(|moved| &moved.to)
     }
@@ -340,16 +341,16 @@ impl Ledger {
         self.moves.back()
     }
 
-    /// Applies the entry at `index` of `term`. A command that no longer fits, for example one of an older claim,
-    /// changes nothing. Whether it fits depends on the ledger alone.
+    /// Applies the entry at `index` of `term`. A stale command, for example one made under an older claim, changes
+    /// nothing. Whether a command is stale depends on the ledger alone.
     pub fn apply(&mut self, index: u64, term: u64, command: &Command) {
         match command {
             Command::Claim { member, term: claimed, at, routes } => {
-                // A proposal that outlived its term does not count: an entry has the term of the leader that made it
-                // (Raft paper, section 5.4.2). A claim may be proposed twice, if the log was slow. It counts once, with
-                // the epoch of the first entry.
+                // Ignore a claim that reached the log after its term had ended. An entry has the term of the leader
+                // that appended it (Raft paper, section 5.4.2), so the two terms differ in that case. Also ignore a
+                // repeated claim, which a slow log can cause. The epoch stays that of the first entry.
                 let again = self.claim.as_ref().is_some_and(|c| c.member == *member && c.term == *claimed);
-                // A new leader may propose before it has applied the entry that drains it.
+                // Ignore a drained member's claim. A new leader may propose one before it has applied its own drain.
                 let drained = self.drained.contains(member) && !mutant::on(Mutant::DrainedClaim);
                 if claimed.0 == term && !again && !drained {
                     self.claim(Epoch(index), member, *claimed, *at, routes);
@@ -410,14 +411,14 @@ impl Ledger {
             Command::Undrain { member } => {
                 self.drained.remove(member);
             }
-            // If the group is paused twice, it has been paused since the first time.
+            // A second pause keeps the time of the first.
             Command::Pause { at } => {
                 self.paused.get_or_insert(*at);
             }
             Command::Resume => self.paused = None,
             Command::AllUpgraded => self.all_upgraded = true,
             Command::Assign { epoch, version, at, layout, elastic_ips, reasons } => {
-                // A proposal may be repeated, or arrive after a newer one.
+                // Check the version, because a proposal may be repeated, or arrive after a newer one.
                 let is_next = *version == self.assignment.version;
                 if let Some(claim) = self.claim.as_ref().filter(|claim| claim.epoch == *epoch && is_next) {
                     self.assignment.replace(index, claim, *at, layout.as_ref(), elastic_ips, reasons);
@@ -477,7 +478,7 @@ impl Ledger {
     }
 }
 
-/// Stores a map as a list of pairs, because JSON cannot hold such keys.
+/// Stores a map as a list of pairs, because the keys of a JSON object must be strings.
 mod pairs {
     use std::collections::BTreeMap;
 

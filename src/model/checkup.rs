@@ -17,7 +17,8 @@ pub struct Checkup {
     /// How much later the other members may find the same failure, if its cause is shared. Zero for a dead or frozen
     /// HAProxy, which is a problem of one host.
     pub spread: Duration,
-    /// The limit that keeps new clients waiting. A busy HAProxy is healthy: another one would get the same clients.
+    /// The HAProxy limit that keeps new clients waiting. A busy HAProxy counts as healthy, because a move would only
+    /// put the same load on another member.
     pub busy: Option<String>,
     /// A rate limit or a backend's queue delays clients. Some set-ups do that all day, so it is no problem by itself.
     pub is_throttled: bool,
@@ -28,7 +29,7 @@ pub struct Checkup {
 }
 
 impl Checkup {
-    /// Whether HAProxy makes clients wait, and so health checks too.
+    /// Whether HAProxy makes clients wait. Health checks then have to wait too.
     pub fn is_loaded(&self) -> bool {
         self.busy.is_some() || self.is_throttled
     }

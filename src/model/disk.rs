@@ -3,13 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
-/// A vote is synced before it is answered, so syncs of this length delay every election.
+/// A sync of this length counts as slow. It delays every election, because a voter syncs its vote before it responds.
 pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// A sync that has not ended after this time counts as hung.
 pub const STALLED_SYNC: Duration = Duration::from_secs(2);
 
-/// A disk with less free space counts as full. Any log file takes that much within moments.
+/// A disk with less free space counts as full, because any growing log file could use up the rest within moments.
 pub const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
 
 /// What a member has measured of its disk. The default is a disk without a problem.

@@ -33,7 +33,8 @@ impl NoticeKind {
     }
 }
 
-/// How soon a host leaves. The best comes first. Clients move only to a better outlook, so notices cause no flapping.
+/// How soon a host leaves, ordered from best to worst. Clients move only to a member with a better outlook, so notices
+/// cause no flapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Outlook {
     #[default]

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// The sentences are stored in the reasons of moves, so their wording is fixed (`ledger/cause.rs`).
+/// Why a member is ineligible. Do not reword the messages: the ledger stores them in the reasons of moves
+/// (`ledger/cause.rs`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ineligible {
     Witness,

@@ -1,5 +1,5 @@
-//! A member as the group knows it. Its first version comes from `[[members]]` in the file. From then on the Raft
-//! membership has it.
+//! A member as the group knows it. The record starts as an entry of `[[members]]` in the configuration file, and is
+//! then kept in the Raft membership.
 
 use super::Name;
 
@@ -19,8 +19,8 @@ pub struct Member {
 }
 
 impl Member {
-    /// This member with everything from `other` that a file may change by a restart. The address is not part of that:
-    /// with it another host could take the place of a living member.
+    /// Returns this member, updated from `other` with the settings that may change at a restart. The peer address is
+    /// not updated. Otherwise another host could take the place of a running member.
     pub fn described_as(&self, other: &Member) -> Member {
         Member {
             admin: other.admin.clone(),

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 /// How many of a member's ports are probed.
 pub const PORTS_MAX: usize = 8;
 
-/// At most [`PORTS_MAX`] TCP ports. Every step copies these sets, so they need no allocation.
+/// At most [`PORTS_MAX`] TCP ports. A fixed array avoids allocations, because every step of the engine copies these
+/// sets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PortSet([Option<u16>; PORTS_MAX]);
 

@@ -9,20 +9,20 @@ use super::{AllocationId, EniId, Epoch, Name, Observed, RouteKey, RouteMap, Rout
 mod denial;
 pub use denial::{NEEDS_LOGIN, split_advice};
 
-/// The most routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim names every route that it is about to
-/// change in one log entry, which has to fit into 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The longest takes 92
-/// bytes: an IPv6 VIP in a table whose id has 17 digits.
+/// The most routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim lists all the routes
+/// that it will change, and has to fit into one log entry of 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The longest
+/// route takes 92 bytes: an IPv6 VIP in a table whose id has 17 digits.
 pub const ROUTES_MAX: usize = 350;
 
 /// The most Elastic IPs of one group. Each needs a secondary address on every member, and a large interface has 15.
 pub const ELASTIC_IPS_MAX: usize = 16;
 
-/// The longest that one read of all route tables may take. The adapter then ends it with an error, so the engine waits
-/// for this long before it starts another one. Tables found by tag can fill many pages, which are read one after the
-/// other.
+/// The time limit for one read of all route tables. The adapter fails a read that takes longer, so the engine waits
+/// this long for a pending read before it starts another. The limit is generous because tables found by tag can fill
+/// many pages, which are read one after the other.
 pub const READ_DEADLINE: Duration = Duration::from_secs(30);
 
-/// The term and claim under which a request is made. They are the end of its User-Agent.
+/// The term and claim under which a request to EC2 is made. Both are appended to the request's User-Agent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stamp {
     pub term: Term,
@@ -42,9 +42,9 @@ pub struct ObservedRoutes {
     pub tables: Vec<RouteTableId>,
     /// The tables that are listed but do not exist.
     pub absent: BTreeSet<RouteTableId>,
-    /// Missing routes that something else advertises into the table, with its name, such as `vgw-0a1b, a virtual
-    /// private gateway`. EC2 replaces only routes that CreateRoute made. Such a route takes precedence over an
-    /// advertised one.
+    /// Routes that are only advertised into their table, each with its source, such as
+    /// `vgw-0a1b, a virtual private gateway`. They count as missing, because EC2 replaces only routes that CreateRoute
+    /// made. A created route takes precedence over an advertised one.
     pub advertised: BTreeMap<RouteKey, String>,
     /// All Elastic IPs of the region, also those that are not the group's. Empty if the group has none.
     pub elastic_ips: BTreeMap<AllocationId, ElasticIp>,
@@ -67,8 +67,8 @@ impl ObservedRoutes {
         (self.elastic_ips, self.own_elastic_ips) = (all, own.to_vec());
     }
 
-    /// Keeps the Elastic IPs of the read `before`, if this one lacks them. They no longer prove where an address is, but
-    /// they still show which addresses exist and which places are taken.
+    /// Copies the Elastic IPs from the earlier read `before`, if this read lacks them. The stale data does not prove
+    /// where an Elastic IP is now, but still shows which ones exist and which private addresses are taken.
     pub fn keep_elastic_ips_of(&mut self, before: Self) {
         if self.elastic_ip_error.is_some() {
             (self.elastic_ips, self.own_elastic_ips) = (before.elastic_ips, before.own_elastic_ips);
@@ -128,8 +128,7 @@ pub struct Destination {
 /// For each route table of the VPC, the zones of the subnets that use it.
 pub type SubnetZones = BTreeMap<RouteTableId, BTreeSet<Name>>;
 
-/// The route by which a table of the VPC that vipd does not manage leads to a VIP. It stays as it is when the VIP
-/// moves.
+/// A route for a VIP in one of the VPC's unmanaged tables. vipd does not update it when the VIP moves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnmanagedRoute {
     pub table: RouteTableId,
@@ -141,8 +140,8 @@ pub struct UnmanagedRoute {
 }
 
 impl UnmanagedRoute {
-    /// Whether its clients lose the VIP when it moves. `members` are the members' interfaces. A wider range that leads
-    /// to none of them, such as the default route, is there for something else.
+    /// Whether the clients that use this route lose the VIP when it moves. `members` are the members' interfaces. A
+    /// route for a wider range, such as the default route, counts only if it targets one of them.
     pub fn concerns(&self, members: &[&str]) -> bool {
         self.destination == self.vip.to_string() || members.contains(&self.target.as_str())
     }
@@ -191,7 +190,7 @@ pub fn create_command(table: &str, destination: &str, eni: &str) -> String {
 pub enum Outcome {
     /// EC2 made the change.
     Done { request_id: Option<String> },
-    /// EC2 refused, or no byte left and none will. Nothing was changed.
+    /// Nothing was changed: either EC2 refused, or no byte of the request was sent or ever will be.
     Refused(CloudError),
     /// The fence stopped the call. No byte of the request left.
     Fenced(Fenced),

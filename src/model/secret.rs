@@ -1,4 +1,4 @@
-//! The secret that a member's kernel demands of directions and probes.
+//! The secret that authenticates the relay's control packets (directions and probes) to a member's kernel.
 
 use std::fmt;
 

@@ -40,7 +40,7 @@ impl Addresses {
     /// removes an address that is not renewed within that many seconds, up to a second late.
     ///
     /// Fails if the interface is missing or netlink does not work. Reading needs no CAP_NET_ADMIN;
-    /// [`may_configure`](super::may_configure) checks whether it is there.
+    /// [`may_configure`](super::may_configure) checks for that capability.
     pub async fn open(
         interface: &str,
         vips: Vec<Vip>,
@@ -154,8 +154,8 @@ impl Interface for Addresses {
         .await
     }
 
-    /// Lists the address first, because the kernel has no request that renews an address and never adds one. If
-    /// somebody deletes it between the two requests, it comes back once.
+    /// Lists the address first, because the kernel has no request that only renews: the same request would add a
+    /// missing address. If somebody deletes it between the two requests, it comes back once.
     async fn renew(&self, vip: Vip) -> Result<(), NetError> {
         ask(|handle| async move {
             let Some(index) = self.locate(&handle).await? else {

@@ -15,7 +15,7 @@ const READ_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn watch_ipv6(interface: String, vips: Vec<Vip>, events: mpsc::Sender<Event>) {
     let mut reported = None;
     loop {
-        // A missing interface is reported by itself (`Addresses::watch_interface`).
+        // A missing interface is reported separately (`Addresses::watch_interface`).
         let blocked =
             if exists(&interface) { blocked(&vips, &interface, &switches(&interface)) } else { None };
         if blocked != reported {
@@ -28,7 +28,7 @@ pub async fn watch_ipv6(interface: String, vips: Vec<Vip>, events: mpsc::Sender<
     }
 }
 
-/// Every interface has its IPv4 settings there, with IPv6 and without.
+/// Whether the interface exists. Checks its IPv4 settings in /proc, which are present even without IPv6.
 fn exists(interface: &str) -> bool {
     std::fs::exists(format!("/proc/sys/net/ipv4/conf/{interface}")).unwrap_or(true)
 }

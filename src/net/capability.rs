@@ -6,8 +6,8 @@ use super::NetError;
 const CAP_NET_ADMIN: u32 = 12;
 
 /// Ok if this process may set addresses: its effective capabilities include CAP_NET_ADMIN (capabilities(7), `CapEff` of
-/// /proc/self/status). It is called at the start, so that a missing capability does not show only in the first
-/// failover.
+/// /proc/self/status). It is called at the start, because a missing capability would otherwise go unnoticed until the
+/// first failover.
 pub fn may_configure() -> Result<(), NetError> {
     let status = std::fs::read_to_string("/proc/self/status").map_err(NetError::Capabilities)?;
     if has_net_admin(&status) { Ok(()) } else { Err(NetError::NotPermitted) }

@@ -67,7 +67,7 @@ impl LoopGuard {
         Self { rules, lift, task }
     }
 
-    /// The rules that the kernel had at the last look: for each VIP and interface one.
+    /// The rules that the kernel had when they were last listed: one per VIP and interface.
     pub fn rules(&self) -> watch::Receiver<Vec<(Vip, String)>> {
         self.rules.clone()
     }
@@ -302,8 +302,8 @@ fn gateways(routes: &[RouteMessage]) -> BTreeSet<u32> {
 }
 
 /// The priority directly behind the last rule that looks up the local table for all packets. That rule has priority 0
-/// unless somebody moved it. A rule before it would drop packets that the VIP's owner has to accept. `None` if there is
-/// no such rule.
+/// unless somebody moved it. A blackhole rule ahead of the local lookup would drop packets that the VIP's owner has to
+/// accept. `None` if no rule does that lookup.
 fn behind_local(rules: &[RuleMessage]) -> Option<u32> {
     let for_all = |m: &&RuleMessage| {
         let narrows = |a: &RuleAttribute| {
@@ -323,7 +323,7 @@ fn behind_local(rules: &[RuleMessage]) -> Option<u32> {
     rules.iter().filter(for_all).map(priority).max().and_then(|p| p.checked_add(1))
 }
 
-/// The kernel leaves the priority out if it is 0 (fib_nl_fill_rule in net/core/fib_rules.c).
+/// The rule's priority. The kernel omits the attribute if it is 0 (fib_nl_fill_rule in net/core/fib_rules.c).
 fn priority(rule: &RuleMessage) -> u32 {
     let of = |a: &RuleAttribute| if let RuleAttribute::Priority(n) = a { Some(*n) } else { None };
     rule.attributes.iter().find_map(of).unwrap_or(0)

@@ -40,8 +40,8 @@ pub trait Interface: Clone + Send + Sync + 'static {
     /// Adds the address without a permit, on the last owner's host after a restart. The routes lead there already.
     fn restore(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;
 
-    /// Renews the kernel lifetime of an address. Ok if the address does not exist. This takes nothing, so it needs no
-    /// permit.
+    /// Renews the kernel lifetime of an address. Ok if the address does not exist. This takes no client from another
+    /// member, so it needs no permit.
     fn renew(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;
 
     /// Makes the kernel remove an address after `lifetime`, rounded up to seconds, or earlier if its own lifetime ends

@@ -1,4 +1,4 @@
-//! Probes TCP ports without their programs noticing, and lists this host's own service ports.
+//! Probes TCP ports without the listening programs noticing, and lists this host's own service ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,7 +22,8 @@ const EC2_SERVICES: [u16; 2] = [0xfd00, 0xec2];
 
 /// The interface to the kernel. [`KernelProber`] implements it.
 pub trait Prober: Send + Sync + 'static {
-    /// Where the other members can probe this one. Empty if no service port listens on an address of its own.
+    /// Where the other members can probe this one. Empty if no service port listens on one of the host's own addresses
+    /// (a VIP does not count).
     fn own_ports(&self, private_ips: Vec<IpAddr>) -> impl Future<Output = Vec<SocketAddr>> + Send;
 
     /// Whether the port answers a SYN. The caller limits the time.
@@ -41,7 +42,7 @@ pub struct KernelProber {
     /// The address of this member's peer port.
     pub peer: SocketAddr,
     /// Reads the ports in HAProxy's `bind` lines. A witness has none, and offers its peer port instead: a probe of that
-    /// port shows that the observer can open connections at all.
+    /// port shows that the probing member can open connections at all.
     pub haproxy_ports: Option<fn() -> Vec<RangeInclusive<u16>>>,
 }
 

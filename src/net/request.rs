@@ -25,7 +25,7 @@ use super::loops::{Family, Link, Rule};
 use crate::model::Vip;
 
 /// The kernel answers within microseconds, unless another process holds its RTNL lock. A second is far above that, and
-/// short enough for the engine to decide again with the next tick. A request may still take effect after it.
+/// short enough for the engine to decide again with the next tick. A request may still take effect after this timeout.
 const NETLINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lifetime that never ends (INFINITY_LIFE_TIME in net/addrconf.h).

@@ -25,11 +25,12 @@ pub(super) const LISTING_PAUSE: Duration = Duration::from_millis(20);
 /// The pause after a failed listing, and before a broken monitor is opened again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How often the addresses are listed without a message. rtnetlink skips messages that it cannot decode.
+/// How often the addresses are listed even if no change is announced. A change can go unnoticed, because rtnetlink
+/// skips messages that it cannot decode.
 pub(super) const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How many messages one listing covers. A full socket buffer holds fewer (rmem_default is 212992 bytes, and a message
-/// takes about 800).
+/// The most queued messages that are discarded before one listing. A full socket buffer holds fewer (rmem_default is
+/// 212992 bytes, and a message takes about 800).
 const SWEEP: usize = 1024;
 
 /// The monitor socket. It yields an item for each message and for each loss of messages, and ends when the socket

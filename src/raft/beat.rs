@@ -27,8 +27,8 @@ enum Beat {
     Tick,
 }
 
-/// A voter campaigns no earlier than `election_min` after it last heard a leader, and later if it has granted a lease.
-/// So no tick is missed until then.
+/// Chooses the next action. A voter needs no ticks until `election_min` after it last heard a leader, because it never
+/// campaigns earlier. If it has granted a lease, it campaigns later still.
 fn beat(leads: bool, heard: Time, now: Time, timing: &Timing) -> Beat {
     let rest = heard + timing.election_min;
     match () {
@@ -54,10 +54,10 @@ pub(super) async fn run(shared: Arc<Shared>, raft: Raft, timing: Timing) {
                 timing.heartbeat
             }
             Beat::Rest(until) => until.since(now),
-            // A leader may be heard again meanwhile.
+            // Check again later, so that the ticks stop if a leader has been heard meanwhile.
             Beat::Tick => timing.election_min,
         };
-        // A new leader sends its first heartbeat without waiting.
+        // Wake on a change of state too, so that a new leader sends its first heartbeat at once.
         if let Ok(Err(_)) = runtime::timeout(nap, changes.changed()).await {
             return;
         }

@@ -1,5 +1,5 @@
-//! Makes the changes of the membership that `decide` asks for. This member makes one at a time. The log refuses a
-//! change of an earlier leader.
+//! Makes the membership changes that `decide` asks for, one at a time. The log refuses a change that a deposed leader
+//! proposes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::model::{GroupId, Incarnation, Member, Time};
 use crate::mutant::{self, Mutant};
 use crate::runtime;
 
-/// A change is at most two entries, and a new leader's first entry comes before them.
+/// How long a membership change may take. It commits at most two entries, which may wait for a new leader's first
+/// entry.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The least time that a newcomer gets to catch up. The ledger is small.
@@ -45,7 +46,7 @@ pub(super) async fn make(shared: &Arc<Shared>, change: Change) -> Result<(), Ref
         Change::Replace { old, member, until } => {
             let new = wait_for(shared, &member, until).await?;
             if new == old {
-                // The same data directory has another address. Nobody joins and nobody leaves.
+                // The member has kept its data directory and only changed its address, so nobody joins or leaves.
                 return describe(shared, old, &member).await;
             }
             learn(shared, new, &member, until).await?;
@@ -126,10 +127,10 @@ pub(super) async fn write(shared: &Shared, members: Members) -> Result<(), Refus
 
 /// As `write`, but first waits until `new`, which is to become a voter, has the entry that added it.
 ///
-/// openraft lets a newcomer vote that lacks a few entries, and that one may be among them. A member that was removed
-/// before and does not know that it is back votes for nobody. If the leader then died with the only copy of the change,
-/// nobody could be elected. The change is bound to this term: a leader that was deposed and elected again has
-/// to wait for its followers again.
+/// openraft would promote a learner that lacks a few entries, possibly including the entry that added it. A member that
+/// was removed earlier votes for nobody until it has that entry. If the leader died meanwhile with the only copy of the
+/// change, nobody could be elected. The change is valid only in the term in which the wait ended: a leader that was
+/// deposed and elected again has to wait for its followers again.
 pub(super) async fn write_once_known(
     shared: &Shared,
     new: Incarnation,
@@ -140,7 +141,7 @@ pub(super) async fn write_once_known(
         let matched = metrics.replication.as_ref().map(|replication| replication.get(&new.0));
         matched.map(|matched| matched.is_some_and(|matched| matched.as_ref() >= taken_in))
     };
-    // A member that no longer leads cannot know.
+    // Stop waiting if this member no longer leads, because only a leader knows the replication progress.
     let over = |metrics: &RaftMetrics| has_it(metrics) != Some(false) || mutant::on(Mutant::VoterKnowsItIsIn);
     let wait = raft(shared)?.wait(Some(CHANGE_DEADLINE));
     let waited = wait.metrics(over, "the new voter knows that it is in").await;
@@ -183,7 +184,8 @@ async fn wait_for(shared: &Shared, member: &Member, until: Time) -> Result<Incar
 async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -> Result<(), Refusal> {
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
     add_learner(shared, id, Node::from(member), until.since(clock::now()).max(CATCH_UP_WAIT)).await?;
-    // If the learner's directory was emptied meanwhile, nobody else would remove the old incarnation.
+    // Remove other learners with the same name. They remain when a learner's directory is emptied, and nobody else
+    // would remove them.
     let of_name = shared.nodes().into_iter().filter(|(_, node)| node.name == member.name.as_str());
     let gone = of_name.map(|(of, _)| of).filter(|of| *of != id && !is_voter(shared, *of));
     let gone: BTreeSet<u64> = gone.map(|of| of.0).collect();
@@ -191,7 +193,7 @@ async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -
         write(shared, Members::RemoveNodes(gone)).await?;
     }
     tracing::info!(member = %member.name, incarnation = %id, "added as a learner");
-    // An operator who promotes it next must not get the answer that it is silent.
+    // Wait for the learner's first report. Until then the learner seems silent, and its promotion would be refused.
     shared.reports.until_heard_of(&member.name, FIRST_REPORT_WAIT).await;
     fault!(wait "member.learner", error(e) => return Err(Refusal::Unchanged(e.to_string())));
     Ok(())

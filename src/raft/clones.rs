@@ -11,11 +11,12 @@
 //!   clone has run for longer than that, so there are two. It stops campaigning, and says so in its reports.
 //! ```
 //!
-//! Only the clone draws that conclusion. To the others, a late message of a process that has exited would look the
-//! same. A process stops being a clone when the group calls it, as after `vipctl member replace`.
+//! Only the clone draws that conclusion. The others cannot tell a clone's message from a late message of a process that
+//! has exited. A process stops being a clone when the group calls it, as after `vipctl member replace`.
 //!
-//! A clone that was elected while its original was down never learns what it is: the original has become an older copy,
-//! and refuses every call. The others see reports from two hosts in turn, and name the one at the wrong address.
+//! If a clone was elected while its original was down, it never learns that it is a clone: the original's directory has
+//! become an older copy (`reverted.rs`), so the original refuses every call. The others see reports from two hosts in
+//! turn, and list the host at the wrong address as a stray.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -31,8 +32,8 @@ use crate::decide::timing::REPORT_TIMEOUT;
 use crate::model::{Incarnation, Time};
 use crate::proto;
 
-/// How long a stray host is named after its last request. That covers the pause of a clone that starts over with an
-/// empty directory (`reverted.rs`), and asks to join 3 s later.
+/// How long a stray host stays listed after its last request. This covers the silence of a clone that starts over with
+/// an empty directory (`reverted.rs`) and asks to join 3 s later.
 const STRAY_MEMORY: Duration = Duration::from_secs(6);
 
 /// A host that speaks in a member's name, and is not at that member's address. Its reports are ignored.
@@ -51,7 +52,7 @@ pub enum StrayKind {
     Unconfirmed,
     /// Its reports alternate with those of the member's own host, but it does not know that it is a clone. It may lead.
     Rival,
-    /// It has the member's data directory, and has run beside the member.
+    /// It has the member's data directory, and has run at the same time as the member.
     Clone,
     /// It has a data directory of its own, and asks to join while the member runs. It may be an early replacement, or a
     /// clone that has started over.
@@ -85,7 +86,8 @@ struct Resident {
     process: u64,
     /// When the request that it answered was sent.
     asked: Time,
-    /// The source address of its host's reports. Behind NAT, or with several addresses, it is not the one that is dialled.
+    /// The source address of its host's reports. It can differ from the dialled address if the host is behind NAT or
+    /// has several addresses.
     source: Option<IpAddr>,
 }
 
@@ -127,7 +129,8 @@ impl Clones {
         hosts.residents.insert(member, Resident { process, asked, source });
     }
 
-    /// How long ago a process other than `process` was asked at the address of `member`, and answered.
+    /// The age of the last request that was answered at the address of `member`. `None` if there is no such request, or
+    /// if `process` itself answered it.
     pub(super) fn other_answered(&self, member: Incarnation, process: u64, now: Time) -> Option<Duration> {
         let resident = *self.hosts().residents.get(&member)?;
         (resident.process != process).then(|| now.since(resident.asked))
@@ -184,15 +187,16 @@ impl Clones {
         hosts.accepted.retain(|known, _| is_member(known));
     }
 
-    /// Whether a process that was asked `ago` before the time `sent`, or later, ran beside this one. A predecessor on
-    /// this host had exited before this process began. The factor allows for the other member's clock.
+    /// Whether another process ran at the same time as this one. The other process answered a request that was made at
+    /// `sent - ago` or later. An earlier process on this host does not qualify, because it had exited before this
+    /// process began. The division by 2 is a margin, because `ago` was measured on another member's clock.
     fn ran_beside(&self, ago: Duration, sent: Time) -> bool {
         ago < sent.since(self.began) / 2
     }
 }
 
-/// Whether a process that has not answered at the member's address yet is taken for the member: it runs on the member's
-/// host, or its file says that the member has moved and the old address is silent.
+/// Whether to accept a process as the member before it has answered at the member's address. It is accepted if it runs
+/// on the member's host. It is also accepted if its file names a new address and the old address is silent.
 fn is_successor(
     resident: Option<Resident>,
     node: &Node,
@@ -246,7 +250,8 @@ impl Hosts {
 }
 
 impl Shared {
-    /// Another member has replied to a report of the time `sent`: another process answered at this member's address.
+    /// Handles a response which says that another process has answered at this member's address. `sent` is when this
+    /// process sent its report. If both processes ran at the same time, this one is a clone.
     pub(super) fn on_other_answered(&self, ago: Duration, sent: Time) {
         if self.clones.ran_beside(ago, sent) && self.clones.set_clone(true) {
             tracing::error!("{}", self.clone_reason());

@@ -13,14 +13,14 @@ use crate::ledger::{Command, Ledger, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT}
 use crate::proto;
 use crate::raft::types::{Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 
-/// More than ten times what openraft packs into one append by default (`max_payload_entries`, 300).
+/// The most entries in one append: over ten times openraft's default (`max_payload_entries`, 300).
 pub const MAX_ENTRIES: usize = 4096;
-/// A group has a handful of members, and during replacements their old incarnations as well.
+/// The most nodes in a membership. A group has a handful of members, plus their old incarnations during replacements.
 pub const MAX_NODES: usize = 64;
-/// openraft makes joint configurations of two. The rest is reserve.
+/// The most voter sets in a joint configuration. openraft uses two. The rest is headroom.
 pub const MAX_CONFIGS: usize = 7;
-/// A command names a few members and routes. A longer one is a mistake. It has to be refused before it is proposed,
-/// because a member whose log cannot store an entry exits.
+/// The longest command. A command names a few members and routes, so a longer one is a mistake. It has to be refused
+/// before it is proposed, because a member exits if its log cannot store an entry.
 pub const MAX_COMMAND_BYTES: usize = 32 * 1024;
 /// Half of tonic's default limit for a message (4 MiB).
 pub const MAX_SNAPSHOT_BYTES: usize = 2 * 1024 * 1024;
@@ -30,7 +30,7 @@ const MAX_LEDGER_VALUES: usize = 64 * 1024;
 /// The most values in the commands of one append, which are JSON too. A route takes 60 bytes for three values, so 4 MiB
 /// hold 210 000.
 const MAX_COMMAND_VALUES: usize = 256 * 1024;
-/// A DNS name is at most 253 bytes long; a colon and a port follow.
+/// The longest text, sized for `host:port`. A DNS name is at most 253 bytes long.
 pub const MAX_TEXT_BYTES: usize = 260;
 /// A zone's name is at most as long as a member's.
 pub const MAX_ZONE_BYTES: usize = 64;
@@ -38,14 +38,13 @@ pub const MAX_ZONE_BYTES: usize = 64;
 /// number is forged or damaged. Such a number must not reach openraft, which adds one to it without a check.
 pub const MAX_NUMBER: u64 = 1 << 48;
 
-/// How far ahead of its own term a member believes another one. That is more elections of 100 ms than fit into a day.
+/// How far a received term may be ahead of the member's own. A whole day of 100 ms elections uses fewer terms.
 ///
 /// Without this limit, one message could bring a whole group to [`MAX_NUMBER`], and nobody could be elected any more.
-/// With it, that takes 2^28 messages, and each new term is saved to disk before the next.
+/// With the limit, getting there takes 2^28 messages, and each new term is saved to disk before the next.
 pub const TERMS_AHEAD_MAX: u64 = 1 << 20;
 
-/// Whether a member in term `own` believes that a group has reached `term`. A member that is in no term yet believes
-/// any.
+/// Whether a member in term `own` accepts `term` as plausible. A member that has no term yet accepts any.
 pub(super) fn in_reach(own: u64, term: u64) -> bool {
     own == 0 || term <= own.saturating_add(TERMS_AHEAD_MAX)
 }
@@ -247,7 +246,8 @@ impl Wire for Entry {
             }
             Payload::Membership(membership) => {
                 let membership = Membership::from_proto(membership)?;
-                // No configuration at all is worse than an empty one, because every set would be a quorum.
+                // Refuse a membership without any voter set, because every set of nodes would be a quorum. That is
+                // worse than an empty voter set.
                 if membership.get_joint_config().is_empty() {
                     return Err(CodecError::NoVoters);
                 }
@@ -258,7 +258,7 @@ impl Wire for Entry {
     }
 }
 
-/// Only a leader sends such a message, so its vote has to be a leader's. openraft would take the sender of an
+/// Checks that the vote in a leader's message is committed. Otherwise openraft would mistake the sender of an
 /// uncommitted vote for an established leader.
 fn leaders(what: &'static str, vote: Vote) -> Result<Vote, CodecError> {
     if vote.committed { Ok(vote) } else { Err(CodecError::VoteKind { what, found: vote }) }
@@ -382,8 +382,9 @@ impl Wire for VoteResponse<TypeConfig> {
     }
 }
 
-/// An upper bound for the number of values in `json`: each value but the first follows one of these characters. They
-/// are counted without parsing, because three bytes of JSON can be a text of sixty bytes in memory.
+/// An upper bound for the number of values in `json`: each value but the first follows a comma, an opening bracket or
+/// an opening brace. The values are counted without parsing, because three bytes of JSON can become a string of sixty
+/// bytes in memory.
 fn values(json: &[u8]) -> usize {
     let (mut count, mut in_text, mut escaped) = (1, false, false);
     for byte in json {
@@ -405,7 +406,7 @@ fn command_values(entry: &proto::Entry) -> usize {
     }
 }
 
-/// Checks that no list has more elements than applying entries leaves in it.
+/// Checks that the ledger's lists are within the limits that hold when entries are applied.
 fn kept(ledger: &Ledger) -> Result<(), CodecError> {
     at_most("past moves", ledger.moves.len(), MOVES_KEPT)?;
     at_most("removed members", ledger.removed.len(), REMOVED_KEPT)?;
@@ -427,7 +428,7 @@ pub struct SnapshotPush {
 impl SnapshotPush {
     /// A snapshot from a leader, and the vote that says who leads.
     pub fn from_leader(message: proto::SnapshotRequest) -> Result<(Vote, Self), CodecError> {
-        // The store's own snapshot is not counted, because everything that was applied has to be readable again.
+        // Only a leader's snapshot has this limit. The store must be able to read back whatever was applied.
         at_most("a ledger's values", values(&message.data), MAX_LEDGER_VALUES)?;
         let push = Self::from_proto(message)?;
         let vote = push.vote.ok_or(CodecError::Missing("a snapshot's vote"))?;
@@ -502,7 +503,7 @@ impl Wire for TransferLeaderRequest<TypeConfig> {
     }
 }
 
-/// The answer of a transfer's target: it begins, or why it does not.
+/// The response of a transfer's target: either it starts to take over, or it says why it refuses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransferAnswer {
     Accepted,

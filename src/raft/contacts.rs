@@ -1,4 +1,5 @@
-//! When this member last heard a leader, campaigned, and was answered, and when it may speak again.
+//! When this member last heard a leader, campaigned and got acknowledgements, and when it may next send an append or
+//! ask for votes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -79,7 +80,8 @@ impl Contacts {
         Time::from_nanos(self.heard.load(Ordering::Relaxed))
     }
 
-    /// A campaign counts from its last pre-vote. After a transfer there is no pre-vote.
+    /// Records the start of a campaign: its last pre-vote, or its first vote request after a transfer, which has no
+    /// pre-vote.
     pub(super) fn note_campaign(&self, pre_vote: bool) {
         let begun = self.campaigned.load(Ordering::Relaxed) > self.heard.load(Ordering::Relaxed);
         if pre_vote || !begun {

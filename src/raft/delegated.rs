@@ -26,7 +26,7 @@ pub struct Who {
 pub enum Unanswered {
     /// No other member has received the request, so nothing was done.
     NotSent,
-    /// The request was sent to this member, which did not answer. It may have carried the request out.
+    /// The request was sent to the named member, which did not answer but may have carried it out.
     Unknown(String),
 }
 

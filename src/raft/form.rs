@@ -25,8 +25,8 @@ use crate::runtime;
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
 const FORMATION_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The way out if a member's directory was emptied while the group was being founded. A group that runs must not be
-/// emptied.
+/// Recovery advice for a directory that was emptied while the group was being founded. The advice must not lead an
+/// operator to wipe a running group.
 const START_OVER: &str = "if that does not end, run vipctl status on every member: where a group runs, empty only the data_dir of \
                           members outside it; if none runs, stop every member, empty every data_dir and start them again";
 
@@ -49,7 +49,8 @@ pub enum FormError {
     Store(#[from] StoreError),
 }
 
-/// The founder's record. After a crash before the first log entry, it repeats the same founding.
+/// The founder's record of the founding. After a crash before the first log entry, the founder uses it to found the
+/// same group again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Founding {
     group: GroupId,
@@ -94,8 +95,8 @@ pub(super) enum Found {
     Member,
 }
 
-/// Returns when this member belongs to a group. `log_is_empty` tells a founder that crashed before its first entry from
-/// one that has started.
+/// Returns when this member belongs to a group. If a founder's log is empty (`log_is_empty`), the founder crashed
+/// before its first entry, and repeats the founding.
 pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Found, StoreError> {
     let founding = read_founding(shared);
     if let Some(founding) = founding.filter(|_| log_is_empty) {

@@ -18,14 +18,15 @@ use crate::runtime;
 /// How long the old incarnation must have been silent before it is replaced.
 const REPLACEMENT_SILENCE: Duration = Duration::from_secs(10);
 
-/// How long a member waits before it asks. In a new group, and after a restart, it hears its leader earlier.
+/// How long a member waits before it asks to join. In a new group, and after a restart, the member hears its leader
+/// within this time and need not ask.
 const FIRST_ASK_DELAY: Duration = Duration::from_secs(3);
 
 /// How often a newcomer asks.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one member may take to answer. A request that was lost in a partition must not delay the next one. The
-/// leader goes on with what it has begun, and the next request finds it done.
+/// How long one member may take to answer. A request that was lost in a partition must not delay the next request. The
+/// leader continues a change that it has begun, so the next request finds that change done.
 const ASK_DEADLINE: Duration = Duration::from_secs(3);
 
 /// How long a learner may take to catch up. The ledger is small.
@@ -64,7 +65,7 @@ pub(super) enum JoinError {
     Change(#[from] Refusal),
 }
 
-/// Why a newcomer that asks from `from` does not answer at `peer`, where the group knows it.
+/// Explains why a newcomer does not answer at `peer`, its address in the membership. Its request came from `from`.
 fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     let known: Option<SocketAddr> = peer.parse().ok();
     match (known, from.map(|ip| ip.to_canonical())) {
@@ -78,8 +79,8 @@ fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     }
 }
 
-/// Adds the newcomer, if this member leads and the newcomer answers at the address that the group knows. `from`:
-/// the address from which it asks.
+/// Adds the newcomer, if this member leads and the newcomer answers at its address in the membership. `from` is the
+/// source address of the request.
 pub(super) async fn admit(
     shared: &Arc<Shared>,
     request: proto::JoinRequest,
@@ -136,8 +137,9 @@ pub(super) async fn admit(
     Ok(())
 }
 
-/// A request to join names no version. But only version 0.3 and later say in a refusal whether they lead, and the newcomer
-/// refuses every request to join.
+/// Whether the newcomer runs a version before 0.3. A join request names no version, so the leader probes the newcomer
+/// with a join request of its own. A newcomer always refuses, and only version 0.3 and later set `by_leader` in the
+/// refusal.
 async fn is_before_0_3(shared: &Shared, node: &Node) -> bool {
     let request = shared.join_request(false);
     let call =
@@ -152,7 +154,7 @@ impl Shared {
         if same { Ok(()) } else { Err(JoinError::Stranger) }
     }
 
-    /// `reverted` says that this directory is an older copy of itself (`reverted.rs`).
+    /// Builds this member's join request. `reverted` says that its directory is an older copy (`reverted.rs`).
     pub(super) fn join_request(&self, reverted: bool) -> proto::JoinRequest {
         proto::JoinRequest {
             cluster: self.cluster.to_string(),
@@ -163,7 +165,7 @@ impl Shared {
         }
     }
 
-    /// Whether this member need not ask: it votes, or it is a learner that an operator has yet to promote.
+    /// Whether this member can stop asking to join: it is a voter, or a learner that an operator has yet to promote.
     fn is_settled(&self) -> bool {
         let mine = |node: &Node| node.name == self.name.as_str();
         let nodes = self.nodes();
@@ -184,7 +186,7 @@ impl Shared {
 pub(super) struct JoinRefusals(BTreeMap<String, String>);
 
 impl JoinRefusals {
-    /// Notes an answer. Returns its reason if that is new, so that each is logged once.
+    /// Records an answer. Returns the reason of a refusal only if it has changed, so that each reason is logged once.
     pub(super) fn news(&mut self, address: &str, answer: &proto::JoinResponse) -> Option<String> {
         if answer.reason.is_empty() || answer.by_leader == Some(false) {
             self.0.remove(address);

@@ -43,9 +43,9 @@ pub const PREFACE: [u8; 24] = *b"LIFELINE vipd/1\r\n\r\nFIN\r\n";
 /// The leader's only byte. It says that the leader holds the other end.
 const HELD: u8 = 6;
 
-/// The time without a packet after which TCP probes the other end. A lifeline is silent, so without probes a host that
-/// lost its power would count as connected for ever. Followers renew their lifeline more often than that, so that an
-/// interrupted network ends none that is still needed.
+/// The idle time before TCP sends keepalive probes. A lifeline is silent, so without probes a host that lost its power
+/// would count as connected for ever. Followers renew their lifelines before this time has passed, so the probes cannot
+/// close a needed lifeline during a network outage.
 const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBES: u32 = 3;
@@ -56,17 +56,17 @@ const GREETING_MAX: usize = 512;
 /// How long the greeting and its answer may take.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The most lifelines that a leader holds for one incarnation: the one in use, its replacement, and two whose end was
-/// lost on the way. If there is one more, the oldest is reset, which nobody takes for an end.
+/// The most lifelines that a leader holds for one incarnation: the one in use, its replacement, and two whose close
+/// never arrived. Beyond that, the oldest is reset. A follower does not mistake a reset for the leader's exit.
 const HELD_MAX: usize = 4;
 
 /// The pause after a lifeline could not be opened, or broke.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// The pause after a refused pre-vote. The voter may not have read its FIN yet.
+/// The pause before a refused pre-vote is repeated. The voter may not have read the FIN on its own lifeline yet.
 const PRE_VOTE_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long to ask for votes. After that the leases decide.
+/// How long to ask for votes after the leader has exited. Any later election waits for the leases to expire.
 const CAMPAIGN_PERIOD: Duration = Duration::from_millis(100);
 
 /// How a lifeline ended.
@@ -158,9 +158,9 @@ impl Lifelines {
         if leads { Ok(from) } else { Err(Unheld::NotLeader(Term(greeting.term))) }
     }
 
-    /// Reads the greeting on `wire`, after the preface. Until it is checked, the sender is a stranger, and its
-    /// connection may be dropped. Nothing was said to the sender yet, so the sender does not conclude that this process
-    /// has exited.
+    /// Reads and checks the greeting on `wire`, after the preface. Until then the sender is a stranger, and its
+    /// connection may be dropped. Dropping it is safe: the sender takes a FIN for the exit of this process only after
+    /// it has received the byte `HELD`.
     pub async fn greet(&self, mut wire: Wire, principal: &Principal) -> Option<Greeted> {
         match runtime::timeout(OPENING_TIMEOUT, self.greeted(&mut wire, principal)).await {
             Ok(Ok(from)) => return Some(Greeted { wire, from }),
@@ -191,9 +191,9 @@ impl Lifelines {
                     read = wire.read(&mut byte) => wire.is_fin(&read),
                     () = ours => false,
                 };
-                // The follower's process has exited, unless one of two things is true. A follower that renews its
-                // lifeline opens the new one before it closes the old one. A follower of another leader closes its
-                // lifeline to a member that no longer leads.
+                // A FIN means that the follower's process has exited, with two exceptions. The follower may have
+                // renewed its lifeline, in which case the new one is already open. Or it may follow another leader, in
+                // which case this member no longer leads.
                 if ended && self.leads() && !self.0.lifelines.holds(from) {
                     self.0.forget(from);
                 }
@@ -255,9 +255,9 @@ impl Kept {
 /// The lifelines to and from this member.
 #[derive(Default)]
 pub(super) struct Registry {
-    /// Those that other members hold to this one, by incarnation, the oldest first.
+    /// The lifelines that other members hold to this member, by incarnation, the oldest first.
     others: Mutex<BTreeMap<Incarnation, VecDeque<oneshot::Sender<()>>>>,
-    /// Whether this member holds one to its leader.
+    /// Whether this member holds a lifeline to its leader.
     has_own: AtomicBool,
 }
 
@@ -314,7 +314,7 @@ struct Followed {
 struct Line {
     term: Term,
     renew: Time,
-    /// When it is closed, even if no other one could be opened.
+    /// When this lifeline is closed, even if no replacement could be opened.
     ends: Time,
     end: Held,
 }
@@ -327,8 +327,8 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     let mut not_before = (Term(0), clock::now());
     loop {
         let followed = shared.followed();
-        // A lifeline that grows too old is closed, even without a new one. That says nothing about the leader. Until
-        // then, attempts to renew it keep this loop turning.
+        // Close a lifeline at its maximum age, even without a replacement. Closing it says nothing about the leader.
+        // The maximum age needs no timer, because each attempt to renew the lifeline wakes this loop.
         if followed.is_none() || line.as_ref().is_some_and(|line| clock::now() >= line.ends) {
             line = None;
         }
@@ -365,15 +365,16 @@ pub(super) async fn keep(shared: Arc<Shared>) {
 
 /// When to open a lifeline to the leader of `term`. A new leader gets one at once.
 ///
-/// `held` is the term of the current lifeline, and when that one has to be renewed. `not_before` is the term of the
-/// last attempt, or of the last lifeline that ended, and the time until which that term has to wait.
+/// `held` is the term of the current lifeline, and the time to renew that lifeline. `not_before` is the term of the
+/// last attempt, or of the last lifeline that ended, and the earliest time for another attempt in that term.
 fn due(term: Term, held: Option<(Term, Time)>, not_before: (Term, Time)) -> Time {
     let of_term = |it: &(Term, Time)| it.0 == term;
     let wait = Some(not_before).filter(of_term).map_or(Time::default(), |(_, until)| until);
     held.filter(of_term).map_or(wait, |(_, renew)| renew.max(wait))
 }
 
-/// The lifeline has ended. Acts on what that says about the leader, and returns when the next one may be opened.
+/// Handles the end of a lifeline, where a FIN means that the leader has exited. Returns when the next lifeline may be
+/// opened.
 async fn lost(shared: &Arc<Shared>, line: &mut Option<Line>, end: End) -> (Term, Time) {
     let term = line.take().map_or(Term(0), |l| l.term);
     let not_before = (term, clock::now() + REOPEN_PAUSE);
@@ -412,7 +413,7 @@ impl Shared {
         let leader = metrics.current_leader.filter(|l| *l != self.me.0 && metrics.vote.committed)?;
         let (_, node) = metrics.membership_config.nodes().find(|(id, _)| **id == leader)?;
         let term = Term(metrics.vote.leader_id.term);
-        // A clone's lifeline would hide from the leader that the original's has ended.
+        // A clone opens no lifeline. If it held one, the leader would not notice when the original's process exits.
         if self.promise().knows_end_of(term) || self.clones.is_clone() {
             return None;
         }
@@ -431,9 +432,9 @@ impl Shared {
         fault!(wait "lifeline.ended");
         tracing::warn!(%term, %leader, "the leader's process has exited");
         self.forget(leader);
-        // The transfer is addressed to the dead leader, so openraft only takes the lease off this vote, for good
-        // (openraft raft_core.rs, HandleTransferLeader). If it were addressed to this member, that would campaign
-        // without asking.
+        // Address a transfer to the dead leader itself. Its only effect is that openraft permanently drops the lease of
+        // this vote (openraft raft_core.rs, HandleTransferLeader). A transfer to this member would make it campaign
+        // unconditionally.
         let vote = Vote::new_committed(term.0, leader.0);
         let request = TransferLeaderRequest::new(vote, leader.0, None);
         if let Err(error) = raft.handle_transfer_leader(request).await {

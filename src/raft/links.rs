@@ -25,8 +25,8 @@ use crate::proto;
 use crate::runtime;
 use crate::tls::{ConnectError, ExpectedPeer, Transport};
 
-/// A channel that has brought no answer for this time is thrown away. After a cut, TCP would wait for its own
-/// retransmission, which is seconds too long.
+/// A channel is discarded after this time without a response. After a partition, waiting for TCP's retransmission would
+/// take seconds too long.
 const SILENCE_LIMIT: Duration = Duration::from_millis(1000);
 
 /// How long a connection may take to open. Zones of one region are about a millisecond apart.
@@ -35,14 +35,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The ages at which this member replaces the connections that it has opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewal {
-    /// For a connection that carries calls. The other end closes it after an hour (`conn/caller.rs`), so that a member
-    /// whose certificate was revoked or has expired loses it.
+    /// For a connection that carries calls. The other end closes the connection after an hour (`conn/caller.rs`), so
+    /// that a member cannot stay connected with a revoked or expired certificate.
     pub calls: Duration,
     /// For a lifeline. Connection tracking between the members, such as that of a security group, forgets a silent
     /// connection and then drops its FIN. That can happen after 60 s (EC2's ConnectionTrackingSpecification).
     pub lifeline: Duration,
-    /// At this age both kinds are closed, even if no new connection could be opened. The other end may no longer be
-    /// admitted, and would otherwise keep what it has.
+    /// At this age both kinds are closed, even if no new connection could be opened. Otherwise a peer that is no longer
+    /// admitted would keep its existing connection.
     pub ends: Duration,
 }
 
@@ -55,8 +55,8 @@ impl Renewal {
     };
 }
 
-/// At this age a connection is closed, whatever is in progress on it. That is six minutes after it has carried its last
-/// new call, as at the other end (`conn/caller.rs`).
+/// At this age a connection is closed, even with calls in progress. New calls stop using it six minutes earlier. The
+/// other end allows the same grace period (`conn/caller.rs`).
 const CLOSING_AGE: Duration = Duration::from_secs(66 * 60);
 
 /// The pause after a renewal that failed.
@@ -83,7 +83,7 @@ pub enum CallError {
     Broken(#[from] io::Error),
 }
 
-/// The source of a status that was caused by a missing connection. No request left then.
+/// Marks a gRPC status as a failure to connect, which means that the request was not sent.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("there was no connection")]
 struct NoConnection;
@@ -198,7 +198,7 @@ impl Dial for GrpcDialer {
     }
 }
 
-/// The causes of an error. Eight are more than any chain that tonic builds, and a chain that loops ends there.
+/// The first eight causes of an error. tonic builds no chain that long, so the limit only stops a chain that loops.
 fn causes(error: &tonic::transport::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(error), |error| error.source()).take(8)
 }
@@ -300,8 +300,8 @@ impl Links {
         Ok(client)
     }
 
-    /// Replaces an old connection by a new one, once the new one has brought an answer. So no call waits for a
-    /// handshake. Calls in progress end on the old connection.
+    /// Replaces an old connection, but only after a response has arrived on the new one, so that no call waits for a
+    /// handshake. Calls in progress finish on the old connection.
     async fn renew(self, member: String, address: String) {
         let Ok(slot) = self.connect(&member, &address) else { return };
         let (mut client, greeting) = (slot.client.clone(), self.greeting.clone());
@@ -311,7 +311,7 @@ impl Links {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner).insert(address, slot);
     }
 
-    /// Any answer, even a refusal, shows that the channel works.
+    /// Records the result of a call. Any response, even a refusal, shows that the channel works.
     fn note<T>(&self, address: &str, result: &Result<T, CallError>) {
         let answered = match result {
             Ok(_) => true,

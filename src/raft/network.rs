@@ -1,5 +1,5 @@
-//! openraft's calls to the other members, by gRPC. The lease counts from the moment when an append leaves, and only
-//! from the answer to that same append (FENCING.md, hole 4).
+//! openraft's calls to the other members, by gRPC. The lease counts from the moment when an append is sent, and only
+//! the response to that same append can grant it (FENCING.md, hole 4).
 
 use std::future::Future;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ fn unreachable(error: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(error))
 }
 
-/// Refuses an answer with a vote that is too far ahead. openraft would adopt it.
+/// Refuses an answer whose vote is too many terms ahead, because openraft would adopt that vote.
 fn check_term(mine: &Vote, theirs: &Vote) -> Rpc<()> {
     let (own, term) = (mine.leader_id.term, theirs.leader_id.term);
     if in_reach(own, term) {
@@ -72,8 +72,8 @@ impl Network {
         Some(self.shared.envelope(self.to))
     }
 
-    /// The request for a vote. A candidate votes for itself, so it may ask only if it is not bound to a leader. That is
-    /// so if the promise has expired, if the leader's process has exited, or if the leader asked it to campaign.
+    /// Builds the request for a vote. A candidate votes for itself, so it may ask only when it is free of its promise
+    /// to a leader: the promise has expired, the leader's process has exited, or the leader has asked it to campaign.
     fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
         if self.shared.copies.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
@@ -93,7 +93,8 @@ impl Network {
         Ok(proto::VoteRequest { envelope: self.envelope(), ended_term, ..request })
     }
 
-    /// Refuses a granted vote if this member is still bound to a leader whose exit the voter has not seen.
+    /// Refuses a granted vote while this member's promise to a leader lasts, unless the voter too has seen that leader
+    /// exit.
     fn check_vote(&self, rpc: &VoteRequest<TypeConfig>, answer: &proto::VoteResponse) -> Rpc<()> {
         self.shared.copies.hear_saved(self.to, answer.saved, || self.shared.nodes());
         self.shared.compare_saved(answer.known);
@@ -111,7 +112,7 @@ impl Network {
     ///
     /// openraft sends nothing else on this path meanwhile, so the append is repeated at the pace of the heartbeats.
     /// Otherwise TCP would notice a lost packet only by its retransmission timer, which takes longer than a lease. The
-    /// first attempt that ends decides.
+    /// result comes from whichever attempt finishes first.
     async fn append_with_repeats(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
@@ -171,7 +172,7 @@ impl Network {
         F: FnOnce(Client) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
     {
-        // A member may get another address. openraft goes on with the network that it has.
+        // Look up the address for each call. It may have changed, and openraft keeps using the same `Network`.
         let node = self.shared.node(self.to).unwrap_or_else(|| self.node.clone());
         self.shared.links.call(&node.name, &node.peer, timeout, call).await.map_err(unreachable)
     }
@@ -223,13 +224,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        // Every election after a timeout begins with a pre-vote, so this is where it can be held back.
+        // Every election after a timeout begins with a pre-vote, so withholding the pre-vote delays the election.
         if !self.shared.contacts.may_ask_for_election(self.shared.reports.sync_time(&self.node.name)) {
             return Err(unreachable("this member waits for another candidate"));
         }
         let request = self.to_vote_request(&rpc, true)?;
         fault!(wait "peer.pre-vote.send", error(e) => return Err(unreachable(e)));
-        // The shortest election timeout, which openraft allows, may be less than a round trip that the lease tolerates.
+        // openraft allows only the shortest election timeout. Extend that to the longest round trip that the lease
+        // tolerates.
         let timeout = self.shared.round_trip_limit.max(option.hard_ttl());
         let response =
             own_deadline(self.call(timeout, |mut c| async move { c.pre_vote(request).await })).await?;

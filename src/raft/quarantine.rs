@@ -1,5 +1,6 @@
-//! After a start this member neither votes nor campaigns until every lease that its predecessor may have granted has
-//! expired (FENCING.md, hole 2). The same holds after it wrongly considered a leader dead.
+//! After a start this member neither votes nor campaigns, because its previous process may have granted leases. The
+//! quarantine lasts until they have all expired (FENCING.md, hole 2). The member is also quarantined after it has
+//! wrongly considered a leader dead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +13,7 @@ use crate::mutant::{self, Mutant};
 use crate::runtime;
 
 pub(super) struct Quarantine {
-    /// The length of a quarantine that does not follow a start: a lease and its margin.
+    /// How long a member is quarantined after it wrongly believed the leader dead: a lease plus its margin.
     length: Duration,
     /// Nanoseconds on CLOCK_BOOTTIME; `u64::MAX` until the first quarantine is set.
     until: AtomicU64,

@@ -140,14 +140,14 @@ impl Shared {
 
     /// Another member says that the membership at position `at` has removed this one.
     ///
-    /// This member does not believe that while it leads with a valid lease, or while its vote is promised to
-    /// a leader. A leader sends appends only to members, so this one is probably still a member. If it was
-    /// removed a moment ago, its promise soon ends. Then it believes the answer to its next report.
+    /// This member ignores the message while it leads with a valid lease, or while its vote is promised to a leader. A
+    /// promise follows an append, and a leader sends appends only to members, so the message is probably wrong. If the
+    /// removal did just happen, the promise soon expires, and this member accepts the answer to its next report.
     pub(super) fn on_told_removed(&self, at: u64) {
         let now = clock::now();
         let leads = self.gate.current().is_some_and(|permit| now < permit.deadline());
-        // A promise ends early if both members have seen the leader exit. The other member's answer does not say
-        // whether it has. `Term(0)` stands for "it has not".
+        // A promise ends early if both members have seen the leader exit. The answer does not say what the other member
+        // has seen, so pass `Term(0)`, which means "no exit seen".
         let bound = !self.promise().may_vote(now, Term(0));
         if leads || bound || at > MAX_NUMBER {
             tracing::debug!(at, leads, bound, "ignoring a report that the group has removed this member");
@@ -234,8 +234,8 @@ impl Shared {
         (position(committed), names.into_iter().collect())
     }
 
-    /// The position of the committed membership, if it has removed `who`. `known` is the position of the
-    /// newest membership that `who` knows to include it; 0 if it knows none.
+    /// The position of the committed membership, if that membership has removed `who`. `known` comes from the report of
+    /// `who`: the position of the newest membership that includes `who`, or 0 if it knows none.
     pub(super) fn removal_of(&self, who: Incarnation, known: u64) -> Option<u64> {
         let metrics = self.raft.get()?.server_metrics();
         let metrics = metrics.borrow_watched();

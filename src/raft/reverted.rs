@@ -1,12 +1,13 @@
 //! A data directory that went back to an earlier state: from a backup, or from a snapshot of its disk.
 //!
-//! Such a member has forgotten votes that it gave and entries that it acknowledged. A majority with it could elect a
-//! leader that lacks committed entries. So it takes no part until it has joined again with an empty directory.
+//! A member with such a directory has forgotten votes that it gave and entries that it acknowledged. A majority that
+//! includes this member could elect a leader that lacks committed entries. So the member stays out of Raft until it has
+//! joined again with an empty directory.
 //!
-//! Each directory counts its changes, and the count of saved ones never falls. The members send each other these counts
-//! with every message, and each sends back the highest count that it has heard from the receiver. A member that hears a
-//! higher count than its own knows that its directory is an older copy. Only the member itself draws that conclusion:
-//! messages that overtake each other cannot mislead it.
+//! Each directory counts its saved changes, and the count never falls. Every message carries the sender's own count,
+//! and the highest count that the sender has heard from the receiver. If the second number exceeds the receiver's own
+//! count, the receiver knows that its directory is an older copy. Only the affected member draws that conclusion,
+//! because reordered messages could mislead the others.
 //!
 //! ```text
 //!   az-c  812 changes --answer to an append--> az-a  remembers 812 for that directory
@@ -140,7 +141,8 @@ enum Directory {
 }
 
 impl Shared {
-    /// Another member has heard from this directory that it had saved `known` changes.
+    /// Checks whether this directory is an older copy. `known` is the highest count of saved changes that another
+    /// member has heard from it.
     pub(super) fn compare_saved(&self, known: u64) {
         let has_permit = || self.gate.current().is_some_and(|permit| clock::now() < permit.deadline());
         if self.copies.compare(self.store.saved_changes(), known, has_permit) {
@@ -161,8 +163,8 @@ fn has_majority_without(
     })
 }
 
-/// The leader's answer to a member whose directory is an older copy. Nobody needs its log if the others have a majority.
-/// Without a majority it may hold the last copy of an entry.
+/// Decides, on the leader, whether a member may abandon a directory that is an older copy. The other members must have
+/// a majority. Otherwise the abandoned log might hold the last copy of an entry.
 pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) -> Result<(), JoinError> {
     let raft = shared.raft.get().filter(|raft| raft.is_leader()).ok_or(JoinError::NotLeader)?;
     shared.is_of_this_group(request)?;
@@ -183,8 +185,8 @@ pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) ->
         "its data directory is an older copy of itself: it lacks entries that it had acknowledged. It starts over with an \
          empty directory and joins again"
     );
-    // The member says itself that it no longer uses this directory. So its successor need not wait until the old one has
-    // been silent.
+    // The member itself says that it no longer uses this directory. So the new incarnation may join without the usual
+    // wait for the old one to fall silent.
     shared.contacts.forget_answer(old);
     Ok(())
 }

@@ -15,7 +15,8 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// Adds the secrets that an earlier process has learned. A member's kernel may still run while its vipd does not report.
+    /// Adds the secrets that an earlier process has learned. Reports alone are not enough, because a member's kernel
+    /// may still relay while its vipd is silent.
     pub fn restore(&self, mut stored: BTreeMap<Name, Secret>) {
         self.others.send_modify(|others| {
             stored.append(others);
@@ -36,7 +37,7 @@ impl Secrets {
         Some(self.own.get().map_or_else(Vec::new, |own| own.to_bytes().to_vec()))
     }
 
-    /// Takes that field from a message of `member`.
+    /// Updates the secret of `member` from the `tunnel_secret` field of its message.
     pub(super) fn learn(&self, member: &str, field: Option<&[u8]>) {
         let Ok(member) = member.parse::<Name>() else { return };
         self.others.send_if_modified(|others| match field.map(Secret::from_bytes) {

@@ -173,8 +173,8 @@ impl PeerService {
         Ok(raft)
     }
 
-    /// Whether this member may vote at all. It must not vote in quarantine, after its removal, or while its own permit is
-    /// open. Before a transfer the permit is closed.
+    /// Whether this member may vote at all. It must not vote in quarantine, after its removal, or while its own permit
+    /// is open. A leader closes its permit before a transfer, so it can vote for the target.
     fn may_vote(&self) -> Result<(), Status> {
         let now = clock::now();
         if now < self.0.quarantine.until() && !mutant::on(Mutant::QuarantineVote) {
@@ -191,12 +191,12 @@ impl PeerService {
         Ok(())
     }
 
-    /// Whether no promise binds this member's vote. In a transfer the leader itself releases the promise.
+    /// Whether this member is free of its promise to a leader. In a transfer the leader itself releases the promise.
     fn is_free(&self, ended_term: u64, leadership_transfer: bool) -> bool {
         leadership_transfer || self.0.promise().may_vote(clock::now(), Term(ended_term))
     }
 
-    /// The answer to `candidate`, with what this member knows beside its vote.
+    /// Completes the response to `candidate` with the term whose leader has exited and the counts of saved changes.
     fn vote_answer(&self, answer: proto::VoteResponse, candidate: &Vote) -> proto::VoteResponse {
         proto::VoteResponse {
             ended_term: self.0.promise().ended_term(clock::now()).0,
@@ -276,7 +276,7 @@ impl Peer for PeerService {
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         let rpc = AppendEntriesRequest::from_proto(request).map_err(garbled)?;
         self.hears(&rpc.vote)?;
-        // The leader counts the promise from when the append left, which was earlier.
+        // The promise counts from the append's arrival. The leader counts from sending, so its lease ends first.
         let (came, term) = (clock::now(), Term(rpc.vote.leader_id.term));
         fault!(wait "serve.append", error(e) => return Err(internal(e)));
         let response = raft.append_entries(rpc).await.map_err(internal)?;
@@ -307,7 +307,8 @@ impl Peer for PeerService {
         let mut response = if self.is_free(ended, transfer) {
             raft.vote(rpc).await.map_err(internal)?
         } else {
-            // openraft's own lease may be off (docs/decisions/0020), so openraft is not asked.
+            // Refuse without asking openraft, whose own lease may be off (docs/decisions/0020). It might grant the
+            // vote.
             let last = raft.data_metrics().borrow_watched().last_log;
             VoteResponse::new(raft.server_metrics().borrow_watched().vote, last, false)
         };
@@ -317,7 +318,8 @@ impl Peer for PeerService {
             self.0.gate.voted(term);
             self.0.promise().vote(term);
             self.0.contacts.note_vote_saved(term);
-            // An append may have been acknowledged while openraft handled the vote.
+            // Check again: this member may have renewed its promise by acknowledging an append while openraft handled
+            // the vote.
             response.vote_granted = self.is_free(ended, transfer);
         }
         Ok(Response::new(self.vote_answer(response.to_proto().map_err(internal)?, &candidate)))
@@ -372,7 +374,8 @@ impl Peer for PeerService {
         let from = self.0.is_meant(request.envelope.as_ref())?;
         let member = request.member.clone().ok_or_else(|| garbled("no report in it"))?;
         self.0.is_named(&principal, &member.name)?;
-        // A removed member may no longer be in any file or membership. It learns of its removal, and nothing else.
+        // Answer a removed member before `admit`, which may find it in no file or membership. The member learns of its
+        // removal, and nothing else.
         if let Some(at) = self.0.removal_of(from, request.membership) {
             let told = proto::ReportResponse { removed_at: Some(at), ..Default::default() };
             return Ok(Response::new(told));
@@ -406,7 +409,8 @@ impl Peer for PeerService {
         Ok(Response::new(answer))
     }
 
-    /// A member of version 0.2 hands over only after its list of connections is acknowledged. This version needs no list.
+    /// Acknowledges and ignores a list of connections. A member of version 0.2 waits for the acknowledgement before it
+    /// hands over.
     async fn relay(&self, request: Request<proto::RelayRequest>) -> Answer<proto::RelayResponse> {
         let (principal, request) = open(request)?;
         self.admit(&principal, request.envelope.as_ref())?;

@@ -1,7 +1,8 @@
 //! The target of a transfer takes over as soon as its disk allows.
 //!
-//! openraft lets the target campaign only when it has synced the leader's whole log, and waits one election timeout for
-//! that. The leader sends its request once. A member with a slower disk would never take over.
+//! openraft lets the target campaign only when the target has synced the leader's whole log, and waits one election
+//! timeout for the sync. The leader sends its request only once. Without the retries here, a member whose disk needs
+//! longer would never take over.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -20,8 +20,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = super::deadline::RaftRuntime,
 );
 
-/// One incarnation, as the membership describes it. The fields after the address are newer than the first groups, so
-/// each has a default.
+/// One incarnation, as the membership describes it. The fields after `peer` have defaults, because memberships written
+/// by early versions lack them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Node {
     pub name: String,

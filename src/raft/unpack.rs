@@ -1,6 +1,6 @@
-//! Limits what a message may become when it is unpacked. Two bytes on the wire can be a field of a hundred bytes in
-//! memory, so the length of a message says little. Each message is checked before anything is made of it, on every port
-//! and in every answer.
+//! Limits the memory that a message may take once it is decoded. Two bytes on the wire can become a field of a hundred
+//! bytes in memory, so a limit on the length is not enough. Every request on every port, and every response, is checked
+//! before it is decoded.
 
 use std::any::TypeId;
 
@@ -17,12 +17,12 @@ use crate::proto;
 /// The limit for messages without log entries and without a ledger. It is a hundred times what vipd needs.
 const SHORT_MAX_BYTES: usize = 64 * 1024;
 
-/// The most fields in a message with log entries. The fields of each entry and of each membership count too: three for
-/// an entry, and as many again for memberships. A field takes 200 bytes in memory at most, so all take 5 MiB. In a
-/// leader's answer a field takes 700 bytes, so all take 17 MiB.
+/// The most fields in a message with log entries, nested fields included. The limit allows three fields for each entry,
+/// and as many again for memberships. A decoded field takes 200 bytes at most, or 5 MiB in total. The limit also
+/// applies to a leader's answer (`ANSWER`), where a field takes 700 bytes, or 17 MiB in total.
 const FIELDS_MAX: usize = 6 * MAX_ENTRIES;
 
-/// The fields whose contents are counted too, each with the same for its own contents.
+/// The nested messages whose fields are counted too, as pairs of a field number and that message's own shape.
 struct Shape(&'static [(u32, Shape)]);
 
 const MEMBERSHIP: Shape = FLAT;
@@ -30,8 +30,9 @@ const ENTRY: Shape = Shape(&[(4, MEMBERSHIP)]);
 const APPEND: Shape = Shape(&[(4, ENTRY)]);
 const SNAPSHOT: Shape = Shape(&[(5, MEMBERSHIP)]);
 
-/// A leader's answer to an operator, which another member passes on. It is counted down to its innermost lists. They
-/// are in the status (members, routes, last move, problems), in the result of a transfer, and in orders, findings and members.
+/// A leader's answer to an operator, which another member passes on. The fields of all nested lists are counted. There
+/// are lists in the status (members, routes, last move, problems), in the result of a transfer, and in orders, findings
+/// and members.
 const ANSWER: Shape = Shape(&[
     (1, Shape(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
     (2, Shape(&[(1, FLAT)])),
@@ -43,7 +44,7 @@ const ANSWER: Shape = Shape(&[
 const MEMBER: Shape = Shape(&[(80, FLAT)]);
 const FLAT: Shape = Shape(&[]);
 
-/// Subtracts the fields of a message from `left`. Returns false if there are more than that.
+/// Subtracts the number of fields in a message from the budget `left`. Returns false if the budget is exceeded.
 fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool, DecodeError> {
     while bytes.has_remaining() {
         let Some(less) = left.checked_sub(1) else { return Ok(false) };
@@ -53,7 +54,7 @@ fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool
         match inner.filter(|_| kind == WireType::LengthDelimited) {
             Some((_, inner)) => {
                 let length = usize::try_from(decode_varint(&mut bytes)?).unwrap_or(usize::MAX);
-                // If a field is cut off, decoding ends there.
+                // A truncated field may pass, because the decoder stops there with an error.
                 let Some((field, rest)) = bytes.split_at_checked(length) else { return Ok(true) };
                 if !has_at_most(left, field, inner)? {
                     return Ok(false);
@@ -90,8 +91,8 @@ pub(super) fn check<T: 'static>(bytes: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// Answers to operators, which only their own `vipctl` reads: the status of the whole group, past moves and the like.
-/// The operators' requests have their limit in `rpc/admin.rs`.
+/// Whether `kind` is a response that only an operator's own `vipctl` decodes, such as the status of the whole group or
+/// the past moves. The operators' requests have their limit in `rpc/admin.rs`.
 fn is_told_to_persons(kind: TypeId) -> bool {
     [
         TypeId::of::<proto::Status>(),

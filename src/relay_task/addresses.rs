@@ -17,7 +17,7 @@ pub(super) struct Addresses(BTreeMap<Name, (String, SocketAddr)>);
 
 impl Addresses {
     /// Resolves the `host:port` of each member by `lookup`, and returns the members whose addresses are known. A member
-    /// keeps its address while its name still has it, and while no name server answers.
+    /// keeps its address as long as its host name still resolves to that address, or if no name server answers.
     pub(super) async fn resolve(
         &mut self,
         members: &BTreeMap<Name, String>,
@@ -37,7 +37,8 @@ impl Addresses {
     }
 }
 
-/// Keeps the addresses of this IP version, in an order that does not depend on the name server. Without any, all stay.
+/// Keeps only the addresses of the given IP version, if there are any. Sorts the result, so that the order does not
+/// depend on the name server.
 fn prefer(found: &mut Vec<SocketAddr>, ipv4: bool) {
     if found.iter().any(|address| address.is_ipv4() == ipv4) {
         found.retain(|address| address.is_ipv4() == ipv4);
@@ -45,8 +46,8 @@ fn prefer(found: &mut Vec<SocketAddr>, ipv4: bool) {
     found.sort();
 }
 
-/// This member's own address, from the `host:port` by which the others know it. If it has both, all members choose
-/// IPv4.
+/// This member's own address, from the `host:port` by which the others know it. If the name resolves to both IP
+/// versions, all members choose IPv4.
 pub async fn resolve_own(host: &str) -> Option<SocketAddr> {
     let mut found = lookup(host).await;
     prefer(&mut found, true);

@@ -20,7 +20,7 @@ pub struct SecretFile {
 }
 
 impl SecretFile {
-    /// Reads the file. If this member has no secret in it, draws one.
+    /// Reads the file. If this member has no secret in it, generates one.
     pub fn open(directory: &Path, me: &Name) -> io::Result<Self> {
         let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
         let entry = |line: &str| {
@@ -51,7 +51,7 @@ impl SecretFile {
     }
 }
 
-/// Only this user can read a temporary file.
+/// Writes the secrets through a temporary file, which only this user can read.
 fn write(directory: &Path, text: &str) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;

@@ -99,7 +99,7 @@ impl From<Failure> for tonic::Status {
     }
 }
 
-/// How long the leader may take to answer for the group before this member answers alone.
+/// How long to wait for the leader's view of the group, before this member answers with its own view.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// How long a member may take to examine itself: three rounds of calls to EC2 of a second each, and its files.
@@ -164,7 +164,8 @@ pub trait Examiner: Send + Sync + 'static {
     /// Lists the ports on which this member would answer clients.
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts>;
 
-    /// Concludes from the status of the whole group and from the members' examinations, which are keyed by name.
+    /// Builds the diagnosis from the status of the whole group and from the members' examinations, which are keyed by
+    /// name.
     fn diagnose(
         &self,
         status: &proto::Status,
@@ -175,7 +176,7 @@ pub trait Examiner: Send + Sync + 'static {
     fn local_warning(&self) -> Option<proto::Problem>;
 }
 
-/// `next` is the command as it should be typed.
+/// Validates the new member in a request. Errors suggest `next`, the correct form of the command.
 fn newcomer(newcomer: Option<&proto::Newcomer>, next: &str) -> Result<Member, Failure> {
     let usage = |cause: String, next: &str| Failure::new(FailureKind::Usage, cause, next);
     let n = newcomer.ok_or_else(|| usage("no new member is named".to_owned(), next))?;
@@ -224,14 +225,14 @@ fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>
 fn rights(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>) {
     let member = status.members.into_iter().find(|m| m.name == name.as_str()).unwrap_or_default();
     let asked = |table: &String| member.rights.iter().any(|right| right.route_table == *table);
-    // Every overlay address has the same tables.
+    // Every overlay address has the same tables, so take only the first one, and the Elastic IPs.
     let vips = status.vips.into_iter().enumerate().filter(|(at, vip)| *at == 0 || vip.allocation.is_some());
     let not_asked =
         vips.flat_map(|(_, vip)| vip.routes).map(|r| r.route_table).filter(|table| !asked(table)).collect();
     (member.rights, not_asked)
 }
 
-/// What a planned move to that member would do to the open connections.
+/// What a planned move to the member `to` would do to the open connections.
 fn resets(status: &proto::Status, to: &str) -> Option<String> {
     let member = status.members.iter().find(|m| m.name == to)?;
     let why = member.resets_connections.as_deref().filter(|why| !why.is_empty())?;
@@ -244,7 +245,7 @@ pub struct AdminHandler {
     queries: mpsc::Sender<Query>,
     group: tokio::sync::watch::Receiver<Option<Group>>,
     examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
-    /// The caller, as other members learn it.
+    /// The caller's identity, which is sent along with requests to other members.
     who: Arc<Who>,
     /// Limits the log lines about requests that other members delegate.
     refusals: Arc<Refusals>,
@@ -553,7 +554,7 @@ impl AdminHandler {
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-/// The sender of a request. If a member delegated it, it is not delegated to another leader.
+/// The sender of a request. A member that does not lead delegates an operator's request, but refuses a member's.
 enum Asked {
     ByAnOperator,
     ByAMember,

@@ -12,7 +12,8 @@ use crate::net::survey::{self, Listener};
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long the start waits for a connection to release a port. A closed connection holds its port for 60 s
-/// (TIME_WAIT), and systemd allows a start 90 s. Starts that take this long never reach the unit's start limit.
+/// (TIME_WAIT), and systemd allows a start 90 s. Failed starts of this length are too far apart to hit the unit's start
+/// rate limit.
 const SOURCE_PORT_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// vipd cannot listen on the address that `key` configures.
@@ -79,7 +80,8 @@ pub(super) async fn now(key: &'static str, address: SocketAddr) -> Result<TcpLis
         Ok(_) => Cause::SourcePort,
         Err(_) => Cause::Other(in_use),
     };
-    // A listener that has closed in the meantime must not be taken for a connection.
+    // Try once more. If a listener closed between the first attempt and the survey, the port is free now, and
+    // `Cause::SourcePort` would be wrong.
     TcpListener::bind(address).await.map_err(|_| failed(cause))
 }
 
@@ -87,7 +89,8 @@ fn collides(other: &Listener, address: SocketAddr) -> bool {
     other.address.port() == address.port() && (address.ip().is_unspecified() || other.covers(address.ip()))
 }
 
-/// Binds a port that vipd cannot run without. Waits if a connection has it as its source port, because connections end.
+/// Binds a port that vipd cannot run without. If an outgoing connection uses the port as its source port, waits for
+/// that connection to release it.
 pub(super) async fn required(key: &'static str, address: SocketAddr) -> Result<TcpListener, BindError> {
     match now(key, address).await {
         Err(error @ BindError { cause: Cause::SourcePort, .. }) => {

@@ -64,7 +64,7 @@ impl fmt::Display for Difference {
 }
 
 impl Difference {
-    /// How the members come to agree.
+    /// What an operator must do to remove the difference.
     pub fn remedy(&self) -> &'static str {
         match self.what {
             Setting::Tables | Setting::Routing | Setting::Policy | Setting::Health => {
@@ -86,7 +86,8 @@ pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     all.extend(of(Setting::Tables, &reported, |m| {
         [&m.configured_tables[..], &m.configured_table_zones].concat()
     }));
-    // Members of an earlier version have neither key, and a witness needs neither.
+    // Compare `vip.elastic_ips` and `vip.routing` without older members, which lack both keys, and without witnesses,
+    // which do not need them.
     let serving: Vec<_> = reported.iter().copied().filter(|m| m.routing.is_some() && !m.witness).collect();
     all.extend(of(Setting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
     all.extend(of(Setting::Routing, &serving, |m| m.routing.iter().cloned().collect()));

@@ -1,8 +1,8 @@
 //! Checks a request that another member delegated: whether the operator behind it may make it.
 //!
-//! The member has proven its identity by its certificate. For the operator's identity there is only that member's word,
-//! because the operator's connection ends there. So this check keeps honest members honest, and the log names the
-//! member that gave its word (docs/SECURITY.md).
+//! The member has proven its identity by its certificate. The operator's identity is only asserted by that member,
+//! because the operator's connection ends there. So this check does not protect against a member that lies. The log
+//! names the member that asserted the identity (docs/SECURITY.md).
 
 use crate::conn::roles::{self, Denied};
 use crate::log_limit::Refusals;

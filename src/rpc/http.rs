@@ -18,7 +18,8 @@ use crate::conn::accept;
 use crate::conn::limiter::{ConnectionLimiter, ConnectionLimits};
 use crate::metrics::{MEDIA_TYPE, Metrics};
 
-/// Monitors are few, ask every few seconds and are answered at once. No address counts as a member's here.
+/// The limits are low, because monitors are few, poll every few seconds and are answered at once. Members' addresses
+/// get no allowance of their own.
 const LIMITS: ConnectionLimits = ConnectionLimits {
     others_total: 64,
     per_other_address: 16,
@@ -45,8 +46,8 @@ pub(super) async fn serve(listener: TcpListener, routes: Router) {
         let Some(place) = limiter.admit(from.ip()) else { continue };
         let routes = routes.clone();
         // Requests may arrive in one batch, and hyper answers them without a break as long as the answers fit into the
-        // socket. That can take half a second, on the thread that also sends heartbeats. So each request waits for its
-        // turn.
+        // socket. That can take half a second, on the thread that also sends heartbeats. So yield to the other tasks
+        // before each request.
         let service = service_fn(move |request| {
             let routes = routes.clone();
             async move {
@@ -75,7 +76,8 @@ pub struct Readiness {
     pub owner: bool,
     /// A route table or an Elastic IP is assigned to this member.
     pub server: bool,
-    /// `None` once the next host may be replaced or upgraded.
+    /// Why this member is not in service. `None` once it is, so that a rolling upgrade or replacement may go on to the
+    /// next host.
     pub not_in_service: Option<String>,
 }
 
@@ -91,9 +93,10 @@ impl Default for Readiness {
     }
 }
 
-/// `/livez` answers while the process runs. `/readyz` answers 200 once this member is in a group with a leader,
-/// `/leader` on the owner only, `/server` on each member to which routes are assigned, and `/in-service` once the member votes, has caught up and can serve. Otherwise they
-/// answer 503. OPTIONS is answered like GET, because HAProxy's `option httpchk /leader` sends it.
+/// `/livez` answers while the process runs. `/readyz` answers 200 once this member is in a group with a leader.
+/// `/leader` answers 200 on the owner only, and `/server` on each member to which routes are assigned. `/in-service`
+/// answers 200 once the member votes, has caught up and can serve. Otherwise these four answer 503. OPTIONS is answered
+/// like GET, because HAProxy's `option httpchk /leader` sends it.
 pub fn router(metrics: Metrics, readiness: watch::Receiver<Readiness>) -> Router {
     let (ready, server, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
     let check =

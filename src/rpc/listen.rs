@@ -1,5 +1,5 @@
-//! The listeners. Each port is served until the process exits. A port is bound before its function returns, except for a
-//! metrics port that is busy.
+//! The listeners. Each port is served until the process exits. Each function here binds its port before it returns. The
+//! exception is a busy metrics port, which is bound later.
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -75,7 +75,7 @@ pub async fn peers(
     Ok(())
 }
 
-/// Serves a peer port that is already bound. No address counts as a member's.
+/// Serves a peer port that is already bound. The connection limits treat every source address as a non-member's.
 pub fn serve_peers(
     listener: TcpListener,
     transport: &Transport,
@@ -85,7 +85,7 @@ pub fn serve_peers(
     serve_peers_until(listener, transport, service, lifelines, Age::USUAL);
 }
 
-/// Like [`serve_peers`], with another maximum age of connections. Lifelines have none.
+/// Like [`serve_peers`], with another maximum age of connections. Lifelines have no maximum age.
 pub fn serve_peers_until(
     listener: TcpListener,
     transport: &Transport,
@@ -168,8 +168,8 @@ pub fn serve_operators_until(listener: TcpListener, transport: &Transport, route
     });
 }
 
-/// Serves the HTTP port, if one is configured. A member can fail over without it, so a busy port is bound later. The
-/// result says why the port is not served, for as long as that lasts.
+/// Serves the HTTP port, if one is configured. A member can fail over without it, so a busy port is bound later. Until
+/// then, the returned channel holds the reason why the port is not served.
 pub async fn monitors(
     config: &Config,
     metrics: Metrics,

@@ -1,5 +1,6 @@
-//! Tasks, timers and random numbers for all code that the simulation runs. They come from tokio and the kernel. In a
-//! build with the feature `sim` they are those of a virtual member (docs/decisions/0014). Callers are the same in both.
+//! Tasks, timers and random numbers for all code that the simulation runs. Normally they come from tokio and the
+//! kernel. With the feature `sim` they come from a virtual member (docs/decisions/0014). The calling code is the same
+//! in both builds.
 
 #[cfg(not(feature = "sim"))]
 mod real;
@@ -26,7 +27,7 @@ pub async fn until<T: Send + Sync>(
     wanted: impl FnMut(&T) -> bool + Send,
 ) {
     let wait = async {
-        // When the sender has exited, no value comes any more.
+        // Once the sender is dropped the value cannot change, so only the limit can end the wait.
         let has_ended = value.wait_for(wanted).await.is_err();
         if has_ended {
             std::future::pending::<()>().await;

@@ -39,7 +39,7 @@ pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F:
 /// A number from the kernel's generator.
 pub fn random_u64() -> u64 {
     let number = getrandom::u64();
-    // It cannot fail once it is seeded (getrandom(2)).
+    // getrandom(2) cannot fail once the kernel's generator is seeded.
     assert!(number.is_ok(), "the kernel gives no random bytes");
     number.unwrap_or_default()
 }

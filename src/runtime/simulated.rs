@@ -1,5 +1,6 @@
-//! Virtual members. Their tasks run on one thread for the whole group, in virtual time. Each member has a clock with its
-//! own rate. It can be frozen, and killed between any two polls.
+//! Virtual members. Their tasks run on one thread for the whole group, in virtual time. Each member's clock drifts at
+//! its own rate from the simulation's clock, which is called true time. A member can be frozen, and killed between any
+//! two polls.
 //!
 //! ```text
 //!   Simulation (true time, seeded) --polls--> task of a Host
@@ -78,7 +79,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = TokioMpsc;
-    // tokio's watch channel wakes its receivers in a random order.
+    // tokio's watch channel wakes its receivers in a random order, so a run could not be reproduced with it.
     type Watch = SimWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;

@@ -25,7 +25,7 @@ const SIGNATURES: [&str; 7] = [
     "1.2.840.113549.1.1.13", // RSA with SHA-512
 ];
 const RSA_BITS_MIN: usize = 2048;
-/// ring signs with shorter keys than it verifies.
+/// The longest RSA key that ring signs with. It verifies longer ones.
 const RSA_BITS_MAX_OWN: usize = 4096;
 const RSA_BITS_MAX_CA: usize = 8192;
 
@@ -70,7 +70,7 @@ impl Flaw {
 pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Option<Flaw> {
     let (chain, roots) = (parse_all(chain), parse_all(roots));
     let mut current = chain.first()?;
-    // No path is longer than the chain, even if its certificates name each other.
+    // Limit the steps to the chain's length, because certificates may name each other as issuers in a cycle.
     for _ in &chain {
         if let Some(flaw) = signature_flaw(current).or_else(|| usage_flaw(role, current)) {
             return Some(flaw);
@@ -80,7 +80,7 @@ pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[Certificat
             return key_flaw(root, RSA_BITS_MAX_CA);
         }
         if is_issuer(&current) {
-            // The chain is complete, and its root is not trusted. rustls says that well enough.
+            // The chain is complete, and its root is not trusted. The error from rustls is clear enough for that case.
             return None;
         }
         let Some(issuer) = chain.iter().find(is_issuer) else {
@@ -137,7 +137,8 @@ fn signature_flaw(certificate: &X509Certificate<'_>) -> Option<Flaw> {
     })
 }
 
-/// A certificate without the extension is good for every purpose. An intermediate CA's limits those below it.
+/// Checks the extended key usage for `role`. A certificate without that extension is valid for every purpose. On an
+/// intermediate CA, the extension also limits the certificates below it.
 fn usage_flaw(role: Role, certificate: &X509Certificate<'_>) -> Option<Flaw> {
     let allowed = certificate.extended_key_usage().ok()??.value;
     let usage = match (allowed.client_auth, allowed.server_auth || role != Role::Member) {

@@ -27,18 +27,20 @@ use crate::clock;
 use crate::dns;
 use crate::model::{Name, WallMs};
 
-/// How much later each further address of a name is tried. A member in another zone answers within a few milliseconds,
-/// so one attempt is mostly enough. All of them fit into the 500 ms that a connection between members may take.
+/// The delay between the connection attempts if a name has several addresses. A member in another zone answers within a
+/// few milliseconds, so one attempt is mostly enough. All attempts fit into the 500 ms that a connection between
+/// members may take.
 const STAGGER: Duration = Duration::from_millis(50);
 
-/// How many addresses of one name are tried. A host has one of each kind, and a name for several hosts is not a
-/// member's.
+/// How many addresses of one name are tried. A member's name stands for a single host, which has one address per IP
+/// family.
 const ADDRESSES_MAX: usize = 4;
 
 /// How long a refused client may take to read the reason.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// More than a client sends before it has read the alert: its part of the handshake, and one request.
+/// The most bytes that are drained from a refused client. Before it reads the alert, a client sends less than this: its
+/// part of the handshake, and one request.
 const LINGER_BYTES: u64 = 64 * 1024;
 
 /// The certificate, its key and the CA in use. A connection keeps those with which it was made.
@@ -138,7 +140,8 @@ impl Credentials {
         };
         let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let identity = shown.and_then(|leaf| Identity::of_certificate(leaf).ok());
-        // The verifier has just read the same bytes. Without an identity nobody is let in.
+        // This should not fail, because the verifier has just parsed the same certificate. If it does, refuse the
+        // client.
         let identity = identity.ok_or_else(|| {
             ConnectError::Handshake(io::Error::other(rustls::Error::NoCertificatesPresented))
         })?;
@@ -169,7 +172,7 @@ impl Credentials {
             .with_custom_certificate_verifier(Arc::new(server))
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&ready.material.key))));
         config.enable_sni = false;
-        // A resumed session shows no certificate.
+        // Disable resumption, because no certificate is presented or verified in a resumed session.
         config.resumption = Resumption::disabled();
         Ok(config)
     }

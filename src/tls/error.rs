@@ -182,7 +182,7 @@ fn of_one(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
     let rustls = match inner {
         Some(inner) => match inner.downcast_ref::<rustls::Error>() {
             Some(rustls) => rustls,
-            // `io::Error` does not list what it contains among its sources.
+            // Search the wrapped error explicitly, because `io::Error::source` skips it.
             None => return refusal(inner),
         },
         None => error.downcast_ref::<rustls::Error>()?,

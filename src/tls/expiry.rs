@@ -5,8 +5,8 @@
 //!   before its begin: NotYet      a list past its next update: ListOverdue   then once a day while it lasts
 //! ```
 //!
-//! For a certificate that lives less than 90 days, the part of its lifetime that is left counts. A one-day
-//! certificate is still fresh in the morning.
+//! If a certificate is valid for less than 90 days, the thresholds are fractions of its lifetime. So a one-day
+//! certificate causes no warning when it is new.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use super::Credentials;
 use crate::clock;
 use crate::model::{Time, WallMs};
 
-/// When the warnings begin: this many days before the end, but not while more than this part of the lifetime is left (3
-/// is a third). Programs that renew certificates do so when a third is left (cert-manager, "renewBefore"; certbot, 30
-/// of 90 days).
+/// The warning thresholds, as `(days, n)`. A warning is due once the time left is below both `days` and 1/n of the
+/// lifetime. Programs that renew certificates do so when a third is left (cert-manager, "renewBefore"; certbot, 30 of
+/// 90 days).
 const WARNINGS: [(i64, i64); 3] = [(30, 3), (7, 12), (1, 90)];
 
 /// How often the dates are checked. A warning can be late by this much.
@@ -48,7 +48,7 @@ impl Lifetime {
         seconds(now, self.until)
     }
 
-    /// The warning that is due, named by its days. `None` if there is enough time.
+    /// The warning that is due, identified by its threshold in days: 30, 7 or 1. `None` if there is enough time.
     pub fn warning(self, now: WallMs) -> Option<i64> {
         let (whole, left) = (self.seconds(), self.seconds_left(now));
         let is_due = |(days, part): &(i64, i64)| left < (days * 86_400).min(whole / part);
@@ -129,7 +129,7 @@ impl Credentials {
         Lifetime { from, until }
     }
 
-    /// Logs what there is to warn of ([`Worry`]), until the process ends.
+    /// Logs each [`Worry`] when it is due, until the process exits.
     pub async fn warn_as_it_ages(self: Arc<Self>) {
         let mut told = Told::default();
         loop {

@@ -87,8 +87,8 @@ impl Material {
         put_own_first(&mut chain, &key);
         let nobody = |source| LoadError::Nobody { path: files.cert.clone(), source };
         let leaf = chain.first().ok_or_else(|| nobody(IdentityError::Garbled))?;
-        // `openssl req -x509` makes such a certificate, which signs itself. TLS never accepts a CA's certificate from a
-        // peer.
+        // Refuse a CA certificate here, because TLS never accepts one from a peer. `openssl req -x509` makes a
+        // self-signed CA certificate.
         if is_ca(leaf) {
             return Err(LoadError::Ca { path: files.cert.clone() });
         }
@@ -193,7 +193,8 @@ fn unfit_list(path: Option<&Path>, source: rustls::Error) -> LoadError {
     }
 }
 
-/// The mode is read from the open file, because another file may be at the path a moment later.
+/// Reads the private key. The permissions are checked on the open file, because the path may name another file a moment
+/// later.
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     let file = open("tls.key", path)?;
     let meta = file.metadata();
@@ -213,7 +214,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     Ok(keys.map_err(unread)?.swap_remove(0))
 }
 
-/// Reads the key. If it is of a kind that ring cannot sign with, its certificate tells which kind that is.
+/// Reads the key. If ring cannot sign with the key, the error names the key's type, as read from the certificate.
 fn signing_key(files: &Files, chain: &[CertificateDer<'_>]) -> Result<Arc<dyn SigningKey>, LoadError> {
     provider().key_provider.load_private_key(read_key(&files.key)?).map_err(|_| match own_key_flaw(chain) {
         Some(flaw) => LoadError::Flawed { path: files.cert.clone(), flaw },
@@ -221,7 +222,8 @@ fn signing_key(files: &Files, chain: &[CertificateDer<'_>]) -> Result<Arc<dyn Si
     })
 }
 
-/// TLS wants this end's own certificate first, and the others in any order. Many CAs deliver the root first.
+/// Moves this end's own certificate to the front, as TLS requires. The others may be in any order. Many CAs deliver the
+/// root first.
 fn put_own_first(chain: &mut [CertificateDer<'static>], key: &Arc<dyn SigningKey>) {
     let has_key = |der: &CertificateDer<'static>| {
         CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match().is_ok()
@@ -235,8 +237,8 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, certificate)| certificate.is_ca())
 }
 
-/// Names the certificate of the chain that expired at `until`. A new certificate for the member does not help if it is
-/// a CA's.
+/// Builds the error that names the certificate that expired at `until`. If that is a CA's certificate, renewing the
+/// member's does not help.
 fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs) -> LoadError {
     let (path, at) = (path.to_owned(), until.rfc3339());
     let mut parsed = chain.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
@@ -257,7 +259,7 @@ fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityEr
     Ok((from, until))
 }
 
-/// A renewed CA may be in the file twice. Then the later expiry counts.
+/// The lifetime of the CA that issued `chain`. If a renewed CA is in the file twice, the later expiry counts.
 fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<Lifetime> {
     let issuers: Vec<Vec<u8>> = chain
         .iter()

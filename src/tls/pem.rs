@@ -1,8 +1,8 @@
-//! Reads PEM files as people save, join and copy them.
+//! Reads PEM files, and tolerates what editors, concatenation and copying do to them.
 //!
 //! rustls recognises a marker only at the start of a line, and skips what it does not know. So two certificates that
 //! were joined without a newline would be read as one. Here the file is first cut into its blocks. A block that cannot
-//! be read is an error with its line.
+//! be read causes an error that names its line.
 
 use std::borrow::Cow;
 
@@ -92,8 +92,8 @@ impl Wanted {
         }
     }
 
-    /// The command that converts a block with this label. Such a block contains what is wanted, but in a form that vipd
-    /// does not read. Skipping it would drop it silently.
+    /// The command that converts a block with this label. `Some` if the block contains the wanted object in a form that
+    /// vipd does not read. The caller reports an error, so that the object is not dropped silently.
     fn converted_by(self, label: &str) -> Option<&'static str> {
         match (self, label) {
             (Wanted::Certificate, "TRUSTED CERTIFICATE") => Some("openssl x509 -in FILE -out FILE.pem"),
@@ -181,8 +181,8 @@ fn wanted_blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
 
 /// Names the binary formats in which CAs deliver certificates and keys.
 fn binary_format(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
-    // DER begins with a SEQUENCE (X.690, section 8.1.3). Only a key is short enough for a length of one byte, and it
-    // continues with its version. PKCS #12 continues with the version 3 (RFC 7292, section 4).
+    // DER begins with a SEQUENCE (X.690, section 8.1.3). Only a key is short enough for a one-byte length field, which
+    // is followed by the key's version. In PKCS #12 the length is followed by the version 3 (RFC 7292, section 4).
     match bytes {
         [0xfe, 0xed, 0xfe, 0xed, ..] => Some(PemError::Keystore),
         _ if is_pkcs7(bytes) => Some(PemError::Pkcs7 { form: "der" }),
@@ -209,7 +209,8 @@ fn is_bare_base64(text: &str) -> bool {
 /// The text of a file in UTF-8, or in UTF-16 with a byte order mark, as Windows also saves it. The two characters `\n`,
 /// copied from JSON, count as a newline, because base64 has no backslash.
 ///
-/// PowerShell appends UTF-16 to any file, so one file may have both. Without the zero bytes all of its PEM is ASCII.
+/// PowerShell appends UTF-16 to any file, so one file may mix both encodings. Removing the zero bytes turns all PEM
+/// blocks of a mixed file into ASCII.
 fn decode(bytes: &[u8]) -> String {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = rest.chunks_exact(2).filter_map(|pair| pair.try_into().ok()).map(unit);
@@ -241,7 +242,7 @@ fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
         let end = format!("{DASHES}END {label}{DASHES}");
         let body = after_begin.split_once(&end).map(|(body, _)| body).filter(|body| !body.contains(BEGIN));
         let Some(body) = body else { return Err(PemError::NoEnd { line, label: label.to_owned() }) };
-        // Blanks before a line come from YAML. Blanks in place of newlines come from a shell.
+        // Tolerate indentation, which comes from YAML, and spaces in place of newlines, which come from a shell.
         let lines: Vec<&str> = if body.contains(':') {
             body.lines().map(str::trim).collect()
         } else {
@@ -258,7 +259,8 @@ fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
     Ok(found)
 }
 
-/// Any text may stand between two blocks, except a damaged marker. Word processors turn hyphens into long dashes.
+/// Checks the text between two blocks for a damaged marker, such as one whose hyphens a word processor has turned into
+/// long dashes. Any other text is allowed.
 fn between(text: &str, from: usize, to: usize) -> Result<(), PemError> {
     let first = text.get(..from).unwrap_or("").matches('\n').count() + 1;
     let is_dash = |c: char| matches!(c, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}');

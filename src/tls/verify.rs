@@ -68,8 +68,8 @@ pub(super) struct Issued {
 
 impl Issued {
     /// Accepts certificates of these CAs, except those that the lists revoke. A list says nothing about another CA's
-    /// certificates, which matters while CAs are exchanged. A list that is overdue stays in use. Otherwise a neglected
-    /// CA would stop the group.
+    /// certificates, which matters during a CA rotation. A list that is past its next update stays in use. Otherwise,
+    /// forgetting to renew the list would stop the group.
     pub(super) fn new(
         roots: RootCertStore,
         lists: Vec<CertificateRevocationListDer<'static>>,
@@ -174,7 +174,8 @@ impl ServerCertVerifier for Server {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        // A member's certificate is also a client's, and rustls checks the revocation lists for clients.
+        // Run the client verifier too, because it is the one that checks the revocation lists. A member's certificate
+        // is also valid as a client certificate.
         self.issued.clients.verify_client_cert(leaf, rest, now)?;
         self.issued.is_server(leaf, rest, now)?;
         let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;

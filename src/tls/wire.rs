@@ -27,7 +27,8 @@ impl Wire {
     }
 
     /// Whether a read without bytes means that the other end has closed its TCP connection (FIN). TLS's own
-    /// close_notify is `Ok(0)` here and does not mean that: any TLS library sends it while its process lives.
+    /// close_notify reads as `Ok(0)` and does not count as a FIN, because a TLS library sends it while its process is
+    /// still running.
     pub fn is_fin(&self, read: &io::Result<usize>) -> bool {
         match (self, read) {
             (Wire::Plain(_), Ok(0)) => true,

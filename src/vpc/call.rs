@@ -24,7 +24,7 @@ use crate::clock;
 /// How far into an answer its first element may begin, after the XML declaration.
 const ROOT_WITHIN: usize = 512;
 
-/// The state of one request: its name, the end of its User-Agent and, if it changes a route, its door.
+/// The state of one request: its name, the end of its User-Agent and, if it changes a route, its fence (`Door`).
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) action: &'static str,
@@ -153,7 +153,7 @@ impl Intercept for Call {
         self.signed_at.store(signed_at, Ordering::Relaxed);
         self.append_tail(request, "user-agent")?;
         if let Some(door) = &self.door {
-            // hyper sends the head of a request with an empty body without polling the body.
+            // If the body is empty, hyper sends the request without polling the body, which would bypass the fence.
             if request.body().is_end_stream() {
                 return Err(Stop::NoBody.into());
             }
@@ -164,8 +164,8 @@ impl Intercept for Call {
     }
 
     /// Checks that the body is a complete answer to this request. The SDK ignores the body of a successful
-    /// ReplaceRoute, so a proxy's HTML page with status 200 would count as success. It also reads a truncated list of
-    /// route tables as an empty one.
+    /// ReplaceRoute, so a proxy's HTML page with status 200 would count as success. The SDK also reads a truncated list
+    /// of route tables as an empty one.
     fn read_after_deserialization(
         &self,
         context: &AfterDeserializationInterceptorContextRef<'_>,

@@ -1,7 +1,7 @@
-//! Credentials that are fetched to the end.
+//! Fetches credentials in the background, so that a request's timeout does not cancel the fetch.
 //!
-//! The SDK fetches them within the attempt that needs them, and a cancelled fetch starts again. Under a short
-//! `aws.attempt_timeout_ms` a new connection to STS, or a `credential_process`, would never come to its end.
+//! The SDK fetches them within the attempt that needs them, and a cancelled fetch starts over. With a short
+//! `aws.attempt_timeout_ms`, a new connection to STS or a `credential_process` would never complete.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,18 +15,18 @@ use futures_util::future::{BoxFuture, Shared};
 use super::errors::{short, whole_chain};
 use crate::model::route::NEEDS_LOGIN;
 
-/// A `credential_process` may hang; the next attempt starts another one then.
+/// The timeout of one fetch, because a `credential_process` may hang. The next attempt then starts a new fetch.
 const FETCH_MAX: Duration = Duration::from_secs(30);
 
 type Fetch = Shared<BoxFuture<'static, Result<Credentials, String>>>;
 
-/// Fetches what `source` has in a task of its own, once at a time.
+/// Fetches credentials from `source` in a separate task, one fetch at a time.
 #[derive(Debug)]
 pub(super) struct Fetched {
     source: SharedCredentialsProvider,
-    /// Under way, or ended while nobody waited for it.
+    /// The fetch in progress, or a finished fetch whose result nobody has collected yet.
     current: Mutex<Option<Fetch>>,
-    /// Why there were none, at first: the SDK tells why a profile cannot be used only once.
+    /// The cause of an earlier failure. It is kept because the SDK explains an unusable profile only once.
     cause: Arc<Mutex<String>>,
 }
 
@@ -73,17 +73,17 @@ impl ProvideCredentials for Fetched {
     }
 }
 
-/// What the SDK says, as a user of vipd understands it. `cause` is what was said first.
+/// Rewords the SDK's error for a user of vipd. `cause` keeps the explanation, in case the SDK does not repeat it.
 fn in_words(text: &str, cause: &mut String) -> String {
     if text.contains("initialization error already taken") && !cause.is_empty() {
         return cause.clone();
     }
     let by = |how: &str| format!("the AWS profile gets its credentials by {how}, {NEEDS_LOGIN}");
-    // The features of aws-config that vipd is built without.
+    // The SDK names a feature of aws-config if the profile needs one that vipd is built without.
     let text = match text.split_once("feature(s) enabled: ") {
         Some((_, feature)) if feature.starts_with("sso") => by("SSO"),
         Some((_, feature)) if feature.starts_with("credentials-login") => by("`aws login`"),
-        // The default chain lists what each provider said. The instance's role is what most hosts have.
+        // The default chain lists each provider's error. Show the one for the instance role, which most hosts use.
         Some(_) | None => match text.rsplit_once("Ec2InstanceMetadata: ") {
             Some((_, why)) => format!(
                 "none in the environment, in a profile or from a container, and the instance metadata has none: {}",

@@ -37,7 +37,7 @@ impl Resolver {
 
 impl ResolveDns for Resolver {
     fn resolve_dns<'a>(&'a self, name: &'a str) -> DnsFuture<'a> {
-        // Each connection begins with another address, so an address that does not answer delays only some of them.
+        // Rotate the addresses, so that an unresponsive one is tried first by only some of the connections.
         let known = self.lock().get_mut(name).map(|addresses| {
             addresses.rotate_left(1);
             addresses.clone()

@@ -49,8 +49,8 @@ const DESCRIBE_INTERFACES: &str = "DescribeNetworkInterfaces";
 
 /// How many pages are read. With the smallest pages that is 500 tables, and a VPC has at most 200 by default.
 const PAGES_MAX: usize = 100;
-/// How long before they expire credentials are renewed (with jitter, at least half of this time). Every member calls EC2
-/// at least once a minute, so one of these calls renews them, not a swap.
+/// Credentials are renewed this long before they expire. Jitter may shorten the margin by up to half. Every member
+/// calls EC2 at least once a minute, so a routine call renews them and a swap does not have to.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(240);
 
 /// One request that has ended, for the metrics.
@@ -250,8 +250,8 @@ impl Ec2 {
         self
     }
 
-    /// Makes `n` small reads at once, at most 64. Afterwards as many connections are open, and the credentials are
-    /// fresh. Returns the first read's error once all have ended.
+    /// Makes `n` small reads at once, at most 64. Afterwards one connection is open for each read, and the credentials
+    /// are fresh. Returns the first read's error once all have ended.
     pub async fn warm(&self, n: usize, stamp: Stamp) -> Result<(), CloudError> {
         let Some(filter) = self.tables_now().filters().into_iter().next() else {
             return Ok(());
@@ -281,8 +281,8 @@ impl Ec2 {
         self.clock.ahead()
     }
 
-    /// How many seconds EC2's clock was ahead of the time in the newest answered request's signature. `None` before the
-    /// first answer. The SDK learns from EC2's first answer that this machine's clock is wrong, and then signs with
+    /// The lag of the last answered request's signature behind EC2's clock, in seconds. `None` before the first
+    /// response. If this machine's clock is wrong, the SDK learns that from EC2's first response, and then signs with
     /// EC2's time. So this is about 0 while calls are accepted, however wrong the clock is.
     pub fn signature_behind(&self) -> Option<i64> {
         self.clock.signature_behind()
@@ -316,7 +316,7 @@ impl Ec2 {
         Ok(unmanaged.flat_map(|table| routes::unmanaged(table, &self.vips)).collect())
     }
 
-    /// `None` if no managed table exists.
+    /// The VPC of the managed tables. `None` if no managed table exists.
     async fn vpc_of_tables(&self, stamp: Stamp) -> Result<Option<&String>, CloudError> {
         if self.vpc.get().is_none() {
             self.in_time(self.read_by_id_and_tag(&self.tables_now(), stamp)).await?;
@@ -389,7 +389,8 @@ impl Ec2 {
     }
 
     /// Asks once, by `DryRun`, whether [`fix_source_dest_check`](Self::fix_source_dest_check) would be allowed. An
-    /// endpoint that ignores `DryRun` does what the configuration wants anyway.
+    /// endpoint that ignores `DryRun` really switches the check off. That is harmless, because the configuration asks
+    /// for it anyway.
     pub async fn dry_run_fix(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
         let call = self.call("ModifyNetworkInterfaceAttribute", stamp);
         let off = AttributeBooleanValue::builder().value(false).build();
@@ -459,7 +460,7 @@ impl Ec2 {
         Ok(found)
     }
 
-    /// Asks EC2 for the VPC of `aws.eni`, and else IMDS. The role need not allow the call to EC2.
+    /// Asks EC2 for the VPC of `aws.eni`. Falls back to IMDS, so the IAM role does not have to allow that EC2 call.
     async fn ask_own_vpc(&self, stamp: Stamp) -> Option<String> {
         if let Some(eni) = &self.eni
             && let Ok(facts) = self.eni_facts(eni, stamp).await
@@ -528,7 +529,7 @@ impl Ec2 {
                 let output = self.run(&call, request.interceptor(call.clone()).send()).await?;
                 Ok(output.request_id().and_then(request_id))
             }
-            // The default of AllowReassociation depends on the account.
+            // Set AllowReassociation explicitly, because its default depends on the account.
             Verb::Associate(private_ip) => {
                 let request = self.own.associate_address().allocation_id(id).allow_reassociation(true);
                 let request = request.private_ip_address(private_ip.to_string()).set_dry_run(dry);
@@ -547,7 +548,7 @@ impl Ec2 {
         if call.action == Verb::ASSOCIATE { self.timeout.max(ASSOCIATION_TIMEOUT) } else { self.timeout }
     }
 
-    /// Runs one request to its end, then shuts its door and reports it.
+    /// Runs one request to completion, shuts its `Door` so that no more bytes can leave, and calls `on_request`.
     async fn run<T, E>(
         &self,
         call: &Call,
@@ -590,7 +591,7 @@ impl Cloud for Ec2 {
         match elastic_ips {
             Ok(all) => observed.set_elastic_ips(&self.elastic_ips, all),
             Err(error) if self.vips.is_empty() => return Err(error),
-            // The overlay addresses do not depend on this call.
+            // Still return the routes, because the overlay addresses do not depend on the Elastic IPs.
             Err(error) => observed.elastic_ip_error = Some(error.to_string()),
         }
         Ok(observed)
@@ -635,7 +636,8 @@ fn next_token(page: &DescribeRouteTablesOutput) -> Option<&str> {
     page.next_token().filter(|token| !token.is_empty())
 }
 
-/// EC2's request ids are UUIDs. A longer text is not one, and is kept out of the log, whose entries are bounded.
+/// The longest request id that is kept. EC2's ids are UUIDs, so a longer text is not an id. It stays out of the log,
+/// whose entries are bounded.
 const REQUEST_ID_MAX: usize = 64;
 
 fn request_id(text: &str) -> Option<String> {

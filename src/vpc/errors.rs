@@ -79,7 +79,7 @@ pub(super) struct Attempt<'a> {
     pub(super) signed: bool,
     /// The time in its signature, in seconds since 1970.
     pub(super) signed_at: Option<i64>,
-    /// No byte of the request has left, and its door lets none out any more.
+    /// No byte of the request was sent, and none can be sent any more.
     pub(super) nothing_left: bool,
 }
 
@@ -119,7 +119,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// The codes are listed on EC2's page "Error codes for the Amazon EC2 API".
+    /// Translates EC2's error response. The codes are listed on the page "Error codes for the Amazon EC2 API".
     fn answered(&self, raw: &HttpResponse, code: Option<&str>, message: &str) -> CloudError {
         let action = self.action;
         let Some(code) = code else {
@@ -134,7 +134,8 @@ impl Attempt<'_> {
             "UnauthorizedOperation" | "AccessDenied" | "AccessDeniedException" => {
                 let said = one_line(said.trim_end(), DENIAL_MAX);
                 let resource = resource(&said);
-                // Both are shown beside the message, and without them the reason at its end fits.
+                // Remove the generic first sentence and the resource, so that the reason at the end survives
+                // truncation. The error shows both separately.
                 let said = said.replace("You are not authorized to perform this operation. ", "");
                 let message = short(&said.replace(&format!(" on resource: {resource}"), ""));
                 CloudError::Unauthorized { action, resource, message }
@@ -167,8 +168,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Whether the answer's `Date` and the time in the signature are further apart than EC2 allows. The SDK corrects a
-    /// wrong clock after the first answer, so this machine's own clock says nothing about the signature.
+    /// Whether the answer's `Date` and the time in the signature are further apart than EC2 allows. The signature's
+    /// time may differ from this machine's clock, because the SDK compensates for clock skew after the first answer.
     fn clock_is_off(&self, raw: &HttpResponse) -> bool {
         let wall = i64::try_from(clock::wall().0 / 1000).unwrap_or(i64::MAX);
         let signed_at = self.signed_at.unwrap_or(wall);
@@ -219,7 +220,7 @@ pub(super) fn date(raw: &HttpResponse) -> Option<i64> {
 }
 
 fn sources<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    // Chains of errors are finite. The limit is for one that is not.
+    // The limit guards against a chain of errors that loops.
     successors(Some(error), |&error| error.source()).take(32)
 }
 
@@ -232,7 +233,7 @@ pub(super) fn chain(error: &(dyn Error + 'static)) -> String {
     short(&whole_chain(error))
 }
 
-/// The same without a limit: the SDK names the provider that was asked last, and its reason, at the end.
+/// As `chain`, but not truncated, because the SDK puts the last credentials provider and its reason at the end.
 pub(super) fn whole_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = String::new();
     for part in sources(error).map(ToString::to_string) {

@@ -1,11 +1,11 @@
 //! The fence at the last point before the socket.
 //!
-//! An SDK interceptor runs before DNS, TCP and TLS, so its result may be outdated when the bytes leave (FENCING.md,
-//! hole 5). hyper's HTTP/1 client writes a request's head into its own buffer, polls the body, and only then flushes
-//! (hyper 1, `proto/h1/dispatch.rs`, `poll_write`). So if the first poll fails, not even the head leaves.
+//! An SDK interceptor runs before DNS, TCP and TLS, so a check of the permit there may be outdated when the bytes leave
+//! (FENCING.md, hole 5). hyper's HTTP/1 client writes a request's head into its own buffer, polls the body, and only
+//! then flushes (hyper 1, `proto/h1/dispatch.rs`, `poll_write`). So if the first poll fails, not even the head leaves.
 //!
-//! With HTTP/2 the head could leave first. vipd offers it only behind a proxy, and EC2 speaks HTTP/1.1. Besides,
-//! everything that an EC2 request asks for, even its action, is in its body.
+//! With HTTP/2 the head could leave first. But vipd offers HTTP/2 only behind a proxy, and EC2 speaks HTTP/1.1.
+//! Besides, a head alone changes nothing: all parameters of an EC2 request, even its action, are in the body.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::door::Door;
 
-/// A request body that asks its door on each poll.
+/// A request body that checks the attempt's fence (`Door`) on each poll.
 pub(super) struct FencedBody {
     pub(super) inner: SdkBody,
     pub(super) door: Arc<Door>,

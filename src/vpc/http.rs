@@ -138,7 +138,8 @@ impl HttpConnector for BoundedConnector {
             fault!(wait "vpc.head");
             let body = mem::replace(answer.body_mut(), SdkBody::taken());
             *answer.body_mut() = match narrow {
-                // The SDK builds its next request only from a successful answer, and it can explain an error.
+                // Validate only a successful answer, because the SDK copies no other into its next request. Pass an
+                // error response on, so that the SDK can explain it.
                 Some(narrow) if answer.status().is_success() => narrow.read(body).await?,
                 Some(_) | None => SdkBody::from_body_1_x(Limited::new(body, ANSWER_MAX_BYTES)),
             };
@@ -147,7 +148,7 @@ impl HttpConnector for BoundedConnector {
     }
 }
 
-/// An answer from IMDS that the SDK puts into its next request. The SDK panics if it does not fit there.
+/// A response from IMDS that the SDK copies into its next request. The SDK panics if the value is not valid there.
 #[derive(Clone, Copy, Debug)]
 enum Narrow {
     /// Becomes a header.

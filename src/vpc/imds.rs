@@ -24,7 +24,7 @@ const ATTEMPTS: u32 = 2;
 
 /// A VPC has at most 50 IPv4 and 50 IPv6 ranges (Amazon VPC User Guide, "Quotas"). The longest takes 44 bytes.
 const RANGES_MAX_BYTES: usize = 4096;
-/// The limit for every other answer. It is one word, which users see and other members receive.
+/// The limit for every other answer. Each of those is a single word, which users see and other members receive.
 const ANSWER_MAX_BYTES: usize = 1024;
 
 /// Where this instance runs.
@@ -135,11 +135,11 @@ const NOTICES: Question =
 
 const INTERFACES: &str = "/latest/meta-data/network/interfaces/macs";
 
-/// Reads where this instance runs and what its network interface is. `endpoint` replaces the address of IMDS, also that
-/// in `AWS_EC2_METADATA_SERVICE_ENDPOINT`. It makes six requests of at most 5 s each.
+/// Reads where this instance runs and what its network interface is. `endpoint` replaces the address of IMDS, even if
+/// `AWS_EC2_METADATA_SERVICE_ENDPOINT` is set. Makes six requests of at most 5 s each.
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     let client = client(endpoint, ENI)?;
-    // First ask what only IMDS knows. If it does not answer, the error names the key that is missing.
+    // Ask for the interface first, which only IMDS knows. If IMDS does not answer, the error then names `aws.eni`.
     let interface = interface_path(&client).await?;
     let of_mac = |leaf: &str| format!("{interface}/{leaf}");
     let eni = ask(&client, of_mac("interface-id"), ENI).await?;
@@ -214,7 +214,8 @@ async fn interface_path(client: &Client) -> Result<String, ImdsError> {
     Ok(format!("{INTERFACES}/{mac}"))
 }
 
-/// Whether the text looks like `0e:11:22:33:44:55`. It becomes part of a path, and the SDK panics if that is not a URI.
+/// Whether the text looks like `0e:11:22:33:44:55`. The text becomes part of a request's path, and the SDK panics on an
+/// invalid URI.
 fn is_mac(text: &str) -> bool {
     let pair = |part: &str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
     text.split(':').count() == 6 && text.split(':').all(pair)
@@ -267,7 +268,7 @@ async fn if_any(client: &Client, path: String, question: Question) -> Result<Opt
         Err(SdkImdsError::ErrorResponse(answer)) if answer.response().status().as_u16() == 404 => Ok(None),
         Err(error) => {
             let message = match &error {
-                // The error's own text contains the whole response.
+                // Show only the status, because the error's own text contains the whole response.
                 SdkImdsError::ErrorResponse(answer) => {
                     format!("HTTP status {}", answer.response().status().as_u16())
                 }

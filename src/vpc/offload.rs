@@ -1,8 +1,8 @@
-//! Runs the SDK's work for a request beside the event loop.
+//! Runs the SDK's work for a request off the event loop's thread.
 //!
 //! The SDK parses an answer within one poll of the request's future. Each route takes about 10 µs, so a page of large
-//! route tables can take longer than a lease. Only the polls run on another thread. Connections and timers stay on the
-//! caller's runtime, so that later swaps are still written on the thread that closes the gate.
+//! route tables could block the event loop for longer than a lease. Only the polls run on another thread. Connections
+//! and timers stay on the caller's runtime, so that later swaps are still written on the thread that closes the gate.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ pub(super) struct Offload {
 }
 
 impl Offload {
-    /// Runs `future` to its end. It must not block, and it is dropped if this call is.
+    /// Runs `future` to its end. The future must not block. Cancelling this call drops the future.
     pub(super) async fn run<F>(&self, future: F) -> F::Output
     where
         F: Future<Output: Send> + Send + 'static,
@@ -56,7 +56,8 @@ impl<F: Future> Task<F> {
     }
 }
 
-/// Waits for a poll in progress, and prevents further ones. A timer panics if it is polled after its runtime has ended.
+/// When dropped, waits for a poll in progress and prevents further ones. Otherwise a poll could outlive the runtime,
+/// and a timer panics if it is polled after its runtime has shut down.
 struct CancelOnDrop<'a, F>(&'a Task<F>);
 
 impl<F> Drop for CancelOnDrop<'_, F> {

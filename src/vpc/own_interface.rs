@@ -28,7 +28,7 @@ pub async fn watch(
     loop {
         let check = config.borrow_and_update().config.aws.source_dest_check;
         let finding = match check {
-            // A reload may have switched the check off: an earlier finding no longer counts.
+            // A reload may have just set `ignore`, so withdraw any earlier report that this member is ineligible.
             SourceDestCheck::Ignore => was_ineligible.then_some(None),
             SourceDestCheck::Verify | SourceDestCheck::Fix => {
                 let now = *stamp.borrow();

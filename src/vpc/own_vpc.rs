@@ -1,8 +1,8 @@
 //! Keeps the tagged tables of other VPCs out of the managed ones.
 //!
 //! A tag finds tables in the whole region, such as those of a staging VPC that was made from the same template. A route
-//! can only lead to an interface of its own VPC. A table that is listed by its id stays managed wherever it is, so that
-//! the mistake is reported.
+//! can only lead to an interface of its own VPC. A table that is listed by its id stays managed even if it is in
+//! another VPC, so that the configuration error is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -13,7 +13,7 @@ use aws_sdk_ec2::types::RouteTable;
 use crate::clock;
 use crate::model::{RouteTableId, Time};
 
-/// The pause after neither EC2 nor IMDS has named the VPC. Each attempt delays a read of the routes.
+/// The pause before a retry, if neither EC2 nor IMDS has returned the VPC. Each attempt delays a read of the routes.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// The VPC of each tagged table that is left alone.
@@ -23,7 +23,7 @@ pub type ForeignTables = BTreeMap<RouteTableId, String>;
 #[derive(Default)]
 pub(super) struct OwnVpc {
     id: OnceLock<String>,
-    /// When it was last asked for. Locked during the request, so that reads in parallel wait for the answer.
+    /// When the VPC's id was last requested. Locked during the request, so that reads in parallel wait for the answer.
     asked: tokio::sync::Mutex<Option<Time>>,
     foreign: Mutex<ForeignTables>,
 }
@@ -44,9 +44,9 @@ impl OwnVpc {
         self.foreign.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Removes the tables of other VPCs from `found`, except the `listed` ones. `ask` names this member's VPC, and runs
-    /// only if the tables are in several. While the VPC is unknown, all tables stay: EC2 refuses a wrong swap, but
-    /// nothing makes up for a missing one.
+    /// Removes the tables of other VPCs from `found`, except the `listed` ones. `ask` looks up this member's VPC, and
+    /// runs only if the tables span several VPCs. While the VPC is unknown, all tables stay. That is the safer error:
+    /// EC2 refuses a swap in another VPC, whereas a skipped table would keep its old route.
     pub(super) async fn select(
         &self,
         found: Vec<RouteTable>,

@@ -24,7 +24,7 @@ pub struct Unfit {
     pub remedy: String,
 }
 
-/// Asks the instance metadata, which does not depend on EC2's API, and else EC2.
+/// Reads the addresses of `eni` from the instance metadata, which works without EC2's API. Falls back to EC2.
 pub async fn read(cloud: &Ec2, eni: &EniId, stamp: Stamp) -> Result<Assigned, String> {
     if let Ok(addresses) = imds::private_ips(None, eni).await
         && let Some((primary, secondary)) = addresses.split_first()
@@ -41,7 +41,8 @@ pub async fn read(cloud: &Ec2, eni: &EniId, stamp: Stamp) -> Result<Assigned, St
 
 impl Assigned {
     /// One address for each of `count` Elastic IPs: the `configured` ones, or else those in use, or else the lowest.
-    /// Another choice would move the Elastic IPs, and reset their connections.
+    /// The addresses in use come before the lowest, because a change of address would move the Elastic IPs and reset
+    /// their connections.
     pub fn choose(
         &self,
         eni: &EniId,

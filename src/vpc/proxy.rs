@@ -4,8 +4,8 @@
 //!   is tried.
 //! - Everything else is called directly, and so are IMDS and a container's credentials endpoint.
 //!
-//! Many hosts have the variable set for other programs, and reach EC2 only without it. So the proxy has to prove
-//! itself.
+//! Many hosts set the variable for other programs, but can reach EC2 only directly. So if the proxy has not worked yet,
+//! one failure is enough to try the direct path.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,27 +29,28 @@ use super::errors::{chain, find};
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
 use crate::decide::Fenced;
 
-/// A way that has worked is left after so many failures in a row: one may be EC2's own.
+/// After this many consecutive failures, vipd switches away from a path that has worked. A single failure may be caused
+/// by EC2 and not by the path.
 const FAILURES_MAX: u32 = 3;
 
-/// Whether EC2 and STS are asked by a proxy.
+/// Decides whether requests to EC2 and STS go through the proxy.
 pub struct Proxy {
     config: ProxyConfig,
     matcher: Matcher,
-    /// By the host that is asked: there are two, EC2 and STS.
+    /// The state of each destination host. There are two: EC2 and STS.
     ways: Mutex<BTreeMap<String, Progress>>,
 }
 
-/// How one host is asked.
+/// The current path to one host, and how well it has worked.
 #[derive(Clone, Debug)]
 struct Progress {
     proxy: String,
     way: Way,
-    /// Rises with each change of the way: what began on an earlier one says nothing of this one.
+    /// Counts the switches of the path, so that results from an earlier path can be ignored.
     change: u32,
     has_worked: bool,
     failures: u32,
-    /// Why the proxy was left last.
+    /// Why vipd last switched from the proxy to the direct path.
     why: String,
 }
 
@@ -59,13 +60,13 @@ enum Way {
     Direct,
 }
 
-/// How a host is asked for which a proxy is set.
+/// The current path to a host for which a proxy is configured.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Reached {
     pub host: String,
-    /// Its URL, without a password.
+    /// The proxy's URL, without a password.
     pub proxy: String,
-    /// Why the host is asked directly all the same.
+    /// Why vipd bypasses the proxy. `None` while it uses the proxy.
     pub past: Option<String>,
 }
 
@@ -85,7 +86,7 @@ impl fmt::Debug for Proxy {
 }
 
 impl Proxy {
-    /// What HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY say, in capitals or not. `None` if no proxy is set.
+    /// Reads HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY, in upper or lower case. `None` if no proxy is set.
     pub fn of_environment() -> Option<Self> {
         let is_set = |name: &str| {
             [name.to_owned(), name.to_lowercase()]
@@ -99,14 +100,14 @@ impl Proxy {
         })
     }
 
-    /// `url` for every host but those in `except`, which is written as NO_PROXY is.
+    /// Uses the proxy at `url` for every host but those in `except`, which has the syntax of NO_PROXY.
     pub fn at(url: &str, except: &str) -> Result<Self, ProxyError> {
         let config = ProxyConfig::all(url)?.no_proxy(except);
         let matcher = Matcher::builder().all(url.to_owned()).no(except.to_owned()).build();
         Ok(Self { config, matcher, ways: Mutex::default() })
     }
 
-    /// How the hosts were asked last for which a proxy is set.
+    /// The current path to each host that was called. Hosts without a configured proxy are left out.
     pub fn reached(&self) -> Vec<Reached> {
         let ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
         let reached = |(host, now): (&String, &Progress)| Reached {
@@ -136,7 +137,8 @@ impl Proxy {
         ways.entry(host).or_insert_with(first).clone()
     }
 
-    /// An attempt of `begun` has ended: `Err` says why the way is to blame.
+    /// Records the result of an attempt, and switches the path if necessary. `begun` is the state when the attempt
+    /// started. `Err` says how the path failed.
     fn ended(&self, host: &str, begun: &Progress, result: Result<(), String>) {
         let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(now) = ways.get_mut(host).filter(|now| now.change == begun.change) else { return };
@@ -159,13 +161,13 @@ impl Proxy {
     }
 }
 
-/// Asks by whichever way `proxy` says.
+/// An HTTP client that sends each request on the path that `proxy` selects.
 #[derive(Debug)]
 pub(super) struct ProxyClient {
     pub(super) direct: SharedHttpClient,
     pub(super) resolver: Resolver,
     pub(super) proxy: Arc<Proxy>,
-    /// By timeouts, as the SDK's own client keeps them: each has its pool of connections.
+    /// One connector for each pair of timeouts, as in the SDK's own client. Each has its own connection pool.
     pub(super) connectors: Mutex<BTreeMap<Timeouts, SharedHttpConnector>>,
 }
 
@@ -210,7 +212,8 @@ struct EitherWay {
 
 impl HttpConnector for EitherWay {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        // EC2 and STS are asked by POST; IMDS and containers' endpoints, which no proxy reaches, are not.
+        // Only POST requests, which go to EC2 and STS, may use the proxy. No proxy can reach IMDS or a container's
+        // endpoint.
         let uri: Option<Uri> = request.uri().parse().ok().filter(|_| request.method() == "POST");
         let Some((host, proxy)) = uri.as_ref().and_then(|uri| self.proxy.proxy_of(uri)) else {
             return self.direct.call(request);
@@ -232,8 +235,8 @@ impl HttpConnector for EitherWay {
     }
 }
 
-/// One request. The SDK drops it at its timeout, which is no answer either. vipd drops it when its lease ends, which says
-/// nothing of the way.
+/// One request. If the SDK drops it at its timeout, that counts as a failure of the path. If vipd drops it earlier
+/// because the lease has ended, that does not count.
 struct Attempt {
     proxy: Arc<Proxy>,
     host: String,
@@ -254,7 +257,7 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
-        // The SDK's time began a little earlier.
+        // Allow a margin, because the SDK's timer started slightly earlier than ours.
         let is_late = self.longest.is_none_or(|longest| self.at.elapsed() >= longest * 9 / 10);
         if !self.is_over && is_late {
             self.proxy.ended(&self.host, &self.begun, Err("no answer in time".to_owned()));
@@ -262,7 +265,7 @@ impl Drop for Attempt {
     }
 }
 
-/// What an answer says of the way by which it came. `None`: nothing, since the fence stopped the request.
+/// Whether the path worked, judging by `answer`. `None` if the fence stopped the request.
 fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), String>> {
     match answer {
         Ok(answer) if is_proxys(answer) => {
@@ -274,7 +277,7 @@ fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), S
     }
 }
 
-/// The same error, with the way in its chain.
+/// Wraps the error so that its chain names the proxy.
 fn named(proxy: String, source: ConnectorError) -> ConnectorError {
     let (is_timeout, is_user, is_io) = (source.is_timeout(), source.is_user(), source.is_io());
     let kind = source.as_other();
@@ -287,7 +290,7 @@ fn named(proxy: String, source: ConnectorError) -> ConnectorError {
     }
 }
 
-/// Whether a proxy made the answer itself: a page, or a refusal without EC2's XML.
+/// Whether the answer comes from the proxy and not from AWS: an HTML page, or a refusal without EC2's XML.
 fn is_proxys(answer: &HttpResponse) -> bool {
     let kind = answer.headers().get("content-type").unwrap_or_default();
     let of_aws = answer.headers().get("x-amzn-requestid").is_some() || kind.contains("xml");

@@ -61,9 +61,9 @@ pub(super) fn facts(found: &RouteTable, vips: &[Vip]) -> Option<TableFacts> {
     })
 }
 
-/// The routes by which a table that vipd does not manage leads to the VIPs, whatever made them. A route to an endpoint
-/// or a transit gateway is left out: it leads through a firewall, and a table behind that one leads to the owner. A
-/// wider range counts only if it leads to a network interface, because that may be a member's.
+/// The routes for the VIPs in an unmanaged table, whatever their origin. A route to an endpoint or a transit gateway is
+/// left out: it leads through a firewall, behind which another table leads to the owner. A route for a wider range
+/// counts only if it leads to a network interface, because that interface may belong to a member.
 pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute> {
     let Some(table) = found.route_table_id().and_then(|id| id.parse::<RouteTableId>().ok()) else {
         return Vec::new();
@@ -73,7 +73,7 @@ pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute>
         endpoint || route.transit_gateway_id().is_some()
     };
     let of_vip = |vip: Vip| {
-        // One that was created takes precedence over an advertised one.
+        // A route made by CreateRoute takes precedence over an advertised one.
         let created = found.routes().iter().filter(|route| is_created(route));
         let mut all = created.chain(found.routes()).filter(move |route| leads_to(route, vip));
         let table = table.clone();
@@ -89,7 +89,7 @@ pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute>
     vips.iter().copied().filter_map(of_vip).collect()
 }
 
-/// The route that EC2 takes for the VIP if there is none for it alone: that of the smallest range with the VIP in it.
+/// The longest prefix match for the VIP, which EC2 uses if the VIP has no host route.
 fn by_range(found: &RouteTable, vip: Vip) -> Option<(Cidr, &Route)> {
     let ranges = found.routes().iter().filter_map(|route| {
         let destination = route.destination_cidr_block().or(route.destination_ipv6_cidr_block())?;
@@ -99,13 +99,15 @@ fn by_range(found: &RouteTable, vip: Vip) -> Option<(Cidr, &Route)> {
     ranges.max_by_key(|(range, _)| range.prefix_len())
 }
 
-/// Whether CreateRoute made it. An endpoint that does not say where a route is from has no other routes.
+/// Whether CreateRoute made the route. A route without an origin counts as created, because an API endpoint that omits
+/// the field has no other kind of route.
 fn is_created(route: &Route) -> bool {
     matches!(route.origin(), None | Some(RouteOrigin::CreateRoute))
 }
 
-/// The VIP's route in this table. EC2 replaces only routes that CreateRoute made. So a VIP that is only advertised has
-/// no route here, and the second part says what advertises it. A table can have both: the created one takes precedence.
+/// The VIP's route in this table. EC2 replaces only routes that CreateRoute made. So a route that is only advertised
+/// counts as missing, and the second return value says what advertises it. If a table has both kinds, the created route
+/// takes precedence.
 fn vip_route(found: &RouteTable, vip: Vip) -> (Observed, Option<String>) {
     let all = || found.routes().iter().filter(|route| leads_to(route, vip));
     match all().find(|route| is_created(route)) {

@@ -10,14 +10,15 @@ use crate::config::AwsConfig;
 use crate::model::{RouteTableId, Time};
 
 /// How many tables a page has. 100 is EC2's maximum. The pages get smaller after an answer that is longer than
-/// `ANSWER_MAX_BYTES`, or that does not arrive in time. Five, EC2's minimum, fit even with 1000 IPv4 and 1000 IPv6
-/// routes each, which are EC2's quotas for one table.
+/// `ANSWER_MAX_BYTES`, or that does not arrive in time. A page of five tables, EC2's minimum, stays within the size
+/// limit even with 1000 IPv4 and 1000 IPv6 routes each, which are EC2's quotas for one table.
 pub(super) const PAGE_SIZES: [i32; 3] = [100, 25, 5];
-/// How long smaller answers are asked for. They take more calls, and EC2 may have been slow for a moment only.
+/// How long smaller pages stay in use. The time is limited because they take more calls, and EC2 may have been slow
+/// only briefly.
 const SMALL_PAGES_PERIOD: Duration = Duration::from_secs(600);
 /// How many tables one filter names. EC2 accepts 200 values.
 const IDS_MAX: usize = 100;
-/// How many routes the unmanaged tables of a VPC may have if every read includes them. That is about 300 KiB of XML.
+/// vipd stops reading the whole VPC if its unmanaged tables have more routes than this, which is about 300 KiB of XML.
 const UNMANAGED_ROUTES_MAX: usize = 1_000;
 
 /// The tables that are read.
@@ -26,7 +27,7 @@ pub(super) struct Tables {
     tag: Option<(String, String)>,
     /// The size of smaller pages, and since when they are used.
     small_pages: Mutex<Option<(i32, Time)>>,
-    /// The VPC that has all of them, once a read by id and by tag has shown that.
+    /// The tables' VPC. Set once a read by id and by tag has found all tables in the same VPC.
     vpc: OnceLock<String>,
     /// Until this time, read tables by id and tag, not the whole VPC.
     avoid_vpc: Mutex<Option<Time>>,
@@ -65,7 +66,8 @@ impl Tables {
         is_listed || is_tagged
     }
 
-    /// The filters that find all tables. A read by id would fail if a listed table no longer exists.
+    /// The filters that find all tables. The listed ids go into filters too, because a request by id fails if one of
+    /// the tables no longer exists.
     pub(super) fn filters(&self) -> Vec<Filter> {
         let by_id = self.listed.chunks(IDS_MAX).map(|ids| {
             let ids = ids.iter().map(ToString::to_string).collect();
@@ -78,7 +80,7 @@ impl Tables {
         by_id.chain(by_tag).collect()
     }
 
-    /// Notes which tables [`filters`](Self::filters) have found.
+    /// Remembers the VPC of the tables that [`filters`](Self::filters) found, if all are in the same VPC.
     pub(super) fn note_found(&self, found: &[RouteTable]) {
         let Some(vpc) = found.first().and_then(RouteTable::vpc_id) else { return };
         if found.iter().all(|table| table.vpc_id() == Some(vpc)) {
@@ -112,7 +114,8 @@ impl Tables {
         *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(Time::MAX);
     }
 
-    /// Stops reading the whole VPC for a while only, because any request can time out.
+    /// Stops reading the whole VPC, but only for a while. Any request can time out, so a timeout does not prove that
+    /// the VPC is too large.
     pub(super) fn note_vpc_too_slow(&self) {
         *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(clock::now() + SMALL_PAGES_PERIOD);

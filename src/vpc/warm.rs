@@ -11,7 +11,7 @@ use super::Stamp;
 use super::ec2::Ec2;
 use crate::config::InForce;
 
-/// Well below the time after which an idle connection is closed (`http.rs`).
+/// How often the connections are used. This is well below their idle timeout (`http.rs`).
 const WARM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the process exits.

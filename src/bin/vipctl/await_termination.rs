@@ -56,7 +56,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns false if every other host leaves too.
+/// Waits until `member` has no routes and no clients. Returns false at once if every other host is leaving too.
 async fn until_idle(client: &Client, member: &str) -> Result<bool, Error> {
     loop {
         let status = status::look(client, &mut None).await?.status;
@@ -68,7 +68,8 @@ async fn until_idle(client: &Client, member: &str) -> Result<bool, Error> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    // Packets follow later than EC2 shows the move, and rare clients may send none meanwhile.
+    // Wait, because packets take the old path for a while after EC2 shows the move. An infrequent client may send
+    // nothing in that time, so the host would look idle too early.
     sleep(ASSOCIATION_LAG).await;
     idle::wait(client, member).await.map(|_| true)
 }

@@ -2,8 +2,8 @@
 //!
 //! The endpoints are tried in order. A member counts as reached when it has *answered*, not when the connection was
 //! accepted, because the kernel accepts for a frozen process too. So each member is first asked for its own view
-//! (`StatusRequest.local`). That costs it nothing, and `status` shows this view if the leader does not answer. A
-//! request that changes something is then sent once, to that one member.
+//! (`StatusRequest.local`). That request is cheap for the member, and `status` shows this view if the leader does not
+//! answer. A request that changes something is then sent once, to that one member.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -25,11 +25,11 @@ use vipd::tls::{Credentials, ExpectedPeer, Files};
 use crate::Global;
 use crate::error::{Error, Kind};
 
-// A member on another continent answers with its own view within a second, TLS included. If one needs longer, the next
-// one is the better choice.
+// A member on another continent answers with its own view within a second, TLS included. If a member takes longer than
+// this limit, trying the next endpoint is better than waiting.
 const LONGEST_TRY: Duration = Duration::from_secs(2);
 
-// More than a group has members. Without a limit each endpoint's share of the timeout would become too short.
+// The limit exceeds the size of any group. Without it, each endpoint's share of the timeout could become too short.
 const MOST_ENDPOINTS: usize = 64;
 
 /// The endpoints, checked but not yet connected to.
@@ -114,8 +114,8 @@ impl Client {
         deadline: Instant,
         is_wanted: impl Fn(&Session) -> bool,
     ) -> Result<Session, Error> {
-        // One share more than there are endpoints, so that time is left for the request itself, even after the last
-        // endpoint.
+        // Divide the timeout into one share per endpoint plus one, so that time is left for the request itself even
+        // after the last endpoint.
         let shares = u32::try_from(self.targets.len()).unwrap_or(u32::MAX).saturating_add(1);
         let share = (self.timeout / shares).min(LONGEST_TRY);
         let (mut tried, mut second_choice) = (Vec::new(), None);
@@ -154,7 +154,7 @@ impl Client {
 }
 
 impl Session {
-    /// Whether the member belongs to a group with a majority, as it was reached.
+    /// Whether the member reported a quorum when vipctl connected to it.
     pub fn has_majority(&self) -> bool {
         self.local.as_ref().is_some_and(|own| own.has_quorum())
     }
@@ -165,7 +165,7 @@ impl Session {
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
-    /// The member's own view, which asks no other.
+    /// The member's own view, which it returns without asking another member.
     pub async fn own_status(&mut self, deadline: Instant) -> Result<Status, Error> {
         let call = self.admin.get_status(StatusRequest { local: true });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
@@ -253,7 +253,8 @@ impl NoResult {
         }
     }
 
-    /// Without an answer the outcome is unknown, because the member may have done it.
+    /// The error for a request that changes something. Without a response the outcome is unknown, because the member
+    /// may have made the change.
     fn of_a_change(self, endpoint: &str) -> Error {
         let next = "see vipctl history -n 1 and vipctl status before you ask again";
         match self {
@@ -278,7 +279,7 @@ async fn answer<T>(
 ) -> Result<T, NoResult> {
     match timeout_at(deadline, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        // Only a status that tonic made on this side has a source.
+        // A status with a source is a transport error that tonic created locally, not the member's response.
         Ok(Err(status)) if status.source().is_some() => Err(NoResult::Broken(why_broken(&status))),
         Ok(Err(status)) => Err(NoResult::Answered(status)),
         Err(_) => Err(NoResult::TimedOut),
@@ -314,7 +315,7 @@ fn tls(global: &Global) -> Result<Arc<Credentials>, Error> {
         return Err(lacks("your certificate and its key"));
     };
     Credentials::of_person(Files { ca, cert, key, crl: None }).map(Arc::new).map_err(|error| {
-        // The error names the keys of vipd.toml. Here they are options.
+        // The error names the keys of vipd.toml. Rewrite them as vipctl's options: `tls.ca` becomes `--ca`.
         let cause = error.to_string().replacen("tls.", "--", 1);
         Error::new(
             Kind::Usage,
@@ -339,7 +340,8 @@ fn target(name: &str, global: &Global, shared: &mut Option<Arc<Credentials>>) ->
     if encrypted.is_none() && !name.starts_with("http://") && !name.starts_with("unix:") {
         return Err(wrong("not a URL"));
     }
-    // tonic's own TLS expects a DNS name in the certificate, and members' certificates have none.
+    // Give tonic an http:// URL, and do the TLS handshake in `channel`. tonic's own TLS expects a DNS name in the
+    // certificate, and members' certificates have none.
     let plain = encrypted.map_or_else(|| name.to_owned(), |rest| format!("http://{rest}"));
     let endpoint = Endpoint::from_shared(plain).map_err(|error| wrong(&in_full(&error)))?;
     let mut secure = None;
@@ -359,7 +361,7 @@ async fn channel(target: &Target) -> Result<Channel, String> {
     let connected = match &target.secure {
         None if target.name.starts_with("unix:") => target.endpoint.connect().await,
         None => {
-            // tonic's own lookup would not say which name fails, nor that it is DNS that hangs.
+            // Resolve the name first, for a better error. tonic would not report which name failed, or that DNS hangs.
             let host = target.endpoint.uri().host().unwrap_or_default().trim_matches(['[', ']']);
             dns::lookup(host).await.map_err(|failure| failure.to_string())?;
             target.endpoint.connect().await
@@ -376,7 +378,7 @@ async fn channel(target: &Target) -> Result<Channel, String> {
     connected.map_err(|error| in_full(&error))
 }
 
-// A status prints its sources in Rust's syntax. They are easier to read one by one.
+// Describes a broken connection from the sources of `status`. The status itself would print them in Rust's syntax.
 fn why_broken(status: &tonic::Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), in_full)
 }

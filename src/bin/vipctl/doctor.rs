@@ -59,7 +59,7 @@ struct Page<'a> {
 pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
     let client = Client::new(global)?;
     let deadline = client.deadline();
-    // Another user may be unable to open the socket of a vipd that runs.
+    // Only root may conclude that vipd is stopped. Other users may be unable to open the socket of a running vipd.
     let is_local_root = global.endpoints == [DEFAULT_ENDPOINT] && rustix::process::geteuid().is_root();
     let default_config = is_local_root.then_some(Path::new(DEFAULT_CONFIG));
     let (diagnosis, error) =

@@ -49,7 +49,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         return order::give(client, output, request, Some(wait), &words).await;
     }
     let orders = order::ask(client, request, Some(wait)).await?;
-    // A program reads one value, and whether the wait succeeds is part of it.
+    // JSON is printed only after the wait, because the output must be a single value that includes the wait's result.
     if output == Output::Table {
         order::show(output, &orders, &words)?;
     }

@@ -43,8 +43,8 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Names the member whose list it is. A member answers from its own copy of the log, which grows only while it has a
-/// quorum.
+/// Names the member that supplied the list of moves. A member answers from its own copy of the log, which grows only
+/// while it has a quorum.
 fn seen_by(member: Option<&Status>) -> String {
     let Some(member) = member else { return String::new() };
     let name = clean(&member.seen_by);

@@ -45,7 +45,7 @@ pub struct Arguments {
     role: Option<Role>,
 }
 
-/// What it would be in an ARN. A policy with another text matches nothing.
+/// Parses a region, which must be spelled as in an ARN. A policy with any other spelling would match nothing.
 pub fn region(text: &str) -> Result<String, String> {
     if let Some(region) = region_of_zone(text) {
         return Err(format!("that is an availability zone; write {region}"));
@@ -57,7 +57,7 @@ pub fn region(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// The AWS console shows it in groups of four digits.
+/// Parses an account id. Hyphens and spaces are ignored, because the AWS console shows the id in groups of four digits.
 fn account(text: &str) -> Result<String, String> {
     let digits = text.replace(['-', ' '], "");
     if digits.len() != 12 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
@@ -139,7 +139,7 @@ fn file_of(dir: &Path, cluster: &str) -> Option<(PathBuf, Config)> {
     })
 }
 
-/// That file, if its policy differs from the one `in_force`.
+/// The path of the group's `vipd.toml` under `dir`, if that file needs a different policy from the one `in_force`.
 fn file_with_another_policy(dir: &Path, cluster: &str, in_force: &IamPolicies) -> Option<PathBuf> {
     let (file, config) = file_of(dir, cluster)?;
     let of_file = texts(&config.iam_policies(&Whereabouts::default())).ok()?;
@@ -158,7 +158,7 @@ pub struct Grant {
 type Condition = BTreeMap<String, BTreeMap<String, String>>;
 
 impl Grant {
-    /// Without what only a running member knows: the region, the accounts and the interfaces.
+    /// Removes the region, the account and the interface id from the resource. Only a running member knows them.
     fn anywhere(self) -> Self {
         let resource = self.resource.rsplit(':').next().unwrap_or_default();
         let resource =
@@ -203,7 +203,7 @@ fn of_file(arguments: &Arguments) -> Result<IamPolicies, Error> {
         region: arguments.region.clone().or_else(|| config.aws.region.clone()),
         account: arguments.account.clone(),
         host_account: arguments.account.clone(),
-        // The file names at most its own ENI, and the role needs those of all members.
+        // Name no ENI. The role needs the ENIs of all members, and the file names at most one member's.
         enis: Vec::new(),
     };
     texts(&config.iam_policies(&at))

@@ -93,7 +93,8 @@ fn still_serves(member: &str, state: &RelayState) -> String {
     format!("{member} still serves {}{left}", render::connections(state.connections))
 }
 
-/// With zonal routing a member counts its connections only after it has lost its tables.
+/// The error for a drained member whose vipd does not answer. With zonal routing no earlier count exists, because a
+/// member counts its connections only after it has lost its tables.
 fn uncounted(member: &str) -> Error {
     let cause =
         format!("{member} is drained, but its vipd does not answer, so its connections cannot be counted");
@@ -142,7 +143,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// On a terminal one line is written again and again. Elsewhere only another obstacle is told at once.
+    /// Prints progress. On a terminal each line overwrites the previous one. Elsewhere a line is printed when the
+    /// obstacle changes, or after `PROGRESS_INTERVAL`.
     fn tell(&mut self, obstacle: Obstacle, line: &str) {
         let is_known =
             self.told.is_some_and(|(told, at)| told == obstacle && at.elapsed() < PROGRESS_INTERVAL);
@@ -150,7 +152,7 @@ impl Progress {
             return;
         }
         self.told = Some((obstacle, Instant::now()));
-        // A line that wrapped could not be written over.
+        // Turn off the terminal's line wrapping, because a wrapped line could not be overwritten.
         let line =
             if self.is_terminal { format!("\r\x1b[K\x1b[?7l{line}\x1b[?7h") } else { format!("{line}\n") };
         render::complain(&line);

@@ -59,7 +59,7 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// The names of those that were asked about, if all of them are in service.
+/// The names of the members that were asked about, if all of them are in service.
 pub async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Error> {
     let all = arguments.all;
     let deadline = client.deadline();
@@ -85,7 +85,7 @@ pub async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status
         return Ok(status);
     }
     session.status(deadline).await.map_err(|error| match error.kind {
-        // It belongs to no group yet.
+        // The member belongs to no group yet.
         Kind::NoQuorum => Error { kind: Kind::Refused, cause: format!("not in service: {error}"), ..error },
         _ => error,
     })

@@ -215,8 +215,8 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
     }
 }
 
-/// Reports wrong arguments: in clap's own words for people, and as JSON if that was asked for. The arguments are read
-/// for that as far as possible.
+/// Reports wrong arguments, with clap's own message or as JSON. Parsing has failed, so the raw arguments are searched
+/// for `-o json`.
 fn wrong_usage(wrong: &clap::Error) -> ExitCode {
     let asked_for_help = matches!(wrong.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
     let arguments: Vec<String> =
@@ -241,8 +241,8 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
     ExitCode::from(u8::try_from(wrong.exit_code()).unwrap_or(2))
 }
 
-/// The help to refer to if the command is missing. clap's own message is the title of the help, or lists hidden
-/// commands too.
+/// The help to refer to if the command is missing. clap's own message is unsuitable: it is either just the title of the
+/// help, or a list that includes hidden commands.
 fn missing_verb(wrong: &clap::Error) -> Option<String> {
     let kinds = [ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, ErrorKind::MissingSubcommand];
     if !kinds.contains(&wrong.kind()) {

@@ -36,7 +36,7 @@ pub async fn ask(
     session.order(OrderRequest { wait_ms, ..request }, deadline).await
 }
 
-/// Prints `words` for people, and all standing orders for programs.
+/// Prints `words` for people, and all orders in force for programs.
 pub fn show(output: Output, orders: &StandingOrders, words: &str) -> Result<(), Error> {
     match output {
         Output::Table => {

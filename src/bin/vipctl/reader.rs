@@ -30,8 +30,8 @@ pub async fn while_read(command: impl Future<Output = Result<ExitCode, Error>>) 
     }
 }
 
-/// The kernel reports an error on a pipe as soon as its last reader has closed it (poll(2)). The next write may be days
-/// away.
+/// Returns when the last reader of the pipe on standard output has closed it. The kernel reports that at once
+/// (poll(2)), whereas the next write may be days away.
 async fn pipe_closed() {
     let out = std::io::stdout();
     let is_pipe = rustix::fs::fstat(&out).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_fifo());

@@ -50,7 +50,7 @@ pub fn tone(tone: Tone, text: &str) -> String {
     }
 }
 
-/// Text from the network, on one line and without anything that a terminal would obey.
+/// Text from the network, on one line and without control characters.
 pub fn clean(text: &str) -> String {
     let ours = |c: char| c == END || TONES.iter().any(|(_, mark, _)| *mark == c);
     text.chars().filter(|c| !ours(*c)).map(|c| if c.is_control() { ' ' } else { c }).collect()

@@ -17,7 +17,8 @@ use crate::{Output, render};
 ///
 /// Run it on the last healthy host. It changes nothing: you run the script, on a machine with the AWS CLI and ssh. The
 /// script points every route and Elastic IP at this member, and adds the VIPs there. vipd keeps them while a route leads
-/// there, and the group takes over when the majority is back. It is refused (exit 4) while the group has a majority.
+/// there, and the group takes over when the majority is back. vipctl rescue refuses to run (exit 4) while the
+/// group has a majority.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -35,7 +36,7 @@ struct Page<'a> {
 
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let deadline = client.deadline();
-    // Any other member that has a majority would show that no rescue is needed, so it is preferred.
+    // `connect` prefers a member that has a majority. If there is one, no rescue is needed.
     let status = client.connect(deadline).await?.own_status(deadline).await?;
     let me = survivor(&status)?;
     let mut page = Page { member: &me.name, aws: Vec::new(), host: Vec::new() };
@@ -111,14 +112,15 @@ fn associate(me: &Member, allocation: &str) -> Result<String, Error> {
     ))
 }
 
-/// `replace` also lifts the limit that a former owner's address has.
+/// The command that adds the VIP to the host. `replace` also clears the limited lifetime of a former owner's address.
 fn add_address(me: &Member, vip: &VipRoutes) -> String {
     let interface = if me.vip_interface.is_empty() { "lo" } else { &me.vip_interface };
     let without_dad = if vip.address.contains(':') { &["nodad"][..] } else { &[] };
     in_shell(&[&["ip", "address", "replace", &vip.address, "dev", interface], without_dad].concat())
 }
 
-/// One table that fails must not keep the others from changing, so the script goes on and fails at its end.
+/// Builds the rescue script. The script continues after an error and fails at its end, so that one failing table does
+/// not block the others.
 fn script(me: &Member, page: &Page<'_>) -> String {
     let host = me.peer.rsplit_once(':').map_or(me.peer.as_str(), |(host, _)| host.trim_matches(['[', ']']));
     let over_ssh = page.host.iter().map(|command| format!("ssh {} sudo {command}", in_shell(&[host])));

@@ -168,7 +168,8 @@ fn covers(earlier: &Problem, later: &Problem) -> bool {
         && later.resources.iter().all(|id| earlier.resources.contains(id))
 }
 
-/// Drops the epoch, the term and then the leader until the line fits, so that the problems begin in the second line.
+/// The first line of the status. Drops the epoch, the term and then the leader until the line fits, so that the
+/// problems begin in the second line.
 fn headline(status: &Status, width: Width) -> String {
     let named = |word: &str, name: Option<&str>| match name {
         Some(name) => format!("{} {}", tone(Tone::Dim, word), clean(name)),
@@ -287,7 +288,7 @@ fn member_row(status: &Status, m: &Member) -> Vec<String> {
     ]
 }
 
-/// Notes that do not fit into a column, and that no problem has said.
+/// Notes that do not fit into a column, and that `problems` does not already report.
 fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     let mut notes = Vec::new();
     if m.witness {

@@ -67,7 +67,7 @@ async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
 #[derive(Default)]
 struct Shown {
     last: Option<Status>,
-    /// The last output, without values that change by themselves. Any difference from it is a change.
+    /// The last output, without values that change by themselves. New output is printed only if its key differs.
     key: String,
 }
 
@@ -151,7 +151,7 @@ fn lasting(status: &Status) -> Status {
     (status.problems, status.warnings, status.problem_details) = Default::default();
     for mut problem in problems {
         problem.summary = match problem.kind() {
-            // A member of version 0.3 sends only a sentence.
+            // A member of version 0.3 sends only a sentence. Remove its numbers, which may keep changing.
             problem::Kind::Other => problem.summary.replace(|c: char| c.is_ascii_digit(), ""),
             _ => format!("{} {:?} {:?}", problem.key, problem.members, problem.resources),
         };

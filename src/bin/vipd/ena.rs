@@ -1,7 +1,7 @@
 //! Exports ENA's counters of the connections that the security groups track.
 //!
-//! An instance can track a limited number of connections. Beyond it, EC2 drops the packets of new ones, also those of Raft
-//! and of calls to EC2. Forwarding adds entries on two hosts.
+//! An instance can track a limited number of connections. Beyond that limit, EC2 drops the packets of new connections,
+//! including those for Raft and the EC2 API. Forwarding adds entries on two hosts.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use vipd::metrics::{ConntrackAllowance, Metrics};
 use vipd::net::ethtool;
 
-/// Forwarding can fill the table within about a minute.
+/// Forwarding can fill the connection tracking table within about a minute.
 const READ_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The interval on a host without the counters. Only a new driver, or the installation of ethtool, can bring them.

@@ -40,7 +40,8 @@ pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_forc
     }
 }
 
-/// Files that do not fit together are left alone. The certificate may have been replaced, and its key not yet.
+/// Reloads the TLS files if they have changed. Mismatched files are ignored, because the certificate may have been
+/// replaced before its key.
 fn take_changed(credentials: &Credentials) {
     if credentials.are_outdated() && credentials.reload().is_ok() {
         tracing::info!("the TLS files have changed, and are in use");

@@ -47,7 +47,7 @@ fn entry(line: &str) -> Option<(Vip, &str)> {
     Some((vip.parse().ok()?, interface))
 }
 
-/// The file is not synced, because a crash of the host removes the addresses too.
+/// Replaces the file atomically. No fsync is needed, because a crash of the host removes the addresses too.
 fn write(directory: &Path, text: &str) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     file.write_all(text.as_bytes())?;

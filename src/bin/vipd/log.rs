@@ -23,8 +23,8 @@ pub enum Format {
     Json,
 }
 
-/// openraft logs each message at INFO, and warns each time about a member that is down. To see that, name `openraft` in
-/// the filter: what follows later takes precedence.
+/// openraft logs each message at INFO, and warns each time about a member that is down. To see those lines, name
+/// `openraft` in the filter. The filter is appended to these defaults, so it takes precedence.
 const QUIETER: &str = "openraft=error,sled=warn";
 
 const USUAL: &str = "info";
@@ -61,8 +61,7 @@ fn tells_no_secret(of: &Metadata<'_>) -> bool {
     *of.level() < Level::TRACE || !of.target().starts_with("aws_")
 }
 
-/// Writes one line for each event, whatever text of others is in it. Characters that would begin another line are
-/// escaped.
+/// Writes each event as one line, even if the event quotes external text. Line breaks are escaped.
 struct Lines<W>(W);
 
 impl<W: Write> Write for Lines<W> {

@@ -153,7 +153,8 @@ async fn open_store(config: &Config, systemd: &Systemd, log_queue: &log::Queue) 
     };
     let store = wait::for_room(systemd, open).await?;
     is_open.store(true, Ordering::Relaxed);
-    // This is set only now, because sled panics on some damage, and `Store::open` turns that into an error.
+    // Install the aborting panic hook only now. sled panics on some damaged files, and `Store::open` must be able to
+    // turn that panic into an error.
     die_whole(log_queue.clone());
     Ok(store)
 }
@@ -283,7 +284,7 @@ impl Daemon {
         let (config, waits) = (&self.config, starting.waits());
         let local_host = wait::for_imds(&waits, || place::who_am_i(config)).await?;
         let cloud = Arc::new(wait::for_imds(&waits, || place::connect(config, self.metrics.clone())).await?);
-        // Nothing else sets it.
+        // This cannot fail, because nothing else sets `place`.
         let _ = doctor.place.set(Place { cloud: Arc::clone(&cloud), eni: local_host.eni.clone() });
         // Both run at the same time, so that a slow EC2 keeps no member from voting.
         let (group, ()) =
@@ -373,7 +374,7 @@ impl Daemon {
         let (probe_plan, probes) = start_probes(&self.config)?;
         let (stop_tx, stop) = watch::channel(None);
         let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
-        // The doctor's receiver is as old as the start, so the driver sees every change since.
+        // The doctor's receiver was created at startup, so the driver's clone sees every change of health since then.
         let inputs = Inputs {
             events,
             queries,
@@ -423,7 +424,8 @@ impl Daemon {
     }
 }
 
-/// A stop signal that has arrived by now wins, because the next process would not know of it.
+/// Returns the `StartOver` error, which restarts vipd. A pending stop signal takes precedence, because the new process
+/// would not see it.
 async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow::Result<()> {
     tracing::warn!("{StartOver}");
     log_queue.wait_until_written();
@@ -434,8 +436,8 @@ async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow
     }
 }
 
-/// The probes have a thread of their own. If one waited 200 ms for other work, the kernel would complete its handshake, and
-/// HAProxy would see it.
+/// Starts the probes on a thread of their own. If other work delayed a probe by 200 ms, the kernel would complete the
+/// handshake, and HAProxy would see the connection.
 fn start_probes(config: &Config) -> anyhow::Result<(watch::Sender<ProbePlan>, watch::Receiver<ProbeView>)> {
     let ((planned, plan), (view, found)) =
         (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));

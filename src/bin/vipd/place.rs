@@ -61,8 +61,8 @@ fn outside<'a>(
     Ok(())
 }
 
-/// How long the start waits for the route tables, whatever `aws.attempt_timeout_ms` is. A member that is elected but
-/// does not decide yet leaves the VIP without an owner.
+/// How long the start waits for the route tables, whatever `aws.attempt_timeout_ms` is. The wait is short because the
+/// engine starts only afterwards. If this member is elected meanwhile, the VIP has no owner.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Compares the VIPs with the ranges that the tables route locally. If EC2 does not answer, the doctor and the log
@@ -80,7 +80,7 @@ pub async fn vips_are_outside(config: &Config, cloud: &Ec2) -> anyhow::Result<()
     Ok(())
 }
 
-/// How long the start waits for an answer of IMDS that it can do without.
+/// How long startup waits for an optional value from IMDS.
 const OPTIONAL_IMDS_WAIT: Duration = Duration::from_secs(1);
 
 pub async fn connect(config: &Config, metrics: Metrics) -> anyhow::Result<Ec2> {

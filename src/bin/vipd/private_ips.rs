@@ -19,7 +19,7 @@ use vipd::vpc::private_ips::{self, Assigned};
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long the start waits for the first result. Without it, an owner that restarts would give the VIP away.
+/// How long the start waits for the first result. Without that result, an owner that restarts would give the VIP away.
 const START_WAIT: Duration = Duration::from_secs(2);
 
 pub struct Keeper {

@@ -1,4 +1,4 @@
-//! The relay's part of the process: it is started with the group, and leaves nothing behind that is not needed.
+//! Starts the relay once this member has a group. At shutdown, removes it from the kernel unless clients still need it.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -36,7 +36,7 @@ pub struct Rest {
     plan: watch::Receiver<RelayPlan>,
 }
 
-/// Starts the relay's task, unless the file or the member's part in the group says that it has none.
+/// Starts the relay's task, unless this member is a witness or the relay is disabled.
 pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> anyhow::Result<Started> {
     let (plan, planned) = watch::channel(RelayPlan::default());
     let (found, view) = watch::channel(RelayView::default());
@@ -52,7 +52,7 @@ pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> anyhow::Result
         haproxy_ports: || haproxy::ports(&Root::new("/")),
     };
     if own.witness || config.relay_limit.is_zero() {
-        // The others enforce their secrets only when every member has told one.
+        // Publish a secret even without a relay. The others enforce theirs only once every member has published one.
         group.reports().publish_secret(secret);
         let kernel = rest.kernel.get_or_init(|| KernelRelay::new(host)).clone();
         tokio::spawn(async move { remove(kernel.close()).await });

@@ -1,4 +1,4 @@
-//! Reads the configuration again on SIGHUP. What a running member can take over is in force once the log says so.
+//! Reads the configuration again on SIGHUP. The reloadable settings are in force once vipd has logged the reload.
 //!
 //! `systemctl reload` returns earlier, when the signal was sent. Only Type=notify-reload waits for more, and systemd
 //! 252 does not have it (docs/decisions/0028). A bad file changes nothing, and `status` reports it until a good one is
@@ -30,7 +30,7 @@ pub struct Reloader {
 }
 
 impl Reloader {
-    /// Runs until the process ends. `now`: a SIGHUP came before there was anything to reload.
+    /// Runs until the process ends. If `now` is set, it begins with a reload, for a SIGHUP that came during startup.
     pub async fn run(self, mut hangup: Signal, now: bool, systemd: Systemd) {
         if now {
             self.reload().await;
@@ -59,7 +59,7 @@ impl Reloader {
         self.in_force.send_replace(after);
     }
 
-    /// Changes nothing before everything that may fail has succeeded.
+    /// Reads the file and applies it. Changes nothing before everything that may fail has succeeded.
     async fn take_over(&self, before: &InForce) -> anyhow::Result<InForce> {
         let newer = read(&self.path).await?;
         let after = before.reload(newer);

@@ -18,8 +18,8 @@ pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig>
     let raw = inner(table);
     let interface = interface(c, raw.map_or(&None, |v| &v.interface));
     let lifetime_s = raw.map_or(&None, |v| &v.lifetime_s);
-    // The address is refreshed in whole seconds, so with 1 it would expire before the refresh. Nobody who wants the
-    // address removed needs more than an hour.
+    // The kernel counts lifetimes in whole seconds, so with 1 the address could expire before a refresh. Nobody who
+    // wants the address removed needs more than an hour.
     let lifetime_s = match lifetime_s {
         Some(zero) if *zero.get_ref() == 0 => 0,
         value => c.number("vip.lifetime_s", value, 0, 2..=3600),
@@ -57,7 +57,8 @@ fn is_filled(list: &raw::Words) -> bool {
     list.as_ref().is_some_and(|list| !list.get_ref().is_empty())
 }
 
-/// IFNAMSIZ is 16 with the final zero byte. The kernel refuses slashes, blanks, `.` and `..` (dev_valid_name).
+/// Checks the name of the interface. IFNAMSIZ is 16 with the final zero byte. The kernel refuses slashes, blanks, `.`
+/// and `..` (dev_valid_name).
 fn interface(c: &mut Checker, value: &Word) -> String {
     let Some(value) = value else { return "lo".to_owned() };
     let name = value.get_ref();
@@ -154,7 +155,8 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
     })
 }
 
-/// Limits the routes in the listed tables. How many tables have the tag is known only from EC2 (`doctor::ec2`).
+/// Checks that the listed tables need no more routes than vipd supports. Tagged tables are counted in `doctor::ec2`,
+/// because only EC2 knows how many there are.
 pub(super) fn routes(c: &mut Checker, raw: &Raw, vip: &VipConfig, aws: &AwsConfig) {
     let (tables, vips) = (aws.route_tables.len(), vip.addresses.len());
     let max = ROUTES_MAX.saturating_sub(vip.elastic_ips.len());
@@ -177,7 +179,7 @@ fn route_tables(c: &mut Checker, raw: &raw::Aws) -> Vec<RouteTableId> {
     tables
 }
 
-/// A table that is found by its tag may be named too, so the keys are not compared with `aws.route_tables` then.
+/// Checks `aws.table_zones`. Each key must be in `aws.route_tables`, unless tables are also found by a tag.
 fn table_zones(c: &mut Checker, raw: &raw::Aws) -> BTreeMap<RouteTableId, Option<Name>> {
     let is_listed = |table: &Spanned<String>| {
         raw.route_tables.iter().flat_map(|list| list.get_ref()).any(|id| id.get_ref() == table.get_ref())

@@ -10,12 +10,13 @@ use crate::config::raw;
 use crate::config::reason::Reason;
 use crate::config::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS};
 
-/// With these a frozen HAProxy is noticed half an interval and two timeouts after it froze, in the median: 400 ms. A
-/// busy HAProxy has 350 ms to answer, which is longer than a stall of 200 ms.
+/// The default interval and timeout. The median time to detect a frozen HAProxy is half an interval plus two timeouts:
+/// 400 ms. A busy HAProxy has 350 ms to answer, so a stall of 200 ms is tolerated.
 const INTERVAL_MS: u64 = 100;
 const TIMEOUT_MS: u64 = 175;
 
-/// An external check starts a process for each result, which takes far longer than a request on an open connection.
+/// The defaults for external checks are longer, because each result needs a new process. That takes far longer than a
+/// request on an open connection.
 const EXTERNAL_INTERVAL_MS: u64 = 1000;
 const EXTERNAL_TIMEOUT_MS: u64 = 2000;
 

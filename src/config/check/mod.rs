@@ -179,7 +179,7 @@ fn this_member(c: &mut Checker, raw: &Raw, env_member: Option<String>) -> Option
     };
     let names = raw.members.iter().filter_map(|m| m.get_ref().name.as_ref());
     let names: Vec<&str> = names.map(|n| n.get_ref().as_str()).collect();
-    // Without any name the list itself is the mistake, which has already been reported.
+    // If `[[members]]` has no names at all, that mistake has already been reported. Do not add a second one.
     if !names.is_empty() && !names.contains(&name.as_str()) {
         let reason = Reason::NotAMember { member: name.to_string(), names: names.join(", ") };
         c.refuse(reason, places);
@@ -248,7 +248,7 @@ fn policy(c: &mut Checker, raw: &Raw) -> Policy {
     let reactions =
         [("move", OnUnreachable::Move), ("report", OnUnreachable::Report), ("off", OnUnreachable::Off)];
     let on_unreachable = policy.map_or(&None, |p| &p.on_unreachable);
-    // The unit's TimeoutStopSec allows for a minute.
+    // A minute at most, so that the wait ends within the systemd unit's TimeoutStopSec.
     let shutdown_wait =
         c.number("policy.shutdown_wait_s", policy.map_or(&None, |p| &p.shutdown_wait_s), 30, 0..=60);
     Policy {
@@ -287,8 +287,8 @@ fn log_filter(c: &mut Checker, raw: &Raw) -> Option<String> {
     }
 }
 
-/// Refuses the VIP as an address that has to mean one member. The VIP moves, so the address would fail on every other
-/// member, or mean another one. A standby whose check asks the VIP would see the owner's HAProxy.
+/// Refuses a VIP in the keys that must address one particular member. The VIP moves, so on a standby the address would
+/// either fail or reach the owner. For example, a standby's health check of the VIP would test the owner's HAProxy.
 fn not_on_a_vip(c: &mut Checker, raw: &Raw, vips: &[Vip]) {
     let mut places = vec![
         ("peer.listen", inner(&raw.peer).and_then(|t| t.listen.as_ref())),

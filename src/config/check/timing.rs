@@ -14,8 +14,8 @@ const PROFILES: [(&str, Profile); 3] =
     [("steady", (50, 150, 300)), ("balanced", (30, 100, 200)), ("fast", (20, 60, 120))];
 const BALANCED: Profile = (30, 100, 200);
 
-/// A minute. The longest election timeout is also the lease, and so the longest silence before a failover and after a
-/// start.
+/// A minute. The longest election timeout is also the lease, so this limit bounds the wait before a failover and the
+/// quarantine after a start.
 const MAX_ELECTION_MS: u64 = 60_000;
 
 /// `None` if one of the inequalities does not hold.
@@ -72,7 +72,8 @@ fn election(c: &mut Checker, raft: Option<&raw::Raft>, profile: (u64, u64)) -> O
         let number = u64::try_from(*value.get_ref()).ok();
         let number = number.filter(|n| (1..=MAX_ELECTION_MS).contains(n));
         if number.is_none() {
-            // It is reported like any number out of range. The default does not matter, because the file is refused.
+            // Call `number` only to report the usual range error. Its default does not matter, because the file is
+            // refused.
             c.number("raft.election_ms", &Some(value.clone()), 0, 1..=MAX_ELECTION_MS);
         }
         number

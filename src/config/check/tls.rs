@@ -17,7 +17,7 @@ pub(super) fn tls(c: &mut Checker, table: &Table<raw::Tls>, host: Host) -> Optio
     let at = table.as_ref().map(Spanned::span);
     let raw = inner(table);
     if raw.and_then(|t| t.insecure.as_ref()).is_some_and(|v| *v.get_ref()) {
-        // The paths are dropped, so that nobody can take them for used.
+        // Drop the paths, so that nothing suggests that the files are in use.
         return Some(Tls { ca: None, cert: None, key: None, crl: None, insecure: true });
     }
     let Some(raw) = raw.filter(|t| t.ca.is_some() || t.cert.is_some() || t.key.is_some()) else {
@@ -51,7 +51,8 @@ fn file(c: &mut Checker, key: &'static str, value: &Word, host: Host) -> Option<
     }
 }
 
-/// A file from which this process can read a byte. The mode alone does not show that, because it depends on the user.
+/// Accepts a file if this process can read a byte from it. Checking the mode is not enough, because access also depends
+/// on the user.
 fn readable(c: &mut Checker, key: &'static str, value: &Word) -> Option<PathBuf> {
     let path = c.path(key, value)?;
     let place = value.as_ref().map(|v| (v.span(), "this file")).into_iter().collect();
@@ -64,7 +65,7 @@ fn readable(c: &mut Checker, key: &'static str, value: &Word) -> Option<PathBuf>
         }
         Ok(_) | Err(_) => {}
     }
-    // An empty file is still being written.
+    // Treat an empty file as missing, because it is probably still being written.
     let read = File::open(&path).and_then(|mut file| match file.read(&mut [0])? {
         0 => Err(io::Error::new(io::ErrorKind::NotFound, "it is empty")),
         _ => Ok(()),
@@ -76,8 +77,8 @@ fn readable(c: &mut Checker, key: &'static str, value: &Word) -> Option<PathBuf>
     Some(path)
 }
 
-/// Names the other users who can read or write a key with this mode. 0640 is the most that is allowed. Others who can
-/// read the key can pass for this member, and others who can write it can replace it by one of their own.
+/// Says who has too much access to a private key with this mode; 0640 is the most that is allowed. A user who can read
+/// the key can impersonate this member, and a user who can write it can replace it.
 pub fn key_exposure(mode: u32) -> Option<&'static str> {
     if mode & 0o004 != 0 {
         Some("everybody on this host can read it")

@@ -143,7 +143,7 @@ impl Checker {
         Some(text.into())
     }
 
-    /// Accepts a name that groupadd(8) accepts. Whether this host has the group shows at the start.
+    /// Accepts a name that groupadd(8) accepts. Whether the group exists on this host is checked only when vipd starts.
     pub fn group(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let text = value.get_ref();
         let first = |c: char| c.is_ascii_alphabetic() || c == '_';
@@ -197,7 +197,7 @@ impl Checker {
     }
 }
 
-/// The checkers' socket that belongs to the operators' socket `admin`. `None` if its path would be too long.
+/// The path of the socket for `vipctl check`, derived from the admin socket's path. `None` if it would be too long.
 pub fn check_socket_beside(admin: &Path) -> Option<PathBuf> {
     Some(admin.with_added_extension("check")).filter(|path| path.as_os_str().len() <= MAX_SOCKET_PATH_BYTES)
 }

@@ -25,7 +25,7 @@ pub struct Election {
 
 pub enum Elected {
     Claim,
-    /// A fact that decides is still to come.
+    /// The decision depends on information that has not arrived yet.
     Wait,
     /// This leader does not claim. `to` is the member that it prefers as the owner, if there is one.
     Decline {
@@ -80,8 +80,8 @@ impl Facts<'_> {
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
-        // A leader of unknown health leaves the VIP to a healthy member, unless the previous owner chose it. Denials
-        // count as they stand, because no DryRun can recheck them during a move.
+        // A leader of unknown health leaves the VIP to a healthy member, unless the previous owner chose it. A denial
+        // by EC2 is taken at face value, because no DryRun can recheck it during a move.
         let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
         let to = self.best_where(&filter, |member| !self.is_held_back(member))?;
         Some((self.reason_to_prefer(&to, &filter).text, filter))
@@ -95,8 +95,9 @@ impl Facts<'_> {
         })
     }
 
-    /// A re-elected owner that serves clients does not hand over to a member that lost the VIP within `policy.min_hold_s`.
-    /// If another member owned the VIP, that member is gone, and a failover does not wait.
+    /// Whether `member` must be skipped as a recent owner. A re-elected owner that serves clients does not hand over to
+    /// a member that lost the VIP within `policy.min_hold_s`. A leader that is not the owner skips nobody: the owner is
+    /// gone, and a failover does not wait.
     fn is_held_back(&self, member: &MemberState<'_>) -> bool {
         self.is_owner()
             && self.local.ineligible.is_none()
@@ -116,16 +117,16 @@ impl Facts<'_> {
         self.ledger.handover.as_ref().is_some_and(is_to_us)
     }
 
-    /// Whether the owner has given this member a turn (`turns.rs`). It then claims even if others look better, because
-    /// the owner has weighed what their reports do not show.
+    /// Whether the owner has given this member a turn (`turns.rs`). With a turn, this member claims even if others look
+    /// better, because the owner has weighed what their reports do not show.
     fn has_turn(&self) -> bool {
         let is_turn = |handover: &Handover| handover.cause() == Cause::Unserved;
         let can_help = !self.serves_nobody() || self.ledger.assignment.is_zonal;
         self.was_chosen() && can_help && self.ledger.handover.as_ref().is_some_and(is_turn)
     }
 
-    /// Whether a report of the owner may still come. Only a leader that has followed nobody since its start waits for
-    /// it.
+    /// Whether to wait for the owner's first report. A leader waits only if it has followed no other leader since its
+    /// process started.
     fn may_learn_of_owner(&self, election: &Election) -> bool {
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
         let is_unknown = !election.has_applied_log || owner.is_some_and(|owner| owner.report.is_none());

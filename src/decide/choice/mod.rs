@@ -8,9 +8,13 @@
 //! | Who may own the VIP next, and in which order? | [`candidates`] |
 //! | Does the owner hand over? | [`leaving`], with [`turns`] and [`failback`] |
 //! | Does a new leader claim the VIP? | [`elected`] |
-//! | Which member serves each table and Elastic IP? | [`assignment`], with the prices in [`servers`] |
+//! | Which member serves each table and Elastic IP? | [`assignment`], with the cost of a move in [`servers`] |
+//! | Does a route lead to no member that serves? | [`stranded`] |
+//! | When did each member lose the VIP, and how often did its turns or failbacks fail? | [`past_owners`] |
+//! | Who serves the clients until EC2 has moved a route? | the relay, in `decide/relay_plan/` |
 //!
 //! The *owner* is the leader with a claim. It alone calls EC2. A route leads to the owner, unless it is assigned to a member.
+//! `decide/assigning.rs` collects the state of each resource, and proposes the result to the ledger.
 
 pub(super) mod assignment;
 pub(super) mod candidates;

@@ -1,16 +1,16 @@
 //! Whether clients reach the local member, judged by the other members' probes of its service ports.
 //!
-//! A port is *suspected* when no member reaches it, although it has answered before or answers on another host. The member then reports that it is
-//! unhealthy, and so loses its clients by a planned move. A false verdict would move clients that are served, so all of
-//! these have to hold for [`UNREACHABLE_LIMIT`]:
+//! A port is *suspected* when no member reaches it, although it has answered before or answers on another host. If the
+//! suspicion is confirmed, the local member reports that it is unhealthy, and so loses its clients by a planned move. A
+//! false verdict would move clients that are served, so all of these have to hold for [`UNREACHABLE_LIMIT`]:
 //!
-//! 1. At least two of the members that miss the port reach another member, and another HAProxy is reached. So neither a
-//!    sick observer nor a port that is closed everywhere counts.
+//! 1. At least two *observers* (members that probe) fail to reach the port but do reach another member, and some probe
+//!    reaches another HAProxy. This rules out a faulty observer, and a port that is closed on every host.
 //! 2. No client completes a handshake on that port, and HAProxy is not full.
-//! 3. The port matters. It does not if clients use another port and not this one, as with a page of statistics.
+//! 3. The port matters. A port without clients, such as a statistics page, does not matter if another port has clients.
 //!
-//! The verdict outlasts its observers, which forget the port when they restart. If the fault has followed the clients from
-//! another member, they are its cause, and another move would not help.
+//! The verdict persists when the observers restart and forget the port. If the fault has followed the clients from
+//! another member, the clients are its cause, and another move would not help.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,13 +27,13 @@ use crate::mutant::{self, Mutant};
 pub enum Closure {
     /// The member counts as unhealthy.
     Unreachable,
-    /// The same verdict, but `policy.on_unreachable` is `report`.
+    /// The member would count as unhealthy, but `policy.on_unreachable` is `report`.
     Reported,
-    /// The same verdict, but the fault came here with the clients.
+    /// The member would count as unhealthy, but the fault has followed the clients here from another member.
     FollowsClients,
     /// The evidence is too weak for a move. It is not known whether clients are served.
     Unconfirmed,
-    /// Clients are served all the same.
+    /// Clients are served although the probes fail.
     Vetoed,
 }
 
@@ -65,7 +65,7 @@ impl Closure {
 #[derive(Clone, Copy, Debug)]
 struct Suspicion {
     since: Time,
-    /// Since when the first condition has held.
+    /// Since when condition 1 of the module comment has held.
     confirmed: Option<Time>,
     closure: Option<Closure>,
 }
@@ -106,7 +106,7 @@ impl Reachability {
                 && facts.has_clients(member.name())
         };
         let losing = facts.members.others.iter().find(loses_clients);
-        // A failing health check needs no probes.
+        // Ignore the probes if the health check fails, because the member is unhealthy already.
         let is_judged = !facts.local.health.is_unhealthy() && !facts.members.local.agreed.witness;
         let is_judged = is_judged && facts.settings.tunable.on_unreachable != OnUnreachable::Off;
         let ports = view.own_ports.iter().filter(|_| is_judged).map(|address| address.port());
@@ -184,7 +184,7 @@ impl Reachability {
 }
 
 impl Facts<'_> {
-    /// How many members miss the local `port`, and reach another member.
+    /// How many members fail to reach the local `port` although they reach another member.
     fn sound_observers(&self, port: u16) -> usize {
         let is_sound = |report: &&Peer| {
             let misses =
@@ -200,7 +200,7 @@ impl Facts<'_> {
         reports.flat_map(|report| report.contacts.values()).any(|contact| contact.ports.open.contains(port))
     }
 
-    /// Whether another HAProxy is reached.
+    /// Whether any probe reaches another member's HAProxy on `port`.
     fn is_open_elsewhere(&self, port: u16) -> bool {
         let mut others =
             self.members.others.iter().filter(|member| !member.agreed.witness).map(MemberState::name);
@@ -209,7 +209,8 @@ impl Facts<'_> {
         })
     }
 
-    /// Whether the probes of `name` show that `port` is open there. If `name` does not have that port, any other one counts.
+    /// Whether the probes of `name` show that `port` is open there. If `name` does not have that port, any open port
+    /// counts.
     fn is_reached(&self, name: &Name, probed: Ports, port: u16) -> bool {
         let listed = self.members.report_of(name).into_iter().flat_map(|report| &report.service_ports);
         let has_port = probed.closed.contains(port) || listed.map(SocketAddr::port).any(|own| own == port);

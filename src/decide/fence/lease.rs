@@ -51,8 +51,9 @@ impl Lease {
 
     /// The end of the lease: the first moment at which a majority could be free to elect another leader.
     ///
-    /// In each set of voters, this is when the earliest promise of the best quorum ends. `me` counts as a promise
-    /// without end, because a leader with an open permit votes for nobody. `None` if no quorum has acknowledged.
+    /// In each set of voters, take the quorum whose promises last longest. The lease ends with the first of those
+    /// promises to expire. `me` counts as a promise without end, because a leader with an open permit votes for nobody.
+    /// `None` if no quorum has acknowledged.
     pub fn deadline(&self, me: Incarnation, configs: &[BTreeSet<Incarnation>]) -> Option<Time> {
         if mutant::on(Mutant::JointLease) {
             return configs.last().and_then(|voters| self.deadline_in(me, voters));

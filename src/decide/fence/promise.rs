@@ -5,7 +5,7 @@ use crate::model::{Term, Time};
 use crate::mutant::{self, Mutant};
 
 /// The promise to the leader of one term. The term identifies the leader. Each append that this member acknowledges
-/// binds its vote for a lease.
+/// binds its vote: it votes for nobody else for the length of a lease.
 ///
 /// Two events release the vote early. One is a transfer by the leader itself. The other is the death of the leader's
 /// process, if both the candidate *and* the voter have seen it. So a single member that wrongly believes the leader
@@ -19,9 +19,9 @@ pub struct Promise {
     voted: Term,
     /// The leader of this term transfers its leadership, so its appends no longer bind.
     freed: Term,
-    /// The term whose leader has ended, and when this member saw the end.
+    /// The term whose leader has died, and when this member noticed.
     ended: Option<(Term, Time)>,
-    /// This member was wrong about the end of this term's leader, and ignores further signs of it.
+    /// This member wrongly believed this term's leader dead, and ignores further signs of its death.
     wrong: Term,
 }
 
@@ -29,9 +29,9 @@ pub struct Promise {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendVerdict {
     Heard,
-    /// Ignore it: its leader has ended, as far as this member knows.
+    /// Ignore the append: its leader is dead, as far as this member knows.
     Ended,
-    /// Its leader was believed to have ended, but is alive.
+    /// The leader was believed dead, but is alive.
     Lives,
 }
 
@@ -51,8 +51,8 @@ impl Promise {
 
     /// Promises to vote for nobody else before `until`, because an append of `term` was accepted.
     ///
-    /// Returns false if the append must not be acknowledged. This member has then voted in a later term meanwhile, or
-    /// has seen that leader's end.
+    /// Returns false if the append must not be acknowledged. That is the case if this member has meanwhile voted in a
+    /// later term, or has seen the leader of `term` die.
     pub fn acknowledge(&mut self, term: Term, until: Time) -> bool {
         if self.voted > term {
             return false;
@@ -70,8 +70,8 @@ impl Promise {
         true
     }
 
-    /// Whether this member and another one may vote for each other at `now`. `their_end` is the term whose
-    /// leader the other one has seen end; zero if there is none.
+    /// Whether this member and another one may vote for each other at `now`. `their_end` is the term whose leader the
+    /// other member has seen die; zero if there is none.
     pub fn may_vote(&self, now: Time, their_end: Term) -> bool {
         let has_expired = now >= self.until || mutant::on(Mutant::OwnPromise);
         let they_saw_end = their_end == self.term || mutant::on(Mutant::OneSawTheEnd);
@@ -96,7 +96,7 @@ impl Promise {
         }
     }
 
-    /// Notes that the leader of `term` has ended. Returns whether this member follows that leader and believes the end.
+    /// Notes that the leader of `term` has died. Returns whether this member follows that leader and believes it dead.
     pub fn see_end(&mut self, term: Term, now: Time) -> bool {
         let follows = term == self.term && self.voted <= term && !self.knows_end_of(term);
         if follows {
@@ -105,14 +105,15 @@ impl Promise {
         follows
     }
 
-    /// Whether this member has seen an end of the leader of `term` before, rightly or wrongly. A lifeline to that
+    /// Whether this member has already taken the leader of `term` for dead, rightly or wrongly. A lifeline to that
     /// leader can then show nothing new.
     pub fn knows_end_of(&self, term: Term) -> bool {
         self.ended.is_some_and(|(ended, _)| ended == term) || term == self.wrong
     }
 
-    /// The term whose leader has ended a moment ago; zero if there is none. After [`DEAD_LEADER_PERIOD`] it no longer counts. If
-    /// no new leader was elected by then, this member may be wrong, and the others' leases expire by themselves.
+    /// The term whose leader has just died; zero if there is none. After [`DEAD_LEADER_PERIOD`] the death no longer
+    /// counts. If no new leader was elected by then, this member may be wrong, and the others' leases expire by
+    /// themselves.
     pub fn ended_term(&self, now: Time) -> Term {
         self.ended.filter(|(_, at)| now.since(*at) < DEAD_LEADER_PERIOD).map_or(Term(0), |(term, _)| term)
     }

@@ -30,7 +30,7 @@ struct Loss<'a> {
     member: &'a Name,
     epoch: Epoch,
     was_planned: bool,
-    /// When that was, if it was before this process started.
+    /// The wall-clock time of the loss. Set only if the loss happened before this process started.
     earlier: Option<WallMs>,
 }
 
@@ -70,7 +70,7 @@ impl FormerOwners {
         self.was_zonal = ledger.assignment.is_zonal;
     }
 
-    /// The newest comes first.
+    /// The losses that the ledger records, newest first.
     fn losses<'a>(&self, ledger: &'a Ledger) -> Vec<Loss<'a>> {
         let is_earlier = |term: Term| self.first_term.is_none_or(|first| term <= first);
         let mut losses = Vec::new();

@@ -9,9 +9,9 @@ use crate::model::{Name, Time};
 
 #[derive(Debug, Default)]
 pub(super) struct Predecessors {
-    /// For each host, its predecessors, and when each one last got its clients.
+    /// For each host, its predecessors, and when each of them last received that host's clients.
     of_host: BTreeMap<Name, BTreeMap<Name, Time>>,
-    /// The version of the assignment whose reassignments are noted.
+    /// Reassignments are recorded up to this version of the assignment.
     version: Option<u64>,
 }
 

@@ -92,8 +92,9 @@ impl Swaps {
         self.intent.take_if(|_| now.since(self.proposed_at) >= commit_wait);
     }
 
-    /// Queues the swaps of the intent if it is applied. An earlier intent that was given up may still be applied, with the
-    /// same serial and other routes. So the ledger has to show the routes of this one.
+    /// Queues the swaps of the intent if it is applied. An earlier intent that was given up may still be applied, with
+    /// the same serial and other routes. So the current intent counts as applied only when the ledger lists all its
+    /// routes.
     pub fn follow_ledger(&mut self, unsettled: &Unsettled) {
         let is_applied =
             |intent: &mut Intent| intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial));
@@ -102,7 +103,7 @@ impl Swaps {
         }
     }
 
-    /// The ledger has to have an intent for these swaps.
+    /// Queues `swaps`. The ledger must already have an intent for them.
     pub fn enqueue(&mut self, swaps: impl IntoIterator<Item = Swap>) {
         self.queue.extend(swaps);
     }
@@ -124,7 +125,8 @@ impl Swaps {
 
     /// Takes as many swaps from the queue as EC2's budget allows. They count as in flight from now on.
     pub fn send(&mut self, now: Time, unsettled: &Unsettled) -> Vec<Swap> {
-        // A late entry may have settled a route that waits here. Such a swap is dropped, and a read decides again.
+        // A log entry that was applied late may have settled the route of a queued swap, so no intent covers the swap
+        // any more. Such a swap is dropped, and a read decides again.
         self.queue.retain(|swap| unsettled.contains_key(&swap.route) || mutant::on(Mutant::StillIntended));
         let mut sent = Vec::new();
         while let Some(swap) = self.queue.pop_front_if(|_| self.budget.take(now)) {
@@ -168,7 +170,7 @@ impl Swaps {
         settled
     }
 
-    /// Calls without an answer can no longer take effect.
+    /// Notes that unanswered calls can no longer take effect.
     pub fn on_calm(&mut self) {
         self.records.values_mut().for_each(RouteRecord::on_calm);
     }
@@ -214,7 +216,7 @@ impl Swaps {
         records.peek().is_some() && records.all(|(_, record)| !record.has_moved())
     }
 
-    /// The routes that EC2 has not accepted, and that have waited long enough for a read.
+    /// The routes that have no accepted swap, and have waited long enough for a read.
     pub fn overdue(&self, now: Time) -> impl Iterator<Item = &RouteKey> {
         let is_overdue = move |(route, record): &(&RouteKey, &RouteRecord)| {
             let since = record.ended().unwrap_or_default().max(self.proposed_at);
@@ -230,7 +232,8 @@ impl Swaps {
         self.rewrites.allows(swap, now) && (!self.is_busy() || self.may_overtake(&swap.route))
     }
 
-    /// An urgent route does not wait for other swaps. No overlay route waits for an association, which may take seconds.
+    /// Whether the swap of `route` may be proposed while others are under way. An urgent route does not wait for other
+    /// swaps. No overlay route waits for an association, which may take seconds.
     fn may_overtake(&self, route: &RouteKey) -> bool {
         let is_only_associating = || self.is_associating() && self.under_way().all(RouteKey::is_elastic);
         self.intent.is_none()
@@ -238,8 +241,9 @@ impl Swaps {
             && self.under_way().all(|other| other != route)
     }
 
-    /// Whether a read that shows `route` right may be from before the last move. If EC2 has accepted no swap of ours, such a
-    /// read is no proof. The former server would give up its address while the route still leads to it.
+    /// Whether to distrust a read that shows the right target for `route`. Reads lag, so until EC2 accepts a swap of
+    /// ours, the read may show the state before the last move. If we trusted it, the former server would give up its
+    /// address while the route still leads there.
     pub fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
         let record = self.record(route);
         let last_move = self.follows_recent_move.max(record.written_for_previous());

@@ -4,7 +4,7 @@
 //!   Call       None -- sent --> InFlight -- answered --> Ended -- sent --> InFlight ...
 //!
 //!   Progress   none -- has to move --> NotAccepted -- EC2 accepts --> Accepted -- read wrong --> Contradicted
-//!                ^-------------------------------- read right ----------------------------------------'
+//!                ^---------------- read right ---------------------------'-----------------------------'
 //!
 //!   Outcomes   Open -- answered --> Known -- in the ledger, or sent again --> Open
 //!                '---- no answer --> Unknown -- the call's signature has expired --> Open
@@ -53,7 +53,8 @@ enum Call {
 #[derive(Clone, Copy, Debug)]
 struct Unconfirmed {
     progress: Progress,
-    /// Whether the route was reassigned, and no intent has been proposed since. It does not wait for other swaps to end.
+    /// Whether the route was reassigned, and no intent has been proposed since. An urgent route does not wait for other
+    /// swaps to end.
     is_urgent: bool,
 }
 
@@ -132,8 +133,8 @@ impl RouteRecord {
         }
     }
 
-    /// The route has another server, whose interface is `to`. Earlier swaps no longer count, unless the route returns
-    /// before any call has moved it away. Then only a read is missing.
+    /// The route has a new server, whose interface is `to`. Earlier swaps no longer count, with one exception: if the
+    /// last call has just pointed the route at `to`, the route needs only a read to confirm it.
     pub fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
         self.reads = Reads::NeverRight;
         if self.call != Call::InFlight {
@@ -172,7 +173,8 @@ impl RouteRecord {
             self.written_for_previous = Some(now);
         }
         self.needs_swap();
-        // A swap that is accepted again does not lift an earlier contradiction. Only a read does.
+        // A route that a read has contradicted stays contradicted, even if EC2 accepts another swap. Only a read clears
+        // that.
         if was_accepted && call.is_for_server {
             self.advance(Progress::NotAccepted, Progress::Accepted);
         }
@@ -192,7 +194,7 @@ impl RouteRecord {
         }
     }
 
-    /// Calls without an answer can no longer take effect.
+    /// Notes that unanswered calls can no longer take effect.
     pub(super) fn on_calm(&mut self) {
         if self.outcomes == Outcomes::Unknown {
             self.outcomes = Outcomes::Open;
@@ -264,7 +266,7 @@ impl RouteRecord {
         self.reads != Reads::NeverRight
     }
 
-    /// Whether EC2 has accepted a swap, or is working on one, that no read has confirmed.
+    /// Whether a swap is in flight, or was accepted by EC2 and still awaits a confirming read.
     pub fn has_moved(&self) -> bool {
         self.is_in_flight() || self.progress().is_some_and(|progress| progress != Progress::NotAccepted)
     }

@@ -1,5 +1,5 @@
-//! The members to which EC2 has refused to lead a resource. A policy or a setting may exclude one member as the target,
-//! whoever calls.
+//! The members that EC2 has refused as the target of a resource. A policy or a setting may exclude one member as the
+//! target, whoever calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::model::route::CloudError;
 use crate::model::{Name, Resource, Time};
 use crate::mutant::{self, Mutant};
 
-/// A single refusal may be EC2's own mistake.
+/// How many consecutive refusals count against a target. A single refusal may be EC2's own mistake.
 const REFUSALS_IN_A_ROW: u32 = 2;
 
 /// For each resource and target: how often in a row EC2 has refused, and when last.
@@ -16,7 +16,8 @@ const REFUSALS_IN_A_ROW: u32 = 2;
 pub struct RefusedTargets(BTreeMap<(Resource, Name), (u32, Time)>);
 
 impl RefusedTargets {
-    /// Notes an error of a swap, if it can depend on the target. The permission to change a table cannot.
+    /// Counts a failed swap against `target`, if the target may be the cause. A denied permission for a route table
+    /// never depends on the target.
     pub fn on_refused(&mut self, now: Time, resource: Resource, target: Name, error: &CloudError) {
         let may_be_the_target = match error {
             CloudError::Unauthorized { .. } => matches!(resource, Resource::ElasticIp(_)),
@@ -29,7 +30,7 @@ impl RefusedTargets {
         }
     }
 
-    /// The resource leads to `target`, or EC2 has accepted that.
+    /// Forgets the refusals, because the resource leads to `target` or EC2 has accepted a swap to it.
     pub fn clear(&mut self, resource: Resource, target: Name) {
         self.0.remove(&(resource, target));
     }

@@ -40,7 +40,7 @@ impl RewriteBackoff {
     }
 
     /// EC2 refused to write `route`, because it was created or deleted after the last read. Nothing was written, so the
-    /// next read may correct it at once. A second refusal waits.
+    /// next read may correct it at once. After a second refusal, the usual backoff applies.
     pub fn refused_as_outdated(&mut self, route: &RouteKey) {
         if let Some(step) = self.0.get_mut(route).filter(|step| step.wait == REWRITE_PAUSE.first) {
             step.not_before = step.last;

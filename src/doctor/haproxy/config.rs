@@ -13,7 +13,8 @@ use crate::doctor::host::Root;
 /// What may stand before the `@` of a TCP address (HAProxy's manual, "Address formats").
 const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mptcp", "mptcp4", "mptcp6"];
 
-/// The longest word after its variables are replaced. Each `setenv` can multiply the length of a value.
+/// The maximum length of a word after its variables are expanded. A limit is needed because each `setenv` can multiply
+/// the length of a value.
 const EXPANDED_MAX_BYTES: usize = 4096;
 
 /// A TCP address in a `bind` line.
@@ -109,7 +110,8 @@ impl Parser {
                 let name = rest.first().copied().unwrap_or_default().to_owned();
                 self.begin(Section::Defaults(name), self.inherited(rest).unwrap_or_default());
             }
-            // A backend can be disabled too. The `bind` lines of the other two are not for clients.
+            // Track these sections so that their lines do not count for the preceding frontend. A backend can have its
+            // own `disabled`, and the `bind` lines of `peers` and `log-forward` are not for clients.
             ["backend" | "peers" | "log-forward", ..] => {
                 self.end_section();
                 self.begin(Section::Other, State::Enabled);
@@ -119,7 +121,8 @@ impl Parser {
             ["disabled"] => self.state = State::Disabled,
             ["presetenv", name, _] if self.variables.contains_key(*name) => {}
             ["setenv" | "presetenv", name, value] => {
-                // The value of a variable that a condition sets is not known, so the variable stands for itself.
+                // Inside a `.if` block the assignment may not apply. The value is therefore unknown, and the variable
+                // stays unexpanded.
                 let value =
                     if self.depth > 0 { format!("${{{name}}}") } else { expand(value, &self.variables) };
                 self.variables.insert((*name).to_owned(), value);
@@ -147,7 +150,7 @@ impl Parser {
         }
     }
 
-    /// The state of the `defaults` section that a section's first line names after `from`.
+    /// For a section header that ends in `from NAME`, the state of the `defaults` section NAME.
     fn inherited(&self, arguments: &[&str]) -> Option<State> {
         let [.., "from", name] = arguments else { return None };
         self.named_defaults.get(*name).copied()

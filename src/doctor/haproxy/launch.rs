@@ -22,7 +22,8 @@ pub(super) struct Launch {
     pub variables: Variables,
 }
 
-/// How the running HAProxy was started. If its process is hidden, as under vipd's unit, this reads haproxy.service.
+/// How the running HAProxy was started. Falls back to haproxy.service if HAProxy's process is not visible: vipd's
+/// systemd unit hides it.
 pub(super) fn find(root: &Root) -> Launch {
     let Launch { mut files, variables } = of_process(root).unwrap_or_else(|| of_unit(root));
     if files.is_empty() {

@@ -1,7 +1,7 @@
 //! Accepts checkers, and decides who may report: root, and the user that the check names.
 //!
-//! Everybody may connect to the socket, so a check's user needs no group that would also open the operators' socket.
-//! The kernel identifies the user (SO_PEERCRED, unix(7)).
+//! Everybody may connect to the socket, so a check's user does not have to join a group. That group would also give
+//! access to the operators' socket. The kernel identifies the user (SO_PEERCRED, unix(7)).
 
 use std::collections::VecDeque;
 use std::sync::Arc;

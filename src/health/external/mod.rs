@@ -43,7 +43,8 @@ pub fn serve(
     tokio::spawn(async move {
         loop {
             tokio::select! {
-                // The configuration comes before a checker, who may have been admitted for a check that is new in it.
+                // Apply a new configuration before attaching a checker, because the checker's check may have just been
+                // added.
                 biased;
                 () = tx.closed() => return listener.abort(),
                 Ok(()) = own.changed() => {}
@@ -101,7 +102,8 @@ impl Monitors {
         }
     }
 
-    /// If the check has been removed meanwhile, the checker is disconnected. It is told why when it connects again.
+    /// Passes the checker to its monitor. If the check has been removed meanwhile, the checker is disconnected, and
+    /// learns why when it reconnects.
     fn attach(&self, checker: Checker) {
         if let Some(monitor) = self.handles.get(&checker.name) {
             monitor.attach(checker);

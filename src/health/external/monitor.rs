@@ -18,10 +18,11 @@ use crate::model::{Checkup, Health};
 /// How long a check may be without a checker before it fails. A restart of the checker or of vipd takes less.
 const CHECKER_GRACE: Duration = Duration::from_secs(5);
 
-/// How long after the command's timeout its outcome may arrive. After that the checker itself hangs.
+/// How long after the command's timeout its outcome may arrive. After that the checker itself counts as hung.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many checkers may wait for the monitor. It takes each one at once, and a further one connects again.
+/// How many checkers may wait for the monitor. The monitor takes each one at once. A checker that finds the queue full
+/// is disconnected, and reconnects.
 const ARRIVALS_MAX: usize = 4;
 
 /// A command that fails this late has probably run into a time limit of its own, such as that of `curl -m 1`.
@@ -76,8 +77,8 @@ struct Monitor {
     /// `None` until the first result.
     judge: Option<Judge>,
     session: Option<Session>,
-    /// When the last checker that reported went away. Only an outcome resets this, not a new connection, so a checker
-    /// that crashes in every run counts as missing. `None` once the check has failed for it.
+    /// Since when the check has had no working checker. Only an outcome resets this, not a new connection, so a checker
+    /// that crashes in every run counts as missing. `None` once the missing checker has made the check fail.
     missing_since: Option<Instant>,
 }
 
@@ -95,8 +96,9 @@ impl Monitor {
         loop {
             let wake_at = self.wake_at();
             tokio::select! {
-                // An outcome that has arrived is not late, even if vipd itself was stalled. And a checker that has
-                // exited must not keep its successor out.
+                // Read from the checker first. An outcome that has arrived then never counts as late, even if vipd
+                // itself was stalled. And a checker's exit is noticed before its successor could be refused as a
+                // duplicate.
                 biased;
                 received = receive(&mut self.session) => self.on_received(received),
                 Ok(()) = check.changed() => self.on_reload(check.borrow_and_update().clone()),
@@ -177,7 +179,7 @@ impl Monitor {
         }
     }
 
-    /// Keeps the verdict, so that a reload by itself moves nothing.
+    /// Applies the check's new settings. Keeps the verdict, so that a reload by itself does not move the VIP.
     fn on_reload(&mut self, check: ExternalCheck) {
         let old = std::mem::replace(&mut self.check, check);
         if old.user != self.check.user {
@@ -207,8 +209,8 @@ impl Monitor {
         self.missing_since.get_or_insert_with(Instant::now);
     }
 
-    /// The first result decides alone, as in keepalived. Otherwise a restart of vipd would hide a failing check for
-    /// `fall` intervals.
+    /// Records a result. The first one sets the verdict at once, as in keepalived. Otherwise a restart of vipd would
+    /// hide a failing check for `fall` intervals.
     fn note(&mut self, probe: Probe) {
         match &mut self.judge {
             Some(judge) => judge.note(probe),
@@ -234,7 +236,7 @@ impl Monitor {
     }
 }
 
-/// Never returns without a checker. Cancel-safe.
+/// Waits for the checker's next outcome, or for ever if no checker is connected. Cancel-safe.
 async fn receive(session: &mut Option<Session>) -> io::Result<Outcome> {
     match session {
         Some(session) => session.checker.connection.receive().await,

@@ -1,17 +1,19 @@
-//! Advice after a denied call, by the reason and the caller that AWS names.
+//! Chooses the advice for a denied call from the reason and the caller in AWS's error message.
 //!
 //! An Allow in the role's policy helps only if the reason is that no identity-based policy allows the call. The
 //! sentences that are recognized are those of the IAM User Guide, "Troubleshoot access denied error messages".
 
-/// Splits the text of an error of EC2 into its cause and the advice at its end. The members' reports carry only the text.
+/// Splits an EC2 error message into its cause and the advice at its end. This works on text because the members'
+/// reports carry errors only as text.
 pub fn split_advice(text: &str) -> (&str, Option<&str>) {
     text.rsplit_once(SEPARATOR).map_or((text, None), |(cause, advice)| (cause, Some(advice)))
 }
 
-/// Marks credentials that need an interactive login. The SDK passes a provider's error on as text.
+/// The phrase that marks an error about credentials that need an interactive login. A phrase is used because the SDK
+/// passes a credential provider's error on only as text.
 pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 
-/// Separates the advice from the text before it. If an advice contains it, the command is after it.
+/// Separates the advice from the text before it. Within the advice, the same separator precedes the command.
 const SEPARATOR: &str = "; ";
 
 /// Advice after a denied call.
@@ -46,8 +48,8 @@ pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
             "take the Deny that matches ec2:{action} out of the policies of {caller}: no Allow outweighs it"
         );
     }
-    // Reads are allowed on `*` only. For a change, `*` means that EC2 gave no reason: neither the resource nor the
-    // caller is known.
+    // For a Describe call, `*` is the only resource that a policy can allow. For any other call, `*` means that EC2
+    // gave no reason. Neither the resource nor the caller is known then, so no policy statement can be suggested.
     if resource == "*" && !action.starts_with("Describe") {
         return "EC2 names no policy; vipctl iam-policy prints what the role needs".to_owned();
     }
@@ -106,7 +108,8 @@ impl<'a> Caller<'a> {
         let account = Some(account).filter(|id| !id.is_empty());
         let mut path = principal.split('/');
         match path.next() {
-            // ROLE/SESSION: the session belongs to this process alone.
+            // The path continues with ROLE/SESSION. Name only the role, because the session is specific to this
+            // process.
             Some("assumed-role") => Self { account, kind: "role", name: path.next() },
             Some("user") => Self { account, kind: "user", name: path.next_back() },
             Some(_) | None => Self { account, ..Self::default() },
@@ -161,7 +164,7 @@ mod tests {
         }
     }
 
-    /// EC2 answers so where it does not say more: "You are not authorized to perform this operation."
+    /// When EC2 gives no reason, its whole message is "You are not authorized to perform this operation."
     #[test]
     fn without_a_reason_no_line_is_made_up() {
         let of = |action| {

@@ -1,5 +1,5 @@
-//! Connections that NAT leads to HAProxy, by a redirected port or into a container. No socket of this host has their
-//! addresses, so only connection tracking knows them.
+//! Connections that reach HAProxy through NAT, by a redirected port or into a container. No socket of this host has
+//! their addresses, so only connection tracking knows them.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use super::netfilter::{self, NFPROTO_UNSPEC, address, value};
 use crate::model::Vip;
 
-/// Numbers of linux/netfilter/nfnetlink_conntrack.h. That of the message includes the subsystem's.
+/// Numbers of linux/netfilter/nfnetlink_conntrack.h. The message type has the subsystem's ID in its high byte.
 const IPCTNL_MSG_CT_GET: u16 = 1 << 8 | 1;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_STATUS: u16 = 3;
@@ -26,7 +26,7 @@ const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Nat {
     Absent,
-    /// There is a NAT chain, but no tracked connection yet. A rule that asks connection tracking would switch it on.
+    /// There is a NAT chain, but no tracked connection yet. A `ct` rule of ours would switch connection tracking on.
     Unused,
     InUse,
 }

@@ -1,7 +1,8 @@
 //! The VXLAN device, which carries packets between the members by UDP.
 //!
 //! To send, the rules name a member's *gateway*: an address that exists only as a route and a neighbour entry on this
-//! device. The entry has the member's MAC address, which follows from its name, and leads to its host.
+//! device. The entry has the member's MAC address, which is derived from the member's name. The device sends frames for
+//! that MAC address to the member's host.
 //!
 //! The device itself has a random MAC address, which the [`rules`](super::rules) write into the members' frames. So
 //! without the rules nothing gets in.
@@ -199,7 +200,8 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
     find(port).await?.ok_or_else(|| crate::net::NetError::NoInterface(name(port)).into())
 }
 
-/// The device gets no address, and drops IPv4 packets in broadcast frames, which the rules do not have to admit.
+/// Settings that give the device no address, and make it drop IPv4 packets in broadcast frames. Such frames would get
+/// in without being admitted by the rules.
 fn quiet() -> LinkAttribute {
     let mut inet = InetDevConf::default();
     inet.drop_unicast_in_l2_multicast = 1;
@@ -274,8 +276,8 @@ where
     outcome.map_err(|error| RelayError::of_device(what, error))
 }
 
-/// The address from which this host sends to the others: its own, or the kernel's choice if the host does not have that
-/// address itself.
+/// The source address for packets to other members. It is the peer address if this host can bind to that. Otherwise the
+/// kernel chooses one.
 pub(super) fn source(own: &Peer) -> IpAddr {
     let any = match own.address.ip() {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -284,7 +286,7 @@ pub(super) fn source(own: &Peer) -> IpAddr {
     UdpSocket::bind((own.address.ip(), 0)).map_or(any, |_| own.address.ip())
 }
 
-/// What fits through the narrowest path to one of the others, as the kernel knows it now.
+/// The largest TCP segments that fit the tunnel, given the smallest path MTU that the kernel knows for `others`.
 pub(super) fn segments(own: &Peer, others: &BTreeSet<Peer>) -> Segments {
     let mtu = |other: &Peer| {
         let socket = UdpSocket::bind((source(own), 0)).ok()?;

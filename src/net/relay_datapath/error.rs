@@ -71,7 +71,8 @@ impl RelayError {
         }
     }
 
-    /// The kernel answers ENOENT if it does not know a kind of queue, filter or action.
+    /// Turns ENOENT into a missing-module error. The kernel returns ENOENT for an unknown kind of qdisc, filter or
+    /// action.
     pub(super) fn of_filter(self) -> Self {
         match self {
             RelayError::Io { source, .. } if source.raw_os_error() == Some(ENOENT) => {

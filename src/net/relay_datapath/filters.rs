@@ -42,17 +42,17 @@ pub(super) async fn deliver_on(interface: &str, device: &Device) -> Result<(), R
     replace(device.index, INGRESS, device.port, vec![filter]).await
 }
 
-/// Discards the resets from a VIP that the rules have not approved. After `nft flush ruleset` the kernel would reset every
-/// forwarded connection that sends a packet before the rules are back. The device discards them, because it knows no
-/// member with their MAC address.
+/// Discards the resets from a VIP that the rules have not approved. After `nft flush ruleset` the kernel would reset
+/// every forwarded connection that sends a packet before the rules are back. The filter redirects the resets to the
+/// VXLAN device, which drops them because it knows no member with their MAC address.
 pub(super) async fn guard_resets(interface: &str, device: &Device, vips: &[Vip]) -> Result<(), RelayError> {
     let index = ask(|handle| async move { find_interface(&handle, interface).await }).await?;
     let of_vip = |vip: &Vip| filter(reset_from(vip.ip()), TcMirrorActionType::EgressRedir, device.index);
     replace(index, EGRESS, device.port, vips.iter().map(of_vip).collect()).await
 }
 
-/// Removes the filters of [`guard_resets`] from every interface, and their `clsact` if it has no other filter. The interfaces
-/// in `guarded` may have that `clsact` without the filters.
+/// Removes the filters of [`guard_resets`] from every interface, and their `clsact` if it has no other filter. On the
+/// interfaces in `guarded`, an empty `clsact` is removed even if the filters are already gone.
 pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), RelayError> {
     for link in ask(|handle| async move { list_links(&handle).await }).await? {
         request("removing the relay's traffic filter", async |handle| {
@@ -73,7 +73,7 @@ pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), R
     Ok(())
 }
 
-/// The first key fails for almost every packet.
+/// The u32 keys that match an unapproved reset from `vip`. The first key rules out almost every packet.
 fn reset_from(vip: IpAddr) -> Vec<TcU32Key> {
     match vip {
         IpAddr::V4(ip) => vec![
@@ -98,7 +98,8 @@ fn reset_from(vip: IpAddr) -> Vec<TcU32Key> {
     }
 }
 
-/// Replaces the relay's filters in one place of an interface. Their priority is the peer port, which tells them from others.
+/// Replaces the relay's filters in one place of an interface. Their priority is the peer port, which distinguishes them
+/// from other filters.
 async fn replace(
     index: u32,
     place: TcHandle,
@@ -163,7 +164,7 @@ fn filter(keys: Vec<TcU32Key>, direction: TcMirrorActionType, target: u32) -> Ve
     ]
 }
 
-/// rtnetlink's own requests know no `clsact`.
+/// Sends a raw netlink request, because rtnetlink's request builders do not support `clsact`.
 async fn send(handle: &Handle, message: RouteNetlinkMessage, flags: u16) -> Result<(), rtnetlink::Error> {
     let mut message = NetlinkMessage::from(message);
     message.header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;

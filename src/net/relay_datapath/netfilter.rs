@@ -12,7 +12,7 @@ use super::Family;
 /// Numbers of linux/netfilter/nfnetlink.h.
 const NFNLGRP_NFTABLES: u32 = 7;
 
-/// Numbers of linux/netfilter/nf_tables.h. Those of messages include the subsystem's.
+/// Numbers of linux/netfilter/nf_tables.h. A message type has the subsystem's ID in its high byte.
 const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
 const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
 const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
@@ -47,7 +47,7 @@ const NLA_F_NESTED: u16 = 0x8000;
 const HEADER: usize = 16;
 const FAMILY: usize = 4;
 
-/// More than a full socket buffer holds (rmem_default 212992 bytes).
+/// The most messages that one sweep discards. It is more than a full socket buffer holds (rmem_default 212992 bytes).
 const SWEEP: usize = 1024;
 
 /// A table of this host.
@@ -227,13 +227,13 @@ impl Changes {
         Ok(Self(socket))
     }
 
-    /// Waits for the next change. A message that was lost is one too (netlink(7), ENOBUFS).
+    /// Waits for the next change. A lost message counts as a change (netlink(7), ENOBUFS).
     pub(super) async fn next(&mut self) {
         let mut message = Vec::with_capacity(1 << 13);
         let _ = self.0.recv(&mut message).await;
     }
 
-    /// Drops what is there already.
+    /// Discards the queued messages.
     pub(super) fn sweep(&mut self) {
         let mut message = Vec::with_capacity(1 << 13);
         for _ in 0..SWEEP {

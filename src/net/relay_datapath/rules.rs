@@ -186,7 +186,8 @@ impl<'a> Table<'a> {
             if self.rules.is_tracking {
                 tracked += &hook("unknown", "prerouting", AFTER_TRACKING + 1, &self.note_unknown(vips));
             }
-            // Without the device, the kernel would send a packet that is passed on back into the VPC, and so in a circle.
+            // Drop a forwarded packet that is not leaving through the VXLAN device. If the device is missing, the
+            // kernel would send the packet back into the VPC, where it would loop.
             leaving += &format!(
                 "{ip} saddr {vips} {ttl} < {lowest_leg} {is_tcp} tcp flags & (syn | ack) == (syn | ack) goto handshake\n\
                  {own_messages}\
@@ -221,7 +222,7 @@ impl<'a> Table<'a> {
         rules
     }
 
-    /// Only the members' kernels and their vipds may use the tunnel.
+    /// The chains that restrict the tunnel to the members' kernels and their vipds.
     fn tunnel_port(&self) -> String {
         let Self { ip, rules, .. } = self;
         let (mut arriving, mut leaving) = (String::new(), String::new());
@@ -238,12 +239,14 @@ impl<'a> Table<'a> {
         chain("tunnel_port", &arriving) + &chain("own_messages", &leaving)
     }
 
-    /// A member's frame gets the device's MAC address as its destination, and the device discards all others. A frame from
-    /// another kernel also gets that member's MAC address as its source, so that later rules know the sender.
+    /// The rules that admit a member's frame, by rewriting its destination to the device's MAC address. The device
+    /// discards all other frames. A frame from another kernel also gets that member's MAC address as its source, so
+    /// that later rules know the sender.
     fn admission(&self, members: &str) -> String {
         let Self { ip, rules, .. } = self;
         let mut text = String::new();
-        // The device listens on every address of the host, but the senders' rules guard only the peer address.
+        // Accept tunnel packets only at the peer address. The device listens on every address of the host, but the
+        // sending hosts block other users' packets only if they go to a peer address.
         let own = device::source(&rules.own);
         if !own.is_unspecified() {
             text += &format!("{ip} daddr != {own} fib daddr type local drop\n");
@@ -301,7 +304,7 @@ fn hook(name: &str, hook: &str, priority: i32, rules: &str) -> String {
     chain(name, &format!("type filter hook {hook} priority {priority}; policy accept;\n{rules}"))
 }
 
-/// An anonymous set, or the value itself if there is only one. That is compared without a lookup.
+/// An anonymous set, or the value itself if there is only one. nftables compares a single value without a set lookup.
 fn any_of<T: Ord + Display>(values: impl IntoIterator<Item = T>) -> String {
     let values: Vec<String> = BTreeSet::from_iter(values).iter().map(ToString::to_string).collect();
     match &values[..] {

@@ -10,10 +10,11 @@ use super::{
     STALL_LIFETIME, TRAFFIC_LIFETIME,
 };
 
-/// On while every packet without a socket is searched for. The name is that of version 0.3, so an upgrade keeps it on.
+/// On while the host searches the other members for every packet that has no local socket. The set has the same name as
+/// in version 0.3, so the switch stays on through an upgrade.
 pub(super) const SEARCHING: &str = "active";
 
-/// On while packets of single connections are searched for.
+/// On while the host searches only for the packets of individual connections, those in the set `elsewhere`.
 pub(super) const FOLLOWING: &str = "following";
 
 /// On while clients' packets enter at this host.
@@ -37,13 +38,16 @@ const COOKIE_LIFETIME: Duration = Duration::from_secs(120);
 /// How long after its last packet a connection is known to be another member's. Many protocols send a heartbeat each minute.
 const ELSEWHERE_LIFETIME: Duration = Duration::from_secs(75);
 
-/// The same after a suppressed reset. The client's next packet may be a keepalive, which comes minutes later.
+/// How long a connection stays in `elsewhere` after a suppressed reset. The client's next packet may be a keepalive,
+/// which comes minutes later.
 pub(super) const RETRY_LIFETIME: Duration = Duration::from_secs(300);
 
-/// How long the end of a search allows a reset, and how long new rules allow none because their directions are missing.
+/// How long a connection may be reset after its search has ended here. Also how long newly loaded rules suppress
+/// resets, because they have no directions yet.
 const RESET_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The most connections in a set, which then takes the kernel about 100 MB. Every rule tolerates a full set.
+/// The most connections in a set. A full set takes about 100 MB of kernel memory, and causes no resets. But a host
+/// whose HAProxy binds the VIP needs room in `elsewhere` to pass another member's connection on.
 const FLOWS_MAX: usize = 1 << 20;
 
 /// The size of the other sets. They have a few elements, but a deleted one counts until the kernel has collected it.
@@ -69,13 +73,14 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
         switch(SEARCHING, HOLDER_LIFETIME),
         switch(FOLLOWING, ELSEWHERE_LIFETIME),
         switch(ENTERED, TRAFFIC_LIFETIME),
-        // A packet that this host cannot place may belong to another member's connection.
+        // A packet that matches no local connection may belong to another member's connection.
         switch("unsure", HOLDER_LIFETIME),
         // The owner directs this kernel.
         switch("directed", OWNER_PRECEDENCE),
         // The rules are new.
         switch("settling", RESET_LIFETIME),
-        // A forwarded handshake is open, and none has completed since. While `patient` is on, that means nothing yet.
+        // A forwarded handshake is open, and none has completed since. While `patient` is on, it is too early to call
+        // that a stall.
         switch("waiting", HANDSHAKE_LIFETIME),
         switch("patient", HANDSHAKE_GRACE),
         switch(STALLED, STALL_LIFETIME),

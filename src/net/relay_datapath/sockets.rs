@@ -9,7 +9,7 @@ use super::RelayError;
 use crate::model::Vip;
 use crate::net::sock_diag;
 
-/// Includes half-open and half-closed connections, but none that only waits for late packets.
+/// Lists the connections to `vips`, including half-open and half-closed ones, but not those in TIME-WAIT.
 pub(super) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
     let states = || StateFlags::all() - StateFlags::LISTEN - StateFlags::TIME_WAIT - StateFlags::CLOSE;
     let is_of_vip = |id: &SocketId| vips.iter().any(|vip| vip.ip() == id.source_address.to_canonical());

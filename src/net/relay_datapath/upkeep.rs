@@ -24,7 +24,7 @@ use crate::net::watcher::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE,
 pub(super) struct Upkeep {
     host: Host,
     state: Mutex<State>,
-    /// The directions may have been lost or replaced.
+    /// Notified when the kernel's directions may have been lost or replaced.
     pub(super) reloaded: Notify,
 }
 
@@ -47,8 +47,8 @@ struct Installed {
 }
 
 impl Installed {
-    /// A failure is not fatal, because forwarding works without this filter. The interface may have a queueing discipline
-    /// that does not allow it.
+    /// Adds or removes the filter that discards unapproved resets. A failure is not fatal, because forwarding works
+    /// without this filter. The interface may have a queueing discipline that does not allow it.
     async fn apply_guard(&self) {
         let Self { rules, device: Some(device), .. } = self else { return };
         let vips = if self.is_guarded { &rules.vips[..] } else { &[] };
@@ -74,7 +74,7 @@ impl Upkeep {
         }
         self.remove_other_ports().await?;
         if let Err(error) = self.reconcile(&mut state).await {
-            // The first error says why.
+            // Ignore a failed cleanup, because the first error names the cause.
             let _ = remove(self.port()).await;
             return Err(error);
         }
@@ -126,7 +126,7 @@ impl Upkeep {
                 info!("another program had changed the relay's rules or its device, and they are restored");
             }
         }
-        // No event shows that a host begins to track connections.
+        // Poll more often while NAT is unused, because no event announces that the host has begun to track connections.
         Ok(if nat == Nat::Unused { RETRY_PAUSE } else { LISTING_INTERVAL })
     }
 
@@ -166,7 +166,8 @@ impl Upkeep {
         }
     }
 
-    /// A host without IPv6 cannot have gateways of that version, and still forwards the packets for its other VIPs.
+    /// The VIPs that the relay can forward. A host without IPv6 cannot have gateways of that version, and still
+    /// forwards the packets for its other VIPs.
     fn usable_vips(&self, interface: Option<&String>) -> Vec<Vip> {
         let is_off = |interface| {
             let switch = std::fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"));
@@ -202,7 +203,8 @@ async fn load(deletions: String, rules: &Rules) -> Result<(), RelayError> {
     Ok(())
 }
 
-/// Removes the filters, the tables and the device of this port. If the tables stay, so does the device, by which they are found later.
+/// Removes the filters, the tables and the device of this port. If the tables cannot be removed, the device stays too,
+/// because a later cleanup finds them through it.
 pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     let was_installed = device::find(port).await?.is_some();
     filters::remove_guards(port, &if was_installed { outside().await? } else { Vec::new() }).await?;
@@ -236,7 +238,8 @@ async fn watch(upkeep: Weak<Upkeep>) {
         }
         let began = Instant::now();
         let Some(upkeep) = upkeep.upgrade() else { return };
-        // This comes first: a saved ruleset that is loaded again has the right rules with old directions.
+        // Request fresh directions first, whatever the comparison finds. If somebody has restored a saved ruleset, its
+        // rules are right but its directions are stale.
         upkeep.reloaded.notify_one();
         let outcome = upkeep.reconcile(&mut *upkeep.state.lock().await).await;
         drop(upkeep);

@@ -1,7 +1,7 @@
-//! Sends each request in one packet. HTTP/2's head waits for one turn of the runtime, until the body has followed.
+//! Sends each request in one packet, by holding its HTTP/2 headers for one turn of the runtime until the body follows.
 //!
-//! h2 queues a body only after the head has gone to the connection, which is then flushed. So each call would leave in
-//! two packets and wake its receiver twice, and most calls are heartbeats.
+//! h2 writes the headers and flushes the connection before it queues the body. Without the delay, each call would leave
+//! in two packets and wake its receiver twice. The cost adds up, because most calls are heartbeats.
 
 use std::io;
 use std::pin::Pin;

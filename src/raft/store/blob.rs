@@ -1,6 +1,6 @@
-//! The two long values: the snapshot, and the record of the group's founding. A new value is written beside the old
-//! one. Then the head names the new one, and only after that the old one is removed. So a half-written value is never
-//! named (FAULTS 19).
+//! The two long values (blobs): the snapshot, and the record of the group's founding. A new value is written beside the
+//! old one. Then the head is pointed at the new value, and finally the old value is removed. So the head never refers
+//! to a half-written value (FAULTS 19).
 
 use prost::Message as _;
 
@@ -14,7 +14,7 @@ use super::crc::crc32;
 use super::error::{Damage, StoreError};
 use super::head::{BlobRef, Head};
 
-/// A list of members with their addresses. The longest list, with 64 members, takes 20 KiB.
+/// The size limit of the founding record, which lists the members and their addresses. 64 members take 20 KiB.
 const MAX_FORMING_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,7 +69,7 @@ impl Core {
         }
     }
 
-    /// The bytes of the blob that the head names. `None` if they are not what the head says.
+    /// Reads the blob that the head refers to. `None` if the bytes do not match that reference.
     pub fn blob(&self, kind: Kind, named: &BlobRef) -> Result<Option<Vec<u8>>, sled::Error> {
         let bytes = cells::get(&self.blobs, &prefix(kind, named.generation))?;
         let right = bytes.len() as u64 == named.len && crc32(0, &bytes) == named.crc;

@@ -1,9 +1,9 @@
-//! Long values in short cells.
+//! Splits long values into short sled values, called cells, so that they stay in the file that vipd syncs.
 //!
-//! sled writes a message of more than a quarter of a segment to a file of its own (sled 0.34, `logger.rs` and
-//! `blob_io.rs`). It never syncs such a file. One message may hold a whole leaf. That is up to 16 keys before it
-//! splits, and up to three from a neighbour that it merges with (`node.rs`). With segments of 64 KiB the limit for all
-//! of them is 16 332 bytes, so a cell has to stay below 800.
+//! If a message in sled's log exceeds a quarter of a segment, sled writes it to a separate file and never syncs that
+//! file (sled 0.34, `logger.rs` and `blob_io.rs`). One message may hold a whole leaf of the tree: up to 16 keys before
+//! the leaf splits, plus up to three from a merged neighbour (`node.rs`). With segments of 64 KiB these 19 cells must
+//! fit into 16 332 bytes, so a cell has to stay below 800.
 
 use sled::Tree;
 

@@ -142,8 +142,8 @@ impl Core {
         locked(&self.head).clone()
     }
 
-    /// Changes the head. Everything that `change` writes elsewhere comes before it in sled's log, so it is there
-    /// whenever the new head is.
+    /// Changes the head. Any other write by `change` precedes the new head in sled's log, so it survives a crash
+    /// whenever the new head does.
     pub fn update<T>(
         &self,
         change: impl FnOnce(&mut Head) -> Result<T, StoreError>,
@@ -219,8 +219,8 @@ impl Core {
     }
 }
 
-/// Opens sled. Only [`save`](super::flush::Saver::save) makes data durable. The cache has room for everything that such
-/// a group ever has.
+/// Opens sled. Only [`save`](super::flush::Saver::save) makes data durable. The cache is large enough for all of a
+/// group's data.
 fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
     let config = sled::Config::new()
         .path(dir::db(dir))
@@ -229,8 +229,8 @@ fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
         .segment_size(SEGMENT_BYTES)
         .use_compression(false)
         .cache_capacity(4 * 1024 * 1024);
-    // This process already has the directory to itself, but sled locks its own file once more. After a close it
-    // releases that lock only when its own threads have noticed. Two seconds are enough for that.
+    // This process has already locked the directory, but sled also locks its own file. After a close, sled holds that
+    // lock until its background threads have noticed the close. So retry for two seconds, which is long enough.
     let mut opened = config.open();
     for _ in 0..400 {
         if !matches!(&opened, Err(sled::Error::Io(e)) if e.to_string().contains("acquire lock")) {

@@ -26,7 +26,7 @@ pub(super) fn reserve(dir: &Path) -> PathBuf {
     dir.join("reserve")
 }
 
-/// Creates `dir`, for this user only, if it does not exist. The names that lead to it are durable on return.
+/// Creates `dir`, for this user only, if it does not exist. The directory entries of its path are durable on return.
 pub(super) fn prepare(dir: &Path) -> Result<(), StoreError> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|d| !d.exists()).collect();
     if missing.is_empty() {
@@ -47,7 +47,7 @@ fn sync(path: &Path) -> Result<(), StoreError> {
     File::open(path).and_then(|f| f.sync_all()).map_err(StoreError::unwritable(path))
 }
 
-/// Makes the names durable that a first open has created. fsync(2) of a file does not do that for its directory.
+/// Syncs the directory entries that a first open has created. fsync(2) of a file does not sync its directory.
 pub(super) fn sync_created(dir: &Path) -> Result<(), StoreError> {
     sync(&db(dir).join("conf"))?;
     sync(&db(dir).join("blobs"))?;
@@ -112,8 +112,8 @@ pub(super) fn abandon(dir: &Path) -> Result<(), StoreError> {
     sync(dir)
 }
 
-/// Moves abandoned data aside, so that this start begins a new incarnation. If a crash interrupts that, the file that
-/// says so is still there, and the next open continues.
+/// Moves abandoned data aside, so that this start begins a new incarnation. If a crash interrupts the move, the marker
+/// file remains, and the next open continues.
 pub(super) fn set_aside_if_abandoned(dir: &Path) -> Result<(), StoreError> {
     let abandoned = dir.join(ABANDONED);
     if !abandoned.exists() {

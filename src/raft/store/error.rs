@@ -130,7 +130,8 @@ struct Rejoin<'a>(&'a Path);
 
 impl std::fmt::Display for Rejoin<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // With the packaged unit it is a symbolic link, and moving the link would keep the data.
+        // Print the real path. With the packaged unit the data directory is a symbolic link, and moving only the link
+        // would leave the unusable data in place.
         let dir = std::fs::canonicalize(self.0).unwrap_or_else(|_| self.0.to_owned());
         write!(
             f,

@@ -27,15 +27,15 @@ pub trait DiskSync: Send {
 }
 
 impl DiskSync for File {
-    /// sled's own flush ends in sync_file_range(2). That saves neither the file's new length nor what is in the drive's
-    /// cache.
+    /// Calls fdatasync(2). sled's own flush only calls sync_file_range(2), which saves neither the file's new length
+    /// nor the drive's cache.
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }
 }
 
-/// openraft waits for its votes and truncations one by one, and has few appends in flight. If this many jobs wait, the
-/// disk stands still, and further ones may wait too.
+/// The capacity of the job queue. openraft waits for its votes and truncations one by one, and has few appends in
+/// flight. So the queue fills only if the disk has stalled, and then further callers may as well wait.
 const QUEUE: usize = 256;
 /// How many keys are removed between two saves. That takes about a millisecond.
 const SWEEP_KEYS: usize = 64;
@@ -70,8 +70,8 @@ impl Saver {
         Self { core, disk, mark, space }
     }
 
-    /// On success, everything that was changed before the call is durable and marked. A failure is final: the kernel
-    /// drops pages that it could not write, so a second fsync(2) would succeed.
+    /// On success, every change before the call is durable and recorded in the mark. A failure is final: the kernel
+    /// drops pages that it could not write, so a second fsync(2) would succeed although the data is lost.
     pub fn save(&mut self) -> Result<(), StoreError> {
         self.core.alive()?;
         let change = self.core.head().change;
@@ -96,8 +96,8 @@ impl Saver {
         Ok(())
     }
 
-    /// Syncs a small write. A failure is final as that of a save is, unless the disk is only full: a file system that
-    /// copies on write needs room even to overwrite.
+    /// Syncs a small write. A failure is fatal, like a failed save, unless the disk is merely full: a copy-on-write
+    /// file system needs free space even to overwrite.
     fn probe(&mut self) -> Option<Probe> {
         self.core.alive().ok()?;
         self.space.replenish();
@@ -208,7 +208,7 @@ impl Flusher {
         self.submit(Job::Append(Appended { callback, unsaved: self.unsaved.clone() })).await
     }
 
-    /// Whether openraft has yet to learn that some append is saved.
+    /// Whether any append still awaits its callback to openraft.
     pub fn owes(&self) -> bool {
         Arc::strong_count(&self.unsaved) > 1
     }
@@ -218,7 +218,7 @@ impl Flusher {
         self.owes() || Arc::strong_count(&self.waiting) > 1
     }
 
-    /// Measures the disk, behind the saves that wait. `None` if the disk has failed.
+    /// Measures the disk after the queued saves. `None` if the disk has failed.
     pub async fn probe(&self) -> Option<Probe> {
         let (tx, rx) = oneshot::channel();
         self.submit(Job::Probe(tx)).await.ok()?;
@@ -241,7 +241,7 @@ impl Drop for Flusher {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(thread) = self.thread.take() {
-            // The thread panicked. In a build with panic = abort the process has exited by then.
+            // `join` fails only if the thread has panicked. With panic = abort the process has exited by then.
             drop(thread.join());
         }
     }

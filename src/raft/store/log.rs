@@ -21,11 +21,11 @@ use super::error::{Damage, StoreError};
 use super::flush::Job;
 use super::record;
 
-/// The most bytes in one answer to a replication task. A message holds many times as much. These are read and sent in
-/// well under a heartbeat.
+/// The most bytes that a replication task reads at a time. This is far below the size limit of a message, and is read
+/// and sent in well under a heartbeat.
 const READ_BYTES: usize = 256 * 1024;
 
-/// The beginning of the keys of the cells of the entry at `index`.
+/// The key prefix shared by all cells of the entry at `index`.
 pub(super) fn log_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
@@ -63,8 +63,7 @@ impl Core {
                 self.write(cells::put(&self.log, &log_key(index), &record))?;
             }
             // A log without a vote would be refused at the next open (FAULTS 15), and openraft's `initialize` writes
-            // its entry before any vote. So this vote is stored, which is the one that openraft assumes if there is
-            // none.
+            // its entry before any vote. So if there is no vote yet, store the one that openraft assumes by default.
             let incarnation = head.incarnation;
             head.vote.get_or_insert_with(|| Vote::new(0, incarnation));
             (head.last, head.link) = (last, link);
@@ -162,8 +161,8 @@ impl Core {
         Ok(entries)
     }
 
-    /// Whether the entry at `index`, which is absent, should be there. It should not if it was purged meanwhile, or if
-    /// the log begins after it.
+    /// Whether the missing entry at `index` is a hole in the log. An entry may be missing if it was purged meanwhile,
+    /// or if the log begins after it.
     fn is_hole(&self, index: u64) -> Result<bool, StoreError> {
         if index < after(self.head().purged) {
             return Ok(false);
@@ -214,9 +213,9 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     /// A vote that this member gives is on disk before anybody learns of it.
     ///
-    /// A committed vote is not given. It says that a quorum has given it, each voter on its own disk. So nobody else
-    /// can win that term, even if this member forgets the vote. Entries that are acknowledged under it are saved after
-    /// it and with it (docs/decisions/0032).
+    /// A committed vote need not wait for the disk. It only records that a quorum has voted, and each of those voters
+    /// has saved its own vote. So nobody else can win that term, even if this member forgets the committed vote. Saving
+    /// an entry that is acknowledged under that vote also saves the vote (docs/decisions/0032).
     ///
     /// But openraft takes a saved vote as a sign that everything it submitted before is saved too. So a committed vote
     /// waits if there are entries that are not saved yet.
@@ -233,8 +232,8 @@ impl RaftLogStorage<TypeConfig> for Store {
         Ok(())
     }
 
-    /// This is a hint, which keeps openraft from serving an older ledger after a restart. It is as durable as what was
-    /// saved after it.
+    /// Stores the commit position as a hint, which keeps openraft from serving an older ledger after a restart. The
+    /// hint becomes durable with the next save.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.core.alive()?;
         let Some(committed) = committed else { return Ok(()) };

@@ -111,8 +111,9 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
             }
             self.last = Some(id);
             if gone {
-                // With this snapshot a restarted member knows of the removal at once, before it knows again how much of
-                // the log is committed. Until then, the holder of a removed member's key could ask for votes.
+                // A member was removed. Take a snapshot, so that after a restart this member knows of the removal
+                // before it learns how much of the log is committed. Otherwise the holder of the removed member's key
+                // could ask for votes in between.
                 self.get_snapshot_builder().await.build_snapshot().await?;
             }
             responders.extend(responder);

@@ -1,9 +1,9 @@
-//! The change up to which this member has reported its data as saved.
+//! The mark: a file with the number of the last change that this member has reported as saved.
 //!
-//! The mark is written after each save, before anybody learns of it, but it is not synced. If the process is killed,
-//! the mark is exact. After a power failure it may be some seconds old. Either way it is a lower bound, and data that
-//! does not reach it has lost something that others rely on. The mark also has the number of the format, because sled's
-//! files could have another one.
+//! The mark is written after each save, before anybody learns of the save, but the mark is not synced. If the process
+//! is killed, the mark is exact. After a power failure it may be some seconds old. Either way it is a lower bound: a
+//! database that is behind the mark has lost something that others rely on. The mark also stores the format version, so
+//! that vipd can refuse a newer data directory before sled opens it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};

@@ -13,13 +13,13 @@
 //!  append ──▶ sled (in memory) ──▶ queue ──▶ flusher thread: flush, fdatasync, mark ──▶ callbacks
 //! ```
 //!
-//! The head is written after the data that it names, and before data that it no longer names is removed. So the head
-//! does not name what a crash leaves behind, and the next open removes it. sled's own batches are not used. A batch
-//! waits for a flush in progress (sled 0.34, `concurrency_control.rs`), so a slow disk would stop the heartbeats.
+//! New data is written before the head refers to it, and old data is removed only after the head has stopped referring
+//! to it. So a crash leaves at worst unreferenced data, which the next open removes. sled's own batches are not used. A
+//! batch waits for a flush in progress (sled 0.34, `concurrency_control.rs`), so a slow disk would stop the heartbeats.
 //!
 //! If a checksum fails, sled ends its recovery or leaves a gap, without an error. So vipd itself checks that the data
-//! is complete. The head's number must have reached the mark, and each entry's link must lead to the next one, up to
-//! the head. Otherwise the data is refused (FAULTS 14).
+//! is complete. The head's change counter must have reached the mark, and the entries' links must form an unbroken
+//! chain up to the head. Otherwise the data is refused (FAULTS 14).
 
 mod blob;
 mod cells;
@@ -86,8 +86,8 @@ impl Store {
         let space = Space::open(dir).map_err(StoreError::unwritable(dir))?;
         let core = Arc::new(core);
         let mut saver = Saver::new(core.clone(), disk(file), mark, space);
-        // If a process was killed between sled's flush and the disk's, its last data is only in the kernel's cache.
-        // This save makes it durable, because everything that is read here counts as saved.
+        // Everything that was just read counts as saved, so make it durable. If the previous process was killed between
+        // sled's flush and fdatasync(2), its last data is only in the kernel's cache.
         saver.save()?;
         if core.fresh {
             dir::sync_created(dir)?;

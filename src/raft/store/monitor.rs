@@ -19,7 +19,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 /// process does not blame its disk when it continues.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many syncs in a row must be slow before the disk is.
+/// How many slow syncs in a row make the disk count as slow.
 const RECENT_SYNCS: usize = 3;
 
 /// A save that has waited this long counts as failed. Raft stands still meanwhile, and its queues grow.
@@ -75,7 +75,8 @@ impl Monitor {
         self.save_pending = if is_saving { self.save_pending + CHECK_INTERVAL } else { Duration::ZERO };
     }
 
-    /// A hung probe alone is no reason to exit: a running member can tell operators about its disk.
+    /// Whether a save has hung for too long. A hung probe alone is no reason to exit, because a running member can tell
+    /// operators about its disk.
     fn has_save_timed_out(&self) -> bool {
         self.save_pending >= SAVE_TIMEOUT
     }

@@ -12,8 +12,8 @@ use crate::raft::types::Entry;
 use super::crc::crc32;
 use super::error::{Damage, StoreError};
 
-/// A command takes half of this at most. A membership of 64 nodes, with the longest names and addresses, takes nearly
-/// as much.
+/// The longest record. A command takes half of this at most. A membership of 64 nodes, with the longest names and
+/// addresses, takes nearly as much.
 const MAX_RECORD_BYTES: usize = 64 * 1024;
 
 pub(super) struct Record {

@@ -2,8 +2,8 @@
 //!
 //! sled cannot continue after a failed write, and whatever has filled the disk takes freed space at once. So the blocks
 //! that sled will write next are allocated to its file in advance (fallocate(2) with `FALLOC_FL_KEEP_SIZE`, which sled
-//! does not notice). These blocks are lost whenever sled shortens its file. The file `reserve` then pays for new ones,
-//! one segment at a time.
+//! does not notice). These blocks are lost whenever sled shortens its file. If the disk is then full, the store shrinks
+//! the file `reserve` by one segment at a time to make room for new blocks.
 //!
 //! Nothing here fails. If the file system does not allocate in advance, the store works for as long as there is room.
 
@@ -21,10 +21,10 @@ use super::dir;
 /// Space is allocated and released in steps of one of sled's segments.
 const STEP_BYTES: u64 = SEGMENT_BYTES as u64;
 
-/// The space behind the end of sled's file that a save needs. It holds a snapshot of a full ledger.
+/// The space that a save needs past the end of sled's file. It holds a snapshot of a full ledger.
 const NEEDED_BYTES: u64 = 4 * STEP_BYTES;
 
-/// The space behind the end of sled's file that is allocated while the disk has room.
+/// The space that is preallocated past the end of sled's file while the disk has room.
 const AHEAD_BYTES: u64 = 16 * STEP_BYTES;
 
 const RESERVE_BYTES: u64 = 16 * STEP_BYTES;
@@ -52,7 +52,8 @@ impl Space {
     /// Allocates the space that the next save needs, from the reserve if the disk is full.
     pub fn prepare_save(&self) {
         let Some(end) = self.missing_up_to(NEEDED_BYTES) else { return };
-        // A step that is allocated already costs nothing. So only as much is released as is taken back at once.
+        // Allocate step by step, so that the reserve releases only what sled's file takes immediately. A step that is
+        // already allocated needs no space.
         for start in (0..end).step_by(SEGMENT_BYTES) {
             while matches!(self.allocate(start, STEP_BYTES), Err(Errno::NOSPC | Errno::DQUOT)) {
                 if !self.reserve.as_ref().is_some_and(release_step) {
@@ -73,12 +74,13 @@ impl Space {
             }
         }
         if let Some(end) = self.missing_up_to(AHEAD_BYTES) {
-            // The next call tries again.
+            // Ignore a failure, because the next call tries again.
             let _ = self.allocate(0, end);
         }
     }
 
-    /// The offset that lies `ahead` behind the last segment, unless sled's file has that many bytes allocated.
+    /// The offset up to which to allocate: `ahead` bytes past the last segment. `None` if that much is allocated
+    /// already.
     fn missing_up_to(&self, ahead: u64) -> Option<u64> {
         let metadata = self.db.metadata().ok()?;
         let end = metadata.len().next_multiple_of(STEP_BYTES) + ahead;

@@ -33,9 +33,8 @@ pub trait DurableState: Send + Sync + 'static {
     /// Whether no entry was ever appended or applied here.
     fn log_is_empty(&self) -> bool;
 
-    /// How many changes of this directory are saved. The number never falls. If it is smaller than it was, the
-    /// directory was replaced by an older copy of itself. A store that does not count returns 0, and nobody notices
-    /// then.
+    /// How many changes of this directory are saved. The number falls only if the directory is replaced by an older
+    /// copy of itself. A store that does not count its changes returns 0, so an older copy of it goes unnoticed.
     fn saved_changes(&self) -> u64 {
         0
     }

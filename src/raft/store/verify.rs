@@ -13,7 +13,7 @@ use super::log::log_key;
 use super::mark::Found;
 use super::record;
 
-/// Checks that the head reaches the change up to which data was reported as saved.
+/// Checks that the head includes every change that the mark records as saved.
 pub(super) fn against_mark(head: Option<&Head>, found: Found) -> Result<(), Damage> {
     match (head, found) {
         // A first open that did not reach its first save has reported nothing.
@@ -52,7 +52,7 @@ pub(super) fn identity(head: &Head, dir: &Path, cluster: &Name, member: &Name) -
     Ok(())
 }
 
-/// Checks that everything is there that the head names, and removes what it does not name.
+/// Checks that the head refers only to existing data, and removes unreferenced data.
 pub(super) fn contents(core: &Core) -> Result<(), StoreError> {
     let head = core.head();
     if head.last.is_some() && head.vote.is_none() {

@@ -10,7 +10,8 @@ use crate::proto;
 pub const REASSIGNMENT: &str = "reassignment";
 
 /// The longest history that is sent, because any viewer may ask for it. With two route tables all stored moves take
-/// 74 KiB. With many tables the request ids may fill half of it, and older moves are sent without theirs.
+/// 74 KiB. With many tables the request ids may fill up to half of the limit. Beyond that, older moves are sent without
+/// their request ids.
 pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
 
 /// The bytes of a field's tag and length.
@@ -36,7 +37,7 @@ impl View<'_> {
             Some(shown)
         };
         let ledger = self.engine.ledger();
-        // An epoch and a version are both log indexes.
+        // A move's epoch and a reassignment's version are both log indexes, so they can be sorted together.
         let moves = ledger.moves.iter().map(|moved| (moved.epoch.0, a_move(moved)));
         let reassignments =
             ledger.assignment.history.iter().map(|entry| (entry.version, a_reassignment(entry)));

@@ -10,7 +10,8 @@ use crate::proto::{self, Problem};
 use crate::raft::{Stray, StrayKind};
 
 impl View<'_> {
-    /// The second hosts that call this member, for its report.
+    /// The hosts that connect to the local member and claim a name that belongs to another host. They go into the local
+    /// report.
     pub(super) fn second_hosts(&self) -> Vec<proto::SecondHost> {
         let report = |stray: &Stray| proto::SecondHost {
             member: stray.member.clone(),
@@ -49,7 +50,7 @@ impl View<'_> {
         )
     }
 
-    /// Names a clone that does not know what it is.
+    /// Reports a clone of `m` that has not detected that it is a clone.
     fn rival(&self, m: &proto::Member) -> Option<Problem> {
         let rival =
             self.strays.iter().find(|stray| stray.member == m.name && stray.kind == StrayKind::Rival)?;
@@ -78,7 +79,8 @@ impl View<'_> {
         )))
     }
 
-    /// A second host does not call its original, so the reports of all members count.
+    /// The other hosts that use the name of `original`. They never call `original`, so all members' reports are
+    /// searched.
     fn second_hosts_of<'m>(
         &self,
         original: &proto::Member,
@@ -88,7 +90,7 @@ impl View<'_> {
         current.flat_map(|m| &m.second_hosts).filter(|host| host.member == original.name)
     }
 
-    /// Says that the address of an unreachable member is the cause, if it is.
+    /// Returns a problem if a wrong or unresolved address explains why `m` is unreachable.
     pub(super) fn wrong_address(&self, m: &proto::Member) -> Option<Problem> {
         let (host, port) = m.peer.rsplit_once(':')?;
         if let Some(failure) = self.unresolved.iter().find(|failure| failure.name == host) {

@@ -7,8 +7,8 @@ use crate::proto::{self, Problem};
 use crate::rpc::words::words;
 
 words! {
-    /// The kinds of problem, in the order in which `status` lists them: what keeps clients from the VIP now, then what the
-    /// next failover would meet. The words are the keys in the JSON, on which scripts rely.
+    /// The kinds of problem, in the order in which `status` lists them: what keeps clients from the VIP now, then what
+    /// endangers the next failover. Do not change the strings: scripts read them from each problem's `key` in the JSON.
     #[derive(PartialOrd, Ord)]
     Kind {
         NotServed = "not-served",
@@ -132,7 +132,7 @@ impl Problem {
         Self { members: Names::of(members).0, ..self }
     }
 
-    /// The reason and the remedy are those of the first resource.
+    /// Sets the affected resources. The reason and the remedy are those of the first one.
     pub fn of_resources(self, resources: impl IntoIterator<Item = impl ToString>) -> Self {
         Self { resources: Names::of(resources).0, ..self }
     }
@@ -167,8 +167,8 @@ impl Problem {
         joined(&self.statement(), "; ", &self.full_remedy())
     }
 
-    /// Whether `later` quotes the same cause. EC2's errors name the table, so they are compared without it. A denial
-    /// also names the instance that has called, so there the advice decides.
+    /// Whether `later` quotes the same cause. The table's id is ignored when EC2's errors are compared. Two IAM denials
+    /// match if their remedies do, because their texts name the calling instance and so differ between members.
     fn explains(&self, later: &Self) -> bool {
         if self.reason.is_empty() || later.reason.is_empty() {
             return false;
@@ -209,7 +209,7 @@ impl Names {
         Self(names.into_iter().map(|name| name.to_string()).collect())
     }
 
-    /// The form of a word that fits their number.
+    /// Picks the singular or the plural, according to the number of names.
     pub fn pick<'w>(&self, one: &'w str, several: &'w str) -> &'w str {
         if self.0.len() > 1 { several } else { one }
     }
@@ -237,7 +237,7 @@ pub fn per_member<'a>(
     found.into_iter().map(|(problem, who)| problem.of_members(who.0)).collect()
 }
 
-/// The same for route tables and Elastic IPs, whose ids `id_of` returns.
+/// Like `per_member`, for route tables and Elastic IPs, whose ids `id_of` returns.
 pub fn per_resource<'a, T>(
     resources: impl IntoIterator<Item = &'a T>,
     id_of: impl Fn(&T) -> &str,

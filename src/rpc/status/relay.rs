@@ -1,5 +1,5 @@
-//! What `status` says of the relay: where traffic enters, who still serves connections from before a move, and whether the
-//! next planned move would keep them.
+//! What `status` says of the relay: where traffic enters, who still serves connections from before a move, and whether
+//! the next planned move would keep the open connections.
 
 use super::problem::{Kind, per_member};
 use super::{View, millis};
@@ -7,7 +7,7 @@ use crate::model::Name;
 use crate::proto::{self, Problem};
 
 impl View<'_> {
-    /// What this member tells the others of its own part.
+    /// The local relay state, as reported to the other members.
     pub(super) fn relay(&self) -> Option<proto::RelayState> {
         let report = self.engine.relay_report(self.now)?;
         let state = proto::RelayState {
@@ -22,7 +22,8 @@ impl View<'_> {
         Some(self.with_own_knowledge(&self.config.member, state))
     }
 
-    /// Another member's part. Its kernel answers this member's probes even if its vipd does not report.
+    /// The relay state of the member `name`. A silent member has one too, because its kernel answers our probes even if
+    /// its vipd does not report.
     pub(super) fn relay_of(
         &self,
         name: &Name,
@@ -52,14 +53,15 @@ impl View<'_> {
         }
     }
 
-    /// Why a planned move to that member resets the open connections. Only the owner can tell.
+    /// Why a planned move to the member `name` resets the open connections. Only the owner can tell.
     pub(super) fn resets_connections(&self, name: &Name) -> Option<String> {
         let is_other = self.engine.is_owner() && *name != self.config.member;
         is_other.then(|| self.engine.resets_connections(name).unwrap_or_default())
     }
 }
 
-/// The members to which a planned move could go, and why it would reset the open connections; empty if it would not.
+/// The members to which a planned move could go, each with the reason why that move would reset the open connections.
+/// The reason is empty if the connections would survive.
 pub fn targets(members: &[proto::Member]) -> impl Iterator<Item = (&proto::Member, &str)> {
     let targets = members.iter().filter(|m| m.reachable && m.voter && !m.witness);
     targets.filter_map(|m| Some((m, m.resets_connections.as_deref()?)))
@@ -70,12 +72,12 @@ pub fn forwarding(member: &proto::Member) -> Option<&str> {
     forwards_to(member).filter(|_| member.relay.as_ref().is_some_and(|relay| relay.has_traffic))
 }
 
-/// The same, whether or not packets enter there at present.
+/// Like `forwarding`, but also if no packets enter at that host at present.
 pub(super) fn forwards_to(member: &proto::Member) -> Option<&str> {
     member.relay.as_ref()?.forwards_to.as_deref()
 }
 
-/// Whether `relay.limit_s` lets that member keep open connections when it hands over.
+/// Whether `relay.limit_s` lets `owner` keep open connections when it hands over.
 pub fn has_relay(members: &[proto::Member], owner: Option<&str>) -> bool {
     members.iter().any(|m| Some(m.name.as_str()) == owner && m.relay.is_some())
 }
@@ -143,7 +145,8 @@ pub(super) fn problems(status: &proto::Status) -> Vec<Problem> {
     all
 }
 
-/// A group without the relay serves its clients, and its moves reset connections.
+/// Reports the members to which a planned move would reset the open connections. Reports nothing if the relay is
+/// disabled: such a group still serves its clients, and resets are expected.
 fn lost_connections(members: &[proto::Member], owner: Option<&str>) -> Vec<Problem> {
     let targets = targets(members).filter(|(_, why)| !why.is_empty() && has_relay(members, owner));
     per_member(targets.map(|(member, _)| member), |member, who| {

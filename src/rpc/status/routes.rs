@@ -50,7 +50,7 @@ impl View<'_> {
         let server = ledger.server_of(&key.resource());
         let wanted = server.and_then(|server| self.destination(key, server));
         let in_sync = observed.zip(wanted).is_some_and(|(observed, wanted)| observed.leads_to(key, &wanted));
-        // A read from before the newest move must not pass for the present while no newer one succeeds.
+        // Show the route as unknown if the last successful read predates the newest move, and reads now fail.
         let is_outdated =
             !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
         let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
@@ -81,7 +81,7 @@ impl View<'_> {
         }
     }
 
-    /// The interface is that of the member's newest report.
+    /// The target that the route needs in order to reach `member`. The ENI comes from the member's newest report.
     fn destination(&self, key: &RouteKey, member: &Name) -> Option<Destination> {
         let private_ip = match key {
             RouteKey::Overlay { .. } => None,
@@ -149,7 +149,7 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
             RouteState::Unknown => {
                 Problem::new(Kind::RouteUnread, format!("vipd has not read where {subject} leads"))
             }
-            // An Elastic IP that is not associated needs no operator.
+            // Advise creating the route only for an overlay address. vipd associates an Elastic IP by itself.
             RouteState::Missing if vip.allocation.is_none() => Problem::new(Kind::RouteMissing, summary)
                 .because(MISSING)
                 .with_remedy(how_to_create(status, vip, route)),
@@ -177,7 +177,8 @@ fn how_to_create(status: &proto::Status, vip: &proto::VipRoutes, route: &proto::
     format!("{}, or set aws.create_missing = true", create_command(&route.route_table, &vip.address, eni))
 }
 
-/// With zonal routing, those of the `chosen` tables whose clients cross zones. Every overlay address has the same tables.
+/// With zonal routing, those of the `chosen` tables whose clients cross zones. Every overlay address has the same
+/// tables, so only the first address is examined.
 pub fn crossing(status: &proto::Status, chosen: impl Fn(&proto::Route) -> bool) -> Vec<Problem> {
     let routes = status.vips.iter().take(1).flat_map(|vip| &vip.routes).filter(|route| chosen(route));
     per_resource(

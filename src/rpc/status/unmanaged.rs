@@ -47,8 +47,8 @@ fn tables(routes: &[&UnmanagedRoute]) -> String {
     format!("{}{more}", named.join(", "))
 }
 
-/// How vipd comes to manage the tables. A route to a firewall's own interface is right as it is: the table behind the
-/// firewall leads to the owner.
+/// What an operator must do so that vipd manages the tables. The advice makes an exception for a route to a firewall's
+/// interface, which must stay as it is: the table behind the firewall leads to the owner.
 pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> String {
     let how = manage(routes, aws);
     let is_foreign = |target: &&str| target.starts_with("eni-") && !members.contains(target);

@@ -125,7 +125,8 @@ impl Host {
         WallMs(u64::try_from(ms).unwrap_or(0))
     }
 
-    /// The true length of a span on its clock, rounded up so that no timer is early. An endless span counts as a day.
+    /// Converts a span on this member's clock to true time, rounded up so that no timer is early. The span is capped at
+    /// a day.
     pub fn truly(&self, span: Duration) -> Duration {
         let span = nanos(span.min(Duration::from_secs(86_400)));
         let ahead = span.cast_signed() * self.0.fast_ppm / (MILLION + self.0.fast_ppm);

@@ -20,8 +20,8 @@ pub struct InterfaceAddresses {
 }
 
 impl Ec2 {
-    /// The group's Elastic IPs, and the foreign ones on `interfaces`, which show which addresses are taken. Without
-    /// `interfaces` it reads those of the whole region, which is slow in a large account.
+    /// Reads the group's Elastic IPs, and any others on `interfaces`. The others show which private addresses are
+    /// taken. If `interfaces` is empty, reads the Elastic IPs of the whole region, which is slow in a large account.
     pub async fn read_elastic_ips(
         &self,
         interfaces: &[EniId],
@@ -36,7 +36,7 @@ impl Ec2 {
         let on_interfaces = any_of("network-interface-id", interfaces.iter().map(EniId::as_str));
         let mut found = self.describe_addresses(Some(on_interfaces), stamp).await?;
         if !self.elastic_ips.iter().all(|id| found.contains_key(id)) {
-            // A filter, because a read by id would fail as a whole if one allocation were released.
+            // Use a filter, because a request by id fails as a whole if one of the allocations has been released.
             let own = any_of("allocation-id", self.elastic_ips.iter().map(AllocationId::as_str));
             found.extend(self.describe_addresses(Some(own), stamp).await?);
         }

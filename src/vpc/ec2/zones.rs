@@ -12,7 +12,7 @@ const ACTION: &str = "DescribeSubnets";
 const PAGE_SIZE: i32 = 200;
 
 impl Ec2 {
-    /// Reads all tables of the VPC, because the main table has every subnet that no other table names.
+    /// Reads all tables of the VPC, because a subnet uses the main table only if no other table is associated with it.
     pub(super) async fn subnet_zones(&self, stamp: Stamp) -> Result<SubnetZones, CloudError> {
         let Some(vpc) = self.vpc_of_tables(stamp).await? else { return Ok(SubnetZones::new()) };
         let (tables, subnets) = tokio::try_join!(self.tables_of(vpc, stamp), self.subnets(vpc, stamp))?;
@@ -39,7 +39,8 @@ impl Ec2 {
     }
 }
 
-/// Two accounts may have different names for the same zone, so tables of another account get the zones' ids.
+/// Maps each table to the zones of its subnets. `by_id` selects zone ids instead of zone names. That is needed if the
+/// tables belong to another account, because two accounts may have different names for the same zone.
 fn zones(tables: &[RouteTable], subnets: &[Subnet], by_id: bool) -> SubnetZones {
     let id = |table: &RouteTable| table.route_table_id()?.parse().ok();
     let mut zones: SubnetZones = tables.iter().filter_map(id).map(|id| (id, Default::default())).collect();
@@ -53,7 +54,7 @@ fn zones(tables: &[RouteTable], subnets: &[Subnet], by_id: bool) -> SubnetZones 
     zones
 }
 
-/// The table that names the subnet, or else the main table.
+/// The table that is explicitly associated with the subnet, or else the main table.
 pub(super) fn table_of<'a>(subnet: &str, tables: &'a [RouteTable]) -> Option<&'a RouteTable> {
     let names_it =
         |table: &&RouteTable| table.associations().iter().any(|one| one.subnet_id() == Some(subnet));

@@ -1,4 +1,4 @@
-//! Functions for all `certs` verbs: dates, and pairs of a key and its certificate.
+//! Helpers for all `certs` commands: they compute dates, and write a key together with its certificate.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ pub const CRL: &str = "crl.pem";
 /// The directory with a copy of each certificate, in the same directory.
 pub const ISSUED: &str = "issued";
 
-/// A certificate is valid from an hour ago, because a member's clock may be behind this one's.
+/// A certificate is valid from an hour ago, because a member's clock may be behind this host's.
 const BACKDATED_MS: u64 = 3_600_000;
 
 pub const DAY_MS: u64 = 86_400_000;
@@ -30,9 +30,9 @@ pub fn moment(at: WallMs) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-/// Whole days until then. Negative if it has expired. The moment itself counts as expired: a certificate that was
-/// issued a moment ago for 90 days has 89 days left. Otherwise it would have 90 as long as the clock shows the same
-/// millisecond.
+/// The whole days left before `until`. Negative if that time has passed. A certificate counts as expired at exactly
+/// `until`, so a new 90-day certificate has 89 days left. Otherwise it would have 90 as long as the clock shows the
+/// same millisecond.
 pub fn days_left(until: WallMs) -> i64 {
     let now = vipd::clock::wall().0;
     let ms = i64::try_from(until.0.abs_diff(now)).unwrap_or(i64::MAX);
@@ -40,8 +40,8 @@ pub fn days_left(until: WallMs) -> i64 {
     (signed - 1).div_euclid(i64::try_from(DAY_MS).unwrap_or(i64::MAX))
 }
 
-/// Makes the certificate valid for `days` from now, at most until `latest`. Returns the end, which X.509 has in whole
-/// seconds.
+/// Makes the certificate valid for `days` from now, at most until `latest`. Returns the expiry time, rounded down to
+/// whole seconds as in X.509.
 pub fn valid_for(params: &mut CertificateParams, days: u32, latest: WallMs) -> WallMs {
     let now = vipd::clock::wall();
     let until = now.0.saturating_add(u64::from(days) * DAY_MS) / 1000 * 1000;
@@ -70,7 +70,7 @@ pub fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), Error> 
     }
     create(key.0, key.1, 0o600)?;
     create(cert.0, cert.1, 0o644).inspect_err(|_| {
-        // This run made the key a moment ago, and nobody has its certificate.
+        // Deleting the key is safe: this run has just created it, and its certificate was not written.
         let _ = std::fs::remove_file(key.0);
     })
 }

@@ -178,7 +178,7 @@ impl Ca {
         };
         let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
         let key = KeyPair::from_pem(&key.text).map_err(|e| no_key(e.to_string()))?;
-        // The first certificate, which was described above.
+        // Use the file's first certificate, which is the one that was checked above.
         let cert = certificates(&cert).map_err(|e| unfit(e.to_string()))?.swap_remove(0);
         let issuer = Issuer::from_ca_cert_pem(&cert.text, key).map_err(|e| unfit(e.to_string()))?;
         Ok(Self { cluster, subject: described.subject.clone(), issuer, until: described.until })
@@ -193,8 +193,7 @@ impl Ca {
         params.subject_alt_names =
             vec![SanType::URI(identity.to_string().as_str().try_into().map_err(|e| failed(&e))?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // An operator's certificate is not for servers. Otherwise its holder could pass for a member towards other
-        // operators.
+        // Only members get ServerAuth. Otherwise an operator could impersonate a member to other operators.
         params.extended_key_usages = match role {
             Role::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
             Role::Operator | Role::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],

@@ -101,7 +101,7 @@ fn summary(list: &List, dir: &Path) -> String {
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }
 
-/// The CA's certificates in its directory and in `issued/`, each once.
+/// The certificates that the CA has issued, as found in `dir` and `issued/`, without duplicates.
 fn issued_by(ca: &Ca, dir: &Path) -> Vec<Described> {
     let entries =
         [dir.to_owned(), dir.join(ISSUED)].into_iter().filter_map(|dir| dir.read_dir().ok()).flatten();
@@ -164,7 +164,7 @@ fn entry(one: Revoked) -> RevokedCertParams {
     }
 }
 
-/// The certificates that the list already revokes. None of them may be lost.
+/// Reads the certificates that the list already revokes. An unreadable list is an error, so that no revocation is lost.
 fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
     let refused = |why: String, next| Error::new(Kind::Refused, format!("{}: {why}", path.display()), next);
     let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \

@@ -38,7 +38,7 @@ struct Shown {
     not_before: String,
     expires: String,
     days: i64,
-    /// Whether a member would warn about it.
+    /// Whether a member would warn about this certificate's expiry.
     #[serde(skip)]
     is_due: bool,
 }

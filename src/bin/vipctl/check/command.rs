@@ -89,7 +89,7 @@ impl CheckCommand {
         if status.success() { Ok(()) } else { Err(Failure::Status(status)) }
     }
 
-    /// Standard output and standard error go into the one pipe.
+    /// Starts the command. The returned pipe carries both its standard output and its standard error.
     fn spawn(&self) -> Result<(Child, pipe::Receiver), Failure> {
         let (reader, writer) = io::pipe()?;
         let reader = pipe::Receiver::from_owned_fd(reader.into())?;

@@ -1,7 +1,7 @@
 //! Prints a line when the check begins to pass or to fail, and when vipd cannot be reached.
 //!
-//! A thread does the writing. If the journal stalls, lines are dropped, because a checker that waited would make its
-//! member unhealthy.
+//! A thread does the writing. If the journal stalls, lines are dropped, because a checker that blocked on its log would
+//! stop reporting, and its member would become unhealthy.
 
 use std::sync::mpsc::{SyncSender, sync_channel};
 

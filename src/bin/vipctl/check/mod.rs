@@ -25,8 +25,8 @@ use crate::error::{Error, Kind};
 /// The pause between two attempts to connect. vipd waits five seconds for its checkers after a start.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// After this many attempts in a row that the socket's permissions deny, the checker gives up. A single one proves
-/// nothing, because vipd creates the socket first and opens it to other users afterwards.
+/// The checker gives up after this many "permission denied" errors in a row. A single denial proves nothing, because
+/// vipd creates the socket first and opens it to other users afterwards.
 const DENIALS_MAX: u32 = 10;
 
 /// Run a command as a health check of this host's member
@@ -140,12 +140,12 @@ impl Checker {
                 Request::Run { name, timeout_ms } => (name, Duration::from_millis(timeout_ms)),
                 Request::Refuse(refusal) => return Err(Disconnect::Refused(refusal)),
             };
-            // The checker stays with this check, even if a reload adds a second one.
+            // Remember the name, so that a reconnect asks for the same check even if a reload adds a second one.
             let name = self.name.insert(name);
             let outcome = tokio::select! {
                 outcome = self.command.run(timeout) => outcome,
-                // vipd sends nothing during a run. If it has gone, the run is abandoned, so that the checker is there
-                // in time for the next vipd.
+                // vipd sends nothing during a run, so this means that vipd has disconnected. Abandon the run in order
+                // to reconnect in time when vipd restarts.
                 ended = connection.receive::<Request>() => {
                     return Err(ended.err().unwrap_or_else(|| io::Error::other("unexpected request")).into());
                 }

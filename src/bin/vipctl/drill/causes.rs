@@ -1,4 +1,4 @@
-//! Infers from the way in which a drill's connections have failed what the likely cause is.
+//! Infers the likely cause of a drill's failed connections from how they failed.
 
 use serde::Serialize;
 
@@ -51,15 +51,15 @@ pub struct Circumstances {
 
 /// The likely causes of what failed in one move.
 pub fn of(seen: &Seen, circumstances: Circumstances) -> Vec<Cause> {
-    // This explains every other symptom too.
+    // An unreachable member explains every other symptom too.
     if circumstances.is_unreachable {
         return vec![UNREACHABLE];
     }
-    // If the service was unreachable before this move, the cause is that of the previous one.
+    // If the service was unreachable before this move, the previous move is to blame, so report no cause here.
     if seen.held_unanswered > 0 || seen.new_failed + seen.held_broken == 0 {
         return Vec::new();
     }
-    // Packets vanish in a closed tunnel, which would look like a security group.
+    // Check forwarding before the symptoms, because a blocked tunnel drops packets just as a security group does.
     if circumstances.lacks_forwarding {
         return vec![NOT_FORWARDED];
     }

@@ -4,7 +4,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::{Error, Kind};
 
-/// A signal that arrives between two calls of [`Signals::unless_received`] ends the second one.
+/// The signal handlers. A signal that arrives between two calls of [`Signals::unless_received`] cancels the second
+/// call.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,

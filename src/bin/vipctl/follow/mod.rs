@@ -1,6 +1,6 @@
 //! `vipctl follow` runs keepalived's notify scripts beside vipd. It asks a member several times a second. [`states`]
-//! finds out what has changed, and [`scripts`] runs the scripts. A queue is between them, so that the member is also
-//! asked while a script runs.
+//! finds out what has changed, and [`scripts`] runs the scripts. A queue connects the two, so that polling continues
+//! while a script runs.
 
 mod scripts;
 mod states;
@@ -31,8 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
 /// How many changes can wait for their scripts. A member remembers 256 moves, and each is at most one change. If the
-/// queue is full, the member is not asked until a script has ended. Its moves are reported then, but a short FAULT is
-/// not.
+/// queue is full, polling pauses until a script has exited. Moves during that pause are reported afterwards, but a
+/// short FAULT is missed.
 const WAITING_MAX: usize = 256;
 
 /// Run scripts when a member gets or loses the VIP, as keepalived does
@@ -144,8 +144,8 @@ impl Follower<'_> {
         loop {
             let mut answers = false;
             let changes = match self.look(&mut session, &states).await {
-                // The member has just started, and has not read its log yet. If that lasts, it has lost its data, or
-                // belongs to another group.
+                // Ignore an epoch older than the last reported one: the member has just started, and has not read its
+                // log yet. If the epoch stays older, the member has lost its data or belongs to another group.
                 Ok(seen) if states.are_newer(seen.observation) && heard.elapsed() < SILENCE_LIMIT => {
                     Vec::new()
                 }
@@ -199,8 +199,8 @@ impl Follower<'_> {
         let status = session.own_status(deadline).await?;
         let own = status.members.iter().find(|member| member.name == status.seen_by);
         let is_current = own.is_some_and(|own| is_current(&status, own));
-        // Having the VIP distinguishes an owner from a restarted member only for an overlay address with single
-        // routing.
+        // `has_vip` tells a real owner from a restarted member whose log is stale. That test works only for an overlay
+        // address with single routing.
         let is_telling = !is_zonal(&status) && status.vips.first().is_none_or(|vip| vip.allocation.is_none());
         let has_vip = is_telling && own.is_some_and(|own| own.vip_local);
         let observation =
@@ -243,8 +243,8 @@ impl Follower<'_> {
     }
 }
 
-/// Whether the member votes, hears a quorum and has applied what the leader has. `voter` alone does not say so: the
-/// group may still know the previous host of this name.
+/// Whether the member votes, hears a quorum and has applied what the leader has. `voter` alone is not enough: the group
+/// may still know the previous host of this name.
 fn is_current(status: &Status, own: &Member) -> bool {
     let leader = status.members.iter().find(|member| status.leader.as_ref() == Some(&member.name));
     let has_all = leader.is_some_and(|leader| leader.applied > 0 && leader.applied <= own.applied);

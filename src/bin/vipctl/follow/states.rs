@@ -26,15 +26,16 @@ impl State {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Observation {
     pub state: State,
-    /// The epoch of the newest claim that it knows.
+    /// The epoch of the newest claim that the member knows.
     pub epoch: u64,
-    /// Whether it votes, hears a quorum and has what the leader has. Otherwise it may know an old epoch, or none.
+    /// Whether the member votes, hears a quorum and has applied as much of the log as the leader. Otherwise it may know
+    /// an old epoch, or none.
     pub is_current: bool,
     /// Whether its host has the address.
     pub has_vip: bool,
 }
 
-/// A past move, seen from that member.
+/// A past move, seen from the followed member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Passed {
     pub epoch: u64,
@@ -45,8 +46,9 @@ pub struct Passed {
 #[derive(Default, Debug)]
 pub struct States {
     told: Option<Observation>,
-    /// Whether all moves up to the last epoch are reported or older than this program. Only then can moves be missing
-    /// after that epoch. A new host, for instance, knows no epoch at first, and then the whole past of its name.
+    /// Whether every move up to the last epoch was either reported or made before this program started. Only then do
+    /// later moves count as missed. A new host, for instance, knows no epoch at first, and then learns of all past
+    /// moves under its name.
     has_base: bool,
 }
 
@@ -56,22 +58,24 @@ impl States {
         self.base().is_some_and(|epoch| epoch < now.epoch)
     }
 
-    /// Tells whether the member knew more before. After a start it first has to read its log.
+    /// Whether the last reported epoch is newer than that of `now`. That happens until a restarted member has read its
+    /// log.
     pub fn are_newer(&self, now: Observation) -> bool {
         self.told.is_some_and(|told| told.epoch > now.epoch)
     }
 
-    /// The epoch after which each move is a new one.
+    /// The base epoch: moves after it have not been reported yet.
     fn base(&self) -> Option<u64> {
         self.told.filter(|_| self.has_base).map(|told| told.epoch)
     }
 
-    /// Returns every state since the last report, the newest one last. The first call returns the current state, and so
-    /// does every call without an epoch to go on from. `moves` are the group's past moves, in any order.
+    /// Returns every state since the last report, the newest one last. The first call returns only the current state,
+    /// and so does every call without a base epoch. `moves` are the group's past moves, in any order.
     pub fn changes(&mut self, now: Observation, moves: &[Passed]) -> Vec<State> {
         let base = self.base().filter(|epoch| *epoch <= now.epoch);
         self.has_base = base.is_some() || (now.is_current && now.epoch > 0);
-        // Its log says that it owns the VIP, but may be old: after a start, another member may have taken over.
+        // The member's log names it as the owner, but that log may be stale: after a start, another member may have
+        // taken over.
         let is_doubtful = now.state == State::Master && !now.is_current;
         let Some(told) = self.told else {
             let state = if is_doubtful && !now.has_vip { State::Backup } else { now.state };
@@ -97,7 +101,7 @@ impl States {
         }
         let state = if is_doubtful { last } else { now.state };
         if last != state {
-            // The member lost the VIP because of its fault. That counts as one change.
+            // The member lost the VIP because of its fault. Report only FAULT, not BACKUP and then FAULT.
             changes.pop_if(|lost| *lost == State::Backup && state == State::Fault);
             changes.push(state);
         }
@@ -105,7 +109,7 @@ impl States {
         changes
     }
 
-    /// Notes that the member does not answer. Returns the new state, if it was another one before.
+    /// Notes that the member does not answer. Returns FAULT, unless that was already the state.
     pub fn silent(&mut self) -> Option<State> {
         let epoch = self.told.map_or(0, |told| told.epoch);
         let now = Observation { state: State::Fault, epoch, is_current: false, has_vip: false };

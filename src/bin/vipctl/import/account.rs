@@ -1,4 +1,5 @@
-//! Accounts for every line of the input: a line is either taken over, or listed with a reason.
+//! Accounts for every line of the input: a line is either *taken* (converted into vipd's configuration), or *listed* in
+//! the report with a reason. Until then the line is *open*.
 //!
 //! Listing is the default. The code that puts a value into `vipd.toml` calls [`Account::take`], and
 //! [`Account::close`] lists every line, statement and word that nobody took. So a keyword that is overlooked ends up in
@@ -56,7 +57,7 @@ impl Account {
         self.leave_out_included(statement, why);
     }
 
-    /// A range of lines does not cover what a block includes from other files.
+    /// Lists the statements that `block` includes from other files, because its range of lines does not cover them.
     fn leave_out_included(&mut self, block: &Statement, why: &str) {
         for inner in block.inside() {
             if inner.at.file == block.at.file && inner.last_line <= block.last_line {
@@ -80,8 +81,9 @@ impl Account {
         self.left_out.push(LeftOut { at: at.clone(), last_line, what, why: why.to_owned() });
     }
 
-    /// Returns a block's value for `keyword`, and the statement that the caller has to take. As in keepalived, the
-    /// last valid statement counts. The others are listed, an invalid one with the reason `invalid`.
+    /// Returns the value of `keyword` in `block`, and the statement that sets it. The caller must mark that statement
+    /// as handled. As in keepalived, the last valid statement counts. The other statements are listed. `invalid` is the
+    /// reason for those that `parse` rejects.
     pub fn setting<'a, T>(
         &mut self,
         block: &'a Statement,
@@ -110,7 +112,7 @@ impl Account {
         }
         let mut all = self.left_out;
         all.sort_by(|a, b| a.at.cmp(&b.at));
-        // Several groups may track one script, and then list its lines for the same reason.
+        // Remove duplicates. If several groups track one script, each lists its lines with the same reason.
         let mut seen = BTreeSet::new();
         all.retain(|entry| seen.insert((entry.at.clone(), entry.what.clone(), entry.why.clone())));
         all

@@ -107,7 +107,7 @@ pub fn health(context: &Context<'_>, prefix: &str, account: &mut Account) -> Hea
         for block in context.blocks {
             for entry in entries(block, &[list], converter.account) {
                 let Some(tracked) = converter.tracked(kind, keywords, entry) else { continue };
-                // The sign of the weight changes the meaning of a file only.
+                // The sign of the weight is part of the key only for a tracked file, where it changes the test.
                 let sign = matches!(kind, Kind::File).then_some(tracked.weight.signum());
                 let key = (tracked.block.id, tracked.is_reversed, sign);
                 if let Err(why) = converted.entry(key).or_insert_with(|| converter.convert(kind, tracked)) {
@@ -244,7 +244,8 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Takes a probe over as `health.http` or `health.tcp`, if that keeps its timings.
+    /// Converts a probe into `health.http` or `health.tcp` if its timings can be preserved. Returns whether it was
+    /// converted.
     fn built_in(&mut self, probe: &Probe, timings: Timings) -> Result<bool, Refusal> {
         let (Probe::Http(_, target) | Probe::Tcp(target)) = probe else { return Ok(false) };
         let Target { host, port, limit_ms } = target;
@@ -295,7 +296,8 @@ impl<'a> Converter<'a> {
         self.external(tracked, line, command, TRACKER, None, &note)
     }
 
-    /// Adds an external check, and lists `line` as work for the user. `note` continues the sentence about its user.
+    /// Adds an external check, and lists `line` as work for the user. `note` is appended to the report's sentence "The
+    /// check runs as the unprivileged user ...".
     fn external(
         &mut self,
         tracked: Tracked<'_>,
@@ -377,7 +379,7 @@ fn searches_command_lines(command: &str) -> bool {
         || (words.contains(&"ps") && command.contains('|'))
 }
 
-/// Returns a command as a shell has to read it, and a sentence for the report if the user should know why.
+/// Returns the command quoted for a shell, and a note for the report if the conversion needs an explanation.
 fn for_shell(probe: &Probe, text: &str, words: &[String]) -> (String, &'static str) {
     match probe {
         Probe::Signal(pgrep) => (in_shell(pgrep), ". It uses pgrep, because signal 0 needs privileges"),

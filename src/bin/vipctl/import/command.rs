@@ -13,7 +13,8 @@ pub enum CommandError {
     Escape(char),
 }
 
-/// Returns the program and its arguments. A backslash makes the next character text.
+/// Returns the program and its arguments. A backslash escapes the next character, but is an error before an ASCII
+/// letter or digit.
 pub fn split(text: &str) -> Result<Vec<String>, CommandError> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -55,7 +56,7 @@ pub fn needs_shell(text: &str) -> bool {
     BUILT_IN.contains(&first) || first.contains(['=', '(']) || bare.split_whitespace().any(is_operator)
 }
 
-/// Tells whether a shell would read more into the command than [`split`] does.
+/// Tells whether a shell would interpret characters in the command that [`split`] takes literally.
 pub fn has_shell_characters(text: &str) -> bool {
     outside_of_quotes(text).contains(['$', '`', ';', '|', '&', '<', '>', '*'])
 }

@@ -1,6 +1,7 @@
 //! Finds the Elastic IPs that a group's notify scripts associate, for `vip.elastic_ips`.
 //!
-//! The search follows shell variables by their names. It runs nothing, so a variable has all values that any line gives it.
+//! The search follows shell variables by their names. It runs nothing, so it considers every value that any line
+//! assigns to a variable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,7 +12,8 @@ use super::blocks::Statement;
 use super::command;
 use super::effects::{Scripts, addresses_in, words_of};
 
-/// The scripts that run on a new MASTER. What the others associate is not the address of the service.
+/// The scripts that run on a new MASTER. The other scripts are skipped, because an Elastic IP that they associate is
+/// not the service's address.
 const KEYWORDS: [&str; 2] = ["notify", "notify_master"];
 
 /// The most calls that are followed in the scripts of one command. A group has far fewer Elastic IPs.
@@ -22,7 +24,7 @@ const CALLS_MAX: usize = 64;
 pub enum ElasticIp {
     Allocation(AllocationId),
     Public(Ipv4Addr),
-    /// The script gets it when it runs.
+    /// The script determines the address at run time.
     Unknown,
 }
 
@@ -65,7 +67,8 @@ impl Elastic {
         self.moves_private_address && !self.changes_routes
     }
 
-    /// Whether VRRP has this address only because it needs one. No packet reaches it unless a script routes it.
+    /// Whether `address` is a dummy, configured only because VRRP requires an address. No packet reaches it unless a
+    /// script routes it.
     pub fn is_placeholder(&self, address: IpAddr) -> bool {
         let is_public_ip = |ip: &ElasticIp| matches!(ip, ElasticIp::Public(ip) if IpAddr::V4(*ip) == address);
         !self.ips.is_empty() && (!self.changes_routes || self.ips.iter().any(is_public_ip))
@@ -82,7 +85,8 @@ fn associated(text: &str, arguments: &str) -> Vec<ElasticIp> {
     let mut found = Vec::new();
     for operand in commands.iter().filter_map(|command| operand(command)).take(CALLS_MAX) {
         let values = variables.expand(&operand);
-        // A program, or a list on several lines, has its ids where no variable leads.
+        // Fall back to all ids in the text. Expanding shell variables does not find those in a program or a multi-line
+        // list.
         let candidates = [allocations(&values), public_ips(&values), all_ids.clone()];
         found.extend(candidates.into_iter().find(|ips| !ips.is_empty()).unwrap_or(vec![ElasticIp::Unknown]));
     }
@@ -146,7 +150,7 @@ impl<'a> Variables<'a> {
         Self { values, arguments }
     }
 
-    /// `text`, followed by the values of the variables that it names, and of those that they name.
+    /// `text`, followed by the values of the variables that it names, expanded recursively.
     fn expand(&self, text: &str) -> String {
         let (mut expanded, mut waiting, mut seen) = (Vec::new(), vec![text], BTreeSet::new());
         while let Some(text) = waiting.pop() {

@@ -18,7 +18,7 @@ const PORTS_EACH: usize = 10;
 /// With more groups, their ports would overlap the metrics ports.
 pub const GROUPS_MAX: usize = 200;
 
-/// `vipd@NAME` derives the name of a user from this one, and Linux allows 31 characters there.
+/// The longest group name. `vipd@NAME` derives a user name from it, and Linux limits those to 31 characters.
 const NAME_MAX: usize = 21;
 
 /// One group of vipd, as far as it is known from keepalived's configuration.
@@ -138,7 +138,7 @@ pub fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) ->
         let elastic = Elastic::find(&blocks);
         let vips = instances::vips(instances, &hosts, &elastic, &of_others, account);
         let context = Context { file, blocks: &blocks, vips: &vips, hosts: &hosts.seen };
-        // All groups of a host share /etc/vipd/checks.
+        // Prefix each check with its group's name, because all groups of a host share /etc/vipd/checks.
         let (folder, check_prefix) = match parts.len() {
             1 => ("/etc/vipd".to_owned(), String::new()),
             _ => (format!("/etc/vipd/{name}"), format!("{name}_")),

@@ -24,7 +24,7 @@ pub struct Hosts {
     pub own: Option<IpAddr>,
     /// `own` and its peers. They are sorted, because every host has to list the members in the same order.
     pub all: Vec<IpAddr>,
-    /// Also the addresses that other instances of the group name.
+    /// Every host address, including those that only other instances of the group name.
     pub seen: Vec<IpAddr>,
 }
 
@@ -128,7 +128,7 @@ fn take_vip(entry: &Statement, ip: IpAddr, prefix: u32, account: &mut Account) {
         account.remark(entry, format!("the prefix of {}", entry.keyword()), why);
     }
     let options = entry.words_from(1);
-    // A second address on the line is no option, and the account lists it as surplus.
+    // A second address on the line is not one of the VIP's options. Leave it for `account` to list as surplus.
     if address(entry.word(1)).is_ok() {
         return account.take(entry, 1);
     }

@@ -176,7 +176,7 @@ fn health(group: &Group) -> Vec<Entry> {
     entries
 }
 
-/// All four are written, because keepalived's defaults differ from vipd's.
+/// The entries for a check's timings. All four are written, because keepalived's defaults differ from vipd's.
 fn timings(Timings { interval_ms, timeout_ms, fall, rise }: Timings) -> Vec<Entry> {
     let numbers = [("interval_ms", interval_ms), ("timeout_ms", timeout_ms), ("fall", fall), ("rise", rise)];
     numbers.into_iter().map(|(key, value)| Entry(key, value.to_string(), String::new())).collect()

@@ -9,7 +9,8 @@ use super::command;
 pub enum Probe {
     /// Tests only that HAProxy's process exists.
     Haproxy,
-    /// Tests another process with signal 0, which needs its user's privileges. This `pgrep` needs none.
+    /// Tests another process with signal 0, which needs the privileges of that process's user. The value is an
+    /// equivalent `pgrep` command, which needs no privileges.
     Signal(Vec<String>),
     /// Requests a page, and fails on a status of 400 or more.
     Http(String, Target),

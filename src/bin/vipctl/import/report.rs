@@ -169,7 +169,8 @@ fn script(External { command, obstacle, .. }: &External) -> String {
     format!("#!/usr/bin/env sh\n{mark}{command}\n")
 }
 
-/// Returns the command that creates a file. It is not indented, because its here-document would not end.
+/// Returns the command that creates a file. The command is not indented, because an indented `EOF` would not end the
+/// here-document.
 fn install(path: &str, mode: &str, text: &str) -> String {
     format!("install -D -m {mode} /dev/stdin {path} <<'EOF'\n{text}EOF\n")
 }

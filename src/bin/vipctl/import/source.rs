@@ -158,8 +158,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Evaluates a line's conditions and parameters, and returns what is left of it. If it is a parameter with several
-    /// lines, these are put in front of `lines`.
+    /// Evaluates a line's conditions and parameters, and returns what is left of the line. A multi-line parameter is
+    /// expanded onto the front of `lines`.
     fn evaluated(&mut self, mut line: Line, lines: &mut VecDeque<Line>) -> Result<Option<Line>, SourceError> {
         for _ in 0..ROUNDS_MAX {
             let text = line.text.trim();
@@ -203,7 +203,8 @@ impl Reader<'_> {
         Ok((!text.is_empty()).then_some(Line { text, ..line }))
     }
 
-    /// Replaces the first parameter in the text. A parameter that is not defined stays, because it may be a shell's.
+    /// Replaces the first parameter in the text. A parameter that is not defined stays, because it may be a shell
+    /// variable.
     fn replaced(&mut self, text: &str) -> Replaced {
         for (start, _) in text.match_indices('$') {
             let (before, after) = text.split_at(start);

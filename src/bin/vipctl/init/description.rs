@@ -48,7 +48,7 @@ impl Description {
         self.document.get("cluster")?.as_str()?.parse().ok()
     }
 
-    /// `known` with the file's values in place of its own. What was found in AWS stays.
+    /// Returns `known`, overridden by the file's values. The values that were discovered in AWS are kept.
     pub fn setup(&self, known: &Setup) -> Result<Setup, Error> {
         let setup = parse(self.document.clone(), known).map_err(|why| unusable(&self.path, &why))?;
         // Report a mistyped key now. Otherwise its value would seem to be missing, and get a default.
@@ -63,7 +63,7 @@ impl Description {
         Ok(setup)
     }
 
-    /// The file's text after the changes from `read`, which it describes, to `setup`. Everything else stays as written.
+    /// Returns the file's text, edited to describe `setup` instead of `read`. Everything else stays as written.
     pub fn updated(mut self, read: &Setup, setup: &Setup) -> String {
         update(self.text.as_table_mut(), &document(read).0, &document(setup).0);
         self.text.to_string()
@@ -219,7 +219,7 @@ fn update_members(item: &mut Item, old: &[Value], new: &[Value]) {
     *item = Item::ArrayOfTables(tables);
 }
 
-/// Keeps the comment behind the value, and those inside an array that only grows.
+/// Sets `item` to `new`. Keeps its trailing comment, and the comments inside an array that is only appended to.
 fn update_value(item: &mut Item, old: &[Value], new: &Value) {
     let parse = |value: &Value| toml_value(value).parse::<toml_edit::Value>().ok();
     let added = new.as_array().and_then(|new| new.strip_prefix(old));

@@ -133,7 +133,7 @@ pub fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
     })
 }
 
-/// Finds the VPC of these hosts, each with whether it is a witness.
+/// Finds the VPC of these hosts. Each host is given as `(address, is_witness)`.
 pub fn find(hosts: &[(Ipv4Addr, bool)], vpc: Option<&str>, cli: &Cli) -> Result<Vpc, Error> {
     let addresses: Vec<String> = hosts.iter().map(|(address, _)| address.to_string()).collect();
     let mut filters = vec![format!("Name=private-ip-address,Values={}", addresses.join(","))];
@@ -151,7 +151,7 @@ pub fn find(hosts: &[(Ipv4Addr, bool)], vpc: Option<&str>, cli: &Cli) -> Result<
         interfaces.iter().map(|one| (one.private_ip_address, one.availability_zone.clone())).collect();
     let routes = || tables.iter().flat_map(|table| &table.routes);
     let local = routes().filter(|route| route.gateway_id.as_deref() == Some("local"));
-    // A gateway's table accepts no destination outside the VPC.
+    // Skip tables that only a gateway uses, because they accept no destination outside the VPC.
     let is_used =
         |table: &&Table| table.associations.iter().any(|association| association.gateway_id.is_none());
     let region = zones.values().find_map(|zone| Some(region_of_zone(zone)?.to_owned()));

@@ -29,7 +29,8 @@ pub fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
     Ok(warnings)
 }
 
-/// An Elastic IP cannot leave its network border group: the ordinary zones of a region, or some Local Zones.
+/// Returns a warning if a host with HAProxy is outside the Elastic IP's network border group, which the address cannot
+/// leave. A border group is the ordinary zones of a region, or some Local Zones.
 fn out_of_reach(ip: &ElasticIp, group: &Group, vpc: &Vpc) -> Option<String> {
     let border = ip.network_border_group.as_deref()?;
     let is_inside = |zone: &str| zone.strip_prefix(border).is_some_and(|letter| letter.len() <= 1);

@@ -68,7 +68,7 @@ pub fn write(
         let pair = ca.issue(&identity, None)?;
         issue::keep_copy(dir, &identity, &pair).map(|()| pair)
     };
-    // The file may be a link into a repository.
+    // Resolve symbolic links first, so that a link into a repository is not replaced by a file.
     let path = dir.join(description::FILE);
     let path = path.canonicalize().unwrap_or(path);
     if std::fs::read_to_string(&path).ok().as_deref() != Some(description) {

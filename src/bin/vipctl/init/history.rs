@@ -18,7 +18,7 @@ use crate::error::{Error, Kind};
 use crate::new_file::replace;
 use crate::render;
 
-/// The description in version 0.3. Each run still writes it, and the next one takes edits of it over.
+/// The file in which version 0.3 describes the group. Each run still writes it, and the next run adopts any edits.
 pub const SETUP: &str = "setup.json";
 const FIRST: &str = "state/first.json";
 const LAST: &str = "state/last.json";
@@ -31,7 +31,7 @@ pub struct Run {
     pub setup: Setup,
     /// The checksum of the revocation list.
     pub crl: u32,
-    /// The steps that lead here, and that the operator may not have finished.
+    /// The operator's steps for rolling out this set-up. Some may be unfinished.
     #[serde(default)]
     steps: Vec<Step>,
 }
@@ -49,12 +49,13 @@ impl Run {
 
 pub struct History {
     pub setup_json: Option<Setup>,
-    /// The oldest known group. A host without a record of its installation, as of version 0.3, still has that one.
+    /// The oldest known group. A host that has no record of its installation (version 0.3 writes none) is assumed to
+    /// have this configuration.
     pub first: Option<Group>,
     pub last: Option<Run>,
     /// The newest run whose steps the operator seems to have begun.
     pub done: Option<Run>,
-    /// Earlier descriptions of which AWS has remains, until `aws.sh --prune` has run.
+    /// Earlier descriptions whose resources remain in AWS until `aws.sh --prune` has run.
     pub unpruned: Vec<Setup>,
     /// Whether an `aws.sh` that keeps `aws.added` has ever run.
     pub has_run_script: bool,
@@ -92,7 +93,8 @@ impl History {
         steps.filter(|step| step.is_needed_besides(next)).cloned().collect()
     }
 
-    /// Records this run and its steps. The reminders stay while they are known to be unfinished, or nothing changes.
+    /// Records this run and its steps. Earlier steps are kept as reminders if they are known to be unfinished, or if
+    /// this run changes nothing.
     pub fn write(&self, dir: &Path, run: &Run, next: &[Step]) -> Result<(), Error> {
         let keeps =
             self.done.as_ref().is_some_and(|done| done.steps.contains(&Step::Prune) || run.repeats(done));
@@ -111,7 +113,8 @@ impl History {
     }
 }
 
-/// The last run of version 0.3. The operator may have edited `setup.json` since, so the group is that of a bundle.
+/// Reconstructs the last run of version 0.3. The group is read from a bundle, because the operator may have edited
+/// `setup.json` since that run.
 fn from_bundles(dir: &Path, setup: &Setup) -> Run {
     let bundle =
         |host: &Host| Bundle::read(&std::fs::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok();
@@ -136,10 +139,10 @@ fn read<T: DeserializeOwned>(path: &Path, next: &str) -> Result<Option<T>, Error
     }
 }
 
-/// Without a value, it deletes the file.
+/// Writes `value` to `path` as JSON. Deletes the file if `value` is `None`.
 fn write(path: &Path, value: Option<impl Serialize>) -> Result<(), Error> {
     let Some(value) = value else {
-        // It is mostly absent.
+        // Ignore the error, because the file usually does not exist.
         let _ = std::fs::remove_file(path);
         return Ok(());
     };

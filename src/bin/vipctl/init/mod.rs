@@ -132,7 +132,7 @@ struct Page<'a> {
     /// Steps of earlier runs that come before `next`, unless they have been carried out.
     if_unfinished: Vec<String>,
     next: Vec<String>,
-    /// `aws.sh` has not run since the last run, so `next` includes that run's steps. These are the steps without them.
+    /// `next` without the previous run's steps. Set if `next` includes those steps because `aws.sh` has not run since.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_if_done: Option<Vec<String>>,
     #[serde(skip)]
@@ -228,7 +228,8 @@ fn survey(
     (review, vpc.ok().filter(|_| last.is_some()).and_then(|vpc| setup.owner(&vpc)))
 }
 
-/// The directory that is named, or that of the group's name, or the current one if it holds a group.
+/// The group's directory: `--dir`, or else the directory named after the group. The current directory is used instead
+/// if it holds a group, no option names another, and the default directory does not exist.
 fn directory(arguments: &Arguments) -> PathBuf {
     let usual = PathBuf::from(arguments.cluster.as_ref().map_or(DEFAULT_CLUSTER, Name::as_str));
     let here = Path::new(".");
@@ -237,7 +238,8 @@ fn directory(arguments: &Arguments) -> PathBuf {
     arguments.dir.clone().unwrap_or(if is_here { here.to_owned() } else { usual })
 }
 
-/// Do not guess the routes of a running group, because they would not match its configuration.
+/// Fails unless the arguments name the routes or Elastic IPs of the running group that `init` adopts. Guessed routes
+/// would not match its configuration.
 fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
     let names_addresses = match (arguments.vips.is_empty(), arguments.route_tables.is_empty()) {
         (false, false) => true,

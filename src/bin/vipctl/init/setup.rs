@@ -17,7 +17,7 @@ use super::zonal::{self, Home};
 use super::{Arguments, elastic};
 use crate::error::{Error, Kind};
 
-/// The VIPs to propose: one of each range that a private network may use, in the order of how rarely VPCs do.
+/// The VIPs to propose: one of each range that a private network may use, starting with the range that VPCs use least.
 const PROPOSALS: [&str; 4] = ["192.168.77.10/32", "172.29.77.10/32", "100.77.77.10/32", "10.77.77.10/32"];
 
 /// The description of a group, with what was found in AWS.
@@ -181,7 +181,7 @@ impl Setup {
         }
     }
 
-    /// The user may have deleted a member or a table.
+    /// Drops the entries of `homes` that no longer apply, for instance because the user deleted a member or a table.
     fn forget_stale_homes(&mut self) {
         let group = &self.group;
         self.homes.retain(|table, home| {
@@ -400,7 +400,7 @@ impl Setup {
     fn configuration(&self, host: &Host) -> Result<Config, Error> {
         let name = &host.name;
         let config = self.group.check(name).map_err(|error| {
-            // The line numbers are those of a file that the user has never seen.
+            // Leave out the line numbers, because they refer to a generated file that the user has never seen.
             let mistake = error.mistakes().first();
             let why = mistake.map_or_else(|| error.to_string(), |mistake| mistake.reason().to_string());
             let how = mistake.map(|mistake| format!(": {}", mistake.next_step())).unwrap_or_default();

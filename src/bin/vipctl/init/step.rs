@@ -46,7 +46,7 @@ impl Step {
         matches!(self, Self::Prepare | Self::Prune)
     }
 
-    /// Whether this step of an earlier run is needed besides the steps in `next`, unless it has been carried out.
+    /// Whether this step of an earlier run, if unfinished, is still needed in addition to `next`.
     pub fn is_needed_besides(&self, next: &[Self]) -> bool {
         match self {
             Self::Join { .. } | Self::Drain { .. } | Self::Remove { .. } => true,

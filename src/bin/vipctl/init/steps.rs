@@ -1,7 +1,7 @@
 //! The steps that bring AWS and the hosts from one description to the next.
 //!
-//! AWS first gains what is new, and loses what is unused only when no host needs it. Members join before others leave.
-//! The hosts are installed one after the other: a revoked member first, and the owner last.
+//! New AWS resources are added first, and old ones are removed only when no host needs them. Members join before others
+//! leave. The hosts are installed one after the other: a revoked member first, and the owner last.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,8 @@ impl Planner<'_> {
         if provided.any(|setup| !script::covers(&now.setup, setup)) {
             steps.push(Step::Prune);
         }
-        // The script replaces the policy, which may allow a table that was added on the hosts alone.
+        // Check the hosts for local edits first. The script replaces the IAM policy, so a table that was added only on
+        // the hosts would lose its permission.
         if !self.history.has_run_script && !staying.is_empty() && steps.iter().any(Step::runs_script) {
             steps.insert(0, Step::Preview(staying));
         }
@@ -60,7 +61,7 @@ impl Planner<'_> {
     }
 
     /// The hosts that are members before and afterwards, in the order of their installation. A revoked member needs its
-    /// new certificate before the others get the list, or they would refuse it.
+    /// new certificate before the others get the revocation list, or they would refuse that member.
     fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
         let mut hosts = now.setup.group.hosts.clone();
         hosts.retain(|host| stays(host, &before.setup.group));

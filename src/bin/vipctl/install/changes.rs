@@ -46,7 +46,7 @@ impl Change {
     }
 
     fn write(&self) -> Result<(), Error> {
-        // If this fails, so does the next step, which says why.
+        // Ignore an error here, because `replace` then fails too and reports the cause.
         let _ = self.path.parent().map(std::fs::create_dir_all);
         replace(&self.path, &self.bytes, self.mode, self.group)
     }

@@ -26,14 +26,14 @@ pub struct Installed {
 }
 
 impl Installed {
-    /// `None` if the file is missing, or has only the package's comments. Fails if it is another member's. Also fails if
-    /// it is invalid, unless it is to be replaced.
+    /// Reads the installed `vipd.toml`. `None` if the file is missing, or has only the package's comments. Fails if the
+    /// file belongs to another member. An invalid file is an error too, unless `is_replaced` is set.
     pub fn read(bundle: &Bundle, is_replaced: bool) -> Result<Option<Self>, Error> {
         let path = Path::new(CONFIGURATION);
         if changes::is_blank(path) {
             return Ok(None);
         }
-        // The TLS files do not count, because they may have expired.
+        // Load without checking the TLS files, because the certificates may have expired.
         let config = match Config::load_for_another_host(path) {
             Ok(config) => Some(same_member(config, bundle)?),
             Err(_) if is_replaced => None,
@@ -67,8 +67,8 @@ impl Installed {
         self.document.as_ref().map(|document| document.changes_to(wanted)).unwrap_or_default()
     }
 
-    /// The edits that `wanted` would undo. Fails if there may be any, unless they may be discarded. Without the original,
-    /// every value counts as an edit.
+    /// The edits that `wanted` would undo. Unless `may_discard` is set, fails if there are such edits or the file
+    /// cannot be parsed. If the unedited configuration is not known, every value counts as an edit.
     pub fn edits_lost(&self, wanted: &Document, may_discard: bool) -> Result<Vec<KeyChange>, Error> {
         let original = self.original.clone().unwrap_or_default();
         let lost = self.document.as_ref().map(|document| original.edits_lost(document, wanted));
@@ -87,8 +87,8 @@ impl Installed {
         Err(Error::new(Kind::Refused, cause, format!("{next}, or add --discard-edits. Nothing was changed")))
     }
 
-    /// Whether a reload would leave a part of `wanted` out. The original counts too, because an edit may never have been
-    /// applied.
+    /// Whether applying `wanted` needs a restart instead of a reload. `wanted` is also compared with the unedited
+    /// configuration, because vipd may never have loaded a local edit.
     pub fn needs_restart_for(&self, wanted: &Config) -> bool {
         let differs = |old: Config| !InForce::new(Arc::new(old)).reload(wanted.clone()).restart.is_empty();
         let original = self.original.as_ref().map(ToString::to_string);
@@ -96,7 +96,8 @@ impl Installed {
         self.config.clone().is_none_or(differs) || original.is_some_and(differs)
     }
 
-    /// What the name of the file's copy ends in. The next installation must not replace the copy of an edited file.
+    /// The suffix for the file's backup. An edited file gets a timestamp, so that the next installation does not
+    /// overwrite its backup.
     pub fn suffix_of_copy(&self) -> String {
         if self.is_untouched {
             return ".old".to_owned();

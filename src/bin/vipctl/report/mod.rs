@@ -165,7 +165,8 @@ fn connection(global: &Global) -> Vec<OsString> {
     options
 }
 
-/// What a command prints. A failure with an output is no error, because `status` and `doctor` fail for a sick group.
+/// What a command prints. A non-zero exit code is not an error if there is regular output, because `status` and
+/// `doctor` exit that way for an unhealthy group.
 async fn output_of(mut command: Command) -> Result<String, String> {
     let program = command.as_std().get_program().display().to_string();
     let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
@@ -185,7 +186,7 @@ async fn read(path: &Path) -> Result<String, String> {
         async { tokio::fs::File::open(path).await?.take(READ_MAX_BYTES).read_to_end(&mut bytes).await };
     let read = timeout(PART_TIMEOUT, reading).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     read.map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
-    // Without the zero bytes of UTF-16, the scrubber recognizes the keys of such a file.
+    // Remove zero bytes, so that the scrubber also recognizes the keys of a UTF-16 file.
     Ok(String::from_utf8_lossy(&bytes).replace('\0', ""))
 }
 

@@ -4,8 +4,8 @@ const REMOVED: &str = "[removed]";
 
 const EXTERNAL_ID: &str = "assume_role_external_id";
 
-/// A line loses everything behind a name with one of these words, if the name is an option or `=` or `:` follows it. Case
-/// does not count, and `-` is the same as `_`.
+/// Words that mark a name as that of a secret. If such a name is an option, or is followed by `=` or `:`, the rest of
+/// the line is removed. Matching ignores case, and treats `-` as `_`.
 const LABELS: [&str; 14] = [
     EXTERNAL_ID,
     "externalid",
@@ -30,7 +30,7 @@ const SECRET_DIGITS_MIN: usize = 17;
 const TOKEN_LENGTH_MIN: usize = 40;
 
 pub struct Scrubber {
-    /// The value of `aws.assume_role_external_id`, which has no form of its own.
+    /// The value of `aws.assume_role_external_id`, which no pattern can recognize.
     external_id: Option<String>,
 }
 

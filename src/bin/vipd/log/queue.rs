@@ -33,7 +33,7 @@ struct State {
     lines: VecDeque<Vec<u8>>,
     /// The size of the waiting lines, and of the one that is being written.
     bytes: usize,
-    /// The dropped lines that the log has not been told about.
+    /// The number of dropped lines that `on_resumed` has not reported yet.
     dropped: u64,
 }
 

@@ -1,8 +1,8 @@
 //! The bridge to version 0.3, for a rolling upgrade.
 //!
-//! That version sends no packet back. A packet travels on from holder to holder in the order of their names, and the last one
-//! keeps it. So while such a member may have connections, every host searches in that way. Its messages have no secret, and
-//! its probes are UDP.
+//! That version sends no packet back. A packet travels on from holder to holder in the order of their names, and the
+//! last one keeps it. So while a member of version 0.3 may have connections, every host searches in that way. The
+//! messages of version 0.3 have no secret, and its probes are UDP.
 
 use super::super::device::Mac;
 use super::super::leg::Leg;
@@ -25,7 +25,8 @@ impl Table<'_> {
         })
     }
 
-    /// The search is always there, because another member may learn later than this one that all are upgraded.
+    /// The chains of version 0.3's search. They are always installed, because another member may learn later than this
+    /// one that all are upgraded.
     pub(super) fn older_chains(&self) -> String {
         let Self { ttl, too_big, .. } = self;
         let holders = |are_later: bool| {

@@ -9,8 +9,8 @@ impl Table<'_> {
     pub(super) fn opening(&self) -> String {
         let Self { outside, flow, .. } = self;
         let mac = self.rules.mac;
-        // `young` keeps the rest of the handshake from being searched for. At rest nothing is searched for, but version 0.3
-        // may ask at any time, and asks only once.
+        // An entry in `young` keeps the remaining packets of the handshake on this host. A host that is not searching
+        // needs no entry, unless a member runs version 0.3: that member may ask at any time, and asks only once.
         let is_needed = if self.has_older() { String::new() } else { format!("meta protocol @{SEARCHING} ") };
         let note = format!("update @young {{ {flow} timeout {}s }}", QUEUED_LIFETIME.as_secs());
         let opening = format!(
@@ -46,7 +46,7 @@ impl Table<'_> {
         chain("forward_new", &(offers + &self.send_to_new(Leg::Last))) + &chain("offer", &offer)
     }
 
-    /// The spare gets a connection that this host would refuse.
+    /// The chain that forwards a new connection to the spare member if no local program listens for it.
     fn no_listener(&self) -> String {
         let flow = &self.flow;
         let spares = self.each_member(|name, _| {
@@ -59,8 +59,9 @@ impl Table<'_> {
         chain("no_listener", &format!("socket transparent <= 1 return\n{spares}"))
     }
 
-    /// Probes do not prove that the other member's responses reach the clients. The client's next packet proves it, and that
-    /// packet enters here too. So forwarding has stalled if SYNs keep coming, and no such packet follows any of them.
+    /// The chains that detect stalled forwarding. Probes do not prove that the other member's responses reach the
+    /// clients. Only the client's next packet after its SYN proves that, and that packet enters here too. So forwarding
+    /// has stalled if SYNs keep coming, and no such packet follows any of them.
     ///
     /// A repeated SYN does not count, so that one connection cannot stop the forwarding of all others. Only ports with a listener
     /// on this host are watched, because a refused connection sends no further packet either.

@@ -1,4 +1,4 @@
-//! What the VIP sends.
+//! The rules for outgoing packets whose source is a VIP.
 //!
 //! The kernel resets a connection that it does not know. If another member may have that connection, the rules suppress the
 //! reset and note the connection. The client's retransmission is then [searched for](super::search), and only the end of that
@@ -13,7 +13,8 @@ impl Table<'_> {
     pub(super) fn responses(&self, vips: &str) -> String {
         let ip = self.ip;
         let flow = format!("{ip} daddr . tcp dport . {ip} saddr . tcp sport");
-        // A program's own reset also has the flag ACK. A window of 1 lets a reset pass `filters::guard_resets`.
+        // Only a bare RST is suppressed: when a program aborts a connection, its reset also has the ACK flag. Setting
+        // the window to 1 marks a reset as approved, so that it passes `filters::guard_resets`.
         let response = format!(
             "tcp flags & (syn | ack) == (syn | ack) goto handshake\n\
              tcp flags != rst accept\n\
@@ -22,7 +23,7 @@ impl Table<'_> {
              meta protocol @{SEARCHING} jump suppress\n\
              tcp window set 1\n"
         );
-        // If `elsewhere` is full, every packet is searched for.
+        // If `elsewhere` is full, its update fails, and the last rule turns on the search for every packet.
         let suppress = format!(
             "{ip} daddr {vips} return\n\
              {flow} @unclaimed return\n\
@@ -37,8 +38,8 @@ impl Table<'_> {
             + &self.for_local_client()
     }
 
-    /// A firewall may drop the packet of an unknown connection, so that the kernel never tries to reset it. This rule notes such
-    /// a connection as the reset would.
+    /// A firewall may drop the packet of an unknown connection, so that the kernel never tries to reset it. This rule
+    /// adds the connection to `elsewhere`, as a suppressed reset would.
     pub(super) fn note_unknown(&self, vips: &str) -> String {
         let Self { ip, flow, .. } = self;
         format!(
@@ -49,11 +50,12 @@ impl Table<'_> {
         )
     }
 
-    /// A SYN-ACK tells the client to leave room for the tunnel's headers. One without a socket carries a SYN cookie.
+    /// The chain for outgoing SYN-ACKs. It clamps the MSS to leave room for the tunnel's headers. A SYN-ACK without a
+    /// socket carries a SYN cookie, so its connection is added to `cookies`.
     fn handshake(&self, flow: &str) -> String {
         let Segments { v4, v6 } = self.rules.segments;
         let segment = if self.family == Family::V4 { v4 } else { v6 };
-        // A container's SYN-ACK has no socket on this host either.
+        // A container's SYN-ACK has no socket on this host either, and must not be mistaken for a SYN cookie.
         let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };
         let rules = format!(
             "tcp option maxseg size set {segment}\n\
@@ -63,8 +65,8 @@ impl Table<'_> {
         chain("handshake", &rules)
     }
 
-    /// IPv4 drops a packet from outside whose source is one of the host's own addresses. Through the loopback interface, a
-    /// former owner's responses still reach a program on this host.
+    /// The chain that delivers a former owner's responses to a client on this host. It uses the loopback interface,
+    /// because IPv4 drops a packet from outside whose source is one of the host's own addresses.
     fn for_local_client(&self) -> String {
         if self.family != Family::V4 {
             return String::new();

@@ -419,8 +419,8 @@ fn write(out: &Path, results: &Results) -> anyhow::Result<()> {
     results.write(out)?;
     tables::write(out, results.section, &markdown(results))?;
     match results.section {
-        Section::Failover => plot::write(out, results),
-        Section::Aws | Section::Zones | Section::ElasticIp | Section::Hosts | Section::Traffic => Ok(()),
+        Section::Aws => plot::write(out, results),
+        Section::Failover | Section::Zones | Section::ElasticIp | Section::Hosts | Section::Traffic => Ok(()),
     }
 }
 

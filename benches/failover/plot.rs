@@ -4,24 +4,28 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use crate::plan::{Fault, LANES, System};
+use crate::plan::{Fault, Profile, SHORT_LAG_MS, SLOW_EC2_MS, System, Tuning};
 use crate::results::{Case, Results, replace};
+
+/// The systems, each with its class in [`STYLE`].
+const LANES: [(System, &str); 2] =
+    [(System::Vipd(Profile::Balanced), "a"), (System::Keepalived(Tuning::Tuned), "b")];
 
 const WIDTH: f64 = 960.0;
 /// The positions of 1 ms and 10 s. Runs without an outage have a column left of the scale.
 const LEFT: f64 = 340.0;
-const RIGHT: f64 = 885.0;
+const RIGHT: f64 = 850.0;
 const NONE: f64 = 284.0;
 const TOP: f64 = 96.0;
 const LANE: f64 = 17.0;
-const ROW: f64 = 3.0 * LANE + 15.0;
+const ROW: f64 = 2.0 * LANE + 12.0;
 const LONGEST_MS: f64 = 10_000.0;
 
 const STYLE: &str = "\
 .page{fill:#ffffff}.text{fill:#1f2328}.dim{fill:#59636e}.grid{stroke:#d1d9e0}\
-.a{fill:#0969da}.b{fill:#bc4c00}.c{fill:#8250df}\
+.a{fill:#0969da}.b{fill:#bc4c00}\
 @media(prefers-color-scheme:dark){.page{fill:#0d1117}.text{fill:#f0f6fc}.dim{fill:#9198a1}.grid{stroke:#3d444d}\
-.a{fill:#4493f8}.b{fill:#f0883e}.c{fill:#ab7df8}}\
+.a{fill:#4493f8}.b{fill:#f0883e}}\
 text{font:13px system-ui,-apple-system,'Segoe UI',Roboto,sans-serif}\
 .title{font-size:17px;font-weight:600}.small{font-size:11.5px}.end{text-anchor:end}.mid{text-anchor:middle}\
 .bar{opacity:.22}.dot{opacity:.65}";
@@ -35,7 +39,10 @@ pub fn write(out: &Path, results: &Results) -> anyhow::Result<()> {
 }
 
 fn draw(results: &Results) -> String {
-    let faults = Fault::ALL.into_iter().filter(|f| LANES.iter().any(|s| results.base(*s, *f).is_some()));
+    let case = |system, fault| {
+        results.cases.iter().find(|c| (c.kept_by, c.fault, c.route_lag_ms) == (system, fault, SHORT_LAG_MS))
+    };
+    let faults = Fault::WITH_LAG.into_iter().filter(|f| LANES.iter().any(|(s, _)| case(*s, *f).is_some()));
     let faults: Vec<Fault> = faults.collect();
     let bottom = (0..faults.len()).fold(TOP, |y, _| y + ROW);
     let height = bottom + 62.0;
@@ -49,15 +56,15 @@ fn draw(results: &Results) -> String {
     scale(&mut svg, bottom);
     let mut y = TOP;
     for fault in faults {
-        let middle = y + 1.5 * LANE + 4.0;
+        let middle = y + LANE + 4.0;
         let _ = writeln!(
             svg,
             "<text class=\"text end\" x=\"254\" y=\"{middle}\">{}</text>",
             escape(fault.label())
         );
         let mut lane = y;
-        for (system, class) in LANES.into_iter().zip(["a", "b", "c"]) {
-            if let Some(case) = results.base(system, fault) {
+        for (system, class) in LANES {
+            if let Some(case) = case(system, fault) {
                 runs(&mut svg, case, class, lane + LANE / 2.0);
             }
             lane += LANE;
@@ -65,11 +72,11 @@ fn draw(results: &Results) -> String {
         y += ROW;
     }
     let m = &results.machine;
-    let runs = results.runs;
+    let (runs, lag_s) = (results.runs, SHORT_LAG_MS / 1_000);
     let _ = writeln!(
         svg,
         "<text class=\"dim small\" x=\"24\" y=\"{}\">A dot is a run ({runs} of each), the bar ends at the median. A new \
-         connection every 5 ms; the lab's EC2 adds no delay; three route tables.</text>\n\
+         connection every 5 ms; EC2 takes {SLOW_EC2_MS} ms, and routes {lag_s} s more.</text>\n\
          <text class=\"dim small\" x=\"24\" y=\"{}\">{}</text>\n</svg>",
         bottom + 34.0,
         bottom + 51.0,
@@ -83,7 +90,7 @@ fn draw(results: &Results) -> String {
 
 fn legend(svg: &mut String) {
     let mut x = 24.0;
-    for (system, class) in LANES.into_iter().zip(["a", "b", "c"]) {
+    for (system, class) in LANES {
         let text = match system {
             System::Vipd(_) => format!("vipd, {}", system.setting()),
             System::Keepalived(_) => format!("keepalived + AWS CLI, {}", system.setting()),
@@ -143,6 +150,7 @@ fn runs(svg: &mut String, case: &Case, class: &str, y: f64) {
         );
     }
     let label = match spread.median {
+        _ if case.runs.iter().all(|run| run.waited_for_ec2) => "until EC2 is back".into(),
         0.0 => "none".into(),
         median if median.is_finite() => format!("{median:.0} ms"),
         _ => "endless".into(),

@@ -1,6 +1,6 @@
 //! Measures what vipd's rules cost at rest, and what forwarding costs: wrk against the lab's HAProxy.
 //!
-//! One lab for each [`Path`] is up at once. They take turns in short slices, so that noise affects all alike. wrk and
+//! Each [`Path`] has a lab. Two labs take turns in short slices, so that noise affects both alike. wrk and
 //! HAProxy share the last core, where the kernel also carries their packets. So the rate shows the time of the whole
 //! path, and not that of a bottleneck. The daemons run on the first core.
 
@@ -26,9 +26,11 @@ use crate::plan::{Fault, Group, Layout, Profile};
 use crate::vipd::{self, Vipd};
 
 /// How often each workload runs on each path before the labs are replaced.
-const ROUNDS: usize = 16;
+const ROUNDS: usize = 32;
+/// The cost of forwarding is far above the noise, so it needs fewer rounds.
+const FORWARDED_ROUNDS: usize = 6;
 /// How long one set of labs takes, for the estimate.
-pub const RUN_TAKES: Duration = Duration::from_secs(100);
+pub const RUN_TAKES: Duration = Duration::from_secs(120);
 /// A new group has moved the routes, and the kernels follow the directions of that move for a while.
 const SETTLING_TIME: Duration = Duration::from_secs(16);
 
@@ -47,7 +49,6 @@ pub enum Path {
 }
 
 impl Path {
-    /// The paths that are compared are neighbours. The last one comes up last, because it needs no time to settle.
     const ALL: [Self; 5] =
         [Self::Zonal, Self::ZonalWithoutRules, Self::SingleWithoutRules, Self::Single, Self::Forwarded];
 
@@ -93,6 +94,8 @@ pub struct Series {
     path: Path,
     /// Requests a second.
     rates: Vec<f64>,
+    /// The same on the path with which this one is compared.
+    base_rates: Vec<f64>,
 }
 
 /// Measures one set of labs.
@@ -110,21 +113,32 @@ pub fn measure(site: &Site) -> anyhow::Result<Vec<Series>> {
 
 fn measure_on(site: &Site, core: usize) -> anyhow::Result<Vec<Series>> {
     let up = |path| Lab::up(site, path, core).with_context(|| format!("{path:?}"));
-    let labs = Path::ALL.into_iter().map(up).collect::<anyhow::Result<Vec<Lab>>>()?;
+    let (zonal, bare_zonal) = (up(Path::Zonal)?, up(Path::ZonalWithoutRules)?);
+    let (single, bare_single) = (up(Path::Single)?, up(Path::SingleWithoutRules)?);
     std::thread::sleep(SETTLING_TIME);
-    let mut turns: Vec<(&Lab, Series)> = Vec::new();
+    let mut all = compare(&zonal, &bare_zonal, ROUNDS)?;
+    all.extend(compare(&single, &bare_single, ROUNDS)?);
+    // Forwarding comes last, because the kernel spends time on its notes of connections for a minute afterwards.
+    all.extend(compare(&up(Path::Forwarded)?, &single, FORWARDED_ROUNDS)?);
+    Ok(all)
+}
+
+/// The two labs take turns at going first. So each one pays as often for the other's deferred work, and for cold caches.
+fn compare(lab: &Lab, base: &Lab, rounds: usize) -> anyhow::Result<Vec<Series>> {
+    let mut all = Vec::new();
     for workload in Workload::ALL {
-        turns.extend(labs.iter().map(|lab| (lab, Series { workload, path: lab.path, rates: Vec::new() })));
-    }
-    for _ in 0..ROUNDS {
-        for (lab, series) in &mut turns {
-            series.rates.push(lab.slice(series.workload).with_context(|| format!("{:?}", lab.path))?);
+        let (mut rates, mut base_rates) = (Vec::new(), Vec::new());
+        let mut turns = [(lab, &mut rates), (base, &mut base_rates)];
+        for _ in 0..rounds {
+            for (lab, rates) in &mut turns {
+                rates.push(lab.slice(workload).with_context(|| format!("{:?}", lab.path))?);
+            }
+            turns.reverse();
         }
-        // No path may always follow the same one, whose deferred work it would pay for.
-        turns.reverse();
+        all.push(Series { workload, path: lab.path, rates, base_rates });
     }
-    labs.iter().try_for_each(|lab| lab.check_path().with_context(|| format!("{:?}", lab.path)))?;
-    Ok(turns.into_iter().map(|(_, series)| series).collect())
+    [lab, base].iter().try_for_each(|lab| lab.check_path().with_context(|| format!("{:?}", lab.path)))?;
+    Ok(all)
 }
 
 /// Pins a process, or the calling thread.

@@ -14,11 +14,9 @@ pub fn markdown(results: &Results) -> String {
 }
 
 fn rules(traffic: &[Series]) -> String {
-    let routings =
-        [("single", Path::SingleWithoutRules, Path::Single), ("zonal", Path::ZonalWithoutRules, Path::Zonal)];
     let mut rows = Vec::new();
-    for (routing, without, with) in routings {
-        let cells = Workload::ALL.into_iter().filter_map(|workload| row(traffic, workload, without, with));
+    for (routing, path) in [("single", Path::Single), ("zonal", Path::Zonal)] {
+        let cells = Workload::ALL.into_iter().filter_map(|workload| row(traffic, workload, path));
         rows.extend(cells.map(|cells| [vec![routing.to_owned()], cells].concat()));
     }
     if rows.is_empty() {
@@ -33,7 +31,7 @@ fn rules(traffic: &[Series]) -> String {
 }
 
 fn forwarded(traffic: &[Series]) -> String {
-    let row = |workload| row(traffic, workload, Path::Single, Path::Forwarded);
+    let row = |workload| row(traffic, workload, Path::Forwarded);
     let rows: Vec<Vec<String>> = Workload::ALL.into_iter().filter_map(row).collect();
     if rows.is_empty() {
         return String::new();
@@ -43,20 +41,20 @@ fn forwarded(traffic: &[Series]) -> String {
 }
 
 /// The share compares each slice with the base's slice of the same round.
-fn row(traffic: &[Series], workload: Workload, base: Path, path: Path) -> Option<Vec<String>> {
-    let rates = |path| rates(traffic, workload, path);
-    let median = |path| Some(format!("{:.0}", Ranks::of(rates(path))?.median));
-    let share = Ranks::of(rates(path).zip(rates(base)).map(|(rate, base)| 100.0 * rate / base))?;
+fn row(traffic: &[Series], workload: Workload, path: Path) -> Option<Vec<String>> {
+    let ranks = |value: fn((f64, f64)) -> f64| Ranks::of(rates(traffic, workload, path).map(value));
+    let median = |value| Some(format!("{:.0}", ranks(value)?.median));
+    let share = ranks(|(rate, base)| 100.0 * rate / base)?;
     let label = match workload {
         Workload::OpenConnections => "on open connections",
         Workload::NewConnections => "each on a new connection",
     };
     let share = format!("{:.1} % ({:.1} to {:.1})", share.median, share.lower_quartile, share.upper_quartile);
-    Some(vec![label.into(), median(base)?, median(path)?, share])
+    Some(vec![label.into(), median(|(_, base)| base)?, median(|(rate, _)| rate)?, share])
 }
 
-/// The slices of all runs, in the order of their rounds.
-fn rates(traffic: &[Series], workload: Workload, path: Path) -> impl Iterator<Item = f64> {
+/// The rate of `path` and that of its base, for each round of all runs.
+fn rates(traffic: &[Series], workload: Workload, path: Path) -> impl Iterator<Item = (f64, f64)> {
     let own = traffic.iter().filter(move |series| (series.workload, series.path) == (workload, path));
-    own.flat_map(|series| series.rates.iter().copied())
+    own.flat_map(|series| series.rates.iter().copied().zip(series.base_rates.iter().copied()))
 }

@@ -28,7 +28,9 @@ fn commit() -> Option<String> {
         let output = std::process::Command::new("git").args(arguments).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    if std::env::var("PROFILE").ok()? != "release" || !std::path::Path::new(".git").exists() {
+    let is_for_tests =
+        ["CARGO_FEATURE_SIM", "CARGO_CFG_FUZZING"].iter().any(|name| std::env::var_os(name).is_some());
+    if std::env::var("PROFILE").ok()? != "release" || is_for_tests || !std::path::Path::new(".git").exists() {
         return None;
     }
     println!("cargo:rerun-if-changed={}", git(&["rev-parse", "--git-path", "logs/HEAD"])?);

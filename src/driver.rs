@@ -97,7 +97,7 @@ pub struct Driver<C, N> {
     exits: BTreeMap<Name, crate::model::Time>,
     readiness: watch::Sender<Readiness>,
     exit: Option<Exit>,
-    /// When the others' reports have to be read again: one has changed, or a member has been silent for too long.
+    /// When the other members' reports have to be evaluated again, because a report has changed or timed out.
     reports_due: crate::model::Time,
     /// When the report and the gauges were updated last, and whether this member was in quarantine then.
     shown: crate::model::Time,
@@ -133,7 +133,7 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
 /// The engine's settings.
 pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Settings {
     let lifetime = config.vip.lifetime_s;
-    // With a third of the lifetime, two refreshes may come late before the kernel removes the address.
+    // Refresh after a third of the lifetime, so that two refreshes may be late before the kernel removes the address.
     let third = Duration::from_millis(u64::from(lifetime) * 1000 / 3);
     Settings {
         me: config.member.clone(),
@@ -152,15 +152,15 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
     }
 }
 
-/// The longest interval between two refreshes. After a freeze, the kernel may remove the address earlier than after
-/// `lifetime_s`, by this much at most.
+/// The longest interval between two refreshes of the address. The lifetime runs from the last refresh, so if vipd
+/// freezes, the kernel may remove the address up to this much sooner than `lifetime_s` after the freeze.
 const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// This member as its file describes it. If the file names no zone, it is the one from IMDS.
 fn own(config: &Config, local_host: &LocalHost) -> Member {
     let zone = Some(local_host.zone.clone()).filter(|zone| !zone.is_empty());
     let mut own = config.own();
-    own.zone = zone.or(own.zone);
+    own.zone = own.zone.or(zone);
     own
 }
 
@@ -168,8 +168,8 @@ fn own(config: &Config, local_host: &LocalHost) -> Member {
 /// the labels of [`Fenced`] have sent nothing.
 pub const DROPPED: &str = "dropped";
 
-/// Building the report and the gauges is most of what a tick costs. So a tick that changes nothing else updates the ages
-/// in them only this often, which is twice for each report that is sent.
+/// How often an otherwise idle tick updates the ages in the report and the gauges: twice for each report that is sent.
+/// The rate is limited because building them is most of what a tick costs.
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -227,9 +227,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    /// Passes the news in the others' reports and then `event` to the engine, and shows the result.
+    /// Passes any changes in the other members' reports to the engine, then `event`, and publishes the result.
     fn handle(&mut self, event: Event) {
-        // Answers to heartbeats are the most frequent events.
+        // A fast path for heartbeat responses, which are the most frequent events.
         if is_answer(&event) {
             if self.step(event) {
                 self.show();
@@ -252,12 +252,13 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.publish_status();
     }
 
-    /// Returns whether the step had an effect that may have to be shown.
+    /// Runs one step and carries out its effects. Returns whether the report and the gauges may need an update.
     fn step(&mut self, event: Event) -> bool {
         let now = Now { time: clock::now(), wall: clock::wall() };
         self.lease_low.note(now.time, self.engine.open_permit().map(|p| p.deadline()));
         let is_heartbeat = is_answer(&event);
-        // Only the last of several steps counts, because a later report may give a reason to stay.
+        // Forget an exit that an earlier step asked for. `handle` may run several steps, and a later report may give a
+        // reason to keep running.
         self.exit = None;
         let effects = self.engine.step(now, event);
         let has_effects = effects
@@ -278,7 +279,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.publish();
     }
 
-    /// Whether the passing of time has changed an answer to health checks, as the end of a lease does.
+    /// Whether the published readiness is stale. Time alone can change it, for example when a lease expires.
     fn is_readiness_outdated(&self, now: crate::model::Time) -> bool {
         let (shown, view) = (self.readiness.borrow(), self.view());
         (shown.ready, shown.owner) != (view.has_quorum(), self.engine.owns(now))
@@ -392,7 +393,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             }
             Effect::Relay(plan) => drop(self.adapters.relay.send_replace(plan)),
             Effect::Probe(plan) => drop(self.adapters.probes.send_replace(plan)),
-            // A step with an effect is followed by a new report.
+            // Nothing to do here: the effect makes `step` return true, and the caller then publishes a new report.
             Effect::Announce => {}
             Effect::Transfer(to) => {
                 let group = self.adapters.group.clone();
@@ -447,7 +448,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let (cloud, events, stamp) =
             (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
         let asked = clock::now();
-        // `step` decided on this read a moment ago on the same clock, so the read counts from then.
+        // Date the read from the moment when `step` requested it. The engine and the driver use the same clock.
         let asked_of = self.engine.read_asked().unwrap_or(asked);
         let interfaces = self.engine.serving_interfaces().unwrap_or_default();
         runtime::spawn(async move {

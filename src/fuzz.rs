@@ -1,8 +1,8 @@
 //! One function for each fuzz target of `tests/fuzz/`. Ordinary tests call them too, with every input of
 //! `tests/fuzz/corpus/`. No shipped program contains this module.
 //!
-//! A target takes bytes as they would come from outside. It panics where vipd would, and if a value that was accepted
-//! cannot be passed on.
+//! A target takes bytes as they would come from outside. It panics wherever vipd would panic. It also panics if vipd
+//! accepts a value that it then cannot pass on.
 
 use crate::bundle::{self, Bundle};
 use crate::config::Config;
@@ -57,7 +57,8 @@ pub fn snapshot(data: &[u8]) {
     shown(&raft::fuzz::snapshot(data));
 }
 
-/// The data that the store reads: records, the head and the mark, with a correct checksum and with the given one.
+/// The data that the store reads: records, the head and the mark. The input is tried both with its own checksum and
+/// with a correct one.
 pub fn stored(data: &[u8]) {
     raft::store::fuzz::stored(data);
 }
@@ -77,8 +78,8 @@ pub fn config(data: &[u8]) {
     }
 }
 
-/// A bundle of `vipctl init`, as it is and with a correct checksum. An accepted bundle yields a configuration with its
-/// own values and no others.
+/// A bundle of `vipctl init`. The input is tried both unchanged and with a correct checksum. An accepted bundle must
+/// yield a configuration that has only the bundle's values.
 pub fn bundle(data: &[u8]) {
     let sealed = bundle::seal(&String::from_utf8_lossy(data));
     for read in [data, sealed.as_bytes()].into_iter().filter_map(|bytes| Bundle::read(bytes).ok()) {
@@ -86,9 +87,12 @@ pub fn bundle(data: &[u8]) {
             read.write().is_ok_and(|text| Bundle::read(text.as_bytes()).is_ok_and(|again| again == read))
         );
         let Bundle { group, member, .. } = &read;
+        let has_more_keys =
+            !group.settings.is_empty() || group.hosts.iter().any(|host| !host.only.is_empty());
         assert!(group.check(member).is_ok_and(|config| {
             let values = (config.member, config.members.len(), config.vip.addresses.len());
-            values == (member.clone(), group.hosts.len(), group.vips.len()) && config.health.checks.is_empty()
+            values == (member.clone(), group.hosts.len(), group.vips.len())
+                && (has_more_keys || config.health.checks.is_empty())
         }));
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -28,8 +29,9 @@ pub use port_set::{PORTS_MAX, PortSet};
 pub use route_key::{Resource, RouteKey};
 pub use secret::Secret;
 
-/// The delay between two candidates: two round trips within a region and an fsync. The better one wins within that time.
-/// The engine waits for it, and `vipd --check` prints it.
+/// How long each candidate in an election waits after the previous, better one. The better candidate can win in that
+/// time, which covers two round trips within a region and an fsync. The engine applies the delay, and `vipd --check`
+/// prints it.
 pub const CANDIDATE_STAGGER: Duration = Duration::from_millis(8);
 
 /// A point on `CLOCK_BOOTTIME`, which goes on while the machine is suspended (clock_gettime(2)). Only `clock.rs` reads
@@ -132,7 +134,7 @@ macro_rules! shown {
 shown!(Term "{}", Epoch "{}", Incarnation "{:016x}", GroupId "{:032x}");
 
 /// The maximum length of a text from outside, in characters. That is enough for two lists of five members. A longer
-/// text is forged, or nobody reads it to the end.
+/// text is either forged or too long to be useful.
 pub const WORDS_MAX: usize = 400;
 
 /// The beginning of a text from outside, for an error, an answer or the log.
@@ -179,12 +181,13 @@ fn is_id(text: &str, prefix: &str) -> bool {
     })
 }
 
+/// Declares a checked text. Its clones share the bytes, because each step of the engine clones many names and ids.
 macro_rules! text_type {
     ($(#[$doc:meta])* $name:ident, $check:expr, $error:ident) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        pub struct $name(String);
+        pub struct $name(Arc<str>);
 
         impl $name {
             pub fn as_str(&self) -> &str {
@@ -196,7 +199,7 @@ macro_rules! text_type {
             type Err = ParseError;
             fn from_str(text: &str) -> Result<Self, ParseError> {
                 let ok: fn(&str) -> bool = $check;
-                if ok(text) { Ok(Self(text.to_owned())) } else { Err(ParseError::$error(truncate(text))) }
+                if ok(text) { Ok(Self(text.into())) } else { Err(ParseError::$error(truncate(text))) }
             }
         }
 
@@ -209,7 +212,7 @@ macro_rules! text_type {
 
         impl From<$name> for String {
             fn from(name: $name) -> String {
-                name.0
+                name.as_str().to_owned()
             }
         }
 

@@ -1,7 +1,9 @@
-//! Guards that the simulation removes, to check that it notices. Each guard has one switch. `vipd-faults` removes
-//! the one that `VIPD_MUTANT` names. In every other build all guards are in force, and this module does nothing.
+//! Switches that each remove one safety guard, so that the simulation can prove that it detects the resulting bug. The
+//! test build `vipd-faults` removes the guard that `VIPD_MUTANT` names. In every other build all guards are in force,
+//! and this module does nothing.
 
-/// A guard that can be removed. Each comment says what happens without it.
+/// A guard that can be removed. Each comment says what happens without it. F-a to F-c and the numbered holes are in
+/// FENCING.md.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mutant {
     /// A promise counts in full, as if all clocks ran at the same rate (F-a).
@@ -10,7 +12,7 @@ pub enum Mutant {
     Margin,
     /// A promise counts from when its answer arrived, not from when the append was sent (hole 4).
     SendTime,
-    /// Each promise counts for as long as this member would grant it (hole 3).
+    /// The leader assumes its own lease length for each promise, not the length that the voter granted (hole 3).
     GrantedLength,
     /// A member votes as soon as it has started (hole 2).
     QuarantineVote,
@@ -24,7 +26,7 @@ pub enum Mutant {
     DropInAir,
     /// The gate accepts a permit of an earlier claim.
     GateEpoch,
-    /// A new leader takes any claim in the ledger for its own.
+    /// A new leader treats any claim in the ledger as its own.
     OwnClaim,
     /// A permit is created for a claim that is not this leader's newest.
     NewestClaim,
@@ -71,16 +73,17 @@ pub enum Mutant {
     /// A member still accepts and acknowledges appends of a leader that has exited. This one guard is checked in two
     /// places.
     DeafToTheDead,
-    /// Only the second of these checks is removed: an append that came before the leader's exit is acknowledged after
-    /// it.
+    /// Only the second check of `DeafToTheDead` is removed: an append that arrived before the leader exited is still
+    /// acknowledged afterwards.
     NoAckToTheDead,
-    /// Only openraft's lease binds a vote. It is off once the leader was believed to have exited.
+    /// A voter ignores its own promise, and relies on openraft's lease alone. That lease is off once the leader was
+    /// believed to have exited.
     OwnPromise,
     /// While members change, the lease rests on the newer set of voters alone (hole 9).
     JointLease,
     /// A new member votes although it lacks the log entry that added it (hole 9).
     VoterKnowsItIsIn,
-    /// A member whose directory is an older copy of itself takes part all the same (hole 9).
+    /// A member takes part although its data directory was restored from an older copy (hole 9).
     OlderCopy,
     /// A member that does not own the VIP removes its address, although it sees a route that leads to it.
     AddressWhileRouted,
@@ -94,9 +97,10 @@ pub enum Mutant {
     PresentByAppends,
     /// An owner keeps the VIP, although it may not change a table whose route leads to a member that does not serve.
     LeaveForDeniedTable,
-    /// A follower checks a table that EC2 denies to the owner only when its turn comes.
+    /// When EC2 denies a table to the owner, a follower that has never checked the table waits for its regular DryRun.
     CheckInTurn,
-    /// A follower confirms its permission for a table that EC2 has begun to deny the owner only when its turn comes.
+    /// When EC2 begins to deny a table to the owner, a follower does not recheck its own permission until its regular
+    /// DryRun.
     RecheckInTurn,
     /// A table that EC2 does not find stays the next one to check, so no other table is checked.
     NotFoundIsChecked,
@@ -106,15 +110,13 @@ pub enum Mutant {
     StayInPause,
     /// An owner leaves because of a denial, although the policy may have been corrected since.
     DoubtOldDenial,
-    /// A new leader may choose the last one, which has fallen silent, as the next owner.
+    /// A new leader may choose the previous leader, which has fallen silent, as the next owner.
     SilentLeader,
     /// A leader that would serve nobody takes the VIP from the only member that serves.
     TakeFromTheOnlyOne,
-    /// An owner does not leave for a member that a denied route leads to already.
+    /// An owner that may not change a route does not hand over to the member at which the route already points.
     RepairByChange,
-    /// A read of the route tables that takes longer than three attempts is ignored.
-    WaitForWholeRead,
-    /// An owner leaves the limit on the address that it got as a former owner.
+    /// A former owner that becomes the owner again leaves the relay's time limit on its address.
     OwnerKeepsLimit,
     /// The owner forwards packets to a former owner that does not answer its clients.
     ForwardToTheDead,
@@ -124,7 +126,7 @@ pub enum Mutant {
     DirectWithoutLease,
     /// An owner that serves nobody stays while no other member reaches EC2.
     HandOverWithoutEc2,
-    /// A new leader asks a member to take over that ignored an earlier transfer, and has not answered since.
+    /// A new leader transfers to a member although that member ignored an earlier transfer and has not answered since.
     AskAgain,
     /// A leader without a lease goes on sending heartbeats, so the others elect nobody.
     Silence,
@@ -138,17 +140,17 @@ pub enum Mutant {
     WaitForTarget,
     /// A swap that failed is repeated only after a successful read.
     RetryWithoutRead,
-    /// A read from before the last move counts for more than a swap: for the new owner, or for the former one.
+    /// The new owner and the former one both trust a read that may still show the routes from before the last move.
     DistrustOldRead,
     /// An owner without a lease counts and plans repairs.
     RepairWithoutLease,
     /// An owner stays although routes lead to nobody who serves.
     Turns,
-    /// A member whose turn has failed gets the next one without a wait.
+    /// A member that took over but failed to restore service is tried again without a backoff.
     TurnBackoff,
-    /// An owner that reaches no target stays, although another voter hears one.
+    /// An owner that reaches no healthy member keeps the VIP, instead of handing over to a voter that reaches one.
     Detour,
-    /// A pause holds a failover that is half done.
+    /// An operator's pause stops a failover that is half done.
     FinishInPause,
     /// A failback that has failed is repeated after `policy.min_hold_s`.
     FailbackBackoff,
@@ -158,7 +160,7 @@ pub enum Mutant {
     RestoreAddress,
     /// A new owner swaps the tables that are assigned to other members, although they are right.
     SwapRightRoutes,
-    /// A kernel has no member for the connections that find no listener.
+    /// A kernel does not forward a new connection when no local program listens for it.
     Spare,
     /// When zonal routing ends, the other members give up their connections.
     ServeAfterZonal,
@@ -168,17 +170,19 @@ pub enum Mutant {
     DisplaceForeignIp,
     /// An Elastic IP leaves a member whose vipd is silent or stops, although its HAProxy serves.
     KeepElasticIp,
-    /// The leader's own link decides whether a member is lost.
+    /// The leader decides from its own link alone that a member is lost, and ignores the members that still hear it.
     AskOthers,
     /// A zone's table may go to a member that the zone does not reach.
     AvoidCut,
+    /// `status` does not look at the service ports when it judges the clients.
+    JudgeByPorts,
     /// A member whose check fails is out as soon as another member's check passes.
     SharedFailure,
     /// A member that has just failed is as good a target as any.
     SettledFirst,
     /// A resource stays assigned to a member that EC2 refuses as the target.
     NextTarget,
-    /// A move that EC2 has not accepted is made although its reason has gone.
+    /// A reassignment that still waits for EC2 is not cancelled when the previous server recovers.
     CancelMove,
     /// Every read that contradicts an accepted association is taken for lag.
     LateAssociation,
@@ -186,7 +190,7 @@ pub enum Mutant {
     SoundObservers,
     /// A member is unreachable although clients complete their handshakes.
     HandshakeVeto,
-    /// A fault that follows the clients moves them again.
+    /// Clients are moved again although the fault came with them from their previous member.
     FollowingFault,
 }
 
@@ -245,7 +249,6 @@ impl Mutant {
         Mutant::SilentLeader,
         Mutant::TakeFromTheOnlyOne,
         Mutant::RepairByChange,
-        Mutant::WaitForWholeRead,
         Mutant::OwnerKeepsLimit,
         Mutant::ForwardToTheDead,
         Mutant::DirectOthers,
@@ -275,6 +278,7 @@ impl Mutant {
         Mutant::KeepElasticIp,
         Mutant::AskOthers,
         Mutant::AvoidCut,
+        Mutant::JudgeByPorts,
         Mutant::SharedFailure,
         Mutant::SettledFirst,
         Mutant::NextTarget,

@@ -30,14 +30,15 @@ const FIRST_LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the probes of a port are remembered after its member has stopped listing it, as in a restart.
 const UNLISTED_MEMORY: Duration = Duration::from_secs(600);
 
-/// The pause between two lists of the clients while a port is suspected. It grows up to the longest one. A list of 100 000
-/// is slow, so the pause is at least `SAMPLE_PAUSE_FACTOR` times as long as the list took.
+/// While a local port is suspected (no other member reaches it), vipd lists the clients' connections repeatedly. This
+/// is the first pause between two listings. It grows up to `LONGEST_SAMPLE_INTERVAL`. Listing 100 000 connections is
+/// slow, so a pause is at least `SAMPLE_PAUSE_FACTOR` times as long as the last listing took.
 const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL_STEP: Duration = Duration::from_millis(100);
 const LONGEST_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const SAMPLE_PAUSE_FACTOR: u32 = 4;
 
-/// How long a client's handshake outweighs the probes.
+/// How long a client's completed handshake counts as proof that a port works, even though the probes of that port fail.
 const HANDSHAKE_MEMORY: Duration = Duration::from_secs(30);
 
 pub struct Task<P> {
@@ -78,10 +79,13 @@ impl<P: Prober> Task<P> {
         tokio::join!(self.list_own_ports(), self.probe_others(), self.sample_while_suspected());
     }
 
-    /// Keeps the last list while HAProxy is away, so that the others see its ports close.
+    /// Lists this member's service ports periodically. The last list is kept while HAProxy is down, so that the other
+    /// members see those ports close.
     async fn list_own_ports(&self) {
         let (mut plans, mut pause) = (self.plan.clone(), FIRST_LIST_INTERVAL);
-        let relevant = |plan: &ProbePlan| (plan.lists_ports, plan.private_ips.clone(), plan.suspected_ports);
+        let relevant = |plan: &ProbePlan| {
+            (plan.lists_ports, plan.private_ips.clone(), plan.is_healthy, plan.suspected_ports)
+        };
         loop {
             let listed = relevant(&plans.borrow_and_update());
             if listed.0 {
@@ -161,7 +165,8 @@ impl<P: Prober> Task<P> {
         }
     }
 
-    /// A client that the previous list does not have has completed a handshake.
+    /// Lists the clients' connections repeatedly. A client that is new since the previous listing proves that a
+    /// handshake has succeeded on its port.
     async fn sample(&self) {
         let (mut known, mut pause): (Option<Clients>, _) = (None, FIRST_SAMPLE_INTERVAL);
         let (mut with_clients, mut handshakes) = (PortSet::default(), BTreeMap::new());
@@ -196,7 +201,7 @@ impl<P: Prober> Task<P> {
     }
 }
 
-/// A port counts as closed if it has stopped answering at one of its addresses.
+/// Summarizes the probes by member. A port counts as closed if it has stopped answering at one of its addresses.
 fn summary<'a>(probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a Port)>) -> BTreeMap<Name, Ports> {
     let mut members: BTreeMap<&Name, BTreeMap<u16, bool>> = BTreeMap::new();
     for ((name, address), port) in probed.filter(|(_, port)| port.has_answered) {

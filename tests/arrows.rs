@@ -56,6 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "config",
             "clock",
             "metrics",
+            "mutant",
             "net",
             "proto",
             "raft",

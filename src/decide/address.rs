@@ -1,9 +1,9 @@
 //! The VIP on this member's interface.
 //!
 //! The route decides who gets the clients' packets. The address decides only whether they are answered, so it is not a
-//! fence. Taking it needs a permit, unless the last owner only restores it after a restart of its host. A member that
-//! does not own the VIP keeps the address while a route leads here. Nobody else answers the clients behind that route.
-//! With zonal routing every member has the address, whether or not there is a leader.
+//! fence. Adding the address needs a permit, except when the last owner restores it after its host has restarted. A
+//! member that does not own the VIP keeps the address while a route leads here, because nobody else answers the clients
+//! behind that route. With zonal routing every member has the address, whether or not there is a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,8 +15,8 @@ use super::{Effect, Engine, Notice, Now, Permit, Settings, Stage};
 use crate::model::{Epoch, Health, Observed, OnQuorumLoss, Routing, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 
-/// After this many refusals in a row this member counts as unhealthy, because clients would be led to an address that
-/// is not there.
+/// After this many refusals in a row this member counts as unhealthy, because the routes would send clients to a host
+/// that lacks the address.
 const REFUSALS: u32 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +36,8 @@ pub(super) struct Addresses {
     life: BTreeMap<Vip, Life>,
     /// When the kernel lifetimes were last renewed.
     refreshed: Option<Time>,
+    /// When zonal routing last required the addresses.
+    last_zonal: Option<Time>,
     refused: Option<Refused>,
     /// Why the kernel would refuse the IPv6 VIPs.
     blocked: Option<String>,
@@ -75,8 +77,8 @@ pub(super) struct Release {
     /// When it learned that no route leads here any more. `None` while one does, or while that is not known.
     unrouted: Option<Time>,
     had_address: bool,
-    /// Since when this member distrusts the ledger, because somebody else seems to have pointed the routes here. That
-    /// lasts until the address is gone, whoever claims the VIP meanwhile.
+    /// Since when this member distrusts the ledger, because somebody else seems to have pointed the routes here. The
+    /// distrust lasts until the address is gone, whoever claims the VIP meanwhile.
     distrust: Option<Time>,
 }
 
@@ -86,24 +88,24 @@ impl Release {
     }
 }
 
-/// What this process knows of an address's life. It does not know what an earlier process has set.
+/// What this process knows of an address's kernel lifetime. A lifetime that an earlier process set is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Life {
-    /// Set under a permit: it lasts, or is renewed all the time (`vip.lifetime_s`).
+    /// This process has added the address. Its lifetime is unlimited, or is renewed regularly (`vip.lifetime_s`).
     Lasting,
     /// We have asked the kernel to lift the limit, but do not check the result. So an owner adds the address again once
     /// it has a permit.
     Renewed,
-    /// It ends at the relay's limit.
+    /// The address expires at the relay's limit (`relay.limit_s`).
     Limited,
 }
 
 /// What [`Addresses`] has to know of the rest of the engine.
-pub(super) struct Situation {
+pub(super) struct AddressSituation {
     goal: AddressGoal,
     /// Routes lead here for an unknown time, so no address may expire.
     must_last: bool,
-    /// Every address was already present under this claim, so something has taken a missing one away.
+    /// Whether all addresses have been present under this claim. If one is missing now, something else removed it.
     had_addresses: bool,
     has_interface: bool,
 }
@@ -118,7 +120,7 @@ enum AddressGoal {
     Keep,
     /// As `Keep`, but these addresses are added without a permit, because a route leads to them.
     Restore(BTreeSet<Vip>),
-    /// As `Keep`, for connections that were opened here before a move, until the limit.
+    /// As `Keep`, but only until this time. The addresses serve connections that were opened here before a move.
     Serve(Time),
     Remove,
 }
@@ -166,7 +168,7 @@ impl Addresses {
     pub(super) fn on_present(
         &mut self,
         present: BTreeSet<Vip>,
-        s: &Situation,
+        s: &AddressSituation,
         settings: &Settings,
         out: &mut Vec<Effect>,
     ) {
@@ -199,7 +201,8 @@ impl Addresses {
                 Attempt::Add => self.note_life(vip, Life::Lasting),
                 Attempt::Limit => {
                     self.note_life(vip, Life::Limited);
-                    // This member may be the owner again, and must add it at once.
+                    // Skip the retry pause. If this member is the owner again, it must re-add the address at once to
+                    // lift the limit.
                     self.attempts.remove(&vip);
                 }
                 Attempt::Remove => {}
@@ -233,14 +236,23 @@ impl Addresses {
     }
 
     /// Takes the next step towards the goal.
-    pub(super) fn keep(&mut self, now: Now, s: &Situation, settings: &Settings, out: &mut Vec<Effect>) {
+    pub(super) fn keep(
+        &mut self,
+        now: Now,
+        s: &AddressSituation,
+        settings: &Settings,
+        out: &mut Vec<Effect>,
+    ) {
         match &s.goal {
             // A renamed interface still has its addresses.
             AddressGoal::Have(_) | AddressGoal::HaveZonal if !s.has_interface => {
                 self.renew(now, s, settings, out)
             }
             AddressGoal::Have(permit) => self.add(now, settings, |vip| Effect::AddAddress(vip, *permit), out),
-            AddressGoal::HaveZonal => self.add(now, settings, Effect::RestoreAddress, out),
+            AddressGoal::HaveZonal => {
+                self.last_zonal = Some(now.time);
+                self.add(now, settings, Effect::RestoreAddress, out);
+            }
             AddressGoal::Keep => self.renew(now, s, settings, out),
             AddressGoal::Restore(routed) => {
                 self.renew(now, s, settings, out);
@@ -257,7 +269,7 @@ impl Addresses {
         }
     }
 
-    fn renew(&mut self, now: Now, s: &Situation, settings: &Settings, out: &mut Vec<Effect>) {
+    fn renew(&mut self, now: Now, s: &AddressSituation, settings: &Settings, out: &mut Vec<Effect>) {
         if self.is_refresh_due(now, settings) && !mutant::on(Mutant::RenewWithoutLease) {
             out.extend(self.present.iter().map(|vip| Effect::RenewAddress(*vip)));
         }
@@ -266,9 +278,9 @@ impl Addresses {
         }
     }
 
-    /// Lifts the limits that remain from this owner's time as a former owner, so that no address expires while routes
-    /// lead here. Adding the address would lift them too, but an owner that hands over or loses its lease right after
-    /// its claim never adds it.
+    /// Lifts the lifetime limits that were set while this member was a former owner, so that no address expires while
+    /// routes lead here. Adding the address would lift them too, but an owner that hands over or loses its lease right
+    /// after its claim never adds it.
     fn lift_limits(&mut self, out: &mut Vec<Effect>) {
         for vip in self.present.clone() {
             if self.may_be_limited(&vip) && self.life.get(&vip) != Some(&Life::Renewed) {
@@ -278,7 +290,7 @@ impl Addresses {
         }
     }
 
-    /// If vipd ends, the kernel removes the address at the limit.
+    /// Makes the addresses expire at `until`, so that the kernel removes them even if vipd has exited.
     fn limit(&mut self, now: Now, until: Time, out: &mut Vec<Effect>) {
         for vip in self.present.clone() {
             if self.life.get(&vip) != Some(&Life::Limited) && self.may_try(now, vip) {
@@ -300,8 +312,9 @@ impl Addresses {
         }
     }
 
-    /// A host that restarts loses the address. Without a quorum nobody can move the routes, so clients behind a route
-    /// that leads here are served by this member or by nobody.
+    /// Adds the missing addresses of `routed`, without a permit. A host that restarts loses the address. Without a
+    /// quorum nobody can move the routes, so clients behind a route that leads here are served by this member or by
+    /// nobody.
     fn restore(&mut self, now: Now, routed: &BTreeSet<Vip>, out: &mut Vec<Effect>) {
         for vip in routed - &self.present {
             if self.may_try(now, vip) {
@@ -321,8 +334,9 @@ impl Addresses {
         }
     }
 
-    /// Whether the kernel lifetime (`vip.lifetime_s`) has to be renewed now. If so, notes the renewal. It is due at once
-    /// when this process has started, because nobody knows when an earlier one renewed it.
+    /// Whether the kernel lifetime (`vip.lifetime_s`) has to be renewed now. If so, notes the renewal. The first
+    /// renewal after a start is due at once, because we do not know when the previous process last renewed the
+    /// lifetime.
     fn is_refresh_due(&mut self, now: Now, settings: &Settings) -> bool {
         if mutant::on(Mutant::RenewAtStart) {
             self.refreshed.get_or_insert(now.time);
@@ -341,9 +355,9 @@ impl Addresses {
         self.life.get(vip) != Some(&Life::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
     }
 
-    /// Adopts the next state of the release. Returns whether this member should read the routes soon. It should when
-    /// the release begins, in case the new owner never reports. It also should when a route seems to lead here again,
-    /// because that read may be stale.
+    /// Adopts the next state of the release. Returns whether this member should read the routes soon. A read is needed
+    /// when the release begins, in case the new owner never reports. One is also needed when a route seems to lead here
+    /// again, because the read that showed the route may have been stale.
     pub(super) fn follow_release(&mut self, next: Option<Release>) -> bool {
         let before = std::mem::replace(&mut self.release, next);
         let Some(next) = &self.release else { return false };
@@ -356,8 +370,8 @@ impl Addresses {
 }
 
 impl Engine {
-    pub(super) fn address_situation(&self, now: Now) -> Situation {
-        Situation {
+    pub(super) fn address_situation(&self, now: Now) -> AddressSituation {
+        AddressSituation {
             goal: self.address_goal(now),
             must_last: self.is_owner() || self.addresses.release.as_ref().is_some_and(Release::is_rescue),
             had_addresses: matches!(&self.stage, Stage::Owning(owning) if owning.had_address()),
@@ -398,7 +412,7 @@ impl Engine {
             || self.refused().is_some_and(|refused| refused.vips.contains(vip))
     }
 
-    /// The VIPs that the kernel refuses, if this member serves others.
+    /// The VIPs that the kernel refuses. Empty unless this member can still serve some clients.
     pub fn refused_vips(&self) -> BTreeSet<Vip> {
         let refused = self.settings.vips.iter().filter(|vip| self.serves_some() && self.is_refused(vip));
         refused.copied().collect()
@@ -431,7 +445,7 @@ impl Engine {
         self.settings.vips.iter().all(|vip| is_there(vip) && !is_going(vip))
     }
 
-    /// Whether the kernel certainly removes every address at the relay's limit, or earlier.
+    /// Whether every VIP on this host is known to expire, either after `vip.lifetime_s` or at the relay's limit.
     pub(super) fn has_limited_addresses(&self) -> bool {
         let is_limited = |vip| self.addresses.life.get(vip) == Some(&Life::Limited);
         self.settings.refresh_address.is_some() || self.addresses.present.iter().all(is_limited)
@@ -509,8 +523,8 @@ impl Engine {
         routes.filter(|(_, target)| self.is_own(target)).filter_map(|(route, _)| route.vip()).collect()
     }
 
-    /// Whether a route still leads to this former owner, by the ledger and by its own reads. If none does, the address
-    /// may go. `None` if this member is to have the address.
+    /// The next state of the release, or `None` if this member should keep the address. The release tracks whether a
+    /// route still leads here, according to the ledger and local reads. Once none does, the address may be removed.
     pub(super) fn next_release(&self, now: Time) -> Option<Release> {
         let is_removed = self.raft.removed.is_some();
         let owns = self.ledger.owner().is_none_or(|owner| *owner == self.settings.me);
@@ -534,7 +548,9 @@ impl Engine {
                 .leads_here(since)
                 .filter(|leads| *leads || self.routes.observed_from(from + READ_LAG).is_some()),
             None if owns || !self.owner_has_every_route() => self.leads_here(since),
-            None if had_address && !self.hears_owner() => self.leads_here(known.unwrap_or(since)),
+            None if had_address && (!self.hears_owner() || self.may_have_missed_assignment()) => {
+                self.leads_here(known.unwrap_or(since))
+            }
             None => Some(false),
         };
         let unrouted = match leads_here {
@@ -555,9 +571,18 @@ impl Engine {
         was_added_by_hand || (is_routed_again && self.owner_has_every_route())
     }
 
-    /// Whether the owner reports. Otherwise nobody keeps the routes as the ledger has them.
+    /// Whether the owner's reports still arrive. Without an owner, nobody keeps the routes in line with the ledger.
     fn hears_owner(&self) -> bool {
         self.ledger.owner().and_then(|owner| self.peers.get(owner)).is_some_and(|owner| owner.reachable)
+    }
+
+    /// Whether the owner may have assigned a table to this member in a log entry that has not arrived here yet. The
+    /// owner can do so as long as this member asks for zonal routing. To rule it out, we need a report from the owner
+    /// after that time, and must have applied as much of the log as the owner has.
+    fn may_have_missed_assignment(&self) -> bool {
+        let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner));
+        let Some((owner, last_zonal)) = owner.zip(self.addresses.last_zonal) else { return false };
+        owner.heard <= last_zonal || owner.applied > self.applied
     }
 
     /// Whether the ledger proves that every route leads to the owner. After a restart the stored ledger may end before

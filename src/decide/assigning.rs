@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::Facts;
 use super::choice::assignment::{Pool, Servers};
-use super::choice::servers::{Candidates, ResourceState, Resources};
+use super::choice::servers::{PossibleServers, ResourceState, Resources};
 use super::choice::standing::Standing;
 use super::owning::Owning;
 use super::proposal::Proposal;
+use super::swaps::record::Progress;
 use super::timing::{ASSIGNMENT_REVIEW_INTERVAL, FIRST_ASSIGNMENT_WAIT, OWNER_WAIT};
 use super::{Effect, Engine, Notice, Now};
 use crate::ledger::{Assignment, Cause, Claim, Command, Kind, Layout, Ledger, Reason};
@@ -21,15 +22,15 @@ const REASON_MAX: usize = 200;
 #[derive(Debug)]
 pub(super) struct Assigner {
     epoch: Epoch,
-    /// When the claim was applied, or later when every member was known to be upgraded.
+    /// When the claim was applied. If this owner has to propose `AllUpgraded` first, the time restarts then.
     since: Time,
     is_first: bool,
-    /// Whether an operator wants the Elastic IPs moved, and EC2 does not show that yet.
+    /// Whether an operator wants the Elastic IPs moved, and EC2 has not accepted the new associations yet.
     is_ordered: bool,
     /// The version and the servers of the last adopted assignment. The owner points the routes at these servers.
     followed: (u64, Servers),
     /// The members as they were at the last review, and when that was.
-    reviewed: Option<(Time, Candidates)>,
+    reviewed: Option<(Time, PossibleServers)>,
     /// Whether the last review found the ledger's assignment outdated.
     is_outdated: bool,
     upgrade: Proposal,
@@ -38,8 +39,8 @@ pub(super) struct Assigner {
 }
 
 impl Assigner {
-    /// With single routing, a move that an operator has asked for takes the Elastic IPs along. So does a failback that
-    /// the policy asks for.
+    /// Creates the state for a new claim. With single routing, the Elastic IPs follow the new owner if an operator
+    /// requested the move, or if the move is a failback that the policy requires.
     pub(super) fn begin(now: Time, claim: &Claim, ledger: &Ledger, fails_back: bool) -> Self {
         let assignment = &ledger.assignment;
         let cause =
@@ -71,7 +72,7 @@ impl Assigner {
         (self.is_ordered, self.reviewed) = (true, None);
     }
 
-    /// A swap or a read has ended, which may change the assignment.
+    /// Forces a new review. Called when a swap or a read ends, because its result may change the assignment.
     pub(super) fn review_again(&mut self) {
         self.reviewed = None;
     }
@@ -146,8 +147,8 @@ impl Engine {
             }
             return;
         }
-        let members = facts.candidates(&self.standings);
-        let is_reviewed = |(at, seen): &(Time, Candidates)| {
+        let members = facts.possible_servers(&self.standings);
+        let is_reviewed = |(at, seen): &(Time, PossibleServers)| {
             *seen == members && now.time.since(*at) < ASSIGNMENT_REVIEW_INTERVAL
         };
         let must_propose_again = assigner.is_outdated && assigner.assign.is_due(now.time);
@@ -155,10 +156,12 @@ impl Engine {
             return;
         }
         let command = self.next_assignment(now, facts, owning, &members);
+        let is_moving = (owning.swaps().unconfirmed())
+            .any(|(route, record)| route.is_elastic() && record.progress() == Some(Progress::NotAccepted));
         let assigner = owning.assigner_mut();
         assigner.reviewed = Some((now.time, members));
         assigner.is_outdated = command.is_some();
-        assigner.is_ordered &= assigner.is_outdated || !self.ledger.assignment.unconfirmed.is_empty();
+        assigner.is_ordered &= assigner.is_outdated || is_moving;
         if let Some(command) = command.filter(|_| assigner.assign.is_due(now.time)) {
             out.push(assigner.assign.propose(now.time, command));
         }
@@ -169,7 +172,7 @@ impl Engine {
         now: Now,
         facts: &Facts<'_>,
         owning: &Owning,
-        members: &Candidates,
+        members: &PossibleServers,
     ) -> Option<Command> {
         let assigner = owning.assigner();
         let (current, routing) = (&self.ledger.assignment, self.next_routing(facts, assigner));
@@ -183,6 +186,7 @@ impl Engine {
             Some(why) => why,
             None if assigner.is_ordered => Reason::asked().text,
             None if owning.refused().includes(from) => format!("EC2 refuses {from} as the target"),
+            None if !self.can_receive_elastic_ips(from) => format!("{from} cannot receive every Elastic IP"),
             None if zones != current.zones => "the route tables or their zones have changed".to_owned(),
             None => format!("{from} has stood in for another member"),
         };
@@ -261,19 +265,26 @@ impl Engine {
             Some(Observed::Active(Some(eni))) => self.member_behind(eni),
             Some(_) | None => None,
         });
-        // An Elastic IP without a server begins where it is.
+        // An unassigned Elastic IP starts at the member with which it is associated.
         let first = if owning.swaps().record(route).has_moved() { Some(&self.settings.me) } else { shown };
-        // An older read may be from before a call that the previous owner made.
+        // A read from before our claim is not current, because it may miss the previous owner's last swap.
         let is_current = self.routes.observed_from(owning.since()).is_some() || self.read_error().is_some();
         let is_former =
             |name: &&Name| assignment.unconfirmed.get(&resource).is_some_and(|former| former.contains(*name));
-        let is_open =
-            is_current && owning.swaps().is_waiting_for_ec2(&resource) && !owning.assigner().is_ordered;
+        let server = assignment.servers.get(&resource).or(first.filter(|_| route.is_elastic()));
+        let blocked =
+            server.filter(|server| self.is_read(route, owning) && self.is_undeliverable(route, server));
+        let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
+        let is_open = is_current && is_waiting && !owning.assigner().is_ordered;
         let members = self.standings.iter().map(|(name, _)| name);
+        // An Elastic IP that has never left a member needs no call to stay there, so a refusal is no reason to move it.
+        let stays_at = shown.filter(|_| route.is_elastic() && !owning.swaps().record(route).has_moved());
+        let mut refused = owning.refused().of(self.now, &resource);
+        refused.retain(|name| Some(name) != stays_at);
         ResourceState {
-            server: assignment.servers.get(&resource).or(first.filter(|_| route.is_elastic())).cloned(),
+            server: server.cloned(),
             still_at: shown.filter(is_former).filter(|_| is_open).cloned(),
-            refused: owning.refused().of(self.now, &resource),
+            refused: refused.into_iter().chain(blocked.cloned()).collect(),
             barred: members
                 .filter(|name| route.is_elastic() && !self.can_receive(route, name))
                 .cloned()
@@ -281,8 +292,9 @@ impl Engine {
         }
     }
 
-    /// Whether an Elastic IP has a server under `routing`. One without a server needs a read first, which shows where it is.
-    /// In a new group it also waits for zonal routing, because spreading the Elastic IPs later would reset connections.
+    /// Whether an Elastic IP can be assigned under `routing`. Its first assignment waits for a read that shows where it
+    /// is associated. In a new group that asks for zonal routing, the assignment also waits for that routing, because
+    /// spreading the Elastic IPs later would reset connections.
     fn can_assign(&self, route: &RouteKey, routing: Routing, owning: &Owning) -> bool {
         let is_early = routing == Routing::Single && self.needs_first_assignment(owning.assigner());
         let is_known = self.ledger.assignment.servers.contains_key(&route.resource());
@@ -293,7 +305,8 @@ impl Engine {
         self.routes.observed_from(owning.since()).is_some_and(|observed| observed.error_of(route).is_none())
     }
 
-    /// Whether `route` is an Elastic IP that is about to get its first server. Until then it is not associated.
+    /// Whether `route` is an Elastic IP that is about to get its first server. Until then the owner leaves its
+    /// association alone.
     pub(super) fn is_new_elastic_ip(&self, route: &RouteKey, owning: &Owning) -> bool {
         let has_taker = self.routing() == Routing::Single
             || self
@@ -307,13 +320,14 @@ impl Engine {
             && has_taker
     }
 
-    /// With single routing the Elastic IPs have servers only if every member can follow that. Otherwise they follow the owner.
+    /// Whether Elastic IPs are assigned to servers, instead of following the owner. With single routing, every member's
+    /// version has to support that.
     fn assigns_elastic_ips(&self, routing: Routing) -> bool {
         routing == Routing::Zonal || self.members_without_servers().next().is_none()
     }
 
-    /// The other members that cannot follow an assignment of Elastic IPs with single routing (version 0.4). A member that has
-    /// not reported counts until the ledger has such an assignment.
+    /// The other members that cannot follow an assignment of Elastic IPs with single routing (versions before 0.4). A member
+    /// without a report is assumed to be that old, unless the ledger already has such an assignment.
     fn members_without_servers(&self) -> impl Iterator<Item = &Name> {
         let is_in_use = self.ledger.assignment.has_elastic_ips();
         let others =
@@ -362,7 +376,7 @@ impl Engine {
             .any(|resource| self.ledger.server_of(resource) == Some(&self.settings.me))
     }
 
-    /// The members because of which every change of the owner still moves the Elastic IPs.
+    /// The members whose older version forces the Elastic IPs to move with every change of owner.
     pub fn elastic_ips_follow_owner_for(&self) -> Vec<&Name> {
         let matters = self.routing() == Routing::Single && !self.elastic_ips().is_empty();
         self.members_without_servers().filter(|name| matters && self.peers.contains_key(*name)).collect()

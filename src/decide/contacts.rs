@@ -1,28 +1,31 @@
-//! What this member knows of each other one at first hand, and tells the rest.
+//! What this member observes directly about each other member, and shares in its reports.
 //!
-//! - A member that does not hear another one says so. Every other member then asks the missed one for a report, and passes
-//!   on the result. So the leader does not take a broken link for a lost member.
+//! - A member that does not hear another one reports it as *missed*. Every other member then asks the missed member for
+//!   a report, and passes on the result. So the leader does not mistake a broken link for a lost member.
 //! - Every member probes the service ports of the others. A kernel answers these probes even if its vipd does not run.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::choice::capability::Service;
+use super::choice::capability::Coverage;
 use super::choice::reachability::Closure;
-use super::{Effect, Engine};
-use crate::model::{Name, OnUnreachable, PortSet, Time};
+use super::{Effect, Engine, Peer};
+use crate::model::{Health, Member, Name, OnUnreachable, PortSet, Time};
 
 /// One member's view of another one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Contact {
-    /// The other member's vipd is silent to this one.
+    /// The observer does not hear the other member's vipd.
     pub is_missed: bool,
-    /// Whether it serves, by a report that has arrived since somebody began to miss it.
+    /// Whether the other member serves clients, according to its own report. `None` unless that report arrived after
+    /// some member began to miss it.
     pub serves: Option<bool>,
+    /// Whether the same report shows a failure of its HAProxy or its service port.
+    pub has_failed: bool,
     pub ports: Ports,
 }
 
-/// What the probes of one member's service ports show. A port that has never answered counts for nothing.
+/// What the probes of one member's service ports show. A port that has never answered is neither open nor closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ports {
     pub open: PortSet,
@@ -40,20 +43,22 @@ impl Ports {
     }
 }
 
-/// What the task of the probes is to do.
+/// The instructions for the probe task.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProbePlan {
     /// The service ports of each other member, and whether a verdict about that member is urgent.
     pub targets: BTreeMap<Name, (Vec<SocketAddr>, bool)>,
     /// Whether HAProxy runs here, so that its ports can be listed.
     pub lists_ports: bool,
+    /// Whether HAProxy passes its checks. The ports are listed again when this changes, because HAProxy may have just started.
+    pub is_healthy: bool,
     /// The secondary addresses on which the Elastic IPs arrive.
     pub private_ips: Vec<IpAddr>,
     /// The local ports that the others do not reach.
     pub suspected_ports: PortSet,
 }
 
-/// What the task of the probes has found.
+/// What the probe task has found.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProbeView {
     /// Where the others can probe this member.
@@ -98,7 +103,7 @@ impl Contacts {
         }
     }
 
-    /// When the newest question about `name` came.
+    /// The latest time at which a member began to miss `name`.
     fn asked_about(&self, name: &Name) -> Option<Time> {
         self.missed.iter().filter(|((_, missed), _)| missed == name).map(|(_, since)| *since).max()
     }
@@ -142,12 +147,13 @@ impl Engine {
         let is_in_doubt = self.standings.get(name).is_some_and(|record| record.may_share_failure);
         Contact {
             is_missed: self.standings.get(name).is_some_and(|record| record.is_missed),
-            serves: answer.map(|report| Service::of(report) < Service::Absent || is_in_doubt),
+            serves: answer.map(|report| Coverage::of(report) < Coverage::Absent || is_in_doubt),
+            has_failed: answer.is_some_and(Peer::has_failed),
             ports: self.contacts.view.ports.get(name).copied().unwrap_or_default(),
         }
     }
 
-    /// This member's contacts that say anything.
+    /// This member's view of each other member, omitting empty entries.
     pub fn contacts(&self) -> BTreeMap<Name, Contact> {
         let others =
             self.raft.nodes.values().map(|member| &member.name).filter(|name| **name != self.settings.me);
@@ -159,19 +165,37 @@ impl Engine {
         if self.settings.tunable.on_unreachable == OnUnreachable::Off {
             return ProbePlan::default();
         }
-        let members = self.peers.iter().filter(|(name, _)| self.raft.member(name).is_some());
-        let targets = members.map(|(name, report)| {
-            let is_urgent = report.is_stopping || self.contacts.asked_about(name).is_some();
-            (name.clone(), (report.service_ports.clone(), is_urgent))
+        let others = self.raft.members().filter(|(_, member)| member.name != self.settings.me);
+        let targets = others.filter_map(|(_, member)| {
+            let (name, report) = (&member.name, self.peers.get(&member.name));
+            let ports =
+                report.map(|report| report.service_ports.clone()).or_else(|| self.presumed_ports(member))?;
+            let is_stopping = report.is_some_and(|report| report.is_stopping);
+            Some((name.clone(), (ports, is_stopping || self.contacts.asked_about(name).is_some())))
         });
         let private_ips =
             self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));
         ProbePlan {
             targets: targets.collect(),
             lists_ports: !self.health().is_unhealthy(),
+            is_healthy: *self.health() == Health::Healthy,
             private_ips: private_ips.map(IpAddr::V4).collect(),
             suspected_ports: self.reachability.suspected_ports(),
         }
+    }
+
+    /// Where to probe a server of Elastic IPs that has not reported since this process started. Without probes, that
+    /// server would lose its Elastic IPs whenever all members restart and it comes back last. We assume that its
+    /// HAProxy has the same ports as ours.
+    fn presumed_ports(&self, member: &Member) -> Option<Vec<SocketAddr>> {
+        // A witness has no HAProxy, and offers its peer port for probes instead.
+        if self.is_witness(&self.settings.me) || !self.ledger.assignment.may_have_elastic_ip(&member.name) {
+            return None;
+        }
+        let peer = member.peer.parse().ok().map(|peer: SocketAddr| peer.ip());
+        let hosts = self.presumed_private_ips(&member.name).map(IpAddr::V4).take(1).chain(peer);
+        let ports = |host| self.service_ports().iter().map(move |own| SocketAddr::new(host, own.port()));
+        Some(hosts.flat_map(ports).collect())
     }
 
     /// Where the others can probe this member.
@@ -188,7 +212,7 @@ impl Engine {
         self.reachability.verdict()
     }
 
-    /// Why clients do not reach this member, if it is to lose them for that.
+    /// Why clients do not reach this member. `None` unless the verdict is that they should move to another member.
     pub(super) fn why_unreachable(&self) -> Option<String> {
         let (port, _) = self.closed_port().filter(|(_, closure)| *closure == Closure::Unreachable)?;
         Some(format!("no other member can connect to its port {port}"))

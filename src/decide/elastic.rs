@@ -1,4 +1,5 @@
-//! The secondary addresses on which members receive the Elastic IPs. Each Elastic IP has a fixed one on each member.
+//! The secondary addresses on which members receive the Elastic IPs. Each Elastic IP maps to a fixed address on each
+//! member.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -6,7 +7,7 @@ use std::net::Ipv4Addr;
 use super::Engine;
 use super::swaps::plan::is_free;
 use crate::model::route::Destination;
-use crate::model::{AllocationId, Name, RouteKey};
+use crate::model::{AllocationId, Name, Observed, Resource, RouteKey};
 
 /// This member's address for each Elastic IP, or why it has too few.
 #[derive(Debug)]
@@ -40,11 +41,39 @@ impl Engine {
         addresses.get(allocation).copied()
     }
 
-    /// Whether this Elastic IP could be associated with `member`. The local member's read counts too, because `member` may
-    /// be unable to read that a foreign Elastic IP is on its address.
+    /// Whether this Elastic IP could be associated with `member`. A foreign Elastic IP (one that is not the group's) on
+    /// `member`'s address prevents that. We look for one in our own read, because `member` may be unable to see it.
     pub(super) fn can_receive(&self, route: &RouteKey, member: &Name) -> bool {
         self.destination(route, member)
             .is_some_and(|to| self.observed().is_none_or(|observed| is_free(observed, &to)))
+    }
+
+    /// Whether an Elastic IP is not at its `server`, and cannot be brought there. Either a foreign Elastic IP is on the
+    /// server's address, or that address is unknown and the clients cannot wait for the server's next report.
+    pub(super) fn is_undeliverable(&self, route: &RouteKey, server: &Name) -> bool {
+        if !route.is_elastic() || self.can_receive(route, server) {
+            return false;
+        }
+        let shown = self.observed().and_then(|observed| observed.routes.get(route));
+        let is_occupied = self.destination(route, server).is_some();
+        let is_elsewhere = match shown {
+            // An unknown interface may be that of a server that has not reported.
+            Some(Observed::Active(Some(eni))) => {
+                self.member_behind(eni).map_or(is_occupied, |at| at != server)
+            }
+            shown => shown.is_some(),
+        };
+        is_elsewhere && (is_occupied || !self.is_served_at(shown))
+    }
+
+    /// The addresses on which EC2 shows the Elastic IPs of `server`, a member whose interface is not known.
+    pub(super) fn presumed_private_ips(&self, server: &Name) -> impl Iterator<Item = Ipv4Addr> {
+        let all = self.observed().into_iter().flat_map(|observed| &observed.elastic_ips);
+        all.filter_map(move |(allocation, ip)| {
+            let assigned = self.ledger.assignment.servers.get(&Resource::ElasticIp(allocation.clone()));
+            let at = ip.association.as_ref().filter(|at| self.member_behind(&at.eni).is_none())?;
+            at.private_ip.filter(|_| assigned == Some(server))
+        })
     }
 
     pub(super) fn can_receive_elastic_ips(&self, member: &Name) -> bool {

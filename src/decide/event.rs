@@ -103,7 +103,7 @@ pub struct Peer {
     pub quarantined: bool,
     /// Why it must not own the VIP; `None` if it may.
     pub ineligible: Option<String>,
-    /// Its network interface. The routes name it, which shows who serves a table.
+    /// Its network interface. Routes point at interfaces, so this id shows which tables the member serves.
     pub eni: Option<EniId>,
     /// Whether every VIP that its kernel does not refuse is on its interface.
     pub has_addresses: bool,
@@ -111,7 +111,7 @@ pub struct Peer {
     pub serves_some: bool,
     /// How many of its frontends and backends are down; `None` if it does not read them.
     pub proxies_down: Option<u32>,
-    /// The VIPs that its kernel refuses, if it serves others.
+    /// The VIPs that its kernel refuses. Empty unless it can still serve some clients.
     pub refused: BTreeSet<Vip>,
     /// When EC2 last answered it, on this member's clock.
     pub reached: Option<Time>,
@@ -123,7 +123,7 @@ pub struct Peer {
     pub denied: BTreeMap<Resource, String>,
     /// Its incarnation, and how its own file describes it.
     pub says: Option<(Incarnation, Member)>,
-    /// Its part in the relay; `None` if its version or its file has none.
+    /// The member's relay state; `None` if its relay is switched off, or if its version has no relay.
     pub relay: Option<RelayReport>,
     /// What is wrong with its disk; `None` if nothing is, or if its version does not say.
     pub disk: Option<DiskProblem>,
@@ -138,11 +138,12 @@ pub struct Peer {
     pub is_stopping: bool,
     /// Its check has failed too recently to tell whether the other members share the failure.
     pub may_share_failure: bool,
-    /// How much later the other members may find the failure of its check ([`Checkup::spread`]); `None` if its version
-    /// does not say.
+    /// How much later than this peer the other members may notice the same check failure ([`Checkup::spread`]); `None`
+    /// if its version does not say.
     pub failure_spread: Option<Duration>,
     /// Its whole host is going down.
     pub is_host_stopping: bool,
+    pub leads_without_quorum: bool,
     /// Whether its version can follow an assignment of Elastic IPs with single routing.
     pub assigns_elastic_ips: bool,
     /// Its view of the other members.
@@ -151,13 +152,21 @@ pub struct Peer {
     pub service_ports: Vec<SocketAddr>,
     /// It is unhealthy because no other member reaches its service port.
     pub is_unreachable: bool,
-    /// No other member reaches one of its service ports, and no client is seen to.
+    /// No other member reaches one of its service ports, and there is no sign that clients do.
     pub has_closed_port: bool,
     /// AWS's most urgent notice for its host.
     pub notice: Option<HostNotice>,
 }
 
 impl Peer {
+    /// Whether its HAProxy or its service port has failed. A member that only lacks one of its addresses is unhealthy
+    /// too, but does not count as failed, because it still serves its other addresses.
+    pub(super) fn has_failed(&self) -> bool {
+        let lacks_an_address =
+            self.serves_some && self.proxies_down.unwrap_or(0) == 0 && !self.is_unreachable;
+        self.health.is_unhealthy() && !lacks_an_address
+    }
+
     /// Whether it answers clients, apart from those of a VIP that its kernel refuses.
     pub(super) fn answers_clients(&self) -> bool {
         // EC2 may drop the answers of a member that must not own the VIP.
@@ -195,7 +204,7 @@ pub enum Event {
         vip: Vip,
         error: Option<String>,
     },
-    /// The kernel has not answered such an attempt in time. It may still carry it out.
+    /// The kernel has not answered an attempt to change an address in time. The change may still take effect.
     AddressTimedOut {
         vip: Vip,
         error: String,
@@ -211,7 +220,7 @@ pub enum Event {
     InterfaceGone(Option<String>),
     /// This member's secondary addresses, one for each Elastic IP, or why it has too few.
     PrivateIps(Result<Vec<Ipv4Addr>, String>),
-    /// What the task of the probes has found.
+    /// What the probe task has found.
     Probed(ProbeView),
     /// This process has been told to stop.
     Stopping(Stop),
@@ -266,7 +275,7 @@ pub enum Requested {
     /// An order that the ledger keeps. It stays in force until it is taken back, whoever leads.
     Order(Directive),
     Members(MemberChange),
-    /// Move the Elastic IPs to where they belong, although their clients are served.
+    /// Move the Elastic IPs to where they belong, even if their current servers work.
     Rebalance,
 }
 
@@ -331,16 +340,17 @@ pub enum Effect {
     /// client from anybody, so it needs no permit.
     RestoreAddress(Vip),
     RemoveAddress(Vip),
-    /// Renew the kernel lifetime of an address that is present. It takes nothing, so it needs no permit.
+    /// Renew the kernel lifetime of an address that is present. This takes no client from another member, so it needs
+    /// no permit.
     RenewAddress(Vip),
     /// Give a present address a limited lifetime. The kernel removes it at the end, even if vipd has died. It
     /// needs no permit.
     LimitAddress(Vip, Duration),
     /// What the relay's task is to do from now on.
     Relay(RelayPlan),
-    /// What the task of the probes is to do from now on.
+    /// What the probe task is to do from now on.
     Probe(ProbePlan),
-    /// This member's report has changed without an event, and the others are waiting for that.
+    /// This member's report has changed without an event, and the other members are waiting for the new report.
     Announce,
     /// Transfer Raft's leadership to this voter.
     Transfer(Incarnation),
@@ -669,11 +679,11 @@ pub enum Notice {
     AddressLost {
         vip: Vip,
     },
-    /// The verdict about a local service port that the other members do not reach; `None` when that is over.
+    /// The verdict about a local service port that the other members do not reach; `None` when the verdict is lifted.
     PortClosed(Option<(u16, super::Closure)>),
     /// AWS's most urgent notice for this host has changed.
     Host(Option<HostNotice>),
-    /// The handover of a stop waits for the end of a move to this member.
+    /// This member is stopping, and its handover waits until the current move to `to` has ended.
     StopWaits {
         to: Name,
     },

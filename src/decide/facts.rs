@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::choice::capability::{Access, Service};
+use super::choice::capability::{Access, Coverage};
 use super::choice::leaving::{Choice, Tenure, Waits};
 use super::choice::members::{MemberState, Members};
 use super::choice::stranded::{RouteState, Target};
@@ -77,7 +77,7 @@ impl Engine {
         }
     }
 
-    /// The part of this member's report by which a member is judged.
+    /// This member's own report, with only the fields that are used to judge a member.
     fn own_report(&self) -> Peer {
         Peer {
             reachable: true,
@@ -133,13 +133,13 @@ impl Engine {
     }
 
     /// Where each route leads. Routes that only an operator can correct are left out: those of a table that does not
-    /// exist, and missing ones without `aws.create_missing`. In the usual state no route can be stranded, and the list is
-    /// empty.
+    /// exist, and missing ones without `aws.create_missing`. The list is empty in the usual state, in which no route
+    /// can be stranded (lead to no member that serves).
     pub(super) fn route_states(&self, facts: &Facts<'_>, owning: &Owning) -> Vec<RouteState<'_>> {
         let has_addresses = self.settings.vips.iter().all(|vip| self.addresses().contains(vip));
         if owning.swaps().unconfirmed().next().is_none()
             && has_addresses
-            && facts.service_of_checks() < Service::Absent
+            && facts.coverage_of_checks() < Coverage::Absent
         {
             return Vec::new();
         }

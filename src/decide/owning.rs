@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::assigning::Assigner;
 use super::choice::Facts;
-use super::choice::capability::Service;
+use super::choice::capability::Coverage;
 use super::choice::failback::FailbackTimer;
 use super::choice::leaving::{Choice, HandoverPlan};
 use super::choice::turns::StrandedTimers;
@@ -119,7 +119,7 @@ impl Owning {
         &self.failback
     }
 
-    /// Whether a route may be wrong that this member can correct. Only an operator can correct a table that does not
+    /// Whether a route may still need a correction by this member. Only an operator can correct a table that does not
     /// exist, or a missing route without `aws.create_missing`.
     pub(super) fn has_to_correct(&self) -> bool {
         self.has_to_correct
@@ -154,8 +154,8 @@ impl Owning {
 }
 
 impl Engine {
-    /// Routes that followed another owner are swapped at once, without a read. The others are probably right already,
-    /// and a read decides.
+    /// Plans the first swaps of a new claim. Routes that followed another owner are swapped at once, without a read.
+    /// The others are probably right already, and a read decides.
     fn first_swaps(&self, now: Time, kind: Kind) -> Swaps {
         let ledger = &self.ledger;
         let mut swaps = Swaps::new(now, self.past_owners.earlier_move_within(now, MOVE_READ_LAG));
@@ -334,7 +334,8 @@ impl Engine {
         }
     }
 
-    /// Records which resources a read has shown at their new servers. Their former servers wait for that before they stop.
+    /// Records the resources that a read has shown at their new servers. A former server that is stopping waits for
+    /// this record.
     fn record_reassigned(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let unconfirmed = &self.ledger.assignment.unconfirmed;
         let is_read = !unconfirmed.is_empty() && self.routes.observed_from(o.since).is_some();
@@ -411,7 +412,8 @@ impl Engine {
                     {
                         self.reach.interface_gone(now.time, &eni, code);
                     }
-                    // A policy also names the interface of an association, so the target may be the cause.
+                    // An IAM policy also restricts the interface of an association. So if the target is another member,
+                    // the denial may be due to that target, and is not recorded against us.
                     CloudError::Unauthorized { .. } if is_for_me || !route.is_elastic() => {
                         self.permissions.record_denied(now.time, &resource, error.to_string());
                     }
@@ -526,8 +528,9 @@ impl Engine {
     }
 
     /// Whether EC2 has recently accepted the same association, so that the read that calls for `swap` may just be
-    /// stale. We do not repeat the call then, because AWS may bill each association. But if the read shows a member that
-    /// does not serve, and the address was not there before our call, another call has landed late.
+    /// stale. We do not repeat the call then, because AWS may bill each association. The exception is a read that shows
+    /// the Elastic IP neither where it was before our call, nor at a member that serves. This means that another call
+    /// has taken effect late, so ours has to be repeated.
     fn may_be_associated(&self, now: Time, swap: &Swap, record: &RouteRecord) -> bool {
         let shown = self.observed().and_then(|observed| observed.routes.get(&swap.route));
         swap.route.is_elastic()
@@ -536,12 +539,12 @@ impl Engine {
             && !mutant::on(Mutant::AssociateAgain)
     }
 
-    /// Whether an Elastic IP that a read shows at this target leads to a member that serves.
-    fn is_served_at(&self, shown: Option<&Observed>) -> bool {
+    /// Whether `shown`, the target of an Elastic IP in a read, is a member that serves.
+    pub(super) fn is_served_at(&self, shown: Option<&Observed>) -> bool {
         let Some(Observed::Active(Some(eni))) = shown else { return false };
         let facts = self.facts();
         let member = self.member_behind(eni).and_then(|name| facts.members.get(name));
-        member.is_some_and(|member| member.acknowledges && member.serves(None) < Service::Absent)
+        member.is_some_and(|member| member.acknowledges && member.serves(None) < Coverage::Absent)
     }
 
     /// Proposes the swaps that a read has called for. A swap of a route that was right before counts as a repair.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::timing::{ABSENCE_MIN, REPORT_TIMEOUT, TOLERATED_SYNC};
+use super::timing::{ABSENCE_MIN, LEADER_SILENCE_TIMEOUTS, REPORT_TIMEOUT, TOLERATED_SYNC};
 use super::{Engine, RaftView, Role, Settings};
 use crate::model::{DiskProblem, Incarnation, Name, Time};
 use crate::mutant::{self, Mutant};
@@ -37,8 +37,8 @@ impl Engine {
         self.peers.get(name).is_some_and(|peer| peer.quarantined)
     }
 
-    /// Whether `name` has acknowledged an append of this leader lately. Members that do not lead cannot know, and
-    /// assume it.
+    /// Whether `name` has acknowledged an append of this leader lately. Only a leader can know, so this is always true
+    /// on other members.
     pub fn acknowledges(&self, name: &Name) -> bool {
         self.raft.member_with_id(name).is_none_or(|(id, _)| self.has_acknowledged(id))
     }
@@ -55,8 +55,9 @@ impl Engine {
             |at: Time| self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term);
         match self.lease.acknowledged(id) {
             Some(sent) => is_recent(sent),
-            // A new leader has no answers yet. Every member gets time to answer, except a previous leader that fell
-            // silent, and a member that ignored a transfer: its reports may arrive although it hears nobody.
+            // A new leader has no answers yet. So every member gets a grace period, except a previous leader that fell
+            // silent and a member that ignored a transfer. Reports from those two prove nothing: a member may still
+            // send although it hears nobody.
             None => {
                 let is_doubted = self.past_leaders.fell_silent(id, self.now)
                     || self.transfers.were_ignored_by(id, self.raft.term);
@@ -70,6 +71,39 @@ impl Engine {
     pub(super) fn has_answered(&self, id: Incarnation) -> bool {
         let is_known = id == self.settings.my_incarnation || self.lease.acknowledged(id).is_some();
         (is_known || mutant::on(Mutant::PresentByAppends)) && self.has_acknowledged(id)
+    }
+}
+
+/// The quorum, as `status` and the health endpoints show it.
+impl Engine {
+    /// Whether this member is part of a quorum. A leader needs a valid lease. A follower needs to hear a leader that
+    /// does not report the loss of its quorum. `leader_heard` is when the last append arrived. Knowing a leader is not
+    /// enough, because after a start Raft names the leader of the stored vote, which may be dead.
+    pub fn has_quorum(&self, now: Time, leader_heard: Option<Time>) -> bool {
+        if self.raft.role == Role::Leader {
+            return self.has_lease(now);
+        }
+        let patience = self.settings.election_max * LEADER_SILENCE_TIMEOUTS;
+        let hears_leader =
+            self.raft.leader.is_some() && leader_heard.is_some_and(|at| now.since(at) < patience);
+        let report = self.raft.leader_name().and_then(|leader| self.peers.get(leader));
+        hears_leader && !report.is_some_and(|leader| leader.reachable && leader.leads_without_quorum)
+    }
+
+    /// Whether this member leads, and has had no lease for a while. A new leader has no lease yet, but does not match,
+    /// because it counts every member as acknowledging at first.
+    pub fn leads_without_quorum(&self, now: Time) -> bool {
+        self.raft.role == Role::Leader
+            && !self.has_lease(now)
+            && !self.is_majority(|name| self.acknowledges(name))
+    }
+
+    /// Whether the voters for which `counts` is true are a majority.
+    pub fn is_majority(&self, counts: impl Fn(&Name) -> bool) -> bool {
+        self.raft.configs.iter().all(|voters| {
+            let members = voters.iter().filter_map(|id| self.raft.nodes.get(id));
+            members.filter(|member| counts(&member.name)).count() > voters.len() / 2
+        })
     }
 }
 

@@ -21,7 +21,8 @@ pub(super) struct Routes {
     observed: Option<(Time, ObservedRoutes)>,
     /// When this member learned of the newest claim, or that its move has reached every table.
     moved: Time,
-    /// When this member's last swap ended. At first it is the start of the process, whose predecessor may have swapped.
+    /// When this member's last swap ended. Initially this is the start of the process, because the previous process may
+    /// have swapped just before.
     swapped: Time,
     /// When the read in progress began.
     asked: Option<Time>,
@@ -49,13 +50,14 @@ impl Routes {
         }
     }
 
-    /// Makes the next read due at `at`, if it is not due earlier. A read in progress counts.
+    /// Makes the next read due at `at`, if it is not due earlier. A read that is already in progress can satisfy the
+    /// request.
     pub(super) fn read_by(&mut self, at: Time) {
         self.next = self.next.min(at);
     }
 
-    /// Makes a read due that begins at `now` or later. If one is in progress, another one follows it, because its
-    /// answer may be outdated.
+    /// Requests a fresh read, which begins at `now` or later. A read that is already in progress does not count,
+    /// because its response may be outdated.
     pub(super) fn read_again(&mut self, now: Time) {
         self.next = now;
     }
@@ -70,7 +72,7 @@ impl Routes {
         self.observed.as_ref().filter(|(asked, _)| *asked > since).map(|(_, observed)| observed)
     }
 
-    /// The same for a read that began at `from` or later.
+    /// The newest successful read, if it began at `from` or later.
     pub(super) fn observed_from(&self, from: Time) -> Option<&ObservedRoutes> {
         self.observed.as_ref().filter(|(asked, _)| *asked >= from).map(|(_, observed)| observed)
     }
@@ -120,9 +122,8 @@ impl Routes {
 
     /// Starts a read if one is due. The adapter ends every read by its deadline, with an error if necessary. If its answer
     /// is lost, the next read does not wait for it.
-    pub(super) fn read_if_due(&mut self, now: Time, attempt_timeout: Duration, out: &mut Vec<Effect>) {
-        let lost = if mutant::on(Mutant::WaitForWholeRead) { attempt_timeout * 3 } else { READ_TIMEOUT };
-        if now >= self.next && self.asked.is_none_or(|at| now.since(at) >= lost) {
+    pub(super) fn read_if_due(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if now >= self.next && self.asked.is_none_or(|at| now.since(at) >= READ_TIMEOUT) {
             (self.asked, self.next) = (Some(now), now);
             out.push(Effect::ReadRoutes);
         }
@@ -214,7 +215,8 @@ impl Engine {
     /// Every managed route, in the order in which they are swapped.
     pub(super) fn managed_routes(&self) -> Vec<RouteKey> {
         let (tables, elastic_ips) = (self.managed_tables(), self.elastic_ips());
-        // Tags may add more routes than that. Reads find them, and later intents cover them.
+        // Tables found by tag may bring the total above `ROUTES_MAX`. Reads find the routes that are cut off here, and
+        // later intents cover them.
         let overlay = plan::routes(&tables, &self.settings.vips, &[]).take(ROUTES_MAX - elastic_ips.len());
         overlay.chain(plan::routes(&[], &[], elastic_ips)).collect()
     }
@@ -230,7 +232,7 @@ impl Engine {
         self.ledger.assignment.servers.get(&route.resource()).unwrap_or(&self.settings.me)
     }
 
-    /// Where `route` leads if `member` serves it; `None` if the member has not reported that.
+    /// Where `route` leads if `member` serves it; `None` if the member's interface or private address is unknown.
     pub(super) fn destination(&self, route: &RouteKey, member: &Name) -> Option<Destination> {
         let private_ip = match route {
             RouteKey::Overlay { .. } => None,

@@ -48,7 +48,7 @@ impl Engine {
     }
 
     /// Whether the event only renews the lease of an owner at rest, just after the passes have run. The answers to one
-    /// heartbeat arrive together, so this saves all of their passes but the first.
+    /// heartbeat arrive together, so only the first answer has to run the passes.
     fn is_routine(&self, event: &Event) -> bool {
         let Event::Acknowledged { from, .. } = event else { return false };
         let is_punctual = |sent: Time| self.now.since(sent) < self.settings.election_max / 2;
@@ -92,7 +92,8 @@ impl Engine {
         self.schedule_dry_run(now.time, out);
     }
 
-    /// The answer to a heartbeat is the most frequent event. It tells nothing new unless a timer runs.
+    /// Updates reachability, standings and contacts. Some of this is skipped for a heartbeat response, which is the
+    /// most frequent event and tells nothing new unless a timer is running.
     fn judge_members(&mut self, is_heartbeat: bool, is_report: bool, out: &mut Vec<Effect>) {
         if is_report || self.reachability.is_suspecting() {
             let next =
@@ -102,7 +103,7 @@ impl Engine {
             }
             self.reachability = next;
         }
-        // With single routing and overlay addresses alone, only the local member's failing check needs a standing.
+        // Standings are needed only with zonal routing, with Elastic IPs, or while the local health check fails.
         let is_assigning = self.routing() == Routing::Zonal
             || self.needs_upgraded_members()
             || self.ledger.assignment.has_elastic_ips();
@@ -139,7 +140,8 @@ impl Engine {
         }
     }
 
-    /// Followers do this too, because any of them may own the VIP next.
+    /// Clears the failed turns (`choice/turns.rs`) once all clients are served. Followers do this too, because any of
+    /// them may own the VIP next.
     fn forget_failed_turns(&mut self) {
         if self.past_owners.has_failed_turns() && self.facts().are_all_served() {
             self.past_owners.on_all_served();
@@ -184,7 +186,7 @@ impl Engine {
         }
         // A witness never owns the VIP, so nobody needs its view of the routes. It may have no AWS role at all.
         if !self.is_witness(&self.settings.me) {
-            self.routes.read_if_due(now.time, self.settings.attempt_timeout, out);
+            self.routes.read_if_due(now.time, out);
         }
     }
 

@@ -37,7 +37,8 @@ pub(super) const TOLERATED_SYNC: Duration = Duration::from_secs(1);
 /// is alive.
 pub const DEAD_LEADER_PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest pause after a failed election. It delays the election when the trouble is over, so it stays short.
+/// The longest pause after a failed election. It is short, because the pause also delays the first election after the
+/// fault has cleared.
 pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The longest wait for the target of a transfer. The group has no leader meanwhile.
@@ -47,17 +48,20 @@ pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 /// this time has to outlast a few slow syncs in a row.
 pub(super) const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long the leader of a group that has restarted waits for a report of the owner. Meanwhile the routes stay where
+/// After this many election timeouts without an append, a follower reports that it has no quorum.
+pub(super) const LEADER_SILENCE_TIMEOUTS: u32 = 2;
+
+/// How long the leader of a group that has restarted waits for a report from the owner. Meanwhile the routes stay where
 /// they are.
 pub(super) const OWNER_WAIT: Duration = Duration::from_secs(2);
 
-/// How long after a failover the replaced owner has to acknowledge the new leader, and so keep its zone's tables. It may only
-/// have stalled, and even have voted for this leader.
+/// After a failover, the replaced owner keeps its zone's tables if it acknowledges the new leader within this time. The
+/// replaced owner may only have stalled, and even have voted for this leader.
 pub(super) const REPLACED_OWNER_WAIT: Duration = Duration::from_millis(20);
 
-/// How long a leader that would serve nobody waits for the previous owner, whose HAProxy may still serve clients: vipd
-/// restarts there within seconds. After that the owner's host counts as lost. This leader then claims the VIP all the
-/// same, because its health check may be wrong.
+/// How long a leader that could serve no client waits for the previous owner to return. The owner's HAProxy may still
+/// be serving, and its vipd restarts within seconds. After this time the owner's host counts as lost. This leader then
+/// claims the VIP all the same, because its own health check may be wrong.
 pub(super) const OWNER_RESTART_WAIT: Duration = Duration::from_secs(5);
 
 const _: () = {
@@ -70,7 +74,7 @@ const _: () = {
 pub(super) const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
 
 /// The pause after the log has refused a proposal. A new leader's log accepts nothing until its first append is
-/// acknowledged, which takes a round trip. A log without a quorum is asked ten times a second.
+/// acknowledged, which takes a round trip. Without a quorum, the proposal is repeated ten times a second.
 pub(super) const PROPOSAL_RETRY: Backoff =
     Backoff { first: Duration::from_millis(1), longest: Duration::from_millis(100) };
 
@@ -115,25 +119,27 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a member that stops waits after a refused handover, before it requests the next one.
 pub(super) const STOP_RETRY: Duration = Duration::from_millis(100);
 
-/// How long a route may be stranded before the owner gives way. The owner makes three attempts in this time.
+/// How long a route may be stranded (lead to no member that serves) before the owner hands over. The owner makes three
+/// attempts in this time.
 pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a member waits after a failed turn, if another turn is worth trying: either no client is served, so a move
-/// costs nothing, or there is evidence that the member can help.
+/// How long a member waits after a failed turn (`choice/turns.rs`), if another turn is worth trying: either no client
+/// is served, so a move costs nothing, or there is evidence that the member can help.
 pub(super) const FREE_TURN_RETRY: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
 
-/// Replaces [`FREE_TURN_RETRY`] if there is no such evidence, and either the move would disturb clients that are served
-/// or the member reports that it cannot reach EC2.
+/// Replaces [`FREE_TURN_RETRY`] if nothing suggests that the member can help, and one of these holds: the move would
+/// disturb clients that are served, or the member reports that it cannot reach EC2.
 pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
 
-/// A return to a member has failed if the member loses its routes within this time, unless an operator took them away.
+/// If a member gets its routes back and loses them again within this time, the return counts as failed, unless an
+/// operator took the routes away.
 pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
 /// The least wait after a failback that failed. `policy.min_hold_s` may be zero, and doubling that would not help.
 pub(super) const FAILBACK_RETRY: Duration = Duration::from_secs(2);
 
-/// The longest wait, unless `policy.min_hold_s` is longer.
+/// The longest wait after a failback that failed, unless `policy.min_hold_s` is longer.
 pub(super) const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
 
 const _: () = {
@@ -174,15 +180,15 @@ const _: () = {
 
 // Elastic IPs
 
-/// How long an Elastic IP stays with a member whose vipd is silent, while its service port answers. Nobody checks that
-/// HAProxy meanwhile. The limit covers a restart of 30 s.
+/// How long an Elastic IP stays with a member whose vipd is silent, while its service port answers. The time is limited
+/// because nobody checks the member's HAProxy meanwhile. It covers a restart of 30 s.
 pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);
 
-/// How long a member has to be unfit until it loses an Elastic IP, if its health checks do not fail and no probe tells
-/// more. The move itself takes that long.
+/// How long an unfit member keeps an Elastic IP if its health checks do not fail and the probes are inconclusive.
+/// Moving the Elastic IP would take just as long.
 pub(super) const ELASTIC_IP_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long after EC2 shows an association packets may still arrive at the former member.
+/// How long packets may still arrive at the former member after EC2 shows the new association.
 pub const ASSOCIATION_LAG: Duration = Duration::from_secs(8);
 
 /// How long a host that shuts down stays after EC2 shows its last route elsewhere, even if no packet enters meanwhile.
@@ -206,8 +212,8 @@ pub const PORT_PROBE_MISSES: u32 = 3;
 /// How long the observers have to agree that a member's port is closed.
 pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 
-/// If a member becomes unreachable within this time after it has got the clients of an unreachable one, the fault has
-/// followed them.
+/// A member may take over the clients of an unreachable member, and then become unreachable itself. If that happens
+/// within this time, we assume that the fault moves with the clients.
 pub(super) const FOLLOWING_FAULT_PERIOD: Duration = Duration::from_secs(600);
 
 const _: () = {
@@ -230,8 +236,8 @@ pub(super) const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// How far a read may lag behind the true routes (FAULTS 42).
 pub(super) const READ_LAG: Duration = Duration::from_secs(15);
 
-/// How long after a move reads may still show the routes from before it: its swaps may take several attempts, and then
-/// the reads lag.
+/// How long reads may still show the old routes after a move. The swaps may take several attempts, and reads lag behind
+/// the last one.
 pub(super) const MOVE_READ_LAG: Duration = READ_LAG.saturating_mul(4);
 
 /// How long a failed swap waits for a read before it is repeated without one. A read may show that the route has to be
@@ -256,7 +262,8 @@ pub(super) const BUDGET_REFILL_INTERVAL: Duration = Duration::from_millis(200);
 /// credentials, and keeps a connection open.
 pub(super) const FOLLOWER_READ_INTERVAL: Duration = Duration::from_secs(20);
 
-/// The same while EC2 does not answer. A member that EC2 answers again may be the only one that can take over.
+/// Replaces [`FOLLOWER_READ_INTERVAL`] while EC2 does not answer. The member should notice a recovery soon, because it
+/// may be the only one that can take over.
 pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The first reads after a claim come sooner, because they end the move. Each pair is an age of the claim, and the
@@ -275,7 +282,8 @@ pub(super) const FAST_READ_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a read may take before its answer counts as lost.
 pub(super) const READ_TIMEOUT: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
 
-/// How long an interface counts as gone, unless a read shows it before. After that the next swap finds out.
+/// How long an interface counts as gone, unless a read shows it sooner. After this time we assume that it exists, and
+/// the next swap tests that.
 pub(super) const INTERFACE_GONE_PERIOD: Duration = Duration::from_secs(60);
 
 const _: () = {
@@ -324,8 +332,8 @@ pub(super) const ADDRESS_RETRY: Backoff =
 pub(super) const REFUSAL_PENALTY: Backoff =
     Backoff { first: Duration::from_secs(600), longest: Duration::from_secs(3_600) };
 
-/// How long a member keeps the address after the last route has moved away. It answers packets that arrived before
-/// that. The kernel drops answers from an address that is gone, and the client would wait in vain.
+/// How long a member keeps the address after the last route has moved away. The host still has to answer packets that
+/// arrived before the move. The kernel drops answers from an address that is gone, and the client would wait in vain.
 pub const ADDRESS_LINGER: Duration = Duration::from_secs(1);
 
 /// How long a member that has lost the VIP waits for the new owner's report before it reads the routes itself.
@@ -344,28 +352,30 @@ const _: () = {
 /// How often the relay repeats its directions, probes and counts.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Replaces [`PROBE_INTERVAL`] for the probes while connections depend on their result. TCP repeats a lost packet after 200,
-/// 600 and 1400 ms, so a lost host is known by the second time.
-pub(super) const CLOSE_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// Replaces [`PROBE_INTERVAL`] for the probes while connections depend on their result. TCP repeats a lost packet after
+/// 200, 600 and 1400 ms, so a lost host is detected by the second retransmission.
+pub(super) const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// An answer that is this much older than the newest probe belongs to an earlier one. The kernel dates answers only to a tick.
+/// An answer that is this much older than the newest probe belongs to an earlier probe. The tolerance is needed because
+/// the kernel's timestamps are only accurate to a tick.
 pub(super) const PROBE_LATE: Duration = Duration::from_millis(50);
 
-/// After this time without an answer, which is at least three probes, the tunnel to a member counts as broken.
+/// After this time and this many probes without an answer, the tunnel to a member counts as broken.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
+pub(super) const PROBE_MISSES: u32 = 3;
 
-/// The same for a member that has never answered. It may still be starting.
+/// Replaces [`PROBE_TIMEOUT`] for a member that has never answered. It may still be starting.
 pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long after a failover the lost owner's kernel has to answer a probe. Otherwise its host counts as gone, and its
-/// clients get their resets.
+/// After a failover, the lost owner's kernel must answer a probe within this time. Otherwise its host counts as gone,
+/// and its clients get their resets.
 pub(super) const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a former owner keeps its connections after its HAProxy has stopped answering. A stall of half a second is
-/// enough for that verdict, and a closed connection does not come back.
+/// How long a former owner keeps its connections after its HAProxy has stopped answering. HAProxy may only have
+/// stalled: half a second is enough to fail the check, and closing a connection cannot be undone.
 pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
 
-/// How long the address then stays while those connections are closed, if that does not finish earlier.
+/// The longest time for which the address stays after [`STALL_GRACE`], while the connections are being closed.
 pub(super) const CLOSE_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a former owner keeps its connections while the owner's host does not answer probes.
@@ -378,7 +388,7 @@ pub(super) const DIRECTIONS_LAG: Duration = Duration::from_secs(1);
 /// 50 ms.
 pub(super) const RELAY_START_WAIT: Duration = Duration::from_secs(3);
 
-/// How long after a move packets may still follow the old route. AWS gives no bound.
+/// How long packets may still follow the old route after a move. AWS gives no bound.
 pub(super) const ROUTE_LAG_MAX: Duration = Duration::from_secs(120);
 
 const _: () = {

@@ -122,7 +122,9 @@ fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding
     all
 }
 
-/// EC2 replaces only routes that CreateRoute made, and prefers them to advertised ones.
+/// Reports each table that has only an advertised route for a VIP, for example from a virtual private gateway. EC2 can
+/// replace only routes that CreateRoute made. Creating one fixes the problem, because EC2 prefers it to the advertised
+/// route.
 fn advertised(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
     let eni = seen.eni.as_ref().map_or("ENI", EniId::as_str);
     let routes = tables.iter().flat_map(|t| t.advertised.iter().map(move |(vip, by)| (t, vip, by)));
@@ -143,7 +145,7 @@ fn advertised(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Findin
     routes.map(finding).collect()
 }
 
-/// Other tables of the VPC with a route for a VIP: their subnets have clients too.
+/// Warns of unmanaged tables in the VPC that have a route for a VIP, because their subnets have clients too.
 fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
     let members: Vec<&str> = seen.members.iter().map(String::as_str).collect();
     let finding = |route: &UnmanagedRoute| {
@@ -168,15 +170,17 @@ fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
     }
 }
 
-/// The configuration limits how many tables are listed, but any number of tables may have the tag.
+/// Reports a failure if there are more than `ROUTES_MAX` routes. The configuration limits only the listed tables, and
+/// any number of tables may have the tag.
 fn too_many(config: &Config, tables: &[TableFacts]) -> Option<Finding> {
     let (n, vips) = (tables.len(), config.vip.addresses.len());
-    (n * vips > ROUTES_MAX).then(|| {
+    let max = ROUTES_MAX.saturating_sub(config.vip.elastic_ips.len());
+    (n * vips > max).then(|| {
         Finding::new(
             Level::Fail,
             TABLES,
             format!(
-                "{n} route tables times {vips} VIPs are {} routes, and vipd supports at most {ROUTES_MAX}",
+                "{n} route tables times {vips} VIPs are {} routes, and vipd supports at most {max}",
                 n * vips
             ),
             "after a failover the remaining routes change late, one batch after each read",
@@ -185,7 +189,7 @@ fn too_many(config: &Config, tables: &[TableFacts]) -> Option<Finding> {
     })
 }
 
-/// A route can name only an interface of its own VPC.
+/// Checks that all tables are in the member's VPC, because a route can name only an interface of its own VPC.
 fn of_one_vpc(seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
     let check = "vpc";
     let own = match &seen.interface {
@@ -347,7 +351,8 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
             format!("{eni} cannot be read: {error}"),
             "a source/dest check that is on would not be seen; EC2 then drops what is sent from or to the VIP",
             match config.aws.source_dest_check {
-                // The policy for "ignore" does not have the permission to read it.
+                // With "ignore", the generated IAM policy does not allow reading the interface, so suggest a manual
+                // check.
                 SourceDestCheck::Ignore => format!(
                     "see by hand that SourceDestCheck is false: aws ec2 describe-network-interfaces \
                      --network-interface-ids {eni}"
@@ -358,8 +363,8 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
     }
 }
 
-/// Checks the return path. A host with two interfaces may send responses through the other one. EC2 drops them while
-/// that interface's source/dest check is on, because their source is the VIP.
+/// Checks the return path. A host with two interfaces may send its responses through the one that the routes do not
+/// point at. Their source is the VIP, so EC2 drops them while that interface's source/dest check is on.
 fn way_back(seen: &Seen) -> Option<Finding> {
     let (name, other) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
     let eni = &other.eni;
@@ -377,7 +382,8 @@ fn way_back(seen: &Seen) -> Option<Finding> {
     ))
 }
 
-/// Forwarded packets arrive on the interface of the default route, unless `vip.interface` names another one.
+/// Warns if forwarded packets and routed packets arrive on different interfaces. Forwarded packets arrive on the
+/// interface of the default route, unless `vip.interface` names another one.
 fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
     let (name, _) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
     let eni = seen.eni.as_ref().filter(|_| !config.relay_limit.is_zero())?;
@@ -392,7 +398,7 @@ fn forwarded_way_in(config: &Config, seen: &Seen) -> Option<Finding> {
     })
 }
 
-/// EC2 refuses a request whose time is five minutes off.
+/// Compares this host's clock with EC2's. EC2 refuses a request whose time is five minutes off.
 fn clock(seen: &Seen) -> Finding {
     let check = "clock";
     let mend = "install chrony with the lines `server 169.254.169.123 prefer iburst` and `maxslewrate 1000`; systemctl \
@@ -409,7 +415,7 @@ fn clock(seen: &Seen) -> Finding {
     let how = format!("EC2's clock is {ahead} s ahead of this host's");
     let service = seen.time_service.map_or("no time service is seen".to_owned(), |s| format!("{s} runs"));
     match (ahead.unsigned_abs(), seen.time_service) {
-        // Once an answer has shown EC2's time, requests are signed by it.
+        // Only a warning: once a response has shown EC2's time, vipd signs its requests with that time.
         (off, _) if off > 240 && seen.tables.is_ok() => Finding::new(
             Level::Warn,
             check,
@@ -473,8 +479,8 @@ pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> 
     }
 }
 
-/// The findings from the DryRuns, either of the route tables or of the Elastic IPs. `rights` are the latest results for
-/// ReplaceRoute and AssociateAddress, and `create` those that this examination got for CreateRoute.
+/// The findings from the DryRuns. `tables` holds either route tables or Elastic IPs. `rights` has the latest results
+/// for ReplaceRoute and AssociateAddress. `create` has this examination's results for CreateRoute.
 pub fn permissions(
     tables: &[Resource],
     rights: &[proto::Right],

@@ -46,7 +46,7 @@ impl Root {
         names
     }
 
-    /// The files in `directories` whose names end in `ending`, in the order of their names. As in systemd, a file in an
+    /// The files in `folders` whose names end in `ending`, in the order of their names. As in systemd, a file in an
     /// earlier directory replaces those of the same name in later ones.
     pub fn merged(&self, folders: &[String], ending: &str) -> Vec<String> {
         let mut files = BTreeMap::new();
@@ -59,7 +59,7 @@ impl Root {
         files.into_values().collect()
     }
 
-    /// The text of a systemd configuration file `path`, followed by its drop-ins (`NAME.d/*.conf` in `directories`).
+    /// The text of a systemd configuration file `path`, followed by its drop-ins (`NAME.d/*.conf` in `folders`).
     pub fn with_drop_ins(&self, path: &str, folders: &[&str]) -> String {
         let name = path.rsplit('/').next().unwrap_or(path);
         let folders: Vec<_> = folders.iter().map(|folder| format!("{folder}/{name}.d")).collect();
@@ -94,8 +94,8 @@ pub fn family(vip: Vip) -> &'static str {
     }
 }
 
-/// The finding for a file in `/proc` that cannot be read. It is a warning, because nothing is known. `by_hand` is a
-/// command that shows the same.
+/// The finding for a file in `/proc` that cannot be read. It is only a warning, because the check has no result.
+/// `by_hand` is a command with which the operator can get the same information.
 pub(super) fn unread(check: &'static str, path: &str, why: &str, by_hand: &str) -> Finding {
     let mend = format!("see that {path} is there and vipd may read it; by hand: {by_hand}");
     Finding::new(Level::Warn, check, format!("{path} cannot be read: not checked"), why, mend)
@@ -138,12 +138,12 @@ pub fn outside(root: &Root) -> Vec<String> {
     found
 }
 
-/// Strict reverse-path filtering drops a packet if its answer would leave by another interface than the one on which it
-/// arrived. It exists for IPv4 only.
+/// Checks for strict reverse-path filtering, which exists for IPv4 only. The filter drops a packet if the response
+/// would leave through a different interface.
 pub fn rp_filter(root: &Root, vips: &[Vip]) -> Vec<Finding> {
     let check = "rp-filter";
     if vips.iter().all(|vip| vip.ip().is_ipv6()) {
-        return vec![Finding::ok(check, "no VIP is IPv4's: rp_filter concerns none")];
+        return vec![Finding::ok(check, "rp_filter does not apply, because no VIP is IPv4")];
     }
     let value = |name: &str| root.number(&format!("proc/sys/net/ipv4/conf/{name}/rp_filter")).unwrap_or(0);
     let outside = outside(root);
@@ -200,8 +200,8 @@ fn hardware(root: &Root) -> Vec<String> {
     names.filter(|name| !software.iter().any(|prefix| name.starts_with(prefix)) && !is_down(name)).collect()
 }
 
-/// A router that does not have the VIP would send the VIP's packets back to where they came from. vipd's own rules stop
-/// them (`net/loops.rs`). `rules` are those that the kernel has.
+/// Checks for routing loops. A host with IP forwarding but without the VIP would send the VIP's packets back, unless
+/// vipd's rules drop them (`net/loops.rs`). `rules` are the rules in the kernel.
 pub fn ip_forward(root: &Root, vip: Vip, rules: &[(Vip, String)]) -> Finding {
     let check = "ip-forward";
     let (path, ip) = match vip.ip() {
@@ -274,7 +274,8 @@ pub fn locked_memory(root: &Root) -> Finding {
         line.split_whitespace().next()?.parse::<u64>().ok()
     };
     match (of("VmLck:"), of("VmRSS:")) {
-        // All mapped memory counts as locked, although most of it was never touched (mlock2(2), MCL_ONFAULT).
+        // VmLck can exceed VmRSS: all mapped memory counts as locked, although most of it was never touched (mlock2(2),
+        // MCL_ONFAULT).
         (Some(locked), Some(resident)) if locked >= resident => {
             Finding::ok(check, format!("locked; {} MiB are resident", resident / 1024))
         }
@@ -303,7 +304,7 @@ pub fn time_service(root: &Root) -> Option<&'static str> {
     known.into_iter().find(|name| runs(root, name))
 }
 
-/// Whether a systemd service runs. Its control group exists then, which any process may see.
+/// Whether a systemd service is running. A running service has a control group, which any process can see.
 pub fn runs(root: &Root, service: &str) -> bool {
     root.exists(&format!("sys/fs/cgroup/system.slice/{service}.service"))
 }

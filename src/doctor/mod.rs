@@ -53,18 +53,20 @@ use crate::rpc::words::GroupState;
 use crate::vpc::ec2::Ec2;
 use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 
-/// How many tables one examination asks EC2 about by DryRun. If seven members examine themselves at once, that leaves
-/// half of EC2's burst of 50. The other tables keep their earlier answer, or count as unknown (docs/decisions/0026).
+/// The most tables that one examination checks with a DryRun. Even if seven members examine themselves at once, about
+/// half of EC2's burst of 50 calls is left. The other tables keep their earlier result, or count as unknown
+/// (docs/decisions/0026).
 const DRY_RUNS_MAX: usize = 4;
 
-/// How often an examination asks EC2 about permissions. In between the last answers count.
+/// The minimum time between two rounds of DryRuns. An examination in between reuses the last results.
 const DRY_RUN_PAUSE: Duration = Duration::from_secs(15);
 
-/// How long after a claim no DryRuns are made: until its move has ended, and ten seconds more.
+/// How long DryRuns are suspended after a claim: the time for the move to end, plus ten seconds.
 const QUIET_PERIOD: Duration = Duration::from_secs(15);
 
-/// How long EC2 may take for all answers of one examination, whatever `aws.attempt_timeout_ms` is. Other members wait
-/// half a second longer for the findings (`rpc/admin_handler.rs`). Findings made by then are reported.
+/// The total time that one examination waits for EC2, whatever `aws.attempt_timeout_ms` is. After a timeout, the
+/// findings made so far are still reported. A member that asked for the findings waits half a second longer
+/// (`rpc/admin_handler.rs`).
 const EC2_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Examines one member.
@@ -83,7 +85,7 @@ pub struct Doctor {
     pub events: mpsc::Sender<Event>,
     /// When the last DryRuns were made. `Time::MAX` if the endpoint ignores DryRun: then none is made again.
     pub last_dry_runs: Mutex<Option<Time>>,
-    /// The kernel's rules against packets that circle, by VIP and interface.
+    /// The kernel's rules against routing loops, by VIP and interface.
     pub loop_rules: watch::Receiver<Vec<(Vip, String)>>,
     /// Why vipd does not listen on its metrics port.
     pub metrics_problem: watch::Receiver<Option<String>>,
@@ -127,7 +129,8 @@ impl Doctor {
         // The tables of one group belong to one VPC, and so to one account.
         let account = tables.into_iter().map(|t| t.owner).find(|owner| !owner.is_empty());
         let host_account = self.host_account().await;
-        // A list without some member's interface would deny the calls for that member.
+        // Name the interfaces only if all are known. Otherwise the policy would deny the calls for a member whose
+        // interface is missing.
         let is_complete = status.members.iter().all(|member| member.witness || !member.eni.is_empty());
         let enis = status.members.iter().filter(|_| is_complete).filter_map(|m| m.eni.parse().ok()).collect();
         let region = self.place.get().and_then(|place| place.cloud.region()).map(str::to_owned);
@@ -201,7 +204,8 @@ impl Doctor {
         }
     }
 
-    /// Asks EC2 about the tables whose last answer is the oldest. `me` has the earlier answers.
+    /// Makes DryRuns for up to `DRY_RUNS_MAX` resources: first the unchecked ones, then the denied ones, then those
+    /// with the oldest result. `me` holds the earlier results, and is updated with the new ones.
     async fn dry_run(
         &self,
         place: &Place,
@@ -243,7 +247,8 @@ impl Doctor {
                 me.rights.retain(|old| old.route_table != table.as_str());
                 me.rights.push(right);
             }
-            // Without a group nothing reads the events yet, and the result would be old by then.
+            // Send nothing while this member has no group. Nothing reads the events until it joins one, and the result
+            // would be stale by then.
             if status.state != ALONE {
                 let _ = self.events.send(Event::DryRunEnded { swap, result }).await;
             }
@@ -251,7 +256,8 @@ impl Doctor {
         results
     }
 
-    /// Whether DryRuns may be made now: not near a move, which needs EC2's budget, and not too often.
+    /// Whether DryRuns may be made now. They are rate-limited, and suspended during and shortly after a move, because
+    /// the move needs EC2's request budget.
     fn may_dry_run(&self, status: &proto::Status) -> bool {
         let claimed = status.last_move.as_ref().and_then(|m| m.at.parse::<jiff::Timestamp>().ok());
         let claimed = claimed.and_then(|at| u64::try_from(at.as_millisecond()).ok());
@@ -290,13 +296,13 @@ impl Doctor {
         if me.witness {
             return of_host.await.into_iter().chain(of_disk).collect();
         }
-        let mut of_service = vec![health::judge(&config.health, &me, &self.health.borrow())];
-        of_service.extend(health::second_process(&config.member, &self.health.borrow()));
-        of_service.extend(of_disk);
-        of_service.extend(address(&status, &me));
+        let mut health_findings = vec![health::judge(&config.health, &me, &self.health.borrow())];
+        health_findings.extend(health::second_process(&config.member, &self.health.borrow()));
+        health_findings.extend(of_disk);
+        health_findings.extend(address(&status, &me));
         // Run both concurrently, because each may be slow and the requesting member waits only for a limited time.
         let (mut all, of_ec2) = tokio::join!(of_host, self.of_ec2_in_time(&status, &mut me));
-        all.extend(of_service);
+        all.extend(health_findings);
         all.extend(of_ec2);
         all
     }
@@ -364,8 +370,8 @@ async fn network(config: &Config) -> io::Result<Network> {
     Ok(network)
 }
 
-/// The findings from the host's files. There may be thousands of processes, so they are not read on the thread that
-/// sends heartbeats.
+/// The findings from the host's files. `/proc` may list thousands of processes, so the files are read on a blocking
+/// thread, not on the one that sends heartbeats.
 async fn of_the_host(
     root: Root,
     network: io::Result<Network>,
@@ -379,7 +385,7 @@ async fn of_the_host(
         all.extend([host::scheduling(&root), host::locked_memory(&root)]);
         all.push(own_ports::ephemeral(&root, &own_ports::addresses(&config)));
         if !witness {
-            all.extend(service_of_host(&root, &network, &config, &private_ips));
+            all.extend(host_prerequisites(&root, &network, &config, &private_ips));
             all.extend(loops(&root, &config.vip.addresses, &rules));
         }
         all
@@ -396,7 +402,7 @@ fn loops(root: &Root, vips: &[Vip], rules: &[(Vip, String)]) -> Vec<Finding> {
 }
 
 /// Checks the host's prerequisites for serving the VIP.
-fn service_of_host(
+fn host_prerequisites(
     root: &Root,
     network: &io::Result<Network>,
     config: &Config,
@@ -420,7 +426,7 @@ fn private_ips(member: &proto::Member) -> Vec<Vip> {
     member.private_ips.iter().filter_map(|ip| format!("{ip}/32").parse().ok()).collect()
 }
 
-/// The swaps by which `me` would take a resource.
+/// The EC2 calls that would point `resource` at the member `me`.
 fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &Resource) -> Vec<Swap> {
     let swap = |route, verb| Swap { route, eni: eni.clone(), verb };
     match resource {
@@ -526,7 +532,7 @@ impl Examiner for Doctor {
     fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts> {
         Box::pin(async move {
             let (root, config) = (self.root.clone(), self.config());
-            // The member's own findings name the error.
+            // Ignore an error here, because this member's examination already reports it.
             let network = network(&config).await.unwrap_or_default();
             let list = move || service_ports::list(&root, &network, &config.vip.addresses);
             tokio::task::spawn_blocking(list).await.unwrap_or_default()

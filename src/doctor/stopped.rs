@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::finding::{Finding, Level};
 use super::host::Root;
-use super::{certificate, own_ports, service_of_host};
+use super::{certificate, host_prerequisites, own_ports};
 use crate::clock;
 use crate::config::{Config, ConfigError};
 use crate::net::survey::{self, Network};
@@ -16,7 +16,8 @@ const CHECK: &str = "vipd";
 
 const CANNOT_START: &str = "vipd cannot start";
 
-/// `None` if there is no file at `path` that this user may read, so that this host may be no member at all.
+/// Returns `None` if `path` does not exist or this user may not read it. In that case the host may not be a member at
+/// all.
 pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
     let config = match Config::load(path) {
         Ok(config) => config,
@@ -46,13 +47,13 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
     all.extend(certificate::tls(&root, &config, clock::wall()));
     all.push(own_ports::ephemeral(&root, &own_ports::addresses(&config)));
     if !config.is_witness() {
-        all.extend(service_of_host(&root, &network, &config, &[]));
+        all.extend(host_prerequisites(&root, &network, &config, &[]));
     }
     let findings = all.into_iter().map(|finding| finding.of(config.member.as_str())).collect();
     Some(proto::Diagnosis { cluster: config.cluster.to_string(), findings })
 }
 
-/// Stands for the member's name, which a refused file does not give.
+/// Shown in place of the member's name, which is unknown if the configuration was refused.
 const THIS_HOST: &str = "this host";
 
 fn refused(path: &Path, error: &ConfigError) -> Finding {
@@ -65,7 +66,8 @@ fn credentials(config: &Config) -> Option<Finding> {
     Some(Finding::new(Level::Fail, CHECK, error.to_string(), CANNOT_START, error.next()))
 }
 
-/// Names vipd's ports on which something listens, and removes them from `network`: they are no service ports.
+/// Warns of each of vipd's own ports that is in use. Also removes those listeners from `network`, so that later checks
+/// do not mistake them for service ports.
 fn taken_ports(config: &Config, network: &mut Network) -> Vec<Finding> {
     let is_taken = |own: &std::net::SocketAddr| {
         let mut on_port = network.listeners.iter().filter(|listener| listener.address.port() == own.port());

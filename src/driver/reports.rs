@@ -62,6 +62,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 may_share_failure: member.failure_may_be_shared,
                 failure_spread: member.failure_spread_ms.map(Duration::from_millis),
                 is_host_stopping: member.host_stopping,
+                leads_without_quorum: member.leads_without_quorum,
                 assigns_elastic_ips: member.assigns_elastic_ips,
                 contacts: member.contacts.iter().filter_map(read_contact).collect(),
                 service_ports: member
@@ -91,7 +92,9 @@ fn rights(member: &proto::Member) -> impl Iterator<Item = (Resource, &proto::Rig
 fn read_contact(contact: &proto::Contact) -> Option<(Name, Contact)> {
     let read = |ports: &[u32]| ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
     let ports = Ports { open: read(&contact.open_ports), closed: read(&contact.closed_ports) };
-    Some((contact.member.parse().ok()?, Contact { is_missed: contact.missed, serves: contact.serves, ports }))
+    let read =
+        Contact { is_missed: contact.missed, serves: contact.serves, has_failed: contact.failed, ports };
+    Some((contact.member.parse().ok()?, read))
 }
 
 fn read_relay(relay: &proto::RelayState) -> RelayReport {

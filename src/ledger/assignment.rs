@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Claim, REASON_CHARS};
 use crate::model::{Epoch, Name, Resource, RouteTableId, Term, WallMs};
 
-/// How many reassignments are kept, and how many resources each one names. They then add 100 KiB to a snapshot at most.
+/// How many reassignments are kept, and how many resources each one names. With these limits the history adds at most
+/// 100 KiB to a snapshot.
 const REASSIGNMENTS_KEPT: usize = 128;
 const RESOURCES_NAMED: usize = 8;
 
@@ -20,7 +21,7 @@ pub struct Assignment {
     /// The tables that have one zone. The ledger keeps them, so that a failover needs no read.
     pub zones: BTreeMap<RouteTableId, Name>,
     pub servers: BTreeMap<Resource, Name>,
-    /// The resources that no read has shown at their new server yet, and the members to which they may still lead.
+    /// The reassigned resources that no read has confirmed yet, each with the members to which it may still lead.
     pub unconfirmed: BTreeMap<Resource, BTreeSet<Name>>,
     /// When zonal routing ended, if the newest change ended it.
     pub ended: Option<(Term, WallMs)>,
@@ -41,7 +42,7 @@ pub struct Layout {
 pub struct Reassignment {
     pub from: Name,
     pub to: Name,
-    /// The first few of them, and the number of all.
+    /// The first few resources that moved. `count` is the total.
     pub resources: Vec<Resource>,
     pub count: usize,
     pub reason: String,
@@ -66,17 +67,21 @@ impl Assignment {
         self.servers.values().any(|server| server == name)
     }
 
-    /// Whether a resource is assigned to `name`, or was and may still lead there.
+    pub fn has_table(&self, name: &Name) -> bool {
+        self.servers.iter().any(|(resource, server)| server == name && matches!(resource, Resource::Table(_)))
+    }
+
+    /// Whether any resource may lead to `name`: it is assigned to `name`, or its move away from `name` is unconfirmed.
     pub fn may_lead_to(&self, name: &Name) -> bool {
         self.possible_resources(name).next().is_some()
     }
 
-    /// The same for route tables alone.
+    /// As `may_lead_to`, for route tables only.
     pub fn may_have_table(&self, name: &Name) -> bool {
         self.possible_resources(name).any(|resource| matches!(resource, Resource::Table(_)))
     }
 
-    /// The same for Elastic IPs alone.
+    /// As `may_lead_to`, for Elastic IPs only.
     pub fn may_have_elastic_ip(&self, name: &Name) -> bool {
         self.possible_resources(name).any(|resource| matches!(resource, Resource::ElasticIp(_)))
     }

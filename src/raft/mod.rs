@@ -160,7 +160,7 @@ impl Shared {
             incarnation: self.me.0,
             group: self.store.group().map(|g| g.to_bytes()).unwrap_or_default(),
             members: form::list(&self.members),
-            // openraft's membership cannot say this, because members ask before Raft runs.
+            // Use the log instead of openraft's membership, because members send `Hello` before Raft runs.
             founded: !self.store.log_is_empty(),
         }
     }
@@ -211,7 +211,7 @@ pub struct Starting<S> {
     snapshot_every: u64,
     shared: Arc<Shared>,
     timing: Timing,
-    /// When this process began. Its predecessor granted all of its leases before that.
+    /// When this process began. Any lease of the previous process was granted before this time.
     began: Time,
     machine: LedgerStateMachine,
     applied: watch::Receiver<Applied>,
@@ -306,7 +306,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         Arc::clone(&self.shared.waits)
     }
 
-    /// Finds or founds the group, then starts Raft. While there is no group, it waits and says for what.
+    /// Finds or founds the group, then starts Raft. While there is no group, it waits and logs the reason.
     pub async fn start(self) -> Result<Group, StartError> {
         let (shared, mut log) = (self.shared, self.log);
         let fresh = shared.store.is_fresh();
@@ -359,7 +359,7 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
-        // A restarted leader would resume its old term in a second life (hole 1).
+        // Disabled, because a restarted leader would otherwise resume its old term (hole 1).
         enable_leader_restore: Some(mutant::on(Mutant::LeaderRestore)),
         removed_leader_step_down: StepDownPolicy::Never,
         enable_elect: false,
@@ -375,11 +375,13 @@ impl Group {
         self.shared.me
     }
 
-    /// The addresses of the other members, `host:port`, by name.
-    pub fn peer_addresses(&self) -> BTreeMap<Name, String> {
+    /// The addresses of the other members, `host:port`, by name. `None` until this member has joined, because it may
+    /// know only an old membership, or none.
+    pub fn peer_addresses(&self) -> Option<BTreeMap<Name, String>> {
         let view = self.view();
         let others = view.members().filter(|(_, member)| member.name != self.shared.name);
-        others.map(|(_, member)| (member.name.clone(), member.peer.clone())).collect()
+        let addresses = others.map(|(_, member)| (member.name.clone(), member.peer.clone()));
+        (view.nodes.contains_key(&self.shared.me) || view.removed.is_some()).then(|| addresses.collect())
     }
 
     /// Returns when this member has abandoned its data directory. The process then has to start again. It begins with

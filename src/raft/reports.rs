@@ -26,8 +26,8 @@ pub type Heard = BTreeMap<Name, (Time, proto::Member)>;
 /// packet.
 const RECENT: usize = 3;
 
-/// The longest report. It is kept, and repeated in every status. A report on 200 route tables, which is EC2's quota for
-/// a VPC, has 11 KiB.
+/// The size limit of a report, which the receiver keeps and repeats in every status. A report on 200 route tables
+/// (EC2's quota for a VPC) takes 11 KiB.
 pub const REPORT_MAX_BYTES: usize = 16 * 1024;
 
 /// How many list entries a report may have. An empty entry takes 3 bytes on the wire and 64 in memory.
@@ -66,9 +66,9 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
     if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }
 }
 
-/// Shortens this member's report to the limit. First EC2's errors are left out, from the last table on, because half of
-/// the line to add to a policy is useless. Then the texts are cut, and then list entries are left out. Names, addresses
-/// and numbers stay.
+/// Shortens this member's report to the limit. EC2's errors are dropped first, starting with the last table. They are
+/// dropped whole, because a truncated policy line is useless. Then the texts are truncated, and then list entries are
+/// dropped. Names, addresses and numbers stay.
 fn fitting(mut mine: proto::Member) -> proto::Member {
     for at in (1..mine.rights.len()).rev() {
         if check(&mine).is_ok() {
@@ -108,7 +108,7 @@ fn has_connections(report: &proto::Member) -> bool {
     report.relay.as_ref().is_some_and(|relay| relay.connections > 0)
 }
 
-/// Whether a report differs from the one before in something by which the others decide.
+/// Whether the report has changed in a field that affects the other members' decisions.
 fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     let fitness = |m: &proto::Member| {
         (m.haproxy_absent, m.serves_some_vips, m.proxies_down, m.failure_may_be_shared, m.failure_spread_ms)
@@ -150,7 +150,8 @@ impl Reports {
         }
     }
 
-    /// Tells the others this member's tunnel secret. From then on they expect its kernel to have the rules of this version.
+    /// Tells the others this member's tunnel secret. From then on they expect this member's kernel to have the relay
+    /// rules of this vipd version.
     pub fn publish_secret(&self, secret: Secret) {
         self.secrets.publish(secret);
         self.changed.notify_one();
@@ -191,8 +192,17 @@ impl Reports {
         let Ok(name) = theirs.name.parse::<Name>() else { return Ok(()) };
         let least = took.map(|took| self.least(&name, took));
         self.heard.send_modify(|heard| {
+            let mut arrived = clock::now();
+            // The other member may have sent a report on its own connection while this response was in flight. Keep
+            // that report, because it may be newer. No change is lost, since the member reports again after each
+            // change.
+            let is_overtaken = |at: Time| took.is_some_and(|took| arrived.since(at) < took);
+            if let Some(newer) = heard.get(&name).filter(|(at, _)| is_overtaken(*at)) {
+                (arrived, theirs) = newer.clone();
+            }
             let known = heard.get(&name).map(|(_, member)| member);
-            // The sender wants to know whether we still hear a member, so we exchange reports with that one at once.
+            // The sender has just lost contact with a third member, and needs to know whether we still hear that
+            // member. Exchange reports at once to find out.
             if missed(&theirs).any(|name| known.is_none_or(|known| missed(known).all(|old| old != name))) {
                 self.changed.notify_one();
             }
@@ -200,14 +210,14 @@ impl Reports {
             theirs.round_trip_least_ms =
                 least.unwrap_or_else(|| known.and_then(|member| member.round_trip_least_ms));
             theirs.round_trip_ms = took.map_or(before, |took| Some(smoothed(before, took)));
-            heard.insert(name, (clock::now(), theirs));
+            heard.insert(name, (arrived, theirs));
         });
         Ok(())
     }
 }
 
 impl Reports {
-    /// Adds a round trip. Returns the shortest of the newest ones, once there are enough.
+    /// Records a round trip. Returns the shortest of the last `RECENT` round trips, once there are that many.
     fn least(&self, name: &Name, took: Duration) -> Option<f64> {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let of_this = recent.entry(name.clone()).or_default();
@@ -219,7 +229,7 @@ impl Reports {
         least.filter(|_| of_this.len() == RECENT)
     }
 
-    /// Forgets the round trip to a member. A known round trip tells `status` that the member's peer port is open.
+    /// Forgets the round trip to a member. Otherwise `status` would conclude that the member's peer port is open.
     fn on_unanswered(&self, name: &str) {
         self.heard.send_if_modified(|heard| {
             let report = heard.values_mut().find(|(_, member)| member.name == name);
@@ -337,6 +347,18 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_late_response_replaces_no_newer_report() {
+        let report = |stopping| proto::Member { name: "az-b".into(), stopping, ..proto::Member::default() };
+        for (took, is_replaced) in [(Duration::from_secs(60), false), (Duration::ZERO, true)] {
+            let reports = Reports::default();
+            reports.exchange(report(true)).unwrap();
+            reports.keep(report(false), Some(took)).unwrap();
+            let (_, kept) = reports.heard().borrow().values().next().cloned().unwrap();
+            assert_eq!((kept.stopping, kept.round_trip_ms), (!is_replaced, Some(millis(took))));
+        }
+    }
 
     #[test]
     fn fault_66_a_report_has_a_bound_and_this_members_own_is_within_it() {

@@ -29,7 +29,7 @@ use crate::net::relay_datapath::{
     HANDSHAKE_GRACE, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
 };
 use crate::raft::Group;
-use crate::runtime::until;
+use crate::runtime::{sleep, until};
 
 /// The interval of directions and probes for `QUICK_PERIOD` after the plan has changed. It is short because a message
 /// may get lost, and because the plan depends on the next probes: after a failover, and if forwarded handshakes stall.
@@ -86,9 +86,14 @@ impl<R: Relay> Task<R> {
                 for (host, directions) in &plan.directed {
                     self.kernel.direct(host, directions, &permit);
                 }
+                for host in &plan.released {
+                    self.kernel.release(host, &permit);
+                }
             }
-            // The kernel ignores this while an owner directs it.
-            self.kernel.suggest(&plan.directions);
+            // Before the first probes the plan knows no path, so the kernel's present directions are better.
+            if self.view.borrow().has_started {
+                self.kernel.suggest(&plan.directions);
+            }
             tokio::select! {
                 biased;
                 () = self.kernel.reloaded() => {}
@@ -97,7 +102,8 @@ impl<R: Relay> Task<R> {
         }
     }
 
-    /// Finds out which members the tunnel reaches, what their hosts have, and whether clients' packets enter here.
+    /// Finds out which members the tunnel reaches, what state their hosts are in, and whether clients' packets enter
+    /// here.
     async fn probe(&self) {
         let mut pace = Pace::new(&self.plan);
         loop {
@@ -132,7 +138,7 @@ impl<R: Relay> Task<R> {
                     Some(self.kernel.close_connections(is_wanted).await.map(|()| 0))
                 }
             };
-            // Closing again would hit connections that have been opened since, on purpose.
+            // Close only once. A second pass would abort legitimate connections that were opened after the first.
             let is_final =
                 wanted == Sockets::Ignore || (wanted == Sockets::Close && matches!(outcome, Some(Ok(_))));
             match outcome {
@@ -155,13 +161,16 @@ impl<R: Relay> Task<R> {
         let (mut resolved, mut resolve_at) = (None, clock::now());
         let mut prepared = None;
         loop {
-            let (members, known) = (self.group.peer_addresses(), secrets.borrow_and_update().clone());
-            let now = clock::now();
+            // With an empty data directory, leave the kernel alone. The previous process's rules may still serve clients.
+            let Some(members) = self.group.peer_addresses() else {
+                sleep(QUICK_INTERVAL).await;
+                continue;
+            };
+            let (known, now) = (secrets.borrow_and_update().clone(), clock::now());
             if resolved.as_ref().is_some_and(|(of, with)| (of, with) == (&members, &known))
                 && now < resolve_at
             {
-                let pause = if members.is_empty() { QUICK_INTERVAL } else { PROBE_INTERVAL };
-                until(&mut secrets, Some(pause), |secrets| *secrets != known).await;
+                until(&mut secrets, Some(PROBE_INTERVAL), |secrets| *secrets != known).await;
                 continue;
             }
             let found = addresses.resolve(&members, self.address, lookup).await;
@@ -211,10 +220,9 @@ pub async fn close_unless_needed(kernel: &impl Relay, plan: &RelayPlan) -> Resul
 fn note_probes(view: &mut RelayView, asked: Time, now: Time, probes: Probes) {
     let mut probed = BTreeMap::new();
     for (name, answer) in probes.answers {
-        let before = view.probed.get(&name).copied().unwrap_or(Probed { asked, heard: asked, state: None });
-        let (heard, state) =
-            answer.map_or((before.heard, before.state), |(age, state)| (now.before(age), Some(state)));
-        probed.insert(name, Probed { asked, heard, state });
+        let before = view.probed.get(&name).copied();
+        probed
+            .insert(name, Probed::after(before, asked, answer.map(|(age, state)| (now.before(age), state))));
     }
     view.probed = probed;
     view.is_stalled = probes.is_stalled;

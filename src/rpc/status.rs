@@ -22,7 +22,6 @@ use self::problem::Severity;
 pub use self::problems::disk_remedy;
 use crate::clock;
 use crate::config::Config;
-use crate::decide::timing::REPORT_TIMEOUT;
 use crate::decide::{Engine, Permission, Role, Waits};
 use crate::dns::Unresolved;
 use crate::model::route::UnmanagedRoute;
@@ -75,7 +74,7 @@ pub struct View<'a> {
 /// The longest text about a denial: EC2's message (`WORDS_MAX`), the ARN, and the line to add to the policy.
 const DENIAL_MAX: usize = 1024;
 
-/// A health as the protocol has it, and its reason.
+/// Converts a `Health` to the protocol's state and its reason.
 pub fn health(health: &Health) -> (HealthState, &str) {
     match health {
         Health::Healthy => (HealthState::Healthy, ""),
@@ -125,7 +124,8 @@ impl View<'_> {
         let d = self.engine;
         let name = &self.config.member;
         let own = self.config.own();
-        // A member whose kernel refuses the VIP is as useless as one with a dead HAProxy.
+        // Report the fitness, not only HAProxy's health: a member whose kernel refuses the VIP is as useless as one
+        // with a dead HAProxy.
         let fitness = d.fitness();
         let (word, reason) = health(&fitness);
         let raft = d.raft();
@@ -136,7 +136,7 @@ impl View<'_> {
         };
         proto::Member {
             name: name.to_string(),
-            zone: self.local_host.zone.clone(),
+            zone: own.zone.clone().unwrap_or_else(|| self.local_host.zone.clone()),
             role: if raft.removed.is_some() {
                 MemberRole::Removed
             } else {
@@ -163,7 +163,7 @@ impl View<'_> {
             priority: own.priority,
             lease_ms: u64::try_from(self.config.timing.lease().as_millis()).unwrap_or(u64::MAX),
             incarnation: d.incarnation().to_string(),
-            // All members know from the ledger who is drained.
+            // Leave a drain out, because all members know from the ledger who is drained.
             not_eligible: d.ineligible_apart_from_drain().map(|why| why.to_string()).unwrap_or_default(),
             quarantined: self.quarantined,
             cloud_error: d.cut_off().unwrap_or_default().to_owned(),
@@ -196,7 +196,7 @@ impl View<'_> {
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),
             disk_free_bytes: d.disk().free_bytes,
-            leads_without_quorum: self.leads_without_quorum(),
+            leads_without_quorum: self.engine.leads_without_quorum(self.now),
             second_hosts: self.second_hosts(),
             unresolved: self.unresolved.iter().map(ToString::to_string).collect(),
             routing: Some(self.config.vip.routing.word().to_owned()),
@@ -230,7 +230,8 @@ impl View<'_> {
         }
     }
 
-    /// Whether every overlay address is on the interface. Without any, whether an Elastic IP is assigned to this member.
+    /// Whether every overlay address is on the interface. If no overlay address is configured: whether an Elastic IP is
+    /// assigned to this member.
     fn has_vip(&self) -> bool {
         let vips = &self.config.vip.addresses;
         if vips.is_empty() {
@@ -293,7 +294,7 @@ impl View<'_> {
         let mut problems = self.problems(&status, outage);
         let is_degraded = problems.iter().any(|problem| problem.severity() == Severity::Error);
         status.state = self.state(is_degraded).into();
-        // The words with which the group refuses a host include the command.
+        // A host outside the group needs no default remedy, because the group's refusal already names the command.
         if is_degraded
             && !self.is_outside()
             && let Some(first) = problems.first_mut().filter(|first| first.remedy.is_empty())
@@ -322,56 +323,25 @@ impl View<'_> {
         }
     }
 
-    /// Whether this member is part of a quorum. A leader is part of one while its lease lasts. Another member is part
-    /// of one while it hears a leader that does not report the loss of its quorum. After a start, Raft names the leader
-    /// of the stored vote, which proves nothing.
     pub fn has_quorum(&self) -> bool {
-        let d = self.engine;
-        let patience = self.config.timing.election_max * 2;
-        if d.raft().role == Role::Leader {
-            return d.has_lease(self.now);
-        }
-        let hears_leader =
-            d.raft().leader.is_some() && self.leader_heard.is_some_and(|at| self.now.since(at) < patience);
-        let report = d.raft().leader_name().and_then(|leader| self.heard.get(leader));
-        let is_leader_alone = report
-            .is_some_and(|(at, leader)| leader.leads_without_quorum && self.now.since(*at) < REPORT_TIMEOUT);
-        hears_leader && !is_leader_alone
+        self.engine.has_quorum(self.now, self.leader_heard)
     }
 
-    /// Whether this member leads, and has had no lease for a while. A new leader has no lease yet, but does not match,
-    /// because it counts every member as acknowledging at first.
-    fn leads_without_quorum(&self) -> bool {
-        let d = self.engine;
-        d.raft().role == Role::Leader
-            && !d.has_lease(self.now)
-            && !self.is_majority(|name| d.acknowledges(name))
-    }
-
-    /// Whether the voters for which `counts` is true are a majority.
-    fn is_majority(&self, counts: impl Fn(&Name) -> bool) -> bool {
-        let raft = self.engine.raft();
-        raft.configs.iter().all(|voters| {
-            let counted = voters.iter().filter_map(|id| raft.nodes.get(id)).filter(|m| counts(&m.name));
-            counted.count() > voters.len() / 2
-        })
-    }
-
-    /// Whether a member's reports arrive, so that its vipd runs. True for this member.
+    /// Whether a member's reports arrive, which shows that its vipd is running. Always true for the local member.
     fn reports(&self, name: &str) -> bool {
         let is_heard =
             self.engine.peers().iter().any(|(peer, report)| peer.as_str() == name && report.reachable);
         is_heard || name == self.config.member.as_str()
     }
 
-    /// Whether this host does not belong to the group: not yet, or no more. Such a host hears no other member, which
-    /// says nothing about them.
+    /// Whether this host is outside the group: not added yet, or removed. An outside host gets no reports, so the
+    /// members' silence does not mean that they are down.
     fn is_outside(&self) -> bool {
         let raft = self.engine.raft();
         raft.removed.is_some() || !self.not_taken_in.is_empty() || raft.members().next().is_none()
     }
 
-    /// Why the next host must wait before it is replaced or upgraded; `None` once this member is in service.
+    /// Why a rolling upgrade or replacement must not go on to the next host yet; `None` once this member is in service.
     pub fn not_in_service(&self) -> Option<String> {
         let cannot_start = || Some(format!("it would not start again: {}", self.start_problem?));
         self.engine.not_in_service(self.has_quorum(), self.quarantined).or_else(cannot_start)
@@ -455,6 +425,7 @@ fn contact((member, contact): (Name, crate::decide::Contact)) -> proto::Contact 
         member: member.to_string(),
         missed: contact.is_missed,
         serves: contact.serves,
+        failed: contact.has_failed,
         open_ports: contact.ports.open.iter().map(u32::from).collect(),
         closed_ports: contact.ports.closed.iter().map(u32::from).collect(),
     }

@@ -47,6 +47,8 @@ impl Pool {
         let mut tcp = TcpConnector::new_with_resolver(Dns(SharedDnsResolver::new(resolver)));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
+        // A frozen process closes no socket, so the kernel needs a limit of its own for retransmissions.
+        tcp.set_tcp_user_timeout(Some(connect_timeout * 2));
         let connector = HttpsConnector::from((tcp, tls));
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
@@ -118,8 +120,22 @@ impl Service<Uri> for Dialer {
 
     fn call(&mut self, endpoint: Uri) -> Self::Future {
         let connecting = timeout(self.connect_timeout, self.connector.clone().oneshot(endpoint));
-        Box::pin(async { connecting.await? })
+        Box::pin(async {
+            let connection = connecting.await??;
+            discard_on_close(&connection)?;
+            Ok(connection)
+        })
     }
+}
+
+/// Makes the kernel drop the unacknowledged bytes when the socket is closed. Otherwise it would retransmit an abandoned call
+/// for minutes, and deliver it after a partition, when another member owns the VIP.
+fn discard_on_close(connection: &Connection) -> std::io::Result<()> {
+    let socket = match connection {
+        MaybeHttpsStream::Http(plain) => plain.inner(),
+        MaybeHttpsStream::Https(tls) => tls.inner().get_ref().0.inner().inner(),
+    };
+    socket.set_zero_linger()
 }
 
 /// Adapts the SDK's resolver to hyper, which sets the port.

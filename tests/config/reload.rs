@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vipd::config::{InForce, OnQuorumLoss};
+use vipd::rpc::status::LocalHost;
 
 use super::*;
 
@@ -20,6 +21,13 @@ fn reloaded(change: impl FnOnce(String) -> String) -> InForce {
 fn reloaded_from(before: &str, after: &str) -> InForce {
     assert_ne!(before, after, "nothing was changed");
     in_force(before).reload(parse(after).unwrap_or_else(|e| panic!("{}", shown(&e))))
+}
+
+#[test]
+fn a_reloaded_zone_replaces_the_one_from_the_start() {
+    let now = reloaded(|text| text.replace("eu-west-1a", "eu-west-1b"));
+    let at_start = LocalHost { zone: "eu-west-1a".into(), zone_id: None, eni: None };
+    assert_eq!(vipd::driver::tunable(&now.config, &at_start).own.zone.as_deref(), Some("eu-west-1b"));
 }
 
 #[test]

@@ -9,9 +9,9 @@ use crate::lab::{SLOW_TIMINGS, programs, text};
 
 const SEED: u64 = 1;
 
-/// Whether the run passed, and what it printed.
+/// Whether the run passed, and what it printed. The logs of an unexpected failure are kept.
 fn chaos(name: &str, options: &[&str], mutant: &str) -> (bool, String) {
-    let dir = tempfile::tempdir().unwrap();
+    let mut dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(programs().join("vip-lab"));
     command.args(["--name", &format!("{name}{}", std::process::id() % 100_000), "--dir"]).arg(dir.path());
     command
@@ -19,6 +19,7 @@ fn chaos(name: &str, options: &[&str], mutant: &str) -> (bool, String) {
         .args(SLOW_TIMINGS)
         .args(options);
     let output = command.env("VIPD_MUTANT", mutant).output().unwrap();
+    dir.disable_cleanup(!output.status.success() && mutant.is_empty());
     (output.status.success(), text(&output.stdout) + &text(&output.stderr))
 }
 

@@ -100,7 +100,8 @@ fn causes(leg: &Value) -> Vec<&str> {
 fn a_drill_blames_hanging_connections_on_tracking() {
     let lab = Lab::up("drillhang");
     let owner = lab.relay_is_ready();
-    lab.ok(&["security-groups", "track", "--inbound", "syn", "--outbound", "syn"]);
+    let track = || lab.ok(&["security-groups", "track", "--inbound", "syn", "--outbound", "syn"]);
+    track();
     let (code, page) = drill(&lab, "client", &["--port", "8080", "--tcp"]);
     let leg = &page["moves"][0];
     assert!(code == Some(1) && leg["held_hung"] == 10 && leg["held_reset"] == 0, "{page}");
@@ -108,6 +109,8 @@ fn a_drill_blames_hanging_connections_on_tracking() {
     assert!(lab.json(&["security-groups", "dropped"])[&owner]["inbound"].as_u64() > Some(0));
 
     lab.steady();
+    // Start with empty tables. The groups remember closed connections, and would admit one that reuses their ports.
+    track();
     let mut table = command(&lab, "client", &["--port", "8080", "-o", "table"]);
     let said = text(&lab.within("client", || table.output().unwrap()).stdout);
     let row: Vec<&str> = said.lines().nth(1).unwrap_or_default().split_whitespace().collect();

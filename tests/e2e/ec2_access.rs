@@ -1,5 +1,7 @@
 //! An owner that cannot change a route: cut off from EC2, or without its interface.
 
+use vip_lab::spec::EC2_ADDRESS;
+
 use crate::clients::Expect as _;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::relay::end_later;
@@ -154,4 +156,39 @@ fn fault_41_an_owner_whose_interface_is_gone_hands_over() {
     let (code, json) = lab.vipctl_json(&second, &["transfer-leader", "--to", &first]);
     assert_eq!(code, 4, "{json}");
     lab.assert_fenced();
+}
+
+/// How many bytes of requests wait in the kernel of `member` for EC2's acknowledgement. Closed sockets count too.
+fn unacknowledged_bytes(lab: &Lab, member: &str) -> u64 {
+    let sockets = lab.inside(member, &["ss", "-Htn", "state", "connected", "dst", &EC2_ADDRESS.to_string()]);
+    let queues = sockets.lines().filter_map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
+    // A SYN or a FIN counts as one byte.
+    queues.filter(|bytes| *bytes > 1).sum()
+}
+
+#[test]
+fn a_call_into_a_partition_does_not_arrive_after_it() {
+    // With the long timeout, only closing the socket can stop the kernel. A frozen process closes none.
+    for (fault, timeout) in
+        [("kill", "aws.attempt_timeout_ms=10000"), ("freeze", "aws.attempt_timeout_ms=1000")]
+    {
+        let lab = Lab::up_with("latecall", &["--set", "aws.warm_connections=6", "--set", timeout]);
+        let first = lab.relay_is_ready();
+        let caller = others(&first)[0];
+        until("the connections to EC2 are open", BOUND, || {
+            let open =
+                lab.inside(caller, &["ss", "-Htn", "state", "established", "dst", &EC2_ADDRESS.to_string()]);
+            holds(open.lines().count() >= 6, || open)
+        });
+        let cut_ns = lab.json(&["cut", caller, "--from", "ec2"])["at_boot_ns"].as_u64().unwrap();
+        lab.vipctl_json(&first, &["transfer-leader", "--to", caller, "--wait", "300ms"]);
+        let waiting = || unacknowledged_bytes(&lab, caller);
+        until("calls wait in the kernel", BOUND, || holds(waiting() > 0, String::new));
+        lab.ok(&[fault, caller, "--only", "vipd"]);
+        until("the kernel drops them", BOUND / 2, || holds(waiting() == 0, || format!("after {fault}")));
+        lab.ok(&["heal", "all"]);
+        another_owns(&lab, caller);
+        let swaps = lab.swaps_since(cut_ns);
+        assert!(!swaps.iter().any(|call| call.is_of(caller)), "{swaps:?}");
+    }
 }

@@ -108,7 +108,7 @@ fn fault_49_a_removed_leader_hands_over_first_and_does_no_harm() {
     lab.assert_fenced();
 }
 
-/// Asked on the owner's own host: whoever forwards the rest of it has just given the leadership away.
+/// Asked on the owner's own host: whoever delegates the rest of it has just given the leadership away.
 #[test]
 fn fault_49_an_owner_that_is_asked_to_remove_itself_hands_over_and_goes() {
     let lab = Lab::up("removes");

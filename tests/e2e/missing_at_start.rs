@@ -37,10 +37,10 @@ fn a_configuration_that_appears_later_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     let config = dir.path().join("vipd.toml");
-    let start = |as_service: bool| {
+    let start = |is_under_systemd: bool| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_vipd"));
         command.arg("--config").arg(&config).stderr(Stdio::piped()).env_remove("NOTIFY_SOCKET");
-        if as_service {
+        if is_under_systemd {
             command.env("NOTIFY_SOCKET", dir.path().join("notify"));
         }
         command.spawn().unwrap()

@@ -33,7 +33,7 @@ fn fault_54_and_69_a_drained_owner_hands_over_and_owns_nothing_until_undrained()
     let lab = Lab::up("drain");
     let first = lab.steady();
     let load = lab.load(&first);
-    // Asked of a follower: it is forwarded.
+    // Asked of a follower: it is delegated.
     let ask = others(&first)[0];
     let answer = done(&lab, ask, &["drain", &first]);
     let second = answer["last_move"]["to"].as_str().unwrap_or_else(|| panic!("no move: {answer}")).to_owned();

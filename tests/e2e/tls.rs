@@ -154,20 +154,20 @@ fn replaced_files_are_taken_without_a_reload_and_a_member_that_could_not_start_i
     issue.args(["certs", "issue", "member", member, "--days", "8", "--dir"]).arg(lab.dir.join("pki"));
     assert!(issue.arg("--out").arg(&new).output().unwrap().status.success());
     let put = |file: String| std::fs::copy(new.join(&file), dir.join(&file)).unwrap();
-    let gate = |wanted: i32, words: &str| {
+    let assert_in_service = |wanted: i32, words: &str| {
         until(words, BOUND * 2, || {
             let (code, page) = lab.vipctl_json(&owner, &["in-service", "--all"]);
             holds(code == wanted && page.to_string().contains(words), || page.to_string())
         });
     };
     put(format!("{member}.pem"));
-    gate(4, &format!("{member}: it would not start again"));
+    assert_in_service(4, &format!("{member}: it would not start again"));
     lab.gauge_is(member, "vipd_cannot_restart", Some("1"));
     assert_eq!(lab.vipctl_json(member, &["in-service", "--votes"]).0, 0);
     put(format!("{member}.key"));
-    gate(0, "in_service");
+    assert_in_service(0, "in_service");
     lab.says(&owner, "the new certificate", |status| status.member(member).certificate_days == Some(7));
 
     std::fs::write(dir.join("vipd.toml"), "cluster = ").unwrap();
-    gate(4, "vipd.toml");
+    assert_in_service(4, "vipd.toml");
 }

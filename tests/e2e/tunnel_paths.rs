@@ -109,13 +109,19 @@ fn a_closed_path_between_two_followers_is_named_and_avoided() {
 #[test]
 fn a_bystander_that_loses_the_network_disturbs_no_connection() {
     let (lab, _) = Lab::zonal("bystander", &[]);
-    let order = |order| ["az-a", "az-b"].map(|member| lab.ok(&["vipctl", "az-c", "--", order, member]));
-    // While az-a is drained too, the table of az-b can only go to az-c.
-    order("drain");
+    let order = |order, member| lab.ok(&["vipctl", "az-c", "--", order, member]);
+    // The clients of az-b go to az-a and then to az-c, so az-b will ask both, az-a first. As the new owner, az-c also
+    // directs the kernel of az-b for a moment.
+    order("drain", "az-b");
+    order("drain", "az-c");
+    lab.packets_enter("az-b", |entry| entry == "az-a");
+    order("undrain", "az-c");
+    order("drain", "az-a");
     lab.packets_enter("az-b", |entry| entry == "az-c");
     lab.zone_reaches("az-b", "az-c");
     let held = lab.hold_from("az-b");
-    order("undrain");
+    order("undrain", "az-a");
+    order("undrain", "az-b");
     lab.packets_enter("az-b", |entry| entry == "az-b");
     lab.packets_enter("az-a", |entry| entry == "az-a");
     lab.ok(&["cut", "az-a"]);

@@ -144,7 +144,14 @@ fn the_pages_name_the_packages_of_this_version() {
 
 #[test]
 fn haproxy_takes_its_example() {
-    ok(Command::new(tool("haproxy")).args(["-c", "-f"]).arg(repo("cluster/deploy/haproxy/haproxy.cfg")));
+    for zone in ["a", "b", "c", ""] {
+        let mut check = Command::new(tool("haproxy"));
+        check.env("ZONE", zone).args(["-c", "-f"]).arg(repo("cluster/deploy/haproxy/haproxy.cfg"));
+        let output = check.output().unwrap();
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{said}");
+        assert_eq!(said.contains("spread over all zones"), zone.is_empty(), "ZONE={zone}: {said}");
+    }
 }
 
 /// The policy allows what vipd calls by default, and no more.

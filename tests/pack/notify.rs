@@ -80,7 +80,8 @@ impl Member {
     fn hear(&self, bound: Duration) -> Option<String> {
         self.socket.set_read_timeout(Some(bound)).unwrap();
         let mut bytes = [0; 1024];
-        let n = self.socket.recv(&mut bytes).ok()?;
+        // A read with a timeout is not restarted after a signal, such as the SIGCHLD of another test's process.
+        let n = rustix::io::retry_on_intr(|| rustix::io::read(&self.socket, &mut bytes[..])).ok()?;
         Some(String::from_utf8_lossy(&bytes[..n]).into_owned())
     }
 

@@ -192,6 +192,22 @@ fn the_owners_directions_take_precedence_for_a_while() {
 }
 
 #[test]
+fn a_released_host_obeys_its_own_vipd() {
+    isolated("forwarding::a_released_host_obeys_its_own_vipd", || {
+        let group = Group::new();
+        // The owner releases its own host too.
+        for owner in ["b", "a"] {
+            group.move_to("b", &[]);
+            group.connect("b");
+            group.release(owner, "a");
+            group.connect("b");
+            group.suggest("a", &owned_by("c", &[]));
+            group.connect("c");
+        }
+    });
+}
+
+#[test]
 fn renewing_the_directions_disturbs_no_connection() {
     isolated("forwarding::renewing_the_directions_disturbs_no_connection", || {
         let group = Group::new();

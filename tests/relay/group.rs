@@ -92,6 +92,11 @@ impl Group {
         }
     }
 
+    pub fn release(&self, sender: &str, host: &str) {
+        self.relay(sender).release(&name(host), &Permit::for_tests(Term(1), Epoch(1), Time::MAX));
+        self.probe(sender);
+    }
+
     pub fn probe(&self, sender: &str) -> Probes {
         let relay = self.relay(sender);
         self.host(sender).run(async move { relay.probe().await }).unwrap()

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use futures_util::FutureExt as _;
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 use vipd::model::Secret;
@@ -187,6 +188,20 @@ fn directions_and_probes_need_the_hosts_secret() {
         prepare(b, &group.relay("b"), &[group.host("a"), c], false).unwrap();
         group.move_to("b", &[]);
         group.connect("b");
+    });
+}
+
+#[test]
+fn probes_use_a_new_secret_before_the_rules_are_loaded_again() {
+    isolated("guards::probes_use_a_new_secret_before_the_rules_are_loaded_again", || {
+        let group = Group::new();
+        let (relay, [a, c]) = (group.relay("b"), ["a", "c"].map(|other| group.host(other).peer(false)));
+        let without_secret = [Peer { secret: None, ..a.clone() }, c.clone()];
+        group.host("b").run(async move {
+            relay.prepare(without_secret.into()).await.unwrap();
+            assert!(relay.prepare([a, c].into()).now_or_never().is_none(), "the rules are not loaded yet");
+        });
+        eventually("a answers", || group.probe("b").answers[&name("a")].is_some());
     });
 }
 

@@ -241,8 +241,22 @@ impl Network {
 /// The process of `wire.py`.
 pub struct Wire(Child);
 
+impl Wire {
+    /// Keeps the tunnel's packets in flight while `meanwhile` runs.
+    pub fn hold(&self, meanwhile: impl FnOnce()) {
+        sh(&format!("kill -STOP {}", self.0.id()));
+        meanwhile();
+        self.release();
+    }
+
+    fn release(&self) {
+        sh(&format!("kill -CONT {}", self.0.id()));
+    }
+}
+
 impl Drop for Wire {
     fn drop(&mut self) {
+        self.release();
         // This closes its input, and so it exits.
         let _ = self.0.wait();
     }

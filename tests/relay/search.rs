@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use vipd::decide::Directions;
+use vipd::net::relay_datapath::Relay as _;
 
-use crate::group::{Group, name, names, owned_by};
+use crate::group::{Group, name, names, owned_by, prepare};
 use crate::network::{Host, Network, eventually, isolated, vips};
 
 /// The directions with zonal routing, long after the last move.
@@ -261,5 +262,77 @@ fn fragmented_packets_reach_a_former_owner_wherever_they_enter() {
             assert_eq!(client.exchange(client.connect(vips()[0].ip(), 0).unwrap(), 3000).1.unwrap(), "b");
             assert!(Group::counter(group.host(entry), "IpReasmReqds") > 0);
         }
+    });
+}
+
+/// c has asked the owner a, and the VIP returns to b before the packet is back.
+#[test]
+fn a_move_during_a_search_skips_no_holder() {
+    isolated("search::a_move_during_a_search_skips_no_holder", || {
+        let group = Group::on(Network::listening_on(&[vips()[0].ip()], &["a", "b", "c"]), false);
+        let (c, client) = (group.host("c"), &group.network.client);
+        let wire = group.network.allow_any_number_of_hops();
+        group.route_to("b");
+        let held = client.connect(vips()[0].ip(), 0).unwrap();
+        group.wait_until_settled("c");
+        group.suggest("c", &owned_by("a", &["b"]));
+        group.route_to("c");
+        let (held, answer) = client.exchange(held, 1);
+        assert_eq!(answer.unwrap(), "b");
+
+        let (resets, visits) = (Group::counter(c, "TcpOutRsts"), count_visits(c));
+        wire.hold(|| {
+            held.try_write(b"?").unwrap();
+            eventually("the packet has entered", || visits() > 0);
+            group.relay("c").suggest(&owned_by("b", &["a"]));
+            eventually("c follows", || c.sh("nft list set ip vipd_7400 new-b").contains("expires"));
+        });
+        assert_eq!(client.exchange(held, 1).1.unwrap(), "b");
+        assert_eq!(Group::counter(c, "TcpOutRsts"), resets);
+    });
+}
+
+#[test]
+fn a_translated_connection_outlasts_its_tracking_entry() {
+    isolated("search::a_translated_connection_outlasts_its_tracking_entry", || {
+        let group = Group::on(Network::new(&["a", "b"]), false);
+        let (a, client) = (group.host("a"), &group.network.client);
+        client.sh("nft 'table ip port { chain out { type nat hook output priority -100; tcp dport 8080 dnat to :80; }; }'");
+        a.sh("nft 'table ip nat { chain pre { type nat hook prerouting priority -100; tcp dport 80 counter redirect to :8080; }; }'
+              echo 1 > /proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established");
+        let held = group.answered(vec![client.connect(vips()[0].ip(), 0).unwrap()], "a");
+        eventually("the rules know of the NAT", || {
+            a.sh("nft list table ip vipd_7400").contains("ct status dnat")
+        });
+        eventually("the entry has expired", || group.count("a") == 0);
+        group.wait_until_settled("a");
+        group.suggest("a", &at_rest(&["b"]));
+        group.answered(held, "a");
+        assert!(
+            !a.sh("nft list table ip nat").contains("packets 1 "),
+            "NAT has seen the connection only once"
+        );
+    });
+}
+
+/// b's vipd has been down since before c joined, and c's name comes between the others'.
+#[test]
+fn a_member_that_joins_is_found_past_one_that_does_not_know_it() {
+    isolated("search::a_member_that_joins_is_found_past_one_that_does_not_know_it", || {
+        let group = Group::on(Network::new(&["a", "b", "c", "d"]), false);
+        let [a, b, c, d] = ["a", "b", "c", "d"].map(|host| group.host(host));
+        prepare(a, &group.relay("a"), &[b, d], false).unwrap();
+        prepare(b, &group.relay("b"), &[a, d], false).unwrap();
+        let gateways = || a.sh("ip neighbour show dev vipd7400");
+        let before = gateways();
+        prepare(a, &group.relay("a"), &[b, c, d], false).unwrap();
+        assert!(!before.is_empty() && before.lines().all(|gateway| gateways().contains(gateway)), "{before}");
+
+        group.route_to("c");
+        let held = group.connect("c");
+        group.wait_until_settled("b");
+        group.suggest("a", &after_a_move(&["b", "c"], &["b", "c"]));
+        group.route_to("a");
+        group.answered(held, "c");
     });
 }

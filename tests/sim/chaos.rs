@@ -240,6 +240,7 @@ pub enum Cut {
 
 /// Every kind of fault that a run of many seeds must have seen.
 pub const KINDS: &[&str] = &[
+    "clients that need no move",
     "restart with other timings",
     "crash, unsaved lost",
     "crash, unsaved kept",
@@ -343,7 +344,25 @@ pub fn everything(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration
     everything_but(rng, seats, from, to, false)
 }
 
-/// The same, while members come and go.
+/// Those faults of [`everything`] that hit only vipd, its disk or EC2's API. Hosts, links and HAProxys keep working. So do the
+/// wall clocks, by which a restarted vipd dates earlier moves (FORWARDING.md).
+pub fn control_plane(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
+    let mut schedule = everything(rng, seats, from, to);
+    schedule.acts.retain(|_, act| match act {
+        Act::Crash { unsaved, .. } | Act::CrashOwner { unsaved } | Act::RestartAll { unsaved } => {
+            *unsaved = Unsaved::Kept;
+            true
+        }
+        Act::Start { .. } | Act::Terminate { .. } | Act::Freeze { .. } | Act::Thaw { .. } => true,
+        Act::EndFalsely { .. } | Act::ResetLifelines => true,
+        Act::Disk { .. } | Act::Wipe { .. } => true,
+        Act::Ec2(_) | Act::LoseEc2 { .. } | Act::FindEc2 { .. } => true,
+        _ => false,
+    });
+    schedule
+}
+
+/// Faults of every kind, while members come and go.
 pub fn members(rng: &mut SmallRng, seats: usize, from: Duration, to: Duration) -> Schedule {
     // Of three, one that is removed and one that is wiped would be a majority lost for good.
     let mut s = everything_but(rng, seats, from, to, seats < 6);

@@ -89,6 +89,8 @@ pub enum ReadTrouble {
     Slow,
     /// It shows the routes as they were this long ago.
     Stale(Duration),
+    /// It shows the route tables, but `DescribeAddresses` fails.
+    WithoutAddresses,
 }
 
 /// How often each thing happened.
@@ -154,6 +156,8 @@ struct Account {
     refused_targets: BTreeSet<String>,
     /// Where each member's last read showed each route, and whether that has changed since its last call.
     shown: BTreeMap<(usize, RouteKey), (Observed, bool)>,
+    /// The members whose present process has completed a read.
+    have_read: BTreeSet<usize>,
     /// The tables fill many pages.
     many_pages: bool,
     swap_troubles: BTreeMap<usize, SwapTrouble>,
@@ -215,6 +219,7 @@ impl Ec2 {
             denied: BTreeSet::new(),
             refused_targets: BTreeSet::new(),
             shown: BTreeMap::new(),
+            have_read: BTreeSet::new(),
             many_pages: false,
             swap_troubles: BTreeMap::new(),
             read_trouble: None,
@@ -356,6 +361,11 @@ impl Ec2 {
     /// Whether `seat` could change the routes of `table` now.
     pub fn may_change(&self, seat: usize, table: &Resource) -> bool {
         let a = self.lock();
+        // Without any read, a member cannot know whether it would displace a foreign Elastic IP.
+        let cannot_read = matches!(a.read_trouble, Some(ReadTrouble::Throttled | ReadTrouble::Slow));
+        if matches!(table, Resource::ElasticIp(_)) && cannot_read && !a.have_read.contains(&seat) {
+            return false;
+        }
         !a.is_lost(seat) && !a.swap_troubles.contains_key(&seat) && !a.denied.contains(&(table.clone(), seat))
     }
 
@@ -415,6 +425,7 @@ impl Ec2 {
 
     /// EC2 as `seat` reaches it.
     pub fn client(&self, seat: usize, attempt_timeout: Duration) -> SimCloud {
+        self.lock().have_read.remove(&seat);
         SimCloud { ec2: self.clone(), seat, attempt_timeout }
     }
 
@@ -699,7 +710,7 @@ impl SimCloud {
                 self.ec2.referee.count("read too slow");
                 pending().await
             }
-            Some(ReadTrouble::Stale(_)) | None => None,
+            Some(ReadTrouble::Stale(_) | ReadTrouble::WithoutAddresses) | None => None,
         }
     }
 
@@ -747,10 +758,15 @@ impl Cloud for SimCloud {
             routes.extend(seen.into_iter().filter(|(route, _)| page_of(route) == Some(page)));
         }
         self.ec2.lock().faults.long_reads += u64::from(pages > 1);
+        let lacks_addresses = self.ec2.lock().read_trouble == Some(ReadTrouble::WithoutAddresses);
+        routes.retain(|route, _| !(lacks_addresses && route.is_elastic()));
+        let elastic_ip_error = lacks_addresses.then(|| error("DescribeAddresses", "Unavailable").to_string());
         self.ec2.has_shown(self.seat, &routes);
+        self.ec2.lock().have_read.insert(self.seat);
         self.ec2.referee.has_read(self.seat, &routes);
         let absent = self.ec2.lock().deleted.clone();
-        let mut observed = ObservedRoutes { routes, tables, absent, ..ObservedRoutes::default() };
+        let mut observed =
+            ObservedRoutes { routes, tables, absent, elastic_ip_error, ..ObservedRoutes::default() };
         if observed.routes.keys().any(RouteKey::is_elastic) {
             let all = elastic::described(&observed.routes, self.ec2.lock().foreign_ip.clone());
             observed.set_elastic_ips(
@@ -770,6 +786,7 @@ impl Cloud for SimCloud {
         let door = Arc::new(Door::new(permit, Arc::clone(&gate)));
         let caller = Host::current().expect("a member calls");
         let number = self.ec2.referee.attempt_begins(self.seat, permit, self.attempt_timeout);
+        self.ec2.referee.see(&Seen::Attempts { swap: &swap, epoch: permit.epoch() });
         let ec2 = self.ec2.clone();
         let mut shut = ShutOnDrop { door: Arc::clone(&door), ec2, caller, number, ended: false };
         let attempt = self.attempt(number, &swap, permit, &gate, &door);

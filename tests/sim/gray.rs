@@ -70,13 +70,15 @@ const SERVED_WITHIN_TWO: Duration = Duration::from_secs(50);
 /// A failback waits `policy.min_hold_s`, and longer after each time that it has failed.
 const FAILS_BACK_WITHIN: Duration = Duration::from_secs(120);
 
-/// Two troubles and a blow may each move a route, and it may return after each.
-const MOVES_MAX: u32 = 6;
-
 /// Five members: one is down, and the owner reaches only one of the others.
 const ONE_LINK: [Gray; 3] = [Gray::Down(4), Gray::Cut(0, 2), Gray::Cut(0, 3)];
 
 impl Scenario {
+    /// The blow and up to two troubles may each move a route, and it may return after each.
+    fn moves_max(&self) -> u32 {
+        2 * (self.troubles.len().min(2) as u32 + u32::from(self.blow != LastFault::None))
+    }
+
     /// One trouble, or two in a third of the draws.
     pub fn draw(rng: &mut SmallRng, setup: &Setup) -> Self {
         let mut troubles = draw_troubles(rng, setup);
@@ -181,7 +183,7 @@ impl World {
         }
         self.comes_to_rest(scenario.rest, within).await?;
         let is_compared = self.comparison.is_some();
-        self.end_comparison(|_| MOVES_MAX)?;
+        self.end_comparison(|_| scenario.moves_max())?;
         if is_compared {
             self.status_tells_the_truth().await?;
         }

@@ -20,7 +20,7 @@ pub const SERVED_WITHIN: Duration = Duration::from_secs(30);
 
 /// With a denial that is not known yet: members ask EC2 about one table a minute, and have to learn who may change
 /// which.
-const LEARNT_WITHIN: Duration = Duration::from_secs(300);
+pub const LEARNT_WITHIN: Duration = Duration::from_secs(300);
 
 /// For so long the clients go on to be served.
 const STAYS_SERVED: Duration = Duration::from_secs(1);

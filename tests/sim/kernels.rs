@@ -2,6 +2,7 @@
 //! models `src/net/relay_datapath/rules/`, which `tests/relay` checks on a real kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -55,6 +56,7 @@ enum Message {
         is_searching: bool,
         is_by_owner: bool,
     },
+    Release,
     Answer {
         from: usize,
         state: HostState,
@@ -131,7 +133,13 @@ impl Kernels {
     }
 
     pub fn relay(&self, seat: usize, clients: Clients) -> SimRelay {
-        SimRelay { kernels: self.clone(), clients, seat, prepared: Arc::default() }
+        SimRelay {
+            kernels: self.clone(),
+            clients,
+            seat,
+            prepared: Arc::default(),
+            is_prepared: Arc::default(),
+        }
     }
 
     /// The host of `seat` has lost its power, or its relay was removed.
@@ -198,6 +206,7 @@ impl Kernel {
     fn receive(&mut self, at: Duration, message: Message) {
         match message {
             Message::Answer { from, state } => drop(self.answers.insert(from, (at, state))),
+            Message::Release => self.directed_until = Duration::ZERO,
             Message::Directions { is_by_owner: false, .. } if at < self.directed_until => {}
             Message::Directions {
                 about,
@@ -246,6 +255,8 @@ pub struct SimRelay {
     clients: Clients,
     seat: usize,
     prepared: Arc<tokio::sync::Notify>,
+    /// Like the real relay, a process directs and probes no kernel before it has installed its rules.
+    is_prepared: Arc<AtomicBool>,
 }
 
 impl SimRelay {
@@ -265,7 +276,7 @@ impl SimRelay {
     fn send_directions(&self, to: usize, directions: &Directions, is_by_owner: bool) {
         let mut hosts = self.kernels.lock();
         let known = &hosts.kernels[self.seat].switches;
-        if to != self.seat && !known.contains_key(&to) {
+        if !self.is_prepared.load(Ordering::Relaxed) || (to != self.seat && !known.contains_key(&to)) {
             return;
         }
         let subjects: Vec<usize> =
@@ -289,6 +300,15 @@ impl SimRelay {
                     Message::Directions { about, switches, has_target, is_searching, is_by_owner },
                 );
             }
+        }
+    }
+
+    fn check_term(&self, host: &Name, permit: &Permit) {
+        let newest = self.kernels.referee.led_term();
+        if newest > permit.term().0 {
+            let words =
+                format!("{host} is directed under term {}, and term {newest} has a leader", permit.term());
+            self.kernels.referee.violated(LEASED_DIRECTIONS, words);
         }
     }
 
@@ -316,6 +336,7 @@ impl Relay for SimRelay {
         let switches = &mut self.kernels.lock().kernels[self.seat].switches;
         let seats = others.iter().map(|other| self.seat_of(&other.name));
         *switches = seats.map(|seat| (seat, switches.get(&seat).copied().unwrap_or_default())).collect();
+        self.is_prepared.store(true, Ordering::Relaxed);
         self.prepared.notify_one();
         Ok(())
     }
@@ -329,16 +350,24 @@ impl Relay for SimRelay {
     }
 
     fn direct(&self, host: &Name, directions: &Directions, permit: &Permit) {
-        let newest = self.kernels.referee.led_term();
-        if newest > permit.term().0 {
-            let words =
-                format!("{host} is directed under term {}, and term {newest} has a leader", permit.term());
-            self.kernels.referee.violated(LEASED_DIRECTIONS, words);
-        }
+        self.check_term(host, permit);
         self.send_directions(self.seat_of(host), directions, true);
     }
 
+    fn release(&self, host: &Name, permit: &Permit) {
+        self.check_term(host, permit);
+        let (mut hosts, to) = (self.kernels.lock(), self.seat_of(host));
+        if self.is_prepared.load(Ordering::Relaxed)
+            && let Some(delay) = self.delay(&hosts, self.seat, to)
+        {
+            hosts.send(to, delay, Message::Release);
+        }
+    }
+
     async fn probe(&self) -> Result<Probes, RelayError> {
+        if !self.is_prepared.load(Ordering::Relaxed) {
+            return Ok(Probes::default());
+        }
         self.send_probes();
         runtime::sleep(ANSWER_WAIT).await;
         let kernel = &self.kernels.lock().kernels[self.seat];

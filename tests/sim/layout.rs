@@ -7,6 +7,9 @@ use vipd::model::route::SubnetZones;
 use vipd::model::{RouteKey, Routing};
 use vipd::runtime::simulated::true_now;
 
+use crate::conditions::Trouble;
+use crate::elastic;
+use crate::judge::LEARNT_WITHIN;
 use crate::seat::{TABLES, seat_behind};
 use crate::stories::Broken;
 use crate::world::World;
@@ -78,13 +81,21 @@ fn zone(number: usize) -> String {
 impl World {
     /// Waits until the group has healed, and every route is where it belongs. Returns the owner.
     pub async fn until_home(&mut self) -> Result<usize, Broken> {
-        let end = true_now() + RETURNS_WITHIN;
-        let mut via = 0;
+        // The leadership returns to the Elastic IPs only when their server has learned that its denials are over.
+        let has_denial =
+            self.conditions.troubles.iter().any(|trouble| matches!(trouble, Trouble::Denied { .. }));
+        let has_to_learn = has_denial && self.routing == Routing::Single;
+        let began = true_now();
+        let (mut via, mut was_healed) = (0, false);
         loop {
-            match self.healed().and_then(|owner| self.is_home(owner).map(|()| owner)) {
+            let healed = self.healed();
+            // The return itself is a move, during which the group is not healed.
+            was_healed |= healed.is_ok();
+            let within = if has_to_learn && was_healed { LEARNT_WITHIN } else { RETURNS_WITHIN };
+            match healed.and_then(|owner| self.is_home(owner).map(|()| owner)) {
                 Ok(owner) => return Ok(owner),
-                Err(why) if true_now() >= end => {
-                    return Err((AT_HOME, format!("not within {RETURNS_WITHIN:?}: {why}")));
+                Err(why) if true_now() >= began + within => {
+                    return Err((AT_HOME, format!("not within {within:?}: {why}")));
                 }
                 Err(_) => {
                     // A drain from the time of the faults may show only now, and keeps a table abroad.
@@ -130,6 +141,9 @@ impl World {
             }
             match seat_behind(&seen) {
                 Some(seat) if (locals.is_empty() || route.is_elastic()) && servers.contains(&seat) => {}
+                // A foreign Elastic IP takes only one of that member's addresses.
+                Some(seat)
+                    if route.is_elastic() && route != elastic::route(0) && setup.occupied == Some(seat) => {}
                 Some(seat) if locals.contains(&seat) => {
                     pools.entry(locals).or_default().insert(route.resource(), seat);
                 }

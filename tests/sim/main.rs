@@ -40,7 +40,7 @@ mod zonal;
 
 use vipd::model::Routing;
 
-use crate::conditions::{ALL_KNOWN, Conditions};
+use crate::conditions::{ALL_KNOWN, Conditions, Setup};
 use crate::referee::Transcript;
 use crate::runner::{After, many_by};
 use crate::stories::Death;
@@ -57,8 +57,9 @@ const END: &str = "end of the transcript";
 /// The transcript that another process prints of this seed.
 fn replayed(seed: u64) -> Vec<String> {
     let mut again = std::process::Command::new(std::env::current_exe().expect("this program"));
+    // With one thread, the test's name would share a line with the transcript.
     again
-        .args(["replay", "--ignored", "--exact", "--nocapture"])
+        .args(["replay", "--ignored", "--exact", "--nocapture", "--test-threads=2"])
         .env("VIPD_SIM_SEED", seed.to_string())
         .env("VIPD_SIM_WHOLE", "1");
     let output = again.output().expect("it runs");
@@ -132,13 +133,21 @@ fn known_denials_hold() {
 }
 
 #[test]
-#[ignore = "for a search: those of the many seeds that have zonal routing or Elastic IPs"]
-fn assigned_seeds_hold() {
-    let is_assigned = |conditions: &Conditions| {
-        let setup = conditions.setup;
-        setup.routing == Routing::Zonal || setup.changes_routing || setup.elastic_ips > 0
-    };
-    let is_wanted = |seed: u64| Plan::of_seed(seed).conditions.as_ref().is_some_and(is_assigned);
+#[ignore = "for a search: those of the many seeds that have Elastic IPs"]
+fn elastic_seeds_hold() {
+    search(|setup| setup.elastic_ips > 0);
+}
+
+#[test]
+#[ignore = "for a search: those of the other seeds that have zonal routing"]
+fn zonal_seeds_hold() {
+    search(|setup| setup.elastic_ips == 0 && (setup.routing == Routing::Zonal || setup.changes_routing));
+}
+
+/// Runs only the seeds with a matching setup, on one core.
+fn search(matches: fn(Setup) -> bool) {
+    let is_wanted =
+        |seed: u64| Plan::of_seed(seed).conditions.is_some_and(|conditions| matches(conditions.setup));
     let from = setting("VIPD_SIM_FROM").unwrap_or(0);
     let seeds = (from..from + setting("VIPD_SIM_SEEDS").unwrap_or(2_000)).filter(|seed| is_wanted(*seed));
     let mut failed = Vec::new();

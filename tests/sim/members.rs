@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use vipd::decide::{RaftView, Role};
+use vipd::model::Routing;
 use vipd::proto::{MembersRequest, Newcomer, members_request::Change};
 use vipd::runtime::simulated::true_now;
 
@@ -116,10 +117,19 @@ impl World {
     }
 
     /// One that was removed knows that it is to let go. Whose directory was emptied knows of no group: an address that
-    /// it had before stays until it is taken in.
+    /// it had before stays until it is taken in. With zonal routing, so does the address of a host that still waits to join,
+    /// even if it has received a part of the log.
     fn stranger_with_address(&self, members: &[Member]) -> Option<&String> {
         let views: BTreeMap<usize, RaftView> = self.around.referee.views().into_iter().collect();
-        let knows = |seat: usize| views.get(&seat).is_some_and(|view| !view.nodes.is_empty());
+        let (directories, group) = (self.around.referee.directories(), self.membership());
+        let was_member = |seat: usize, view: &RaftView| {
+            let is_outdated = group.as_ref().is_some_and(|group| view.membership < group.membership);
+            view.removed.is_some() || (view.nodes.contains_key(&directories[&seat]) && is_outdated)
+        };
+        let knows = |seat: usize| match views.get(&seat) {
+            Some(view) if self.routing == Routing::Zonal => was_member(seat, view),
+            view => view.is_some_and(|view| !view.nodes.is_empty()),
+        };
         let strangers =
             self.seats.iter().filter(|s| members.iter().all(|m| m.name != self.around.names[s.index]));
         let mut holders = strangers.filter(|s| !s.interface.present().is_empty() && knows(s.index));

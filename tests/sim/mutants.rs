@@ -13,7 +13,7 @@ use crate::ec2::SwapTrouble;
 use crate::elastic;
 use crate::forwarding::{self, Fault};
 use crate::gray::findings;
-use crate::harm::{BUDGET, NO_HARM};
+use crate::harm::{BUDGET, NO_HARM, TRUTH};
 use crate::invariants::associated_once::ASSOCIATED_ONCE;
 use crate::invariants::free_address::FREE_ADDRESS;
 use crate::judge::{AT_REST, SERVED};
@@ -141,7 +141,6 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::RenewAtStart => (stories::none, &[upkeep::RENEWED]),
         Mutant::ReadAfterOutdated => (stories::none, &[upkeep::RELEASED]),
         Mutant::NotFoundIsChecked => (stories::none, &[upkeep::CHECKED]),
-        Mutant::WaitForWholeRead => (chaos::by_hand, &[SERVED]),
         Mutant::Silence
         | Mutant::LateVote
         | Mutant::LateAcknowledgement
@@ -165,6 +164,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::KeepElasticIp
         | Mutant::AskOthers
         | Mutant::AvoidCut
+        | Mutant::JudgeByPorts
         | Mutant::SharedFailure
         | Mutant::SettledFirst
         | Mutant::NextTarget
@@ -227,6 +227,7 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::KeepElasticIp => (Story::DaemonsRestart, &[NO_HARM]),
         Mutant::AskOthers => (Story::LinkIsCut, &[NO_HARM, BUDGET]),
         Mutant::AvoidCut => (Story::HaproxyDiesBehindCut, &[SERVED]),
+        Mutant::JudgeByPorts => (Story::PortIsClosedEverywhere, &[TRUTH]),
         Mutant::SharedFailure => (Story::FailureIsShared, &[BUDGET]),
         Mutant::SettledFirst => (Story::MembersFlap, &[BUDGET]),
         Mutant::NextTarget => (Story::TargetIsRefused, &[SERVED]),
@@ -315,7 +316,6 @@ fn conditions(mutant: Mutant) -> Option<Conditions> {
             conditions.troubles = vec![Trouble::Ipv6Off { seat: 1 }, Trouble::ClosedPort { seat: 2 }];
             conditions.last = LastFault::Haproxy;
         }
-        Mutant::WaitForWholeRead => conditions.troubles = vec![Trouble::ManyPages],
         _ => return None,
     }
     Some(conditions)

@@ -9,17 +9,18 @@ use vipd::model::{Health, RouteKey, Routing};
 use vipd::net::relay_datapath::NEW_TARGET_LIFETIME;
 use vipd::runtime::simulated::true_now;
 
-use crate::chaos::Act;
+use crate::chaos::{self, Act};
 use crate::conditions::Conditions;
 use crate::disk::Unsaved;
-use crate::ec2::{Reach, SwapTrouble};
+use crate::ec2::{Reach, ReadTrouble, SwapTrouble};
 use crate::elastic::{self, ELASTIC_IPS, OWNER_HAS_READ};
-use crate::faults::hold;
 use crate::harm::NO_HARM;
-use crate::judge::SERVED;
+use crate::judge::{SERVED, SERVED_WITHIN};
 use crate::moves::ROUTE_LAG;
 use crate::ports::Source;
+use crate::runner::{After, many_by};
 use crate::seat::{KILLED, REJECTS, eni, seat_behind};
+use crate::setting;
 use crate::stories::{Broken, Notice, none};
 use crate::wires::LinkTrouble;
 use crate::world::{Plan, World};
@@ -46,12 +47,67 @@ pub enum Story {
     HaproxyRecoversAtOnce,
     AssociationIsLate,
     HaproxysRestart,
+    HaproxysStartLate,
     PortIsClosed,
     PortIsClosedEverywhere,
     PortIsClosedToOneObserver,
     PortIsClosedToMembers,
     ClosureFollowsClients,
     HostShutsDown,
+    RestartsOverlap,
+    ServerRestartsLast,
+    DirectoryIsEmptied,
+    AddressesAreUnreadable,
+    OnlyTheUnhealthyCalls,
+    ControlPlaneFails,
+}
+
+impl Story {
+    const ALL: [Self; 26] = [
+        Self::LinkIsCut,
+        Self::HaproxyDiesBehindCut,
+        Self::Ec2IsFlaky,
+        Self::FailureIsShared,
+        Self::DaemonIsAway,
+        Self::DaemonsRestart,
+        Self::RoutingChanges,
+        Self::TargetIsRefused,
+        Self::MembersFlap,
+        Self::HaproxyRecoversFirst,
+        Self::HaproxyRecoversAtOnce,
+        Self::AssociationIsLate,
+        Self::HaproxysRestart,
+        Self::HaproxysStartLate,
+        Self::PortIsClosed,
+        Self::PortIsClosedEverywhere,
+        Self::PortIsClosedToOneObserver,
+        Self::PortIsClosedToMembers,
+        Self::ClosureFollowsClients,
+        Self::HostShutsDown,
+        Self::RestartsOverlap,
+        Self::ServerRestartsLast,
+        Self::DirectoryIsEmptied,
+        Self::AddressesAreUnreadable,
+        Self::OnlyTheUnhealthyCalls,
+        Self::ControlPlaneFails,
+    ];
+
+    fn plans(self) -> impl Iterator<Item = Plan> {
+        let routings: &[Routing] = match self {
+            Self::HaproxyDiesBehindCut | Self::HaproxyRecoversAtOnce | Self::OnlyTheUnhealthyCalls => {
+                &[Routing::Zonal]
+            }
+            Self::HaproxysRestart => &[Routing::Single],
+            _ => &[Routing::Single, Routing::Zonal],
+        };
+        routings.iter().map(move |routing| plan(self, *routing))
+    }
+}
+
+/// The many seeds run the plans of all stories in turn.
+pub fn plan_in_turn(turn: u64) -> Plan {
+    let mut plans: Vec<Plan> = Story::ALL.into_iter().flat_map(Story::plans).collect();
+    plans.swap_remove(turn as usize % plans.len())
 }
 
 const fn secs(seconds: u64) -> Duration {
@@ -109,7 +165,8 @@ impl World {
                 self.around.wires.afflict(owner, other, LinkTrouble::Cut);
                 self.wait(5).await;
                 self.act(Act::Sick { seat: other });
-                self.is_served_after(ROUTE_LAG.max(ASSOCIATION_LAG) + secs(2)).await?;
+                self.has_lost_its_routes_after(other, Duration::from_millis(500)).await?;
+                self.is_served_by_the_present_routes().await?;
                 Ok((1, 1))
             }
             Story::Ec2IsFlaky => {
@@ -118,6 +175,7 @@ impl World {
                         self.around.ec2.reach(seat, if self.rng.random() { Reach::No } else { Reach::Yes });
                     }
                     self.wait(8).await;
+                    self.status_tells_the_truth().await?;
                 }
                 self.heal();
                 Ok((0, 0))
@@ -129,6 +187,7 @@ impl World {
                         self.wait_up_to(Duration::from_millis(800)).await;
                     }
                     self.wait(8).await;
+                    self.status_tells_the_truth().await?;
                 }
                 Ok((0, 0))
             }
@@ -213,12 +272,23 @@ impl World {
                 Ok((1, 3))
             }
             Story::HaproxysRestart => self.haproxys_restart().await,
+            // By the time that HAProxy starts, vipd looks for its ports only twice a minute.
+            Story::HaproxysStartLate => {
+                let absent = Health::Absent("connection refused".to_owned());
+                self.seats.iter_mut().for_each(|seat| seat.set_health(absent.clone()));
+                self.wait(70).await;
+                self.wait_up_to(secs(32)).await;
+                (0..3).for_each(|seat| self.act(Act::Well { seat }));
+                self.wait(3).await;
+                self.act(Act::Crash { seat: victim, unsaved: Unsaved::Kept, profile: None });
+                self.wait(10).await;
+                self.act(Act::Start { seat: victim });
+                // Each of the two troubles may move a table away and back.
+                Ok((4, 0))
+            }
             Story::PortIsClosed => {
                 firewalls.close(victim, members(victim).into_iter().chain([Source::Clients]));
-                self.wait(5).await;
-                if self.around.ec2.routes().values().any(|seen| seat_behind(seen) == Some(victim)) {
-                    return Err((SERVED, "a route still leads to the closed port after 5 s".to_owned()));
-                }
+                self.has_lost_its_routes_after(victim, secs(5)).await?;
                 self.is_served_after(ASSOCIATION_LAG).await?;
                 Ok((1, 1))
             }
@@ -227,6 +297,7 @@ impl World {
                     firewalls.close(seat, members(seat).into_iter().chain([Source::Clients]));
                 }
                 self.wait(15).await;
+                self.status_tells_the_truth().await?;
                 firewalls.open_all();
                 Ok((0, 0))
             }
@@ -244,13 +315,70 @@ impl World {
                     let server = seat_behind(&self.around.ec2.routes()[&route]).expect("a member");
                     firewalls.close(server, members(server).into_iter().chain([Source::Clients]));
                     self.wait(8).await;
+                    self.status_tells_the_truth().await?;
                     firewalls.open_all();
                     self.wait(3).await;
                 }
                 Ok((2, 1))
             }
             Story::HostShutsDown => self.host_shuts_down(victim).await,
+            // The member that restarts has no report of the victim, and may be elected.
+            Story::RestartsOverlap => {
+                let other = others(victim)[self.rng.random_range(0..2)];
+                for seat in [victim, other] {
+                    self.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
+                    self.wait(1).await;
+                }
+                for seat in [other, victim] {
+                    self.act(Act::Start { seat });
+                    self.wait(8).await;
+                }
+                self.expect_no_reset((4, 0))
+            }
+            // No running member has a report of the victim.
+            Story::ServerRestartsLast => {
+                (0..3).for_each(|seat| self.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None }));
+                others(victim).into_iter().for_each(|seat| self.act(Act::Start { seat }));
+                self.wait(20).await;
+                self.act(Act::Start { seat: victim });
+                self.expect_no_reset((4, 0))
+            }
+            Story::DirectoryIsEmptied => {
+                self.act(Act::Wipe { seat: victim });
+                self.wait(1).await;
+                self.act(Act::Start { seat: victim });
+                self.wait(20).await;
+                self.expect_no_reset((2, 0))
+            }
+            Story::AddressesAreUnreadable => {
+                self.around.ec2.afflict_reads(ReadTrouble::WithoutAddresses);
+                self.wait(25).await;
+                self.act(Act::Sick { seat: victim });
+                self.has_lost_its_routes_after(victim, secs(2)).await?;
+                Ok((1, 1))
+            }
+            Story::OnlyTheUnhealthyCalls => {
+                let [healthy, caller] = others(victim);
+                self.around.ec2.lose_for_long(healthy);
+                self.act(Act::Sick { seat: caller });
+                self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
+                self.has_lost_its_routes_after(victim, SERVED_WITHIN).await?;
+                self.is_served_by_the_present_routes().await?;
+                Ok((2, 2))
+            }
+            Story::ControlPlaneFails => self.control_plane_fails().await,
         }
+    }
+
+    /// Random faults overlap, and none of them touches a client. Each may move a table away and back.
+    async fn control_plane_fails(&mut self) -> Result<Budget, Broken> {
+        let (before, end) = (self.faults.values().sum::<u64>(), true_now() + secs(12));
+        self.schedule = chaos::control_plane(&mut self.rng, self.seats.len(), true_now(), end);
+        self.pass(end).await;
+        let faults = self.faults.values().sum::<u64>() - before;
+        self.heal();
+        self.wait(20).await;
+        self.expect_no_reset((2 * faults as u32, 0))
     }
 
     /// HAProxy is restarted on each owner in turn, so the last one has only recent owners to turn to.
@@ -294,6 +422,14 @@ impl World {
         self.pass(true_now() + time).await;
     }
 
+    async fn has_lost_its_routes_after(&mut self, seat: usize, time: Duration) -> Result<(), Broken> {
+        self.pass(true_now() + time).await;
+        if self.around.ec2.routes().values().any(|seen| seat_behind(seen) == Some(seat)) {
+            return Err((SERVED, format!("a route still leads to {seat} after {time:?}")));
+        }
+        Ok(())
+    }
+
     async fn is_served_after(&mut self, time: Duration) -> Result<(), Broken> {
         self.pass(true_now() + time).await;
         let routes = self.around.ec2.effective_routes();
@@ -334,100 +470,129 @@ impl World {
     }
 }
 
-fn holds_with_both_routings(story: Story) {
-    for routing in [Routing::Single, Routing::Zonal] {
-        println!("{story:?}, {routing:?}");
-        hold(SEEDS, &plan(story, routing));
-    }
+/// The seeds take the routings in turn, so a seed alone identifies a run.
+fn holds(story: Story) {
+    let plans: Vec<Plan> = story.plans().collect();
+    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or(SEEDS * plans.len() as u64);
+    let plan = |seed: u64| plans[seed as usize % plans.len()].clone();
+    let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], After::GoOn);
+    assert!(tally.failed.is_empty(), "{story:?}: {tally}");
 }
 
 #[test]
 fn a_cut_link_moves_nothing() {
-    holds_with_both_routings(Story::LinkIsCut);
+    holds(Story::LinkIsCut);
 }
 
 #[test]
 fn a_table_goes_to_a_member_that_its_zone_reaches() {
-    hold(SEEDS, &plan(Story::HaproxyDiesBehindCut, Routing::Zonal));
+    holds(Story::HaproxyDiesBehindCut);
 }
 
 #[test]
 fn a_flaky_ec2_moves_nothing() {
-    holds_with_both_routings(Story::Ec2IsFlaky);
+    holds(Story::Ec2IsFlaky);
 }
 
 #[test]
 fn a_shared_failure_and_its_end_move_nothing() {
-    holds_with_both_routings(Story::FailureIsShared);
+    holds(Story::FailureIsShared);
 }
 
 #[test]
 fn elastic_ips_stay_while_only_vipd_is_away() {
-    holds_with_both_routings(Story::DaemonIsAway);
+    holds(Story::DaemonIsAway);
+    holds(Story::HaproxysStartLate);
 }
 
 #[test]
 fn a_rolling_restart_moves_no_elastic_ip() {
-    holds_with_both_routings(Story::DaemonsRestart);
+    holds(Story::DaemonsRestart);
 }
 
 #[test]
 fn a_change_of_routing_moves_no_elastic_ip() {
-    holds_with_both_routings(Story::RoutingChanges);
+    holds(Story::RoutingChanges);
 }
 
 #[test]
 fn a_refused_target_gives_the_next_one_its_turn() {
-    holds_with_both_routings(Story::TargetIsRefused);
+    holds(Story::TargetIsRefused);
 }
 
 #[test]
 fn flapping_members_pass_no_address_back_and_forth() {
-    holds_with_both_routings(Story::MembersFlap);
+    holds(Story::MembersFlap);
 }
 
 #[test]
 fn a_recovery_cancels_a_move_that_ec2_has_not_accepted() {
-    holds_with_both_routings(Story::HaproxyRecoversFirst);
-    hold(SEEDS, &plan(Story::HaproxyRecoversAtOnce, Routing::Zonal));
+    holds(Story::HaproxyRecoversFirst);
+    holds(Story::HaproxyRecoversAtOnce);
 }
 
 #[test]
 fn a_late_association_is_corrected_at_the_next_read() {
-    holds_with_both_routings(Story::AssociationIsLate);
+    holds(Story::AssociationIsLate);
 }
 
 #[test]
 fn no_hold_keeps_clients_on_a_dead_haproxy() {
-    hold(SEEDS, &plan(Story::HaproxysRestart, Routing::Single));
+    holds(Story::HaproxysRestart);
 }
 
 #[test]
 fn a_member_that_nobody_reaches_loses_its_clients() {
-    holds_with_both_routings(Story::PortIsClosed);
+    holds(Story::PortIsClosed);
 }
 
 #[test]
 fn a_port_that_is_closed_everywhere_moves_nothing() {
-    holds_with_both_routings(Story::PortIsClosedEverywhere);
+    holds(Story::PortIsClosedEverywhere);
 }
 
 #[test]
 fn one_observer_moves_nothing() {
-    holds_with_both_routings(Story::PortIsClosedToOneObserver);
+    holds(Story::PortIsClosedToOneObserver);
 }
 
 #[test]
 fn completed_handshakes_veto_the_probes() {
-    holds_with_both_routings(Story::PortIsClosedToMembers);
+    holds(Story::PortIsClosedToMembers);
 }
 
 #[test]
 fn a_fault_that_follows_the_clients_moves_them_once() {
-    holds_with_both_routings(Story::ClosureFollowsClients);
+    holds(Story::ClosureFollowsClients);
 }
 
 #[test]
 fn a_host_that_shuts_down_fails_no_new_connection() {
-    holds_with_both_routings(Story::HostShutsDown);
+    holds(Story::HostShutsDown);
+}
+
+#[test]
+fn overlapping_restarts_move_no_elastic_ip() {
+    holds(Story::RestartsOverlap);
+    holds(Story::ServerRestartsLast);
+}
+
+#[test]
+fn an_emptied_data_directory_resets_no_connection() {
+    holds(Story::DirectoryIsEmptied);
+}
+
+#[test]
+fn unreadable_addresses_move_only_from_a_failed_member() {
+    holds(Story::AddressesAreUnreadable);
+}
+
+#[test]
+fn random_faults_of_the_control_plane_harm_no_client() {
+    holds(Story::ControlPlaneFails);
+}
+
+#[test]
+fn an_unhealthy_member_calls_for_one_without_ec2() {
+    holds(Story::OnlyTheUnhealthyCalls);
 }

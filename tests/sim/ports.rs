@@ -60,7 +60,9 @@ impl Prober for SimProber {
     }
 
     async fn is_open(&self, address: SocketAddr) -> bool {
-        let to = (0..self.interfaces.len()).find(|seat| service_address(*seat) == address).expect("a member");
+        // Each member has a subnet of its own, and its HAProxy listens on all addresses.
+        let IpAddr::V4(ip) = address.ip() else { return false };
+        let to = usize::from(ip.octets()[2]);
         let there = self
             .wires
             .datagram(self.seat, to)

@@ -98,6 +98,9 @@ pub fn many_by(
                         return;
                     }
                     let report = run(seed, &plan(seed), Transcript::None);
+                    if let Some(first) = report.violations.first().filter(|_| after == After::GoOn) {
+                        println!("failed: seed {seed}: {}", first.property);
+                    }
                     if after.stops(&report.violations) {
                         stop.store(true, Ordering::Relaxed);
                     }

@@ -122,6 +122,9 @@ impl Default for Plan {
 impl Plan {
     /// The plan of one of many seeds.
     pub fn of_seed(seed: u64) -> Self {
+        if seed % 41 == 40 {
+            return crate::needless_moves::plan_in_turn(seed / 41);
+        }
         let mut plan = Self::single_of_seed(seed);
         // The late call has to land on a route that follows the owner.
         if let Some(conditions) = plan.conditions.as_mut().filter(|_| plan.story != Notice::HealingThenLate) {

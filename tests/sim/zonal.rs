@@ -37,7 +37,7 @@ const MIN_HOLD: Duration = Duration::from_secs(10);
 /// The members hear of each other once a second.
 const HEARD_OF: Duration = Duration::from_secs(2);
 
-/// Longer than any gate of a kernel stays open for new connections without being told again.
+/// Longer than any switch of a kernel stays open for new connections without being told again.
 const WATCHED_FOR: Duration = Duration::from_secs(8);
 
 /// How long the health checks take to notice that HAProxy is gone.

@@ -16,6 +16,11 @@ pub struct Vipctl {
     endpoints: Vec<String>,
 }
 
+/// vipctl does not understand its arguments.
+#[derive(Debug, thiserror::Error)]
+#[error("vipctl is called wrongly: {0}")]
+pub struct Misuse(String);
+
 impl Vipctl {
     /// Every member's socket is an endpoint.
     pub fn new(spec: &Spec) -> Self {
@@ -42,6 +47,7 @@ impl Vipctl {
         // Without a quorum `status` still prints what is known, and exits with 3.
         match serde_json::from_str::<Value>(&text) {
             Ok(value) if value.get("error").is_none() => Ok(value),
+            Ok(value) if value["error"]["kind"] == "usage" => Err(Misuse(value.to_string()).into()),
             Ok(value) => {
                 bail!("vipctl {}: {}", verb.join(" "), value.pointer("/error/cause").unwrap_or(&value))
             }

@@ -20,8 +20,8 @@ use vipd::vpc::imds::ImdsError;
 /// How often something is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// cloud-init or a secrets agent may write a file some seconds after the package has started vipd. systemd ends a start
-/// that takes longer than 90 s.
+/// How long vipd waits for a missing file. cloud-init or a secrets agent may write it some seconds after the package
+/// has started vipd. systemd aborts a start that takes longer than 90 s.
 const FILE_WAIT: Duration = Duration::from_secs(60);
 
 /// An error that may mean that a file has not been written yet.
@@ -30,8 +30,8 @@ pub trait MissingFile: std::fmt::Display {
 }
 
 impl MissingFile for ConfigError {
-    /// `vipd.toml` itself, or certificates and keys that it names. If it has another mistake as well, it has to be
-    /// corrected first.
+    /// True if `vipd.toml` is missing, or if its only mistakes are missing TLS files. Waiting would not fix any other
+    /// mistake.
     fn is_missing_file(&self) -> bool {
         let is_missing = |mistake: &Mistake| match mistake.reason() {
             Reason::TlsFile { source, .. } => source.kind() == ErrorKind::NotFound,
@@ -50,23 +50,23 @@ impl MissingFile for LoadError {
     }
 }
 
-fn is_service() -> bool {
+fn is_under_systemd() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Whether a later start may succeed, because a file may be written even later. systemd then starts vipd again, which it
-/// does not after a wrong configuration.
+/// Whether a later start may succeed, because the missing file may still appear. The answer selects the exit code:
+/// systemd restarts vipd after a failure, but not after a configuration error.
 pub fn may_succeed_later(error: &impl MissingFile) -> bool {
-    is_service() && error.is_missing_file()
+    is_under_systemd() && error.is_missing_file()
 }
 
 /// Waits for the files that `load` reads, if a service manager has started vipd. At a terminal vipd reports the error
-/// at once. `has_waited` says whether an earlier call has waited: then a file may not be whole yet.
+/// at once. `has_waited` says whether an earlier call has waited, in which case a file may still be partly written.
 pub fn for_files<T, E: MissingFile>(
     load: impl FnMut() -> Result<T, E>,
     has_waited: &mut bool,
 ) -> Result<T, E> {
-    let patience = if is_service() { FILE_WAIT } else { Duration::ZERO };
+    let patience = if is_under_systemd() { FILE_WAIT } else { Duration::ZERO };
     appear(load, patience, RETRY_INTERVAL / 4, has_waited)
 }
 
@@ -84,7 +84,7 @@ fn appear<T, E: MissingFile>(
                     eprintln!("{error}; waiting up to {} s for the file", patience.as_secs());
                 }
             }
-            // The file has just appeared, and may not have been whole.
+            // Try once more, because the file has just appeared and may have been partly written.
             Err(error) if !error.is_missing_file() && *was_missing => *was_missing = false,
             outcome => return outcome,
         }
@@ -111,7 +111,7 @@ pub async fn for_room(
                         RETRY_INTERVAL.as_secs()
                     );
                     systemd.status("waits for free space on the disk of data_dir").await;
-                    // systemd ends a start that takes too long.
+                    // Report readiness now, because systemd aborts a start that takes too long.
                     systemd.ready().await;
                     feeds = Some(tokio::spawn(systemd.clone().watch(Pulse::default())));
                 }

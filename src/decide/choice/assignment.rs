@@ -1,17 +1,19 @@
 //! The one rule for each route table and Elastic IP. [`assign`] is a function of its arguments alone.
 //!
 //! A resource's *server* is the member that it is assigned to. The *local* members of a route table are those in its
-//! zone. For an Elastic IP, all members are local.
+//! zone. For an Elastic IP, all members are local with zonal routing, and only the owner with single routing.
 //!
-//! 1. A resource stays with its server, unless that server gives way to a better member ([`Standing::gives_way_to`]), its
-//!    host leaves before a taker's does, or EC2 refuses to lead the resource there.
+//! 1. A resource stays with its server except in three cases: the server gives way to a better member
+//!    ([`Standing::gives_way_to`]), AWS will take the server's host away sooner than that of a taker (rule 2), or EC2
+//!    refuses to point the resource at the server.
 //! 2. A resource without a server goes to one of its *takers*: the members with the least [`Obstacle`], then with the best
 //!    standing, without a closed port, with the best [`Outlook`], and without a recent failure. Among them a local one
 //!    comes first, and then the least loaded.
-//! 3. If a move is free, or an operator wants it, the pool is balanced. A *settled* local taker then gets resources from
-//!    servers that are not local, and from a local server that has at least two more of the same [`Pool`].
+//! 3. If a move is free, or an operator wants it, the pool is balanced. A local taker that is *settled* (has served for
+//!    long enough) then gets resources from servers that are not local, and from a local server that has at least two
+//!    more resources of the same [`Pool`].
 //!
-//! `servers.rs` forms the pools, and sets their prices.
+//! `servers.rs` forms the pools, and accounts for the cost of moving each kind of resource.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +24,7 @@ pub type Servers = BTreeMap<Resource, Name>;
 
 /// A member, as far as the assignment has to know it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Candidate {
+pub struct PossibleServer {
     pub name: Name,
     pub standing: Standing,
     pub has_closed_port: bool,
@@ -37,7 +39,7 @@ pub struct Candidate {
 
 /// How good a member is for one resource, compared field by field. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct ServerRank {
     obstacle: Obstacle,
     standing: Standing,
     has_closed_port: bool,
@@ -45,27 +47,34 @@ struct Rank {
     has_just_failed: bool,
 }
 
-impl Candidate {
-    /// Whether the member gives its clients to one of rank `other`, because its own host leaves. Only a host with minutes
-    /// left cannot wait for that member to settle.
-    fn leaves_before(&self, other: Rank) -> bool {
+impl PossibleServer {
+    /// A member without HAProxy gets `Obstacle::Doubt`. Obstacles are compared before standings, so it would otherwise
+    /// outrank a serving member that has that obstacle.
+    fn own_obstacle(&self) -> Obstacle {
+        if self.standing == Standing::Absent { Obstacle::Doubt } else { Obstacle::None }
+    }
+
+    /// Whether this member gives its clients to a member of rank `other`, because AWS will take this member's host
+    /// away. If the other member has just failed, the move waits until it has settled, unless the host has only minutes
+    /// left.
+    fn leaves_before(&self, other: ServerRank) -> bool {
         let is_no_worse = other.obstacle == Obstacle::None
-            && other.standing <= self.standing.max(Standing::Unverified)
+            && other.standing <= self.standing.max(Standing::Unknown)
             && other.has_closed_port <= self.has_closed_port;
         let may_move = !other.has_just_failed || self.outlook == Outlook::Imminent;
         other.outlook < self.outlook && is_no_worse && may_move
     }
 }
 
-/// What speaks against one member for one resource. The least comes first.
+/// An objection to assigning a resource to a member. The mildest comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
     None,
     /// The member is the last choice.
     Doubt,
-    /// EC2 has refused to lead the resource to the member, so the next member gets its turn.
+    /// EC2 has refused to point the resource at the member, so the next member gets its turn.
     Refused,
-    /// The member cannot get the resource. It keeps one that it has.
+    /// The member cannot get the resource. If it has the resource already, it may keep it.
     Barred,
 }
 
@@ -80,7 +89,7 @@ pub struct Pool {
 
 /// The members among which resources are assigned.
 pub struct Field<'a> {
-    pub members: &'a [Candidate],
+    pub members: &'a [PossibleServer],
     pub obstacle: &'a dyn Fn(&Resource, &Name) -> Obstacle,
     pub owner: &'a Name,
 }
@@ -91,7 +100,8 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
     let known = resources().filter_map(|resource| before.get_key_value(resource));
     let kept = known.filter(|(resource, server)| field.keeps(resource, server));
     let mut servers: Servers = kept.map(|(resource, server)| (resource.clone(), server.clone())).collect();
-    // Local takers come first. The other resources are placed by each member's total load, which has to include those.
+    // First place the resources that have a local taker. The rest are placed by each member's total load, which has to
+    // include these first placements.
     for pool in pools {
         let mut shares = Shares::new(pool, field, &servers);
         shares.place();
@@ -105,7 +115,7 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
     for resource in resources() {
         // A new resource without a local taker stays with the owner, if the owner is among its takers.
         let is_new = !before.contains_key(resource);
-        let place = |taker: &&Candidate| {
+        let place = |taker: &&PossibleServer| {
             (!(is_new && taker.name == *field.owner), !taker.is_settled, loads.get(&taker.name).copied())
         };
         if !servers.contains_key(resource)
@@ -120,18 +130,18 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
 
 impl<'a> Field<'a> {
     /// The members that may get `resource`, without those that would pass it on at once.
-    fn ranked(&self, resource: &Resource) -> impl Iterator<Item = (Rank, &'a Candidate)> {
+    fn ranked(&self, resource: &Resource) -> impl Iterator<Item = (ServerRank, &'a PossibleServer)> {
         self.able(resource).filter(move |(_, member)| !self.has_successor(resource, member))
     }
 
-    fn has_successor(&self, resource: &Resource, member: &Candidate) -> bool {
+    fn has_successor(&self, resource: &Resource, member: &PossibleServer) -> bool {
         member.outlook.is_leaving() && self.able(resource).any(|(other, _)| member.leaves_before(other))
     }
 
     /// The members that can serve `resource`, each with its rank.
-    fn able(&self, resource: &Resource) -> impl Iterator<Item = (Rank, &'a Candidate)> {
-        let rank = |member: &Candidate| Rank {
-            obstacle: (self.obstacle)(resource, &member.name),
+    fn able(&self, resource: &Resource) -> impl Iterator<Item = (ServerRank, &'a PossibleServer)> {
+        let rank = |member: &PossibleServer| ServerRank {
+            obstacle: (self.obstacle)(resource, &member.name).max(member.own_obstacle()),
             standing: member.standing,
             has_closed_port: member.has_closed_port,
             outlook: member.outlook,
@@ -141,7 +151,7 @@ impl<'a> Field<'a> {
         able.map(move |member| (rank(member), member)).filter(|(rank, _)| rank.obstacle != Obstacle::Barred)
     }
 
-    fn takers(&self, resource: &Resource) -> Vec<&'a Candidate> {
+    fn takers(&self, resource: &Resource) -> Vec<&'a PossibleServer> {
         let best = self.ranked(resource).map(|(rank, _)| rank).min();
         self.ranked(resource).filter(|(rank, _)| Some(*rank) == best).map(|(_, member)| member).collect()
     }
@@ -168,7 +178,7 @@ fn count<'a>(servers: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
 struct Shares<'a> {
     pool: &'a Pool,
     servers: Vec<Option<Name>>,
-    takers: Vec<Vec<&'a Candidate>>,
+    takers: Vec<Vec<&'a PossibleServer>>,
     loads: BTreeMap<Name, usize>,
 }
 
@@ -176,7 +186,7 @@ impl<'a> Shares<'a> {
     fn new(pool: &'a Pool, field: &Field<'a>, servers: &Servers) -> Self {
         let servers: Vec<Option<Name>> =
             pool.resources.iter().map(|resource| servers.get(resource).cloned()).collect();
-        let is_local = |taker: &&Candidate| pool.locals.contains(&taker.name);
+        let is_local = |taker: &&PossibleServer| pool.locals.contains(&taker.name);
         let takers = pool
             .resources
             .iter()
@@ -187,7 +197,8 @@ impl<'a> Shares<'a> {
     /// Gives each resource without a server to its least loaded taker.
     fn place(&mut self) {
         for position in 0..self.servers.len() {
-            let place = |taker: &&Candidate| (self.load(&taker.name), !self.prefers(position, &taker.name));
+            let place =
+                |taker: &&PossibleServer| (self.load(&taker.name), !self.prefers(position, &taker.name));
             if self.servers.get(position) == Some(&None)
                 && let Some(taker) =
                     self.takers.get(position).into_iter().flatten().copied().min_by_key(place)

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use super::Facts;
-use super::capability::{Access, Doubts, Grade, Service};
+use super::capability::{Access, Coverage, Doubts, Grade};
 use super::members::MemberState;
 use crate::decide::{Peer, RaftView, Refusal};
 use crate::model::{DiskProblem, Health, Name, Outlook};
@@ -26,7 +26,7 @@ pub enum TargetFilter {
     /// Members that would serve clients, even if they seem unable to change a route. EC2 may refuse a member's reads
     /// and still accept its route changes.
     Turn,
-    /// The same, but unhealthy members too. With zonal routing the owner may have nothing to do but call EC2.
+    /// Like `Turn`, but includes unhealthy members. With zonal routing the owner may have nothing to do but call EC2.
     Caller,
     /// The previous owner. The routes lead to it already, so it need not be able to change them.
     Owner(Name),
@@ -38,7 +38,7 @@ pub enum TargetFilter {
 
 /// The ranking of members, compared field by field. The smallest is the best.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Rank<'a> {
+struct OwnerRank<'a> {
     grade: Grade,
     has_closed_port: bool,
     outlook: Outlook,
@@ -116,27 +116,27 @@ impl Facts<'_> {
         self.members.others.iter().filter(|other| Some(other.name()) != dead_leader).filter(is_better).count()
     }
 
-    /// Whether `member` asks for votes too. A member that does not reach EC2, or may not change every route table, ranks
-    /// lower. It still campaigns, because somebody has to lead if EC2 refuses all members.
-    /// A member that lags behind does not know it, and campaigns at its place.
+    /// Whether `member` asks for votes too. A member that does not reach EC2, or may not change every route table,
+    /// ranks lower. It still campaigns, because somebody has to lead if EC2 refuses all members. A member whose log
+    /// lags campaigns in the usual order too, because it does not know that it lags.
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
             Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) => true,
-            Refusal::Unhealthy(..) => member.service() == Service::SomeVips,
+            Refusal::Unhealthy(..) => member.coverage() == Coverage::Partial,
             _ => false,
         })
     }
 }
 
-fn rank<'a>(member: &MemberState<'a>) -> Rank<'a> {
+fn rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     let applied = member.last_report().map_or(0, |report| report.applied);
-    Rank { applied: Reverse(applied), is_quarantined: member.is_quarantined(), ..election_rank(member) }
+    OwnerRank { applied: Reverse(applied), is_quarantined: member.is_quarantined(), ..election_rank(member) }
 }
 
 /// The ranking by which followers campaign. It leaves out how much of the log each one has applied. A member's own
 /// log index is current, but the others' are up to a second old, so each member would rank itself first.
-fn election_rank<'a>(member: &MemberState<'a>) -> Rank<'a> {
-    Rank {
+fn election_rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
+    OwnerRank {
         grade: member.capability().grade(),
         has_closed_port: member.has_closed_port(),
         outlook: member.outlook(),
@@ -183,7 +183,7 @@ impl Facts<'_> {
         [unhealthy, cut_off, denied].into_iter().flatten().chain(self.unready(name, report)).collect()
     }
 
-    /// The objections that end by themselves in a moment.
+    /// The transient objections: the member's log lags, or the member is in quarantine.
     fn unready(&self, name: &Name, report: &Peer) -> impl Iterator<Item = Refusal> {
         let lagging = too_far_behind(self.raft, report).map(|lag| Refusal::Lagging(name.clone(), lag));
         // A member in quarantine has just started, and accepts no leadership yet (FENCING.md, hole 2). A transfer to it
@@ -202,8 +202,8 @@ impl Facts<'_> {
         match objection {
             Refusal::Unhealthy(..) => {
                 // A member that serves only some VIPs is acceptable if we do no better, or if the filter is `Turn`.
-                let is_enough = *filter == Turn || self.own_capability().outcome() >= Service::SomeVips;
-                matches!(filter, Any | Caller) || (member.service() == Service::SomeVips && is_enough)
+                let is_enough = *filter == Turn || self.own_capability().outcome() >= Coverage::Partial;
+                matches!(filter, Any | Caller) || (member.coverage() == Coverage::Partial && is_enough)
             }
             Refusal::CutOff(..) => needs_no_access,
             // An operator may name a member with denied tables, provided that EC2 denies us all of those tables too.
@@ -218,7 +218,7 @@ impl Facts<'_> {
     pub fn unfit(&self, name: &Name) -> Option<Refusal> {
         let Some(member) = self.members.get(name) else { return Some(Refusal::Unknown(name.clone())) };
         self.objections(member).into_iter().find(|objection| match objection {
-            Refusal::Unhealthy(..) => member.service() != Service::SomeVips,
+            Refusal::Unhealthy(..) => member.coverage() != Coverage::Partial,
             _ => !self.tolerates(&TargetFilter::Fit, member, objection),
         })
     }

@@ -12,34 +12,34 @@ use crate::model::Health;
 
 /// How a member answers the clients whose packets reach it. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Service {
+pub enum Coverage {
     /// HAProxy is healthy, or no check is configured.
-    AllVips,
+    Full,
     /// The checks have no verdict. HAProxy probably runs.
     Unknown,
     /// HAProxy works, but the kernel refuses some of the VIPs, or more proxies are down than on another member.
-    SomeVips,
+    Partial,
     /// HAProxy has probably never started.
     Absent,
     /// HAProxy is unhealthy, the kernel refuses every VIP, or the member is not eligible.
     Nothing,
 }
 
-impl Service {
+impl Coverage {
     pub fn of(report: &Peer) -> Self {
         match Self::of_health(&report.health) {
-            _ if report.ineligible.is_some() => Service::Nothing,
-            Service::Nothing if report.serves_some => Service::SomeVips,
-            service => service,
+            _ if report.ineligible.is_some() => Coverage::Nothing,
+            Coverage::Nothing if report.serves_some => Coverage::Partial,
+            coverage => coverage,
         }
     }
 
     pub fn of_health(health: &Health) -> Self {
         match health {
-            Health::Healthy | Health::NotChecked => Service::AllVips,
-            Health::Unknown(_) => Service::Unknown,
-            Health::Absent(_) => Service::Absent,
-            Health::Unhealthy(_) => Service::Nothing,
+            Health::Healthy | Health::NotChecked => Coverage::Full,
+            Health::Unknown(_) => Coverage::Unknown,
+            Health::Absent(_) => Coverage::Absent,
+            Health::Unhealthy(_) => Coverage::Nothing,
         }
     }
 }
@@ -57,7 +57,7 @@ pub enum Access {
 /// What a member can do for clients as the owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capability {
-    pub service: Service,
+    pub coverage: Coverage,
     pub access: Access,
     /// Whether clients' packets reach the member without any call to EC2: routes lead to it, or the packets are forwarded.
     pub has_routes: bool,
@@ -66,26 +66,26 @@ pub struct Capability {
 /// The order of capabilities, compared field by field. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Grade {
-    outcome: Service,
+    outcome: Coverage,
     access: Access,
     /// Breaks the tie between members that can change no route. Their `outcome` may be `Nothing` for now, but the
     /// healthiest one should own the VIP when EC2 is back.
-    service: Service,
+    coverage: Coverage,
 }
 
 impl Grade {
     pub const BEST: Self =
-        Self { outcome: Service::AllVips, access: Access::AllTables, service: Service::AllVips };
+        Self { outcome: Coverage::Full, access: Access::AllTables, coverage: Coverage::Full };
 }
 
 impl Capability {
     /// What clients get if this member owns the VIP.
-    pub fn outcome(self) -> Service {
-        if self.access == Access::NoTable && !self.has_routes { Service::Nothing } else { self.service }
+    pub fn outcome(self) -> Coverage {
+        if self.access == Access::NoTable && !self.has_routes { Coverage::Nothing } else { self.coverage }
     }
 
     pub fn grade(self) -> Grade {
-        Grade { outcome: self.outcome(), access: self.access, service: self.service }
+        Grade { outcome: self.outcome(), access: self.access, coverage: self.coverage }
     }
 }
 
@@ -101,7 +101,7 @@ pub struct Doubts {
 /// The respect in which another member is better than the local one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advantage {
-    Service,
+    Coverage,
     ReachesEc2,
     Permission,
 }
@@ -111,14 +111,14 @@ impl Facts<'_> {
     pub(super) fn advantage_of(&self, other: &MemberState<'_>, doubts: Doubts) -> Option<Advantage> {
         let ours = self.own_capability();
         let proven = Capability {
-            service: proven_service(other.service(), ours.service, doubts),
+            coverage: proven_coverage(other.coverage(), ours.coverage, doubts),
             access: self.proven_access(other.last_report()?, doubts).max(other.access),
             has_routes: self.can_replace_without_ec2(other),
         };
         if proven.grade() >= ours.grade() {
             None
-        } else if proven.service < ours.service {
-            Some(Advantage::Service)
+        } else if proven.coverage < ours.coverage {
+            Some(Advantage::Coverage)
         } else if self.local.ec2_lost_at.is_some() {
             Some(Advantage::ReachesEc2)
         } else {
@@ -150,7 +150,7 @@ impl Facts<'_> {
 
     /// Whether the local member would answer no client, even if every route led here.
     pub(super) fn serves_nobody(&self) -> bool {
-        self.members.local.service() == Service::Nothing
+        self.members.local.coverage() == Coverage::Nothing
     }
 
     /// Whether EC2 denies `other` a table that the local member may change.
@@ -160,10 +160,10 @@ impl Facts<'_> {
     }
 }
 
-/// The service that we credit the other member with. A member of unknown health counts as better only if we serve
-/// nobody. While our own health is in doubt, nobody's service counts as better.
-fn proven_service(theirs: Service, ours: Service, doubts: Doubts) -> Service {
-    let ours_is_in_doubt = doubts.health && matches!(ours, Service::Unknown | Service::Absent);
-    let theirs_is_in_doubt = theirs == Service::Unknown && ours != Service::Nothing;
+/// The coverage that we credit the other member with. A member of unknown health counts as better only if we serve
+/// nobody. While our own health is in doubt, nobody's coverage counts as better.
+fn proven_coverage(theirs: Coverage, ours: Coverage, doubts: Doubts) -> Coverage {
+    let ours_is_in_doubt = doubts.health && matches!(ours, Coverage::Unknown | Coverage::Absent);
+    let theirs_is_in_doubt = theirs == Coverage::Unknown && ours != Coverage::Nothing;
     if ours_is_in_doubt || theirs_is_in_doubt { theirs.max(ours) } else { theirs }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::Service;
+use super::capability::Coverage;
 use super::leaving::{Choice, HandoverPlan, Waits};
 use super::members::MemberState;
 use crate::decide::backoff::Backoff;
@@ -43,12 +43,14 @@ impl FailbackTimer {
 }
 
 impl Facts<'_> {
-    /// The preferred member must have been fit for the whole wait, while this one owned the VIP.
+    /// Decides whether to fail back now, later or not at all. The preferred member must have been fit for the whole
+    /// wait. Only time during which the local member owned the VIP counts.
     pub(super) fn failback(&self, timer: &FailbackTimer) -> Choice {
         let Some((to, reason)) = self.preferred_owner() else { return Choice::Keep };
         let Some(since) = timer.started_for(&to) else { return Choice::Keep };
         let failures = self.past_owners.failed_failbacks(&to);
-        // Single routing promises one active HAProxy, so the first return to the Elastic IPs does not wait.
+        // Single routing promises one active HAProxy, so the first failback to the member with the Elastic IPs does not
+        // wait.
         let is_urgent = failures == 0 && self.has_elastic_ips(&to);
         let wait =
             if is_urgent { Duration::ZERO } else { return_wait(self.settings.tunable.min_hold, failures) };
@@ -97,10 +99,10 @@ impl Facts<'_> {
         })
     }
 
-    /// A member whose host leaves, or that lacks a permission that we have, would hand the VIP straight back. One with a
-    /// sick disk might lose the election.
+    /// Whether a failback to `member` would last. A member whose host is going away, or that lacks a permission that we
+    /// have, would hand the VIP straight back. One with a sick disk might lose the election.
     fn would_keep_the_vip(&self, member: &MemberState<'_>) -> bool {
-        member.service() == Service::AllVips
+        member.coverage() == Coverage::Full
             && !self.is_denied_more(member)
             && member.disk().is_none()
             && !member.outlook().is_leaving()

@@ -5,14 +5,15 @@
 //! 3. AWS has announced that the owner's host leaves soon, and another member stays longer.
 //! 4. The member with the highest priority, or the one that serves the Elastic IPs, is back (`failback.rs`).
 //!
-//! A pause suspends all but the third rule, and the second one still finishes a move that is half done. Unless the owner is
-//! ineligible, all rules wait after a health check fails on the owner, to see whether it fails on the other members too.
+//! A pause suspends rules 1, 2 and 4, except that rule 2 still finishes a move that is half done. Unless the owner is
+//! ineligible, all rules wait after a health check fails on the owner, to see whether it fails on the other members
+//! too.
 
 use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::{Advantage, Doubts, Grade, Service};
+use super::capability::{Advantage, Coverage, Doubts, Grade};
 use super::failback::FailbackTimer;
 use super::members::MemberState;
 use super::stranded::RouteState;
@@ -21,7 +22,7 @@ use crate::ledger::{Cause, Reason};
 use crate::model::{Health, Name, Outlook};
 use crate::mutant::{self, Mutant};
 
-/// What the owner has seen under its claim.
+/// What the owner has observed since it claimed the VIP.
 pub struct Tenure<'a> {
     /// Empty unless a route is stranded.
     pub routes: Vec<RouteState<'a>>,
@@ -77,8 +78,9 @@ impl Facts<'_> {
         self.local.may_share_failure && self.local.ineligible.is_none()
     }
 
-    /// The first rule. `policy.min_hold_s` protects served clients from a VIP that goes back and forth, so recent owners
-    /// come last. They are skipped unless this owner serves nobody, must not own the VIP, or cannot set it.
+    /// Rule 1: the handover to a better member, if any. `policy.min_hold_s` protects served clients from a VIP that
+    /// goes back and forth, so recent owners come last. They are skipped unless this owner serves nobody, must not own
+    /// the VIP, or cannot set it.
     fn for_better_member(&self, filter: &TargetFilter) -> Option<HandoverPlan> {
         let cannot_wait =
             self.serves_nobody() || self.local.ineligible.is_some() || self.local.address_problem.is_some();
@@ -90,12 +92,12 @@ impl Facts<'_> {
         Some(HandoverPlan { reason: self.reason_to_prefer(&to, filter), to, filter: filter.clone() })
     }
 
-    /// The third rule. The target must not be worse than this owner, or it would hand the VIP back by the first rule. Only
-    /// a host with minutes left cannot wait for `policy.min_hold_s`.
+    /// Rule 3: the handover before AWS takes this host away. The target must not be worse than this owner, or rule 1
+    /// would hand the VIP back. `policy.min_hold_s` applies unless the host has only minutes left.
     fn before_the_host_leaves(&self) -> Option<HandoverPlan> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
         let to = self.best_by(&TargetFilter::Fit, |member| {
-            let is_no_worse = member.service() <= self.members.local.service().max(Service::Unknown)
+            let is_no_worse = member.coverage() <= self.members.local.coverage().max(Coverage::Unknown)
                 && member.has_closed_port() <= self.members.local.has_closed_port()
                 && !self.is_denied_more(member);
             let is_recent = self.hold_left(member.name()).is_some();
@@ -110,12 +112,12 @@ impl Facts<'_> {
         Some(HandoverPlan { to, filter: TargetFilter::Fit, reason })
     }
 
-    /// Better access to EC2 alone does not take the ownership from the member that serves the Elastic IPs. That member
-    /// needs no call to hand over later.
+    /// Whether the advantage of `member` justifies a handover. If the local member serves the Elastic IPs, better
+    /// access to EC2 is not enough, because the local member can hand over later without calling EC2.
     fn is_worth_a_move(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
         let TargetFilter::Better(doubts) = filter else { return true };
         let is_needed_here = self.has_elastic_ips(self.me()) && self.ledger.assignment.unconfirmed.is_empty();
-        !is_needed_here || self.advantage_of(member, *doubts) == Some(Advantage::Service)
+        !is_needed_here || self.advantage_of(member, *doubts) == Some(Advantage::Coverage)
     }
 
     /// The members that would be better owners than this one; `None` if no member can be.
@@ -130,7 +132,7 @@ impl Facts<'_> {
         Some(TargetFilter::Better(Doubts { health: true, denial: asks_again || tenure.retries_denied_table }))
     }
 
-    /// Whether this owner got a turn only to call EC2, and has not finished.
+    /// Whether this owner got its turn (`turns.rs`) only to point routes at other members, and has not finished.
     fn is_calling_for_others(&self, tenure: &Tenure<'_>) -> bool {
         let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
         let is_unfinished = !self.ledger.assignment.unconfirmed.is_empty();
@@ -151,7 +153,7 @@ impl Facts<'_> {
             Some(Advantage::Permission) => {
                 Cause::Permission.reason(self.me(), &self.local.permissions.denial().unwrap_or_default())
             }
-            Some(Advantage::Service) | None => self.why_not_serving(),
+            Some(Advantage::Coverage) | None => self.why_not_serving(),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::capability::{Access, Capability, Service};
+use super::capability::{Access, Capability, Coverage};
 use crate::decide::{Contact, Peer};
 use crate::model::{DiskProblem, HostNotice, Member, Name, Outlook, Time, Vip};
 
@@ -18,11 +18,12 @@ pub struct MemberState<'a> {
     pub access: Access,
     /// When this leader sent the newest append that the member has acknowledged.
     pub acknowledged: Option<Time>,
-    /// Whether it acknowledges this leader's appends, or has had no time to. Members that do not lead assume it.
+    /// Whether the member acknowledges this leader's appends, or has not had time to yet. Assumed to be true if the
+    /// local member does not lead.
     pub acknowledges: bool,
-    /// Whether it has really acknowledged one lately.
+    /// Whether the member has actually acknowledged an append lately. Unlike `acknowledges`, this is never assumed.
     pub has_answered: bool,
-    /// Whether it would get the clients' packets as the owner without a call to EC2, because they would be forwarded.
+    /// Whether forwarding would bring the clients' packets to the member if it became the owner, with no call to EC2.
     pub would_get_packets: bool,
     /// Whether its host passes new connections to another member.
     pub forwards: bool,
@@ -54,21 +55,22 @@ impl<'a> MemberState<'a> {
     }
 
     /// How it answers clients, by its last report.
-    pub fn service(&self) -> Service {
-        self.last_report().map_or(Service::Unknown, Service::of)
+    pub fn coverage(&self) -> Coverage {
+        self.last_report().map_or(Coverage::Unknown, Coverage::of)
     }
 
     /// What the clients of `vip` get from it now. `None` stands for an Elastic IP, whose address a member always has. A
     /// member that does not report may be dead, so we assume that it serves nobody.
-    pub fn serves(&self, vip: Option<Vip>) -> Service {
+    pub fn serves(&self, vip: Option<Vip>) -> Coverage {
         let has_address =
             |report: &&Peer| vip.is_none_or(|vip| report.has_addresses && !report.refused.contains(&vip));
-        self.current_report().filter(has_address).map_or(Service::Nothing, Service::of)
+        self.current_report().filter(has_address).map_or(Coverage::Nothing, Coverage::of)
     }
 
-    /// A report does not say where the routes lead, so `has_routes` is false.
+    /// What the member could do for clients as the owner. A report does not say where the routes lead, so `has_routes`
+    /// is false.
     pub fn capability(&self) -> Capability {
-        Capability { service: self.service(), access: self.access, has_routes: false }
+        Capability { coverage: self.coverage(), access: self.access, has_routes: false }
     }
 
     pub fn disk(&self) -> Option<DiskProblem> {
@@ -125,7 +127,7 @@ impl<'a> Members<'a> {
         contact.copied().unwrap_or_default()
     }
 
-    /// How each member that reports sees `name`.
+    /// How each member sees `name`. A member without a current report yields the default `Contact`.
     pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = Contact> {
         self.iter().map(move |observer| self.contact(observer.name(), name))
     }
@@ -133,7 +135,7 @@ impl<'a> Members<'a> {
     /// The other members that report, are healthy, and may own the VIP.
     pub fn healthy(&self) -> impl Iterator<Item = &MemberState<'a>> {
         self.others.iter().filter(|member| {
-            let is_able = member.capability().outcome() == Service::AllVips;
+            let is_able = member.capability().outcome() == Coverage::Full;
             let can_vote = !matches!(member.disk(), Some(DiskProblem::Stalled(_)));
             is_able && can_vote && member.current_report().is_some() && !member.is_drained
         })

@@ -1,7 +1,7 @@
 //! What this process has seen of earlier owners: when each lost the VIP, and how often each failed to take it.
 //!
 //! Every member keeps this record from the moves in the ledger, so the next owner has it too. A member that restarts
-//! forgets it, which costs one early attempt at most.
+//! forgets it, so at worst one turn or failback is retried too early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct FailedTurns {
 }
 
 #[derive(Debug, Default)]
-struct Record {
+struct PastOwner {
     lost: Option<Time>,
     /// Counted since all clients were last served.
     failed_turns: FailedTurns,
@@ -27,7 +27,7 @@ struct Record {
     failed_failbacks: u32,
 }
 
-impl Record {
+impl PastOwner {
     fn fail_turn(&mut self, now: Time) {
         self.failed_turns = FailedTurns { count: self.failed_turns.count.saturating_add(1), last: now };
     }
@@ -35,7 +35,7 @@ impl Record {
 
 #[derive(Debug, Default)]
 pub struct PastOwners {
-    records: BTreeMap<Name, Record>,
+    records: BTreeMap<Name, PastOwner>,
     /// When the present owner got the VIP, if it got it by a failback.
     failback_at: Option<Time>,
     /// When this process learned of the last two moves, the older one first.

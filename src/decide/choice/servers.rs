@@ -1,20 +1,20 @@
-//! Applies the rule of `assignment.rs` to tables and to Elastic IPs, each at its price.
+//! Applies the rule of `assignment.rs` to route tables and to Elastic IPs, which differ in what a move costs.
 //!
 //! | | route table with a zone | Elastic IP |
 //! |---|---|---|
 //! | a move costs | nothing: open connections are forwarded | seconds, and every open connection |
 //! | it leaves a member whose vipd is silent or stops | at once | when the member's service port closes, or after [`UNATTENDED_LIMIT`] |
 //! | it returns by itself | yes | only with `policy.failback` |
-//! | it may go to | any member | any member with zonal routing, and the owner with single routing |
+//! | it may go to | any member | any member. With single routing only the owner, unless the owner cannot receive it |
 //!
-//! All other tables follow the owner.
+//! [`UNATTENDED_LIMIT`] is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Facts;
-use super::assignment::{Candidate, Field, Obstacle, Pool, Servers, assign};
+use super::assignment::{Field, Obstacle, Pool, PossibleServer, Servers, assign};
 use super::members::MemberState;
-use super::standing::{Record, Standing, Standings};
+use super::standing::{Standing, StandingRecord, Standings};
 use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
 use crate::model::{Name, Resource, Routing};
 use crate::mutant::{self, Mutant};
@@ -22,11 +22,13 @@ use crate::mutant::{self, Mutant};
 /// What the owner knows of one resource.
 #[derive(Debug, Default)]
 pub struct ResourceState {
-    /// The member to which it is assigned. For an Elastic IP without one, the member at which EC2 shows it.
+    /// The member to which the resource is assigned. For an unassigned Elastic IP, the member at which EC2 shows it.
     pub server: Option<Name>,
     /// The former server, if EC2 has not accepted the move away from it.
     pub still_at: Option<Name>,
-    /// The members to which EC2 has lately refused to lead it.
+    /// The members that EC2 has lately refused as the resource's target: at least twice in a row, the last time within
+    /// `TARGET_RETRY` (30 s). Only errors that may depend on the target count (`swaps/refusals.rs`). The server of an
+    /// Elastic IP counts too if the address is elsewhere, and vipd cannot even make the call.
     pub refused: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
     pub barred: BTreeSet<Name>,
@@ -38,24 +40,25 @@ pub struct Resources {
     pub states: BTreeMap<Resource, ResourceState>,
     /// The tables, by zone.
     pub zones: Vec<Pool>,
-    /// Whether an operator has asked to move the Elastic IPs: to the owner with single routing, and apart with zonal routing.
+    /// Whether an operator has asked to move the Elastic IPs. Single routing moves them to the owner. Zonal routing
+    /// spreads them over the members.
     pub is_ordered: bool,
 }
 
-/// The members as each kind of resource sees them.
+/// The members as possible servers, listed separately for route tables and for Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Candidates {
-    for_tables: Vec<Candidate>,
-    for_elastic_ips: Vec<Candidate>,
+pub struct PossibleServers {
+    for_tables: Vec<PossibleServer>,
+    for_elastic_ips: Vec<PossibleServer>,
 }
 
 impl Facts<'_> {
-    pub fn candidates(&self, standings: &Standings) -> Candidates {
+    pub fn possible_servers(&self, standings: &Standings) -> PossibleServers {
         let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
         for (name, record) in standings.iter() {
             let is_settled =
                 record.wait_left(self.now, self.settings.tunable.min_hold).is_some_and(|left| left.is_zero());
-            let candidate = Candidate {
+            let server = PossibleServer {
                 name: name.clone(),
                 standing: record.standing,
                 has_closed_port: self.members.get(name).is_some_and(MemberState::has_closed_port),
@@ -64,50 +67,56 @@ impl Facts<'_> {
                 has_just_failed: record.has_failed() && !is_settled && !mutant::on(Mutant::SettledFirst),
                 is_held: self.is_paused() && record.stays_in_pause(),
             };
-            let is_held = candidate.is_held || self.keeps_elastic_ips(name, record);
-            for_elastic_ips.push(Candidate { is_held, ..candidate.clone() });
-            for_tables.push(candidate);
+            let is_held = server.is_held || self.keeps_elastic_ips(name, record);
+            for_elastic_ips.push(PossibleServer { is_held, ..server.clone() });
+            for_tables.push(server);
         }
-        Candidates { for_tables, for_elastic_ips }
+        PossibleServers { for_tables, for_elastic_ips }
     }
 
     /// Whether the clients of a member's Elastic IPs are still served, although its standing may be bad. Only a failed
-    /// health check or a closed service port shows at once that they are not.
-    pub fn keeps_elastic_ips(&self, name: &Name, record: &Record) -> bool {
+    /// health check or a closed service port shows at once that those clients are not served.
+    pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
-        let Some(report) = member.last_report() else { return false };
-        let is_shortfall =
-            report.serves_some && report.proxies_down.unwrap_or(0) == 0 && !report.is_unreachable;
-        let has_failed = report.health.is_unhealthy() && !is_shortfall;
-        if has_failed || member.is_drained || report.is_host_stopping || mutant::on(Mutant::KeepElasticIp) {
+        // Another member may know of a failure that we have missed, because our link is down or we have restarted.
+        let has_failed =
+            member.last_report().is_some_and(|report| report.has_failed() || report.is_host_stopping)
+                || self.members.contacts_with(name).any(|contact| contact.has_failed);
+        if has_failed || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
             return false;
         }
         let answers = self.members.contacts_with(name).any(|contact| contact.ports.is_any_open());
         match record.lost_since {
             Some(since) => answers && self.now.since(since) < UNATTENDED_LIMIT,
-            None if report.is_stopping => answers,
+            None if member.is_stopping() => answers,
             None => {
-                // Behind a cut link, only the standing shows that a check has failed since the last report.
-                let is_known_to_serve = answers && member.knows_private_ips && report.reachable;
+                let is_known_to_serve =
+                    answers && member.knows_private_ips && member.current_report().is_some();
                 is_known_to_serve || self.now.since(record.since) < ELASTIC_IP_PATIENCE
             }
         }
     }
 
     /// The server of each resource under `routing`.
-    pub fn next_servers(&self, routing: Routing, candidates: &Candidates, resources: &Resources) -> Servers {
-        let mut servers = self.assign_tables(&candidates.for_tables, resources);
-        servers.extend(self.assign_elastic_ips(routing, &candidates.for_elastic_ips, resources));
+    pub fn next_servers(
+        &self,
+        routing: Routing,
+        members: &PossibleServers,
+        resources: &Resources,
+    ) -> Servers {
+        let mut servers = self.assign_tables(&members.for_tables, resources);
+        servers.extend(self.assign_elastic_ips(routing, &members.for_elastic_ips, resources));
         servers
     }
 
-    fn assign_tables(&self, members: &[Candidate], resources: &Resources) -> Servers {
+    fn assign_tables(&self, members: &[PossibleServer], resources: &Resources) -> Servers {
         let zones: BTreeMap<&Resource, &Pool> = resources
             .zones
             .iter()
             .flat_map(|pool| pool.resources.iter().map(move |table| (table, pool)))
             .collect();
-        // A table that is on its way home waits there for EC2. Its clients are served meanwhile.
+        // A table that is returning to a member in its own zone stays assigned to that member until EC2 accepts the
+        // move. The former server serves its clients meanwhile.
         let is_returning = |table: &Resource, state: &ResourceState| {
             let is_local = |name: &Name| zones.get(table).is_some_and(|pool| pool.locals.contains(name));
             let at = state.still_at.as_ref().filter(|at| serves(members, at) && !is_local(at));
@@ -129,7 +138,8 @@ impl Facts<'_> {
         assign(&resources.zones, &Field { members, obstacle: &obstacle, owner: self.me() }, &before.collect())
     }
 
-    /// Whether `name` does not hear a member of the zone that others hear. The zone's clients would not reach it either.
+    /// Whether `name` has lost contact with one of `locals` that other members still hear. If so, that zone's clients
+    /// would not reach `name` either.
     fn is_cut_off_from(&self, name: &Name, locals: &[Name]) -> bool {
         locals.iter().any(|local| {
             let contact = self.members.contact(name, local);
@@ -138,7 +148,12 @@ impl Facts<'_> {
         })
     }
 
-    fn assign_elastic_ips(&self, routing: Routing, members: &[Candidate], resources: &Resources) -> Servers {
+    fn assign_elastic_ips(
+        &self,
+        routing: Routing,
+        members: &[PossibleServer],
+        resources: &Resources,
+    ) -> Servers {
         let states =
             || resources.states.iter().filter(|(resource, _)| matches!(resource, Resource::ElasticIp(_)));
         let is_single = routing == Routing::Single;
@@ -148,7 +163,9 @@ impl Facts<'_> {
                 Some(state) if state.refused.contains(name) && state.server.as_ref() == Some(name) => {
                     Obstacle::Refused
                 }
-                _ if is_single && name != self.me() => Obstacle::Barred,
+                Some(state) if is_single && name != self.me() && !state.barred.contains(self.me()) => {
+                    Obstacle::Barred
+                }
                 Some(state) if state.barred.contains(name) => Obstacle::Barred,
                 Some(state) if state.refused.contains(name) => Obstacle::Refused,
                 _ if self.members.get(name).and_then(MemberState::last_report).is_some_and(is_denied) => {
@@ -157,9 +174,12 @@ impl Facts<'_> {
                 _ => Obstacle::None,
             }
         };
-        let settled =
-            |member: &Candidate| Candidate { is_settled: true, has_just_failed: false, ..member.clone() };
-        let all_settled: Vec<Candidate> = members.iter().map(settled).collect();
+        let settled = |member: &PossibleServer| PossibleServer {
+            is_settled: true,
+            has_just_failed: false,
+            ..member.clone()
+        };
+        let all_settled: Vec<PossibleServer> = members.iter().map(settled).collect();
         let members = if resources.is_ordered { &all_settled } else { members };
         let field = Field { members, obstacle: &obstacle, owner: self.me() };
         let pool = Pool {
@@ -179,7 +199,7 @@ impl Facts<'_> {
             for (address, _) in states() {
                 let server =
                     servers.get(address).and_then(|name| members.iter().find(|member| member.name == *name));
-                let is_lost = |member: &Candidate| {
+                let is_lost = |member: &PossibleServer| {
                     !member.is_held && self.is_silent(&member.name) && member.standing == Standing::Out
                 };
                 if server.is_none_or(is_lost) {
@@ -195,13 +215,14 @@ impl Facts<'_> {
     }
 }
 
-/// The member from which the next assignment starts. A move that EC2 has not accepted is cancelled if its reason has gone.
-fn start<'a>(members: &[Candidate], state: &'a ResourceState) -> Option<&'a Name> {
+/// The member that counts as the resource's current server in the next assignment. If EC2 has not accepted a move yet
+/// and the former server has recovered, this is the former server, which cancels the move.
+fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a Name> {
     let recovered =
         state.still_at.as_ref().filter(|at| serves(members, at) && !mutant::on(Mutant::CancelMove));
     recovered.or(state.server.as_ref())
 }
 
-fn serves(members: &[Candidate], name: &Name) -> bool {
+fn serves(members: &[PossibleServer], name: &Name) -> bool {
     members.iter().any(|member| member.name == *name && member.standing == Standing::Serving)
 }

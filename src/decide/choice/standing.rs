@@ -1,17 +1,20 @@
 //! How fit each member is to serve clients, and for how long it has been so.
 //!
 //! Every member judges this from the reports. The leader also counts acknowledgements, so it notices the loss of a
-//! follower as fast as the followers notice the loss of a leader. Two doubts keep a member from being out:
+//! follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps its
+//! resources in two cases:
 //!
-//! - **Another member hears it.** Then only a link has failed, and the health that the other member passes on decides.
-//! - **All members may share its failure.** They notice such a cause, and its end, at different times. So a member is worse
-//!   than another one only after the difference has lasted longer than that spread.
+//! - **Another member hears it.** Then only a link has failed, so we judge the member by the health that the other
+//!   member reports for it.
+//! - **All members may share its failure.** The members notice a common failure, and the recovery from it, at different
+//!   times. So a member counts as worse than another only after the difference has outlasted that delay
+//!   (`failure_spread`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Facts;
-use super::capability::Service;
+use super::capability::Coverage;
 use super::failback::return_wait;
 use super::members::MemberState;
 use crate::decide::Role;
@@ -21,12 +24,12 @@ use crate::ledger::{Cause, Kind};
 use crate::model::{Health, Name, Routing, Time};
 use crate::mutant::{self, Mutant};
 
-/// The best comes first.
+/// How fit a member is to serve clients. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Standing {
     Serving,
     /// The checks have no verdict. HAProxy probably runs.
-    Unverified,
+    Unknown,
     /// The member serves only some of the VIPs or proxies.
     Partial,
     /// HAProxy has probably never started.
@@ -47,7 +50,7 @@ impl Standing {
     /// Whether a member with this standing should give its clients to a member whose standing is `other`.
     pub fn gives_way_to(self, other: Self) -> bool {
         match self {
-            Self::Serving | Self::Unverified | Self::InDoubt => false,
+            Self::Serving | Self::Unknown | Self::InDoubt => false,
             Self::Partial | Self::Absent => other == Self::Serving,
             Self::Leaving => other < Self::Absent,
             Self::Out => other.takes(),
@@ -59,22 +62,24 @@ impl Standing {
 enum Presence {
     Present,
     InDoubt,
-    /// Its vipd does not answer this member, but has reported since. The flag says whether it serves.
+    /// Its vipd does not answer the local member, but another member has heard from it since. The flag says whether it
+    /// serves.
     Heard(bool),
     Lost,
 }
 
 /// What is known of one voter.
 #[derive(Clone, Copy, Debug)]
-pub struct Record {
+pub struct StandingRecord {
     pub standing: Standing,
-    /// Since when it has had this standing, or has been heard again.
+    /// When the member got this standing, or was heard again after being lost, whichever is later.
     pub since: Time,
-    /// Whether its vipd is so silent that the other members are asked about it.
+    /// Whether its vipd has been silent for long enough to ask the other members about it.
     pub is_missed: bool,
     /// Whether its check has failed too recently to tell if the other members share the failure.
     pub may_share_failure: bool,
-    /// Set while such a check fails: whether another member passes its checks, and since when that has been so or not so.
+    /// Set while the member fails a check whose cause may lie outside its host. Holds whether another member passes its
+    /// checks, and when that last changed.
     failing: Option<(bool, Time)>,
     /// Since when its vipd has been silent.
     pub lost_since: Option<Time>,
@@ -86,7 +91,7 @@ pub struct Record {
     relapses: Option<u32>,
 }
 
-impl Record {
+impl StandingRecord {
     const NEW: Self = Self {
         standing: Standing::InDoubt,
         since: Time::from_millis(0),
@@ -99,8 +104,8 @@ impl Record {
         relapses: None,
     };
 
-    /// Whether a pause keeps the member's routes and new connections with it. As with single routing, it does not if the
-    /// member is silent, drained or stopping.
+    /// Whether a pause keeps the member's routes and new connections with it. As with single routing, a member that is
+    /// silent, drained or stopping loses them in spite of the pause.
     pub fn stays_in_pause(&self) -> bool {
         self.lost_since.is_none() && !self.is_told_to_leave
     }
@@ -130,16 +135,16 @@ impl Record {
     }
 }
 
-/// The records of the voters that are no witnesses. There are none while no decision needs them.
+/// The records of all voters except witnesses. Empty while no decision needs them.
 #[derive(Debug, Default)]
 pub struct Standings {
-    records: BTreeMap<Name, Record>,
+    records: BTreeMap<Name, StandingRecord>,
     /// Since when this leader has had its lease without a gap, and until when it lasts.
     lease: Option<(Time, Time)>,
 }
 
 impl Standings {
-    pub fn get(&self, name: &Name) -> Option<&Record> {
+    pub fn get(&self, name: &Name) -> Option<&StandingRecord> {
         self.records.get(name)
     }
 
@@ -147,7 +152,7 @@ impl Standings {
         self.get(name).map_or(Standing::Out, |record| record.standing)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&Name, &Record)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&Name, &StandingRecord)> {
         self.records.iter()
     }
 
@@ -164,7 +169,7 @@ impl Standings {
         let watched = lease.map_or(Duration::ZERO, |(since, _)| now.since(since));
         let voters = facts.members.iter().filter(|member| member.is_voter && !member.agreed.witness);
         let next = |member: &MemberState<'_>| {
-            let record = self.get(member.name()).copied().unwrap_or(Record::NEW);
+            let record = self.get(member.name()).copied().unwrap_or(StandingRecord::NEW);
             (member.name().clone(), facts.next_record(record, member, watched))
         };
         Self { records: voters.map(next).collect(), lease }
@@ -196,8 +201,13 @@ impl Standings {
 }
 
 impl Facts<'_> {
-    /// `watched` is how long this leader has had its lease without a gap.
-    fn next_record(&self, mut record: Record, member: &MemberState<'_>, watched: Duration) -> Record {
+    /// Returns the updated record of `member`. `watched` is how long this leader has had its lease without a gap.
+    fn next_record(
+        &self,
+        mut record: StandingRecord,
+        member: &MemberState<'_>,
+        watched: Duration,
+    ) -> StandingRecord {
         self.judge_failure(&mut record, member);
         record.is_missed = self.is_missed(member, watched);
         let presence = match self.presence(&record, member, watched) {
@@ -213,7 +223,7 @@ impl Facts<'_> {
             _ if member.is_stopping() => record.serving_since = None,
             Standing::Serving => record.serving_since = record.serving_since.or(Some(self.now)),
             Standing::InDoubt | Standing::Leaving => {}
-            Standing::Unverified => record.serving_since = None,
+            Standing::Unknown => record.serving_since = None,
             Standing::Partial | Standing::Absent | Standing::Out => {
                 record.on_failure(self.now, self.settings.tunable.min_hold)
             }
@@ -232,15 +242,16 @@ impl Facts<'_> {
         record
     }
 
-    /// Times the failure of a check whose cause may lie outside the host. A member of version 0.3 times it itself.
-    fn judge_failure(&self, record: &mut Record, member: &MemberState<'_>) {
+    /// Tracks how long a check has been failing, if the cause may lie outside the host. A member of version 0.3 does
+    /// its own timing, and reports the result.
+    fn judge_failure(&self, record: &mut StandingRecord, member: &MemberState<'_>) {
         let Some(report) = member.last_report() else { return };
         let spread = report.failure_spread.filter(|spread| report.health.is_unhealthy() && !spread.is_zero());
         record.failing = spread.map(|_| {
             let passes = |other: &MemberState<'_>| {
                 let may_serve =
                     other.current_report().is_some() && !other.is_drained && !other.agreed.witness;
-                may_serve && other.name() != member.name() && other.service() < Service::Absent
+                may_serve && other.name() != member.name() && other.coverage() < Coverage::Absent
             };
             let another_passes = self.members.iter().any(passes);
             let is_unchanged =
@@ -253,23 +264,24 @@ impl Facts<'_> {
         };
     }
 
-    fn reported_standing(&self, record: &Record, member: &MemberState<'_>) -> Standing {
+    fn reported_standing(&self, record: &StandingRecord, member: &MemberState<'_>) -> Standing {
         let Some(report) = member.last_report() else { return Standing::InDoubt };
         let needs_addresses =
             self.ledger.assignment.is_zonal || self.settings.tunable.routing == Routing::Zonal;
-        match member.service() {
+        match member.coverage() {
             _ if record.may_share_failure && report.ineligible.is_none() => Standing::InDoubt,
-            Service::Nothing => Standing::Out,
-            // The member adds a missing address at once, or else reports that it is unhealthy.
+            Coverage::Nothing => Standing::Out,
+            // The doubt is brief: the member either adds the missing address at once, or reports that it is unhealthy.
             _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
-            Service::AllVips => Standing::Serving,
-            Service::Unknown => Standing::Unverified,
-            Service::SomeVips => Standing::Partial,
-            Service::Absent => Standing::Absent,
+            Coverage::Full => Standing::Serving,
+            Coverage::Unknown => Standing::Unknown,
+            Coverage::Partial => Standing::Partial,
+            Coverage::Absent => Standing::Absent,
         }
     }
 
-    /// The leader asks after half of its timeout, so that the others' answers delay no failover.
+    /// Whether `member` has been silent for long enough to ask the others about it. The leader asks after half of its
+    /// timeout, so that waiting for the responses does not delay a failover.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
         let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
@@ -277,19 +289,21 @@ impl Facts<'_> {
         !member.is_local && (member.current_report().is_none() || is_late)
     }
 
-    /// Whether `member` serves, if any member has heard of it since it was missed.
+    /// Whether `member` serves, according to the members that still hear it. One "no" decides. `None` if nobody has
+    /// heard from it since it was missed.
     fn heard_by_others(&self, member: &MemberState<'_>) -> Option<bool> {
         let answers = self.members.contacts_with(member.name()).filter_map(|contact| contact.serves);
         answers.min().filter(|_| !mutant::on(Mutant::AskOthers))
     }
 
-    /// The timeout is longer than a lease, so that the leader never blames a follower for its own stall. A stall that long
-    /// lets the lease expire, and silence counts only under a lease.
+    /// How long `member` may go without acknowledging an append. The timeout is longer than a lease, so that the leader
+    /// never blames a follower for its own stall. A stall that long lets the lease expire, and silence counts only
+    /// under a lease.
     fn timeout(&self, member: &MemberState<'_>) -> Duration {
         self.settings.election_max * 5 / 4 + sync_allowance(member.disk())
     }
 
-    fn presence(&self, record: &Record, member: &MemberState<'_>, watched: Duration) -> Presence {
+    fn presence(&self, record: &StandingRecord, member: &MemberState<'_>, watched: Duration) -> Presence {
         match member.last_report() {
             _ if member.is_local => Presence::Present,
             _ if self.raft.role == Role::Leader => self.presence_of_follower(record, member, watched),
@@ -299,12 +313,18 @@ impl Facts<'_> {
         }
     }
 
-    /// Silence counts only while this leader has its lease. Otherwise it may be the leader that was frozen or cut off.
-    fn presence_of_follower(&self, record: &Record, member: &MemberState<'_>, watched: Duration) -> Presence {
+    /// Judges whether a follower is present, lost or in doubt. Silence counts only while this leader has its lease.
+    /// Otherwise it may be the leader that was frozen or cut off.
+    fn presence_of_follower(
+        &self,
+        record: &StandingRecord,
+        member: &MemberState<'_>,
+        watched: Duration,
+    ) -> Presence {
         let timeout = self.timeout(member);
         let is_heard = member.acknowledged.is_some_and(|sent| self.now.since(sent) < timeout);
         let reports = member.current_report().is_some();
-        // This leader is so new that only the reports can tell.
+        // The member has not acknowledged any append yet. A new leader can then judge it only by its reports.
         let is_unasked = member.acknowledged.is_none();
         let is_replaced_owner = is_unasked && self.has_failed_as_owner(member.name());
         // The whole group has just started, and the first report is still to come.

@@ -1,7 +1,8 @@
-//! What the clients of each route get, as far as the owner can tell.
+//! What the clients of each route get, as far as the owner can tell. A route is *stranded* if it leads to no member
+//! that serves.
 
 use super::Facts;
-use super::capability::Service;
+use super::capability::Coverage;
 use crate::model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.
@@ -43,37 +44,41 @@ impl RouteState<'_> {
 impl Facts<'_> {
     /// Whether the route leads to nobody who serves.
     pub(super) fn is_stranded(&self, state: &RouteState<'_>) -> bool {
-        // The assignment judges the other servers, and knows more of them than their reports.
+        // A route that is assigned to another member, and leads there, never counts as stranded. The assignment decides
+        // whether that member still serves, and uses more evidence than the member's own report.
         let is_with_other_server = state.is_at_server() && state.server != self.me();
-        !is_with_other_server && self.service_behind(state) >= Service::Absent
+        !is_with_other_server && self.coverage_behind(state) >= Coverage::Absent
     }
 
-    pub(super) fn service_behind(&self, state: &RouteState<'_>) -> Service {
-        let service = |name: &Name| self.service_of(name, state.route.vip(), state.is_address_here);
+    pub(super) fn coverage_behind(&self, state: &RouteState<'_>) -> Coverage {
+        let coverage = |name: &Name| self.coverage_of(name, state.route.vip(), state.is_address_here);
         match &state.target {
-            Target::Member(name) => service(name),
-            Target::Outside => Service::Nothing,
+            Target::Member(name) => coverage(name),
+            Target::Outside => Coverage::Nothing,
             // The route may lead to any of them, so the worst counts.
-            Target::OneOf(names) => names.iter().map(|name| service(name)).max().unwrap_or(Service::Nothing),
+            Target::OneOf(names) => {
+                names.iter().map(|name| coverage(name)).max().unwrap_or(Coverage::Nothing)
+            }
         }
     }
 
-    /// The local member knows of each VIP whether it is on the interface. A report tells that only for all together.
-    fn service_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Service {
+    /// The coverage that clients of `vip` get from `name`. The local member knows which of its VIPs are on the
+    /// interface. Another member's report only says whether all are.
+    fn coverage_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Coverage {
         match self.members.get(name) {
-            Some(member) if member.is_local && is_address_here => self.service_of_checks(),
+            Some(member) if member.is_local && is_address_here => self.coverage_of_checks(),
             Some(member) if !member.is_local => member.serves(vip),
-            Some(_) | None => Service::Nothing,
+            Some(_) | None => Coverage::Nothing,
         }
     }
 
     /// What clients get from the local member at an address that it has.
-    pub fn service_of_checks(&self) -> Service {
+    pub fn coverage_of_checks(&self) -> Coverage {
         match self.members.local.last_report() {
             Some(report) if report.ineligible.is_none() && !report.is_unreachable => {
-                Service::of_health(self.local.health)
+                Coverage::of_health(self.local.health)
             }
-            Some(_) | None => Service::Nothing,
+            Some(_) | None => Coverage::Nothing,
         }
     }
 

@@ -1,15 +1,15 @@
 //! Turns: if the clients of a route have had no service for some seconds, the owner lets another member try. This rule
 //! looks only at the result, so it also covers causes that no other rule detects.
 //!
-//! The owner usually cannot know whether the other member will do better. So a member whose turn has failed waits twice
-//! as long each time, and the VIP comes to rest if nobody can serve.
+//! The owner usually cannot know whether the other member will do better. So after each failed turn, a member waits
+//! twice as long for its next one, and the VIP comes to rest if nobody can serve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::Service;
+use super::capability::Coverage;
 use super::leaving::{HandoverPlan, Tenure};
 use super::members::MemberState;
 use super::stranded::{RouteState, Target};
@@ -32,7 +32,7 @@ struct Outage<'a> {
     stranded: Vec<&'a RouteState<'a>>,
     /// Whether a turn would move routes whose clients are served, directly or by forwarding.
     is_partial: bool,
-    /// Whether the next owner's own service does not matter, because no route would lead to it.
+    /// Whether the next owner's own coverage does not matter, because no route would lead to it.
     only_calls: bool,
 }
 
@@ -65,7 +65,8 @@ impl StrandedTimers {
 impl Facts<'_> {
     /// Whether the ledger and the owner's report show that all clients are served.
     pub fn are_all_served(&self) -> bool {
-        let serves = |owner| self.members.get(owner).is_none_or(|owner| owner.service() <= Service::Unknown);
+        let serves =
+            |owner| self.members.get(owner).is_none_or(|owner| owner.coverage() <= Coverage::Unknown);
         !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
     }
 
@@ -104,14 +105,15 @@ impl Facts<'_> {
         }
         let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
         let is_partial = served.iter().chain(forwarded).any(|state| state.follows_owner);
-        // A forwarded route justifies no turn while our reads fail or its swaps are throttled, because EC2 probably treats
-        // everybody alike. A member that does reach it gets the VIP by `advantage_of`.
+        // While a route's packets are forwarded, failing reads or throttled swaps start no turn, because EC2 probably treats
+        // everybody alike. A member that does reach EC2 gets the VIP by `advantage_of`.
         stranded
             .retain(|state| !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)));
         Outage { stranded, is_partial, only_calls: self.only_calls(routes) }
     }
 
-    /// Whether an owner does nothing for these routes but call EC2.
+    /// Whether the owner's only job for these routes is to call EC2: the routing is zonal, and no route follows the
+    /// owner.
     pub(super) fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
@@ -137,27 +139,27 @@ impl Facts<'_> {
     /// The best prospect of `member` for any stranded route. `None` if it would help no stranded client, or if the
     /// clients that are still served would be worse off with it.
     fn prospect(&self, member: &MemberState<'_>, outage: &Outage<'_>) -> Option<Prospect> {
-        let (service, report) = (member.service(), member.last_report()?);
+        let (coverage, report) = (member.coverage(), member.last_report()?);
         // If we can change no route, the stranded clients are worth the risk of a member whose health is unknown.
-        let tolerated = if self.local.ec2_lost_at.is_some() { Service::Unknown } else { Service::AllVips };
-        if outage.is_partial && service > self.members.local.service().max(tolerated) {
+        let tolerated = if self.local.ec2_lost_at.is_some() { Coverage::Unknown } else { Coverage::Full };
+        if outage.is_partial && coverage > self.members.local.coverage().max(tolerated) {
             return None;
         }
         let would_answer = |state: &&&RouteState<'_>| {
             if outage.only_calls {
                 return !state.is_at_server();
             }
-            let present = self.service_behind(state);
+            let present = self.coverage_behind(state);
             let is_refused = state.route.vip().is_some_and(|vip| report.refused.contains(&vip));
             // `Unknown` does not count as better than `Absent`. HAProxy may be running behind a misconfigured socket
             // path, and version 0.2 reports a missing socket as `Unknown`.
-            let is_doubtful = service == Service::Unknown && present == Service::Absent;
-            service < present && !is_doubtful && !is_refused
+            let is_doubtful = coverage == Coverage::Unknown && present == Coverage::Absent;
+            coverage < present && !is_doubtful && !is_refused
         };
         outage.stranded.iter().filter(would_answer).filter_map(|state| self.prospect_for(member, state)).min()
     }
 
-    /// Whether `member` can get the packets of this route.
+    /// How likely `member` is to get the packets of this route; `None` if there is no prospect of that.
     fn prospect_for(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> Option<Prospect> {
         let (table, report) = (&state.route.resource(), member.last_report()?);
         if state.follows_owner

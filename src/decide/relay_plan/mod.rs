@@ -22,7 +22,7 @@ use self::predecessors::Predecessors;
 pub use self::view::{HostState, Probed, RelayReport, RelayView};
 use super::choice::standing::Standings;
 use super::timing::{
-    ADDRESS_LINGER, CLOSE_PROBE_INTERVAL, CLOSE_WAIT, FAILOVER_PROBE_WAIT, PROBE_INTERVAL, RELAY_START_WAIT,
+    ADDRESS_LINGER, CLOSE_WAIT, FAILOVER_PROBE_WAIT, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT,
     ROUTE_LAG_MAX, STALL_GRACE,
 };
 use super::{Effect, Notice, Now, Peer, RaftView, Role};
@@ -39,6 +39,9 @@ pub struct RelayPlan {
     pub claim: Option<Epoch>,
     /// The directions that this member sends under `claim`, by host, in sending order.
     pub directed: Vec<(Name, Directions)>,
+    /// The hosts that this member leaves to their own vipd under `claim`. Without a release, a kernel would keep obeying an
+    /// owner's last directions for some seconds, however outdated they are.
+    pub released: Vec<Name>,
     pub sockets: Sockets,
     /// Whether packets may need this host's rules after vipd has stopped.
     pub outlasts_vipd: bool,
@@ -47,13 +50,14 @@ pub struct RelayPlan {
 impl RelayPlan {
     /// How often `host` probes the other members. An outdated result can harm clients in two cases:
     ///
-    /// - The host searches among several holders. A lost one swallows the packets for those after it.
+    /// - The host searches among several holders. A packet that is sent to a dead holder never reaches the remaining
+    ///   ones.
     /// - A member is silent. It may return and take connections, which a search would then miss.
     pub fn probe_interval(&self, host: &Name, view: &RelayView) -> Duration {
         let other_holders = self.directions.holders.iter().filter(|holder| *holder != host).count();
         let asks_several = self.directions.is_searching(host) && other_holders > 1;
         if asks_several || view.probed.values().any(Probed::is_silent) {
-            CLOSE_PROBE_INTERVAL
+            FAST_PROBE_INTERVAL
         } else {
             PROBE_INTERVAL
         }
@@ -71,8 +75,8 @@ pub struct Directions {
     pub holders: BTreeSet<Name>,
     /// The holders that have served this host's clients. They are asked first.
     pub likely: BTreeSet<Name>,
-    /// Whether a move has just brought the host clients of another member. If not, the host searches only for a connection that its kernel
-    /// has tried to reset, which delays that connection once by a retransmission.
+    /// Whether a move has just brought another member's clients to this host. If not, the host searches for a
+    /// connection only after its kernel has tried to reset it. That costs the connection one retransmission.
     pub has_moved: bool,
 }
 
@@ -126,8 +130,8 @@ pub(super) struct Relay {
     taker: Option<Name>,
     /// With zonal routing: the hosts that pass new connections on, and the member that gets them.
     substitutes: BTreeMap<Name, Name>,
-    /// The hosts that are to pass new connections on, but whose forwarded handshakes do not complete. The value says whether
-    /// the host serves them itself.
+    /// The hosts that are to pass new connections on, but whose forwarded handshakes do not complete. The value says
+    /// whether the host serves new connections itself instead.
     stalled: BTreeMap<Name, bool>,
     predecessors: Predecessors,
     /// With zonal routing: since when no route has been assigned to this member.
@@ -161,13 +165,15 @@ impl Relay {
             directions: own,
             claim,
             directed: directed.filter(|_| claim.is_some()).collect(),
+            released: Vec::new(),
             sockets: self.sockets(s),
-            outlasts_vipd: s.has_address || has_just_left || self.view.has_traffic,
+            // Keep the rules if we know no membership, because clients may still need those of the previous process.
+            outlasts_vipd: s.has_address || has_just_left || self.view.has_traffic || s.raft.nodes.is_empty(),
         }
     }
 
-    /// The directions for this host, and for the others that it can direct. Each host gets what is `wanted` for it, without
-    /// the paths that fail there.
+    /// The directions for this host, and for the others that it can direct. Each host gets what is `wanted` for it,
+    /// minus the members to which its forwarding fails.
     fn for_each_host(
         &mut self,
         s: &Situation<'_>,
@@ -177,13 +183,14 @@ impl Relay {
         let mut directions_for = |host: &Name| {
             let mut directions = wanted(self, host);
             directions.holders.retain(|holder| are_linked(s, host, holder));
-            // A holder that may be lost is asked last, because it would swallow the packets for those after it.
-            if directions.holders.iter().any(|holder| self.view.is_late(holder)) {
+            // A holder that may be dead is asked last, because a packet sent to a dead host never reaches the remaining
+            // holders.
+            if directions.holders.iter().any(|holder| self.view.may_be_lost(holder)) {
                 directions.likely.clone_from(&directions.holders);
             }
             directions
                 .likely
-                .retain(|holder| directions.holders.contains(holder) && !self.view.is_late(holder));
+                .retain(|holder| directions.holders.contains(holder) && !self.view.may_be_lost(holder));
             if directions.new.as_ref().is_some_and(|target| target != host) && self.is_stalled(s.me, host) {
                 let can_serve = self.can_serve(s, host);
                 directions.new.take_if(|_| can_serve);
@@ -340,13 +347,15 @@ fn cannot_serve(peer: &Peer) -> bool {
     peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
 }
 
-/// Whether the tunnel works between two members, as far as their reports tell. This member knows its own paths from its probes.
-fn are_linked(s: &Situation<'_>, one: &Name, other: &Name) -> bool {
+/// Whether the tunnel works from `host` to `other` and back. The report of `host` decides, because its probes take
+/// exactly that path. The report of `other` counts only while the vipd of `host` is silent. The local member knows its
+/// own paths from its own probes.
+fn are_linked(s: &Situation<'_>, host: &Name, other: &Name) -> bool {
     let misses = |from: &Name, to: &Name| {
         let report = s.peers.get(from).filter(|peer| peer.reachable).and_then(|peer| peer.relay.as_ref());
-        report.is_some_and(|report| report.unreached.contains(to))
+        report.map(|report| report.unreached.contains(to))
     };
-    one == s.me || other == s.me || !(misses(one, other) || misses(other, one))
+    host == s.me || other == s.me || misses(host, other).or(misses(other, host)) != Some(true)
 }
 
 /// The inputs.
@@ -372,7 +381,8 @@ impl Relay {
         self.plan.directions.new.as_ref().is_some_and(|owner| owner != me)
     }
 
-    /// `unrouted` is when this member learned that EC2 shows no route to it any more.
+    /// Records how long packets kept arriving here after a move. `unrouted` is when this member learned that EC2 shows
+    /// no route to it any more.
     fn measure_route_lag(&mut self, me: &Name, unrouted: Option<Time>) {
         let (Some(former), Some(unrouted), Some(entered)) =
             (self.former_owners.get(me), unrouted, self.view.entered)
@@ -401,7 +411,7 @@ impl Relay {
         self.former_owners.get(member).map(|former| former.until).filter(|until| now < *until)
     }
 
-    /// Whether this host's kernel asks `member` for packets that it cannot place.
+    /// Whether this host's kernel asks `member` about packets that have no local socket.
     pub(super) fn asks(&self, member: &Name) -> bool {
         self.plan.directions.holders.contains(member)
     }

@@ -3,15 +3,15 @@
 //! - A host that should not serve passes new connections to a substitute. Healthy hosts are told their substitute too
 //!   (`Directions::spare`), so that the kernel can fall back without vipd as soon as HAProxy stops listening.
 //! - Every member that has the address may have connections, without a time limit, so connections survive any change of
-//!   a route. But a host searches for every packet without a socket only after a move has brought it clients of another
-//!   member. Otherwise it is at rest.
+//!   a route. A host starts searching only after a move has brought it another member's clients. It then asks the other
+//!   members about every packet that has no local socket. A host that is not searching is *at rest*.
 //! - Each member directs its own kernel, because it knows its own health first. The owner directs those whose vipd is
 //!   silent.
 
 use std::collections::BTreeSet;
 
 use super::{Directions, Relay, RelayPlan, Situation, Sockets, are_linked, cannot_serve};
-use crate::decide::choice::standing::{Record, Standing};
+use crate::decide::choice::standing::{Standing, StandingRecord};
 use crate::decide::timing::{CUT_OFF_GRACE, DIRECTIONS_LAG, FAILOVER_PROBE_WAIT};
 use crate::decide::{Peer, Role};
 use crate::model::{Name, Time};
@@ -31,21 +31,29 @@ impl Relay {
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
-        // A kernel obeys the owner's last directions for some seconds. Those would be stale after the routing becomes
-        // zonal or a silent vipd returns, so the owner sends current ones for another `DIRECTIONS_LAG`.
+        // A host's own vipd needs a moment to catch up after the routing becomes zonal, or after it was silent. So the owner
+        // directs that host for another `DIRECTIONS_LAG` before releasing it.
         let is_recent = |at: Time| s.now.since(at) < DIRECTIONS_LAG;
         self.last_silent.retain(|_, at| is_recent(*at));
-        self.last_silent
-            .extend(others.iter().filter(|(host, _)| is_silent(host)).map(|(host, _)| (host.clone(), s.now)));
+        // After a new claim, treat a host without a route table as recently silent. The previous owner may have found
+        // it silent and directed it, so it may still be forwarding to that owner.
+        let is_new_claim = s.claim.is_some() && s.claim != self.plan.claim;
+        let was_silent =
+            |host: &Name| is_silent(host) || (is_new_claim && !s.ledger.assignment.has_table(host));
+        let silent = others.iter().map(|(host, _)| host).chain([s.me]).filter(|host| was_silent(host));
+        self.last_silent.extend(silent.map(|host| (host.clone(), s.now)));
         let is_directed =
             |host: &Name| self.zonal_since.is_some_and(is_recent) || self.last_silent.contains_key(host);
-        let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others);
-        let directed = hosts.filter(|(host, _)| s.claim.is_some() && is_directed(host)).collect();
+        let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others).filter(|_| s.claim.is_some());
+        let (directed, released): (Vec<_>, Vec<_>) = hosts.partition(|(host, _)| is_directed(host));
+        // A vipd that does not report to us may be cut off, and its own plan outdated.
+        let is_informed = |host: &Name| host == s.me || s.peers.get(host).is_some_and(|peer| peer.reachable);
         RelayPlan {
             sockets: self.zonal_sockets(s, &own),
             directions: own,
             claim: s.claim,
             directed,
+            released: released.into_iter().map(|(host, _)| host).filter(is_informed).collect(),
             outlasts_vipd: true,
         }
     }
@@ -58,12 +66,14 @@ impl Relay {
             spare: substitute.filter(|_| !mutant::on(Mutant::Spare)).cloned(),
             holders: holders.clone(),
             likely: recent().chain(self.predecessors.newest(host)).cloned().collect(),
-            // A lost predecessor counts too. The search ends with a reset at once, where a host at rest would delay it.
+            // A lost predecessor counts too: a search resets its connections at once, whereas a host that is not
+            // searching would delay the reset.
             has_moved: recent().any(|member| !self.is_idle(s, member)),
         }
     }
 
-    /// A member gets another one's clients with a table, as its substitute, or with the tables that follow the owner.
+    /// Records which members have served each host's clients. A member gets another one's clients in three ways: by a
+    /// reassigned table, as its substitute, or with the tables that follow the owner.
     fn note_predecessors(&mut self, s: &Situation<'_>) {
         self.predecessors.follow(s.now, s.ledger);
         for (host, substitute) in &self.substitutes {
@@ -105,7 +115,8 @@ impl Relay {
             return false;
         }
         let Some(probed) = self.view.probed.get(name) else { return true };
-        // A host that reaches nobody would otherwise reset the others' connections as soon as it is back.
+        // If no member answers, this host is probably the one that is cut off, so keep the others as holders for a
+        // while. Otherwise this host would reset their connections as soon as its network is back.
         if self.view.is_isolated() && probed.silence() < CUT_OFF_GRACE {
             return probed.state.is_none_or(|state| state.has_address);
         }
@@ -168,7 +179,10 @@ fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     let standing = s.standings.of(host);
     // During a pause, a host with routes keeps its new connections even if its health checks fail.
     let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
-    if s.ledger.paused.is_some() && has_routes && s.standings.get(host).is_some_and(Record::stays_in_pause) {
+    if s.ledger.paused.is_some()
+        && has_routes
+        && s.standings.get(host).is_some_and(StandingRecord::stays_in_pause)
+    {
         return false;
     }
     standing.gives_way_to(s.standings.of(substitute))

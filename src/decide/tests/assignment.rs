@@ -1,14 +1,14 @@
 //! The function that assigns resources to members.
 
 use super::world::*;
-use crate::decide::choice::assignment::{Candidate, Field, Obstacle, Pool, Servers, assign};
+use crate::decide::choice::assignment::{Field, Obstacle, Pool, PossibleServer, Servers, assign};
 use crate::decide::choice::standing::Standing::{self, *};
 
 /// Members a, b, c and so on. Each pool is its number of tables and its local members, and `before` has the first letter
 /// of each table's server, or a dash. `settled` has a capital letter for a member that has just failed.
 fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], before: &str) -> String {
     let letters = |text: &str| text.chars().map(|letter| name(&letter.to_string())).collect::<Vec<_>>();
-    let candidate = |(name, standing): (crate::model::Name, &Standing)| Candidate {
+    let candidate = |(name, standing): (crate::model::Name, &Standing)| PossibleServer {
         is_settled: settled.contains(name.as_str()),
         has_just_failed: settled.contains(&name.as_str().to_uppercase()),
         is_held: false,
@@ -17,7 +17,7 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
         outlook: Default::default(),
         name,
     };
-    let members: Vec<Candidate> = letters("abcde").into_iter().zip(standings).map(candidate).collect();
+    let members: Vec<PossibleServer> = letters("abcde").into_iter().zip(standings).map(candidate).collect();
     let mut tables = (0..).map(|n| table(&format!("rtb-{n:02}")));
     let pool = |(count, locals): &(usize, &str)| Pool {
         resources: tables.by_ref().take(*count).collect(),
@@ -90,12 +90,12 @@ fn a_member_gets_back_the_elastic_ip_that_it_had() {
 #[test]
 fn a_table_leaves_only_for_a_member_that_is_known_to_be_better() {
     for (own, other, moves) in [
-        (Unverified, Serving, false),
+        (Unknown, Serving, false),
         (InDoubt, Serving, false),
         (Partial, Serving, true),
-        (Partial, Unverified, false),
+        (Partial, Unknown, false),
         (Absent, Serving, true),
-        (Leaving, Unverified, true),
+        (Leaving, Unknown, true),
         (Leaving, Absent, false),
         (Out, Absent, true),
         (Out, Leaving, false),

@@ -1,6 +1,6 @@
 //! Where the kernels send the packets that they cannot serve, and moves that rely on it.
 
-use super::relay::{LIMIT, owner, silent, takes_part};
+use super::former_owner::{LIMIT, owner, silent, takes_part};
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::Kind;
@@ -148,6 +148,16 @@ fn a_holder_that_has_missed_a_probe_is_asked_last() {
 }
 
 #[test]
+fn a_lost_holder_is_asked_last_on_a_slow_network_too() {
+    let mut w = third_owner();
+    w.finds(|view| {
+        silent("b", secs(1))(view);
+        silent("c", ms(200))(view);
+    });
+    assert_eq!(w.plan().directions.likely, [name("a"), name("c")].into());
+}
+
+#[test]
 fn probes_are_frequent_while_connections_depend_on_them() {
     let interval = |w: &World| w.plan().probe_interval(&name("a"), w.engine.relay.view());
     let mut w = owner();
@@ -162,11 +172,14 @@ fn probes_are_frequent_while_connections_depend_on_them() {
 fn a_host_is_not_directed_to_a_holder_that_it_does_not_reach() {
     let mut w = third_owner();
     let holders_of_b = |w: &World| w.directions_for("b").holders.len();
-    for (is_current, holders) in [(true, 2), (false, 3)] {
-        w.peer("c", |p| {
-            takes_part(p);
-            (p.reachable, p.relay.as_mut().unwrap().unreached) = (is_current, [name("b")].into());
-        });
+    for (who_misses, who_reports, holders) in [("b", "bc", 2), ("c", "bc", 3), ("c", "c", 2), ("bc", "", 3)] {
+        for (one, other) in [("b", "c"), ("c", "b")] {
+            w.peer(one, |p| {
+                takes_part(p);
+                p.reachable = who_reports.contains(one);
+                p.relay.as_mut().unwrap().unreached.extend(who_misses.contains(one).then(|| name(other)));
+            });
+        }
         assert_eq!((holders_of_b(&w), w.holders().len()), (holders, 3));
     }
 }
@@ -336,4 +349,21 @@ fn an_owner_without_ec2_gives_a_turn_if_routes_may_lead_to_a_lost_host() {
         w.looks_fail(secs(1), &silence);
     }
     assert_eq!(w.transfers().first(), Some(&B));
+}
+
+/// EC2 throttles the whole account, so another owner would do no better.
+#[test]
+fn a_throttled_route_gives_no_turn_while_it_is_forwarded() {
+    for (is_forwarded, hands_over) in [(true, false), (false, true)] {
+        let mut w = failed_over();
+        w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+        w.hands.swap = false;
+        w.try_addresses();
+        w.finds(silent("b", if is_forwarded { ms(0) } else { secs(3) }));
+        for _ in 0..80 {
+            w.finish(&Outcome::Refused(CloudError::Throttled { action: "ReplaceRoute" }));
+            w.run(ms(100));
+        }
+        assert_eq!(!w.transfers().is_empty(), hands_over);
+    }
 }

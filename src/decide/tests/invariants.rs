@@ -57,7 +57,7 @@ impl World {
                 Effect::Relay(plan) => {
                     assert!(plan.claim.is_none() || plan.claim == self.gate.map(|permit| permit.epoch()));
                     assert!(
-                        plan.claim.is_some() || plan.directed.is_empty(),
+                        plan.claim.is_some() || (plan.directed.is_empty() && plan.released.is_empty()),
                         "it directs others without a permit"
                     );
                 }

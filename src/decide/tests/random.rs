@@ -424,7 +424,7 @@ impl Chaos {
                 ..HostState::default()
             };
             let heard = now.before(dice.pick(&[ms(0), ms(0), secs(3), secs(20)]));
-            (name(who), Probed { asked: now, heard, state: (!dice.one_in(4)).then_some(state) })
+            (name(who), Probed { asked: now, heard, state: (!dice.one_in(4)).then_some(state), misses: 3 })
         };
         let view = RelayView {
             has_started: true,

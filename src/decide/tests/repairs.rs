@@ -369,3 +369,14 @@ fn a_group_of_three_at_rest_reads_the_routes_twelve_times_a_minute() {
     follower.follow(1, Some(B));
     assert_eq!((reads(World::steady()), reads(follower)), (6, 3));
 }
+
+#[test]
+fn a_slow_read_is_awaited_until_its_answer_must_be_lost() {
+    for (duration, reads) in [(secs(1), 1), (timing::READ_TIMEOUT - secs(1), 1), (timing::READ_TIMEOUT, 2)] {
+        let mut w = World::steady();
+        w.hands.look = false;
+        w.until(|w| !w.asked.is_empty());
+        w.pass(duration);
+        assert_eq!(w.asked.len(), reads, "after {duration:?}");
+    }
+}

@@ -55,6 +55,19 @@ fn an_owner_exits_at_the_deadline_if_the_routes_do_not_move() {
 }
 
 #[test]
+fn an_owner_exits_later_if_only_its_address_cannot_be_removed() {
+    let mut w = World::steady();
+    w.hands.address = false;
+    w.event(Event::Stopping(Stop::Daemon));
+    w.b_takes_over();
+    w.routes_lead_to("eni-b");
+    w.moved(true);
+    w.run_by(STOP_DEADLINE, ms(100));
+    assert_eq!(w.exit(), None);
+    w.until(|w| w.exit() == Some(Exit::WithAddress));
+}
+
+#[test]
 fn an_owner_without_a_successor_exits_at_once_and_leaves_the_address() {
     let mut w = World::steady().without_others();
     w.event(Event::Stopping(Stop::Daemon));

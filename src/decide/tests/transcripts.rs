@@ -5,13 +5,17 @@
 
 use expect_test::expect_file;
 
+use super::former_owner::{LIMIT, owner, takes_part};
 use super::world::*;
 use crate::decide::*;
+use crate::ledger::Command;
 use crate::model::*;
 
 pub struct Transcript {
     start: Time,
     text: String,
+    /// The entry that the next `Event::Applied` brings.
+    pub entry: String,
 }
 
 impl Transcript {
@@ -23,16 +27,18 @@ impl Transcript {
         if effects.is_empty() && matches!(event, Event::Tick | Event::Acknowledged { .. }) {
             return;
         }
-        self.text += &format!("{:5} <- {}\n", now.since(self.start).as_millis(), describe_event(event));
+        self.text +=
+            &format!("{:5} <- {}\n", now.since(self.start).as_millis(), describe_event(event, &self.entry));
         self.text.extend(effects.iter().map(|effect| format!("         {effect}\n")));
     }
 }
 
-fn describe_event(event: &Event) -> String {
+fn describe_event(event: &Event, entry: &str) -> String {
     match event {
         Event::Raft(view) => format!("{:?} in term {}", view.role, view.term),
         Event::Acknowledged { .. } => "a heartbeat is acknowledged".to_owned(),
-        Event::Applied { .. } => "an entry is applied".to_owned(),
+        Event::Applied { .. } => format!("applied {entry}"),
+        Event::Relay(view) => format!("connections on this host: {}", view.connections.unwrap_or_default().1),
         Event::Addresses(present) => format!("addresses on the interface: {}", present.len()),
         Event::Peer(name, report) => format!("{name} reports: {:?}", report.health),
         Event::RoutesRead { result: Ok(observed), .. } => {
@@ -40,7 +46,7 @@ fn describe_event(event: &Event) -> String {
                 Observed::Active(Some(eni)) => eni.to_string(),
                 other => format!("{other:?}"),
             };
-            format!("the routes lead to {}", Vec::from_iter(observed.routes.values().map(target)).join(", "))
+            format!("the routes lead to {}", list(observed.routes.values().map(target)))
         }
         Event::Swapped { swap, outcome, .. } => {
             format!("the swap in {} ends: {}", swap.route.id(), variant(outcome))
@@ -52,6 +58,16 @@ fn describe_event(event: &Event) -> String {
 fn describe_effect(effect: &Effect) -> String {
     match effect {
         Effect::Gate(permit) => format!("{} the gate", if permit.is_some() { "open" } else { "close" }),
+        Effect::Propose(Command::Assign { reasons, .. }) => {
+            format!("propose an assignment: {}", list(reasons.values()))
+        }
+        Effect::Transfer(to) => format!("transfer the leadership to member {}", to.0),
+        Effect::Relay(RelayPlan { directions, directed, .. }) => format!(
+            "relay: new connections to [{}], open ones to [{}], directing [{}]",
+            list(&directions.new),
+            list(&directions.holders),
+            list(directed.iter().map(|(host, _)| host))
+        ),
         Effect::Propose(command) => format!("propose {command}"),
         Effect::Swap(swap, _) => format!("point {} at {}", swap.route.id(), swap.eni),
         Effect::Answer(_, answer) => format!("answer {answer:?}"),
@@ -60,20 +76,27 @@ fn describe_effect(effect: &Effect) -> String {
     }
 }
 
+fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
+}
+
 /// The name of an enum's variant.
 fn variant(value: &impl std::fmt::Debug) -> String {
     format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 fn transcript_of(mut w: World, story: impl FnOnce(&mut World)) -> String {
-    w.transcript = Some(Transcript { start: w.now, text: String::new() });
+    w.transcript = Some(Transcript { start: w.now, text: String::new(), entry: String::new() });
     story(&mut w);
     w.transcript.expect("it was begun").text
 }
 
 #[test]
 fn a_failover_is_as_recorded() {
-    let mut w = World::new();
+    let mut w = World::with(|setup| setup.relay_limit = LIMIT);
+    w.peer("b", takes_part);
+    w.peer("c", takes_part);
+    w.finds(|view| view.connections = None);
     w.claimed_long_ago_by("b", 1);
     w.moved(true);
     w.follow(1, Some(B));
@@ -87,7 +110,7 @@ fn a_failover_is_as_recorded() {
 
 #[test]
 fn a_handover_is_as_recorded() {
-    let transcript = transcript_of(World::steady(), |w| {
+    let transcript = transcript_of(owner(), |w| {
         w.ask(1, Some("b"), TransferMode::Do);
         w.run(ms(10));
         w.follow(3, Some(B));
@@ -95,7 +118,10 @@ fn a_handover_is_as_recorded() {
         w.run(ms(100));
         w.routes_lead_to("eni-b");
         w.moved(true);
+        w.counts(5);
         w.run(secs(2));
+        w.counts(0);
+        w.run(ms(10));
     });
     expect_file!["transcripts/handover.txt"].assert_eq(&transcript);
 }

@@ -160,7 +160,7 @@ impl World {
 
     pub fn steady_with(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::failed_over_with(change);
-        w.run(secs(16));
+        w.settle();
         assert!(w.ledger.claim.as_ref().is_some_and(|c| c.done));
         assert!(w.ledger.unsettled.is_empty() && w.air.is_empty());
         w
@@ -223,6 +223,9 @@ impl World {
     pub fn apply(&mut self, term: Term, command: &Command) -> Vec<Effect> {
         self.index += 1;
         self.ledger.apply(self.index, term.0, command);
+        if let Some(transcript) = &mut self.transcript {
+            transcript.entry = command.to_string();
+        }
         self.event(Event::Applied { ledger: Arc::new(self.ledger.clone()), index: self.index })
     }
 
@@ -240,6 +243,7 @@ impl World {
     pub fn apply_all(&mut self) -> Vec<Effect> {
         let mut all = Vec::new();
         while !self.log.is_empty() {
+            assert!(all.len() < 100_000, "each applied entry causes another one");
             all.extend(self.apply_next());
         }
         all
@@ -427,6 +431,12 @@ impl World {
     /// Time runs, and those hands that work do their work. A long time passes in larger steps.
     pub fn run(&mut self, by: Duration) {
         self.run_by(by, if by < secs(20) { ms(10) } else { ms(50) });
+    }
+
+    /// A move ends, and its frequent reads too. Most tests begin with this, so the quiet part passes in large steps.
+    pub fn settle(&mut self) {
+        self.run(secs(1));
+        self.run_by(secs(15), ms(100));
     }
 
     /// Time runs, and EC2 answers this member's looks so.

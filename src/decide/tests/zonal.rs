@@ -8,7 +8,7 @@ use crate::ledger::Command;
 use crate::model::route::CloudError;
 use crate::model::*;
 
-fn zonal(setup: &mut Setup) {
+pub(super) fn zonal(setup: &mut Setup) {
     setup.tunable.routing = Routing::Zonal;
     setup.tunable.tables = ["rtb-1", "rtb-2", "rtb-3"].map(table).to_vec();
     setup.tunable.table_zones =
@@ -39,7 +39,7 @@ impl World {
     pub fn in_zones() -> Self {
         let mut w = Self::zonal_with(|_| {});
         w.lead(1);
-        w.run(secs(16));
+        w.settle();
         assert_eq!(w.targets(), "abc");
         w.forget();
         w
@@ -74,7 +74,7 @@ impl World {
     }
 
     /// Time runs, and only `followers` acknowledge.
-    fn run_with(&mut self, followers: &[Incarnation], by: std::time::Duration) {
+    pub fn run_with(&mut self, followers: &[Incarnation], by: std::time::Duration) {
         self.hands.acknowledge = false;
         for _ in 0..by.as_millis() / 10 {
             followers.iter().for_each(|id| drop(self.acknowledge_by(*id)));
@@ -84,7 +84,7 @@ impl World {
     }
 }
 
-fn dead(peer: &mut Peer) {
+pub(super) fn dead(peer: &mut Peer) {
     peer.health = Health::Unhealthy("dead".into());
 }
 
@@ -112,6 +112,26 @@ fn the_owner_replaces_its_directions_of_single_routing() {
     let (_, newest) = directed.iter().flatten().next_back().expect("directions");
     assert!(newest.new.is_none() && !newest.holders.is_empty(), "{newest:?}");
     assert_eq!(directed.last(), Some(&None), "each member directs its own kernel again");
+}
+
+#[test]
+fn a_new_owner_replaces_the_directions_of_a_host_without_a_table() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    w.lead(1);
+    w.settle();
+    w.reports("b", dead);
+    w.run(secs(1));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    w.finds(|_| {});
+    let directed = |w: &World| Vec::from_iter(w.plan().directed.into_iter().map(|(host, _)| host));
+    assert_eq!(directed(&w), []);
+    w.lead(2);
+    w.run(ms(200));
+    assert_eq!(directed(&w), [name("b")]);
+    assert_eq!(w.plan().released, ["a", "c"].map(name));
+    w.run(secs(1));
+    assert_eq!(directed(&w), []);
+    assert_eq!(w.plan().released, ["a", "b", "c"].map(name));
 }
 
 #[test]
@@ -261,7 +281,7 @@ fn a_pause_holds_the_tables_unless_their_member_is_lost() {
 #[test]
 fn a_pause_keeps_no_clients_on_a_stopping_member_that_is_unhealthy() {
     let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
-    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::relay::takes_part));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
     w.lead(1);
     w.run(secs(16));
     w.apply(Term(1), &Command::Pause { at: WallMs(0) });
@@ -425,6 +445,9 @@ fn a_follower_keeps_the_address_until_single_routing_has_every_route() {
         },
     );
     w.run(secs(30));
+    let now = w.now;
+    w.reports("b", |peer| peer.heard = now);
+    w.run(secs(2));
     assert_eq!(w.present, [vip()].into());
     let (version, resources) = (w.ledger.assignment.version, ["rtb-1", "rtb-3"].map(table).to_vec());
     w.apply(Term(2), &Command::Confirm { version, resources });
@@ -457,7 +480,7 @@ fn a_late_assignment_changes_nothing() {
 /// A group with the relay, whose owner has just given b and c their tables.
 fn with_relay() -> World {
     let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
-    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::relay::takes_part));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
     w.lead(1);
     w.run(secs(16));
     w.finds(|_| {});
@@ -479,7 +502,7 @@ fn a_host_searches_only_while_a_move_may_have_left_connections_elsewhere() {
 
     let reports_idle = |w: &mut World, is_idle| {
         w.reports("c", |peer| {
-            super::relay::takes_part(peer);
+            super::former_owner::takes_part(peer);
             peer.relay.as_mut().unwrap().is_idle = is_idle;
         });
     };
@@ -518,8 +541,8 @@ fn a_host_that_reaches_nobody_keeps_its_holders_for_a_while() {
     let mut w = with_relay();
     for (silences, holders) in [([0, 5], 2), ([5, 5], 3), ([16, 16], 1)] {
         w.finds(|view| {
-            super::relay::silent("b", secs(silences[0]))(view);
-            super::relay::silent("c", secs(silences[1]))(view);
+            super::former_owner::silent("b", secs(silences[0]))(view);
+            super::former_owner::silent("c", secs(silences[1]))(view);
         });
         assert_eq!(w.plan().directions.holders.len(), holders, "{silences:?}");
     }
@@ -624,4 +647,18 @@ fn a_table_does_not_return_to_a_member_with_a_closed_port() {
     w.reports("b", |peer| peer.has_closed_port = true);
     w.run(secs(15));
     assert!(w.targets() == away && !away.contains('b'), "{away}");
+}
+
+/// The link to the owner b is cut just as b begins zonal routing, and the operator then takes the change back.
+#[test]
+fn a_member_that_has_missed_its_assignment_keeps_the_address() {
+    let mut w = World::zonal_with(|_| {});
+    w.follow(1, Some(B));
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.run(secs(1));
+    w.cloud.routes.insert(route("rtb-1"), at("eni-a"));
+    w.event(Event::Configured(Tunable { routing: Routing::Single, ..as_it_is(&w) }));
+    w.run(secs(3));
+    assert!(!w.present.is_empty());
 }

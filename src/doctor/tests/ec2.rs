@@ -103,6 +103,17 @@ fn fault_47_a_wrong_table_region_or_vpc_is_named() {
 }
 
 #[test]
+fn elastic_ips_count_towards_the_limit_of_routes() {
+    let mut config = config("route_table_tag = \"vipd:cluster=edge\"");
+    let seen = seen((0..175).map(|n| table(&format!("rtb-{n:08x}"), "vpc-1")).collect());
+    let is_refused =
+        |config: &Config| judge(config, &seen).iter().any(|found| found.finding.contains("are 350 routes"));
+    assert!(!is_refused(&config));
+    config.vip.elastic_ips.push("eipalloc-0a".parse().expect("an allocation's id"));
+    assert!(is_refused(&config));
+}
+
+#[test]
 fn fault_47_a_tag_that_no_table_has_is_named() {
     let tag = "route_table_tag = \"vipd:cluster=edge\"";
     let found = judge(&config(tag), &seen(vec![]));

@@ -1,4 +1,4 @@
-//! The real relay.
+//! The implementation of `Relay` that uses this host's kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,7 +17,7 @@ use super::{
 use crate::decide::{Directions, Permit};
 use crate::model::Name;
 
-/// How long a round of probes waits for answers. The next round finds a later one.
+/// How long a round of probes waits for answers. An answer that arrives later is picked up by the next round.
 const ANSWER_WAIT: Duration = Duration::from_millis(20);
 
 /// The relay of this host: a handle, cheap to clone. If it is dropped, everything stays in the kernel, as after a kill.
@@ -30,7 +30,7 @@ pub struct KernelRelay {
 }
 
 impl KernelRelay {
-    /// The kernel is not touched yet.
+    /// Creates the handle, without changing anything in the kernel.
     pub fn new(host: Host) -> Self {
         Self { upkeep: Arc::new(Upkeep::new(host.clone())), host, messenger: Arc::default() }
     }
@@ -39,12 +39,12 @@ impl KernelRelay {
         self.messenger.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set_messenger(&self, messenger: Option<Messenger>) {
-        *self.messenger.lock().unwrap_or_else(PoisonError::into_inner) = messenger.map(Arc::new);
+    fn set_messenger(&self, messenger: Option<Arc<Messenger>>) {
+        *self.messenger.lock().unwrap_or_else(PoisonError::into_inner) = messenger;
     }
 }
 
-/// Removes what the relays of all vipds have in this host's kernel, of every cluster and port.
+/// Removes all relay state from this host's kernel, for every cluster and port.
 pub async fn remove_all() -> Result<(), RelayError> {
     let devices = device::all().await?;
     // Without nftables there are no tables.
@@ -67,15 +67,22 @@ impl Relay for KernelRelay {
         if let Some(other) = others.iter().find(|other| Family::of(other.address.ip()) != family) {
             return Err(RelayError::OtherFamily(other.name.clone()));
         }
-        // A former owner has to count its connections. Only a missing module rules that out for good.
+        // Check that connections can be counted, as a former owner must do. Only a missing kernel module is a permanent
+        // failure.
         if self.messenger().is_none()
             && let Err(error @ RelayError::NoModule(_)) = self.count_connections().await
         {
             return Err(error);
         }
-        let messenger = Messenger::new(&self.host, &others);
+        let messenger = Messenger::new(&self.host, &others).map(Arc::new);
         let messenger =
             messenger.map_err(|source| RelayError::Io { what: "opening a UDP socket", source })?;
+        // If a member has a new secret, use it before loading the rules, because that member already drops probes that
+        // carry the old one. Loading the rules may take so long that the member would count as lost, and its
+        // connections would be reset.
+        if self.messenger().is_some_and(|before| before.others().eq(messenger.others())) {
+            self.set_messenger(Some(Arc::clone(&messenger)));
+        }
         self.upkeep.keep(others).await?;
         self.set_messenger(Some(messenger));
         self.upkeep.reloaded.notify_one();
@@ -92,6 +99,10 @@ impl Relay for KernelRelay {
 
     fn direct(&self, host: &Name, directions: &Directions, _permit: &Permit) {
         self.messenger().inspect(|messenger| messenger.direct(host, directions, BY_OWNER));
+    }
+
+    fn release(&self, host: &Name, _permit: &Permit) {
+        self.messenger().inspect(|messenger| messenger.release(host));
     }
 
     async fn probe(&self) -> Result<Probes, RelayError> {
@@ -168,7 +179,7 @@ impl Tables<'_> {
         Ok(self.time_left(switch)?.is_some())
     }
 
-    /// How long a switch stays on, in the table in which that is longest.
+    /// How long a switch stays on. If the IPv4 and IPv6 tables differ, the longer time counts.
     fn time_left(&self, switch: &str) -> io::Result<Option<Duration>> {
         let mut elements = self.netlink.elements(Family::V4, self.name, switch)?;
         elements.extend(self.netlink.elements(Family::V6, self.name, switch)?);

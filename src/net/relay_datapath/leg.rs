@@ -1,4 +1,5 @@
-//! Why a packet is in the tunnel. Its TTL says so, because a client cannot choose the TTL of a forwarded packet.
+//! A *leg* is one hop through the tunnel, and tells the receiver why the packet was sent. The leg is encoded in the
+//! TTL, because a client cannot choose the TTL of a forwarded packet.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -7,7 +8,7 @@ use std::ops::RangeInclusive;
 ///
 /// `dup` decrements the TTL. So a packet that is sent on unchanged arrives on the next lower leg: an `Ask` as its `Back`, and
 /// a `Probe` as its `Answer`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leg {
     /// The two legs of the search of version 0.3.
     OlderFirst = 202,

@@ -1,10 +1,12 @@
 //! Messages from vipd to a member's kernel. The [`rules`](super::rules) process them, so they work while that member's vipd is
 //! dead or frozen. A message is a packet for a VIP, travels through the tunnel, and carries the receiver's [`Secret`].
 //!
-//! - *Directions* are UDP. The source MAC address says which member they are about, and the source port what that member does.
-//! - A *probe* is TCP. This host's kernel passes it to the member, whose kernel sends it back, both as they do with a client's
-//!   packet. So it meets every firewall rule that a forwarded packet meets when it leaves a host. It returns with the
-//!   member's [`Finding`]s in the source port.
+//! - *Directions* are UDP. The source MAC address says which member they are about, and the source port encodes that
+//!   member's roles.
+//! - A *release* is UDP too. It ends the owner's precedence over the host's own vipd.
+//! - A *probe* is TCP. This host's kernel forwards it to the member, whose kernel sends it back. Both treat it like a
+//!   client's packet, so it passes the same outbound firewall rules as a forwarded packet. It returns with the member's
+//!   [`Finding`]s in the source port.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -41,8 +43,9 @@ pub(super) const NO_HOLDERS: u16 = 0x200;
 pub(super) const DIRECTIONS: u16 = 0x100;
 pub(super) const AT_REST: u16 = 0x80;
 pub(super) const HOLDS: u16 = 0x40;
-/// Another message has `NEW`, and turns this member's switch off as it turns its own on. So a new connection finds a target
-/// even if that message is lost or late.
+/// Another member takes new connections. The switch `new` of the member that this message is about stays unchanged
+/// until the `NEW` message about the other member turns it off. So a new connection finds a target even if that message
+/// is lost or late.
 pub(super) const NEW_ELSEWHERE: u16 = 0x20;
 pub(super) const SPARE: u16 = 0x10;
 pub(super) const BY_OWNER: u16 = 0x8;
@@ -51,6 +54,9 @@ const LIKELY: u16 = 0x2;
 /// Version 0.3 ends its search at this member.
 const LAST: u16 = 0x1;
 pub(super) const ANY_LIKELY: u16 = NEW | LIKELY | LAST;
+
+/// The source port of the message that ends the owner's precedence. It is about no member.
+pub(super) const RELEASE: u16 = 0x400;
 
 /// IP protocol numbers.
 const TCP: u8 = 6;
@@ -116,6 +122,17 @@ impl Messenger {
         }
     }
 
+    /// Skips a member of version 0.3, which does not know this message.
+    pub(super) fn release(&self, host: &Name) {
+        let mut members = self.others.iter().chain([&self.own]);
+        let Some(host) = members.find(|member| member.name == *host && member.secret.is_some()) else {
+            return;
+        };
+        for vip in &self.vips {
+            self.send_datagram(host, &self.own.name, (*vip, RELEASE).into(), *vip);
+        }
+    }
+
     pub(super) fn probe(&self) {
         for (vip, other) in
             self.vips.iter().flat_map(|vip| self.others.iter().map(move |other| (*vip, other)))
@@ -148,7 +165,7 @@ impl Messenger {
         let secret = host.secret.map(Secret::to_bytes).unwrap_or_default();
         let header = [source.port(), host.address.port(), UDP_HEADER + secret.len() as u16, 0];
         let datagram = [&header.map(u16::to_be_bytes).concat()[..], &secret].concat();
-        // Version 0.3 sends a probe back with a TTL that is one less, and that has to be a leg's too.
+        // Version 0.3 decrements the TTL when it sends a probe back, and the result must still be a valid `Leg`.
         self.send(host, subject, vip, &ip_packet(source.ip(), vip, UDP, Leg::OlderSearch, &datagram));
     }
 
@@ -161,7 +178,7 @@ impl Messenger {
     }
 }
 
-/// RFC 791, section 3.1; RFC 8200, section 3.
+/// Builds an IPv4 or IPv6 packet (RFC 791, section 3.1; RFC 8200, section 3).
 fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, leg: Leg, payload: &[u8]) -> Vec<u8> {
     let (addresses, length, ttl) =
         ([octets(source), octets(destination)].concat(), payload.len() as u16, leg as u8);

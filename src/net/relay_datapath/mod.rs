@@ -44,6 +44,7 @@ pub const NEW_TARGET_LIFETIME: Duration = Duration::from_secs(5);
 pub const HOLDER_LIFETIME: Duration = Duration::from_secs(15);
 
 /// How long after the owner's directions a kernel ignores those of its own vipd, which may know less.
+/// [`Relay::release`] ends this time early.
 pub const OWNER_PRECEDENCE: Duration = Duration::from_millis(2_500);
 
 /// How long a kernel remembers that a client's packet has entered at its host.
@@ -56,7 +57,8 @@ pub const ANSWER_LIFETIME: Duration = Duration::from_secs(3);
 /// the client repeats its SYN.
 pub const HANDSHAKE_GRACE: Duration = Duration::from_millis(500);
 
-/// How long a kernel remembers that they did not complete. Each new attempt delays some clients by a second.
+/// How long a kernel remembers that forwarded handshakes did not complete. Forwarding is tried again afterwards, and
+/// each failed attempt delays some clients by a second.
 pub const STALL_LIFETIME: Duration = Duration::from_secs(60);
 
 /// This member's host, as far as the relay has to know it.
@@ -86,7 +88,7 @@ pub struct Peer {
     pub name: Name,
     /// The resolved address of its peer port. The tunnel uses the UDP port with the same number.
     pub address: SocketAddr,
-    /// `None` if it has not told one. It is then treated as a member of version 0.3.
+    /// The member's tunnel secret. `None` if it has not reported one; it is then treated as a member of version 0.3.
     pub secret: Option<Secret>,
 }
 
@@ -117,6 +119,10 @@ pub trait Relay: Clone + Send + Sync + 'static {
     /// permit. The message may get lost.
     fn direct(&self, host: &Name, directions: &Directions, permit: &Permit);
 
+    /// Ends the owner's precedence on `host`, so that its kernel follows its own vipd again. It needs a permit, or a deposed
+    /// owner could undo its successor's precedence. The message may get lost.
+    fn release(&self, host: &Name, permit: &Permit);
+
     /// Probes each other member through the tunnel. The member's kernel answers, with or without vipd.
     fn probe(&self) -> impl Future<Output = Result<Probes, RelayError>> + Send;
 
@@ -133,7 +139,8 @@ pub trait Relay: Clone + Send + Sync + 'static {
     fn close(&self) -> impl Future<Output = Result<(), RelayError>> + Send;
 }
 
-/// An IP version. Each one has its own table, because nftables can pass a packet on only from such a table.
+/// An IP version. Each one has its own table, because nftables can pass a packet on only from a table of the family
+/// `ip` or `ip6`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Family {
     V4,

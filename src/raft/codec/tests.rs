@@ -465,7 +465,7 @@ where
     T::Message: Message + Default,
 {
     let good = good.to_proto().unwrap().encode_to_vec();
-    let mut forwarded = 0;
+    let mut accepted = 0;
     for round in 0..20_000 {
         let mut bytes = good.clone();
         if round % 4 == 0 {
@@ -487,18 +487,18 @@ where
             // What passes can be told on: what a member took, it must be able to send.
             if let Ok(value) = T::from_proto(message) {
                 assert!(value.to_proto().is_ok());
-                forwarded += 1;
+                accepted += 1;
             }
         }
     }
-    forwarded
+    accepted
 }
 
 #[test]
 fn fault_68_random_bytes_never_panic() {
     let mut random = Random(0x9e37_79b9_7f4a_7c15);
     let r = &mut random;
-    let forwarded = [
+    let accepted = [
         abused(r, &id(5, 6)),
         abused(r, &Vote::new_committed(9, 4)),
         abused(r, &membership()),
@@ -514,5 +514,5 @@ fn fault_68_random_bytes_never_panic() {
         abused(r, &TransferAnswer::Refused("busy".to_owned())),
     ];
     // Both ways were taken by each.
-    assert!(forwarded.iter().all(|n| (100..20_000).contains(n)), "{forwarded:?}");
+    assert!(accepted.iter().all(|n| (100..20_000).contains(n)), "{accepted:?}");
 }

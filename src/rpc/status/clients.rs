@@ -4,6 +4,7 @@
 
 use super::ports;
 use crate::decide::Closure;
+use crate::mutant::{self, Mutant};
 use crate::proto;
 use crate::rpc::words::HealthState;
 
@@ -11,7 +12,7 @@ use crate::rpc::words::HealthState;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clients {
     Served,
-    /// Some routes lead to nobody who serves.
+    /// Some routes, but not all, are known to fail.
     PartlyServed,
     NotServed,
     /// No route is known to fail, but not every one is known to work.
@@ -76,13 +77,14 @@ pub(super) enum Verdict<'a> {
     /// HAProxy runs, but has no open frontend or no server. A frontend may still answer by itself, as with a redirect.
     ProxiesDown(&'a proto::Member),
     NoAddress(&'a proto::Member),
-    /// The other members cannot connect to a service port, and no client does.
+    /// The other members cannot connect to a service port, and no client connects either.
     PortClosed(&'a proto::Member),
-    /// The same, but the evidence is weak.
+    /// Like `PortClosed`, but the evidence is weak.
     PortInDoubt(&'a proto::Member),
-    /// The member's HAProxy may serve without its vipd.
+    /// The member does not report. Clients may still be served, because HAProxy can run without vipd.
     Silent(&'a proto::Member),
-    /// Some of the reasons not to own the VIP make EC2 drop the member's packets, and others do not.
+    /// The member must not own the VIP. Clients may still be served, because only some causes of ineligibility make EC2
+    /// drop the member's packets.
     Ineligible(&'a proto::Member),
     /// Either HAProxy has never started, or the path of its socket is wrong.
     NoSocket(&'a proto::Member),
@@ -111,9 +113,9 @@ pub(super) fn judge<'a>(vip: &proto::VipRoutes, target: Target<'a>) -> Verdict<'
         Target::Unknown => return Verdict::Unknown,
     };
     let is_refused = member.refused_vips.contains(&vip.address);
-    // Such a member is unhealthy only for the VIPs that its kernel refuses.
+    // A member that reports `serves_some_vips` is unhealthy only for the VIPs that its kernel refuses.
     let serves_this_vip = member.serves_some_vips && !is_refused;
-    let closure = ports::closure(member);
+    let closure = ports::closure(member).filter(|_| !mutant::on(Mutant::JudgeByPorts));
     if closure.is_some_and(|closure| closure < Closure::Unconfirmed) {
         Verdict::PortClosed(member)
     } else if member.health() == HealthState::Unhealthy && !serves_this_vip {

@@ -1,5 +1,5 @@
-//! Finds out where each route leads, and finds the first problem if clients get no answer: the cause, what keeps the
-//! VIP from moving, and the next step.
+//! Finds out where each route leads. If clients get no answer, builds the problem that `status` lists first: the cause,
+//! what keeps the VIP from moving, and the next step.
 
 use super::View;
 use super::clients::{JudgedRoute, Target, Verdict, judge};
@@ -40,7 +40,7 @@ impl View<'_> {
     ) -> Target<'a> {
         let ledger = self.engine.ledger();
         let has_swap_failed = self.swap_error(vip, route).is_some();
-        // While reads fail, nothing shows a swap that has succeeded since the last one.
+        // While reads fail, a swap may have succeeded unseen since the last successful read.
         let may_be_swapped = !route.in_sync && self.engine.read_error().is_some() && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
@@ -50,7 +50,8 @@ impl View<'_> {
         let Some(resource) = key(vip, route).map(|key| key.resource()) else { return Target::Unknown };
         let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
         let is_assigned = ledger.assignment.servers.contains_key(&resource);
-        // If the last routed member forwards, it does not matter whether a swap has succeeded since.
+        // If the member that the route last led to forwards its packets, clients reach the same server whether or not a
+        // swap has succeeded since.
         let forwarder =
             named(former_server.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
         let member = if is_read && may_be_swapped {
@@ -82,7 +83,8 @@ impl View<'_> {
         }
     }
 
-    /// The report of a member whose process has exited is gone, but the engine remembers its interface.
+    /// Finds the member with this ENI. Also searches the ENIs that the engine remembers, because a member's report is
+    /// dropped when its process exits.
     fn member_with_eni<'a>(&self, members: &'a [proto::Member], eni: &str) -> Option<&'a proto::Member> {
         let mut peers = self.engine.peers().iter();
         let last_known = peers.find(|(_, peer)| peer.eni.as_ref().is_some_and(|own| own.as_str() == eni));
@@ -99,7 +101,7 @@ impl View<'_> {
     pub(super) fn outage(&self, members: &[proto::Member], routes: &[JudgedRoute<'_>]) -> Option<Problem> {
         let failing = routes.iter().filter(|route| route.verdict.is_failure()).count();
         let (kind, result) = match (failing, routes.len()) {
-            // Without a quorum it may be this member that is cut off.
+            // Do not report a mere suspicion without a quorum, because the local member may be the one that is cut off.
             (0, _) if !self.has_quorum() => return None,
             (0, _) => (Kind::MaybeNotServed, "clients may get no answer".to_owned()),
             (_, all) if failing == all => (Kind::NotServed, "nobody serves the VIP".to_owned()),
@@ -119,7 +121,7 @@ impl View<'_> {
         Some(self.with_obstacle(Problem { summary, ..end.clone() }.of_resources(tables()), members, first))
     }
 
-    /// What is wrong at the end of a route. The summary completes "the route leads to".
+    /// What is wrong with a route's target. The summary completes "the route leads to".
     fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
         let at = |m: &proto::Member, state: &str| {
             Problem::new(kind, format!("{}, {state}", m.name)).of_members([&m.name])
@@ -142,7 +144,7 @@ impl View<'_> {
             Verdict::ProxiesDown(m) => {
                 like(at(m, "where HAProxy has no open frontend or no server"), cannot_serve(m, &nameless))
             }
-            // vipd would remove the address again.
+            // Do not advise adding the address by hand, because vipd would remove it again.
             Verdict::NoAddress(m)
                 if !self.has_quorum() && self.config.policy.on_quorum_loss == OnQuorumLoss::Release =>
             {
@@ -157,7 +159,8 @@ impl View<'_> {
         })
     }
 
-    /// Adds why the route does not lead to another member. Removing that obstacle comes before repairing the route's end.
+    /// Adds what keeps the route from moving to another member. The remedy prefers removing that obstacle to repairing
+    /// the route's current target.
     fn with_obstacle(
         &self,
         mut outage: Problem,
@@ -167,7 +170,8 @@ impl View<'_> {
         if !self.has_quorum() {
             return outage;
         }
-        // Another owner would find the same route missing. A table with a zone does not follow the owner.
+        // Suggest a move only if it can help. A missing route stays missing under another owner, and a table with a
+        // zone does not follow the owner.
         let follows_owner = judged.route.zone.is_none() || self.engine.ledger().paused.is_some();
         let can_move = follows_owner && !matches!(judged.verdict, Verdict::NoTarget);
         let alternative = self.alternative(members).filter(|_| can_move);
@@ -179,7 +183,7 @@ impl View<'_> {
                 None if can_move && leads_to_owner => return then(outage, "no other member can serve"),
                 None => return outage,
             };
-            // Adding the address is as quick as a move.
+            // If only the address is missing, keep the advice to add it, because that is as quick as a move.
             return if matches!(judged.verdict, Verdict::NoAddress(_)) {
                 then(outage, &step)
             } else {
@@ -190,7 +194,7 @@ impl View<'_> {
         let outage = outage.because_of_ec2(error);
         match alternative {
             Some(Alternative::Held(step)) => then(outage, &step),
-            // The engine hands over by itself to a member that EC2 treats better.
+            // No step is needed: the engine hands over by itself to a member with better access to EC2.
             Some(Alternative::Free(_)) | None => outage,
         }
     }
@@ -215,7 +219,9 @@ impl View<'_> {
                 && !closure(m).is_some_and(Closure::is_risk)
         };
         let others = || members.iter().filter(can_serve).filter(|m| !is_owner(m) && !m.all_proxies_down);
-        if let Some(proto::Member { name, .. }) = others().find(|m| !m.drained) {
+        // The leader knows which members a transfer would refuse.
+        let is_target = |m: &&proto::Member| !m.drained && m.unfit.as_deref().is_none_or(str::is_empty);
+        if let Some(proto::Member { name, .. }) = others().find(is_target) {
             return Some(if ledger.paused.is_some() {
                 Alternative::Held(format!("{name} could serve, but the group is paused: vipctl resume"))
             } else {
@@ -224,7 +230,7 @@ impl View<'_> {
                 ))
             });
         }
-        let name = &others().next()?.name;
+        let name = &others().find(|m| m.drained)?.name;
         Some(Alternative::Held(format!(
             "{name} could serve, but an operator has drained it: vipctl undrain {name}"
         )))

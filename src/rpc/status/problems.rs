@@ -12,12 +12,13 @@ use crate::rpc::config_drift::{Difference, differences};
 use crate::rpc::words::HealthState;
 use crate::tls::Lifetime;
 
-/// The advice wherever the comparison of the members' proxies counts against one of them.
+/// The advice for a member that counts as worse because it has more frontends or backends down than another member.
 pub const PROXIES_MAY_DIFFER: &str =
     "if the members' proxies differ on purpose, set health.haproxy_serving = false on every member";
 
 impl View<'_> {
-    /// Every problem and warning, the worst first. `status` is complete apart from them and its state.
+    /// Every problem and warning, the worst first. `status` must be filled in, except for its problems, warnings and
+    /// state.
     pub(super) fn problems(&self, status: &proto::Status, outage: Option<Problem>) -> Vec<Problem> {
         let members = &status.members;
         let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_group(members)).collect();
@@ -49,7 +50,7 @@ impl View<'_> {
         all.extend(per_member(members, |m, _| self.too_far(m)));
         all.extend(per_member(members, |m, _| expiry(m)));
         all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
-        // The other tables cross zones by design, which only `doctor` mentions.
+        // Warn only about tables that have a zone. The clients of a table without one are expected to cross zones.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));
         all.extend(lingering(status));
         all.sort_by_key(Problem::kind);
@@ -104,7 +105,7 @@ impl View<'_> {
                 "no quorum: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
             }
         };
-        if self.is_majority(|name| self.reports(name.as_str())) {
+        if self.engine.is_majority(|name| self.reports(name.as_str())) {
             let running = format!("{result}; a majority is running ({})", Names::of(names(true)));
             return match members.iter().find_map(|m| self.delay(m)) {
                 Some(delay) => Problem::new(Kind::NoQuorum, format!("{running}, but {}", delay.summary))
@@ -135,7 +136,7 @@ impl View<'_> {
                 None => Some(self.not_acknowledging(m)),
             };
         }
-        // A closed port is a problem of its own.
+        // Skip a member whose service port is unreachable, because `ports::closed_port` reports it.
         if m.health() != HealthState::Healthy && !m.witness && ports::closure(m) != Some(Closure::Unreachable)
         {
             return Some(not_healthy(m, who));
@@ -180,7 +181,7 @@ impl View<'_> {
 
     /// Names a member whose reports arrive although it acknowledges nothing, with the most likely cause.
     fn not_acknowledging(&self, m: &proto::Member) -> Problem {
-        // A member that answers this member's reports has an open peer port.
+        // A measured round trip means that `m` answers our reports, so its peer port is open.
         let (cause, remedy) = match (m.round_trip_ms, self.delay(m)) {
             (None, _) => ("its peer port does not answer".to_owned(), open_port(&m.peer)),
             (Some(_), Some(delay)) => (delay.summary, delay.remedy),
@@ -197,7 +198,7 @@ impl View<'_> {
         Problem::new(Kind::NotAcknowledging, summary).with_remedy(remedy)
     }
 
-    /// The problem of a member's disk. The last report of a silent member says nothing about the present.
+    /// The problem of a member's disk. `None` for a silent member, because its last report is outdated.
     fn disk_problem(&self, m: &proto::Member) -> Option<DiskProblem> {
         read_disk(m)?.problem().filter(|_| self.reports(&m.name))
     }
@@ -208,7 +209,8 @@ impl View<'_> {
         Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(problem)))
     }
 
-    /// The disk or the link that delays a member's votes and acknowledgements. A full disk does not.
+    /// The disk or the link that delays a member's votes and acknowledgements. A full disk is left out, because it
+    /// causes no delay.
     fn delay(&self, m: &proto::Member) -> Option<Problem> {
         let Some(disk) = self.disk_problem(m).filter(|problem| !matches!(problem, DiskProblem::Full(_)))
         else {
@@ -218,7 +220,8 @@ impl View<'_> {
         Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(disk)))
     }
 
-    /// A member beyond the round trip limit acknowledges nothing in time, so it forms no quorum with this one.
+    /// Reports a member whose round trip reaches the limit. Its acknowledgements arrive too late to form a quorum with
+    /// the local member.
     fn too_far(&self, m: &proto::Member) -> Option<Problem> {
         let limit = self.config.timing.round_trip_limit().as_secs_f64() * 1000.0;
         let round_trip = m.round_trip_least_ms.filter(|round_trip| *round_trip >= limit)?;

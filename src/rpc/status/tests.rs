@@ -145,7 +145,12 @@ impl Scene {
 
     /// Delivers another member's report.
     fn say(&mut self, name: &str, says: proto::Member) {
-        let peer = Peer { reachable: true, health: read_health(&says), ..Peer::default() };
+        let peer = Peer {
+            reachable: true,
+            health: read_health(&says),
+            leads_without_quorum: says.leads_without_quorum,
+            ..Peer::default()
+        };
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), peer));
         self.heard.insert(name, (self.now, says));

@@ -27,13 +27,13 @@ const NEVER: u64 = u64::MAX;
 /// The slot of the future that [`Simulation::block_on`] runs.
 const MAIN: usize = 0;
 
-/// After this many polls at one instant, tasks are waking each other for ever.
+/// This many polls at one instant count as a livelock: tasks are waking each other for ever.
 const POLLS_PER_INSTANT_MAX: u32 = 1_000_000;
 
 thread_local! {
     /// True time, in nanoseconds.
     static NOW: Cell<u64> = const { Cell::new(0) };
-    /// The address of the waker's data of the task that is being polled.
+    /// Identifies the task that is being polled, by the address of its waker's data.
     static POLLED: Cell<usize> = const { Cell::new(0) };
     /// The earliest deadline for which that task waits.
     static DEADLINE: Cell<u64> = const { Cell::new(NEVER) };
@@ -44,7 +44,7 @@ struct Executor {
     slots: Vec<Slot>,
     free: Vec<usize>,
     runnable: VecDeque<usize>,
-    /// Deadlines with their slots. An entry counts only if it is the slot's `armed` one.
+    /// Deadlines with their slots. An entry is stale unless its time equals the slot's `armed`.
     timers: BinaryHeap<Reverse<(u64, usize)>>,
     /// While the main future waits for a member's activity: the interval to which its wake-up is rounded.
     watch_interval: Option<u64>,
@@ -52,9 +52,9 @@ struct Executor {
     rng: SmallRng,
 }
 
-/// The place of one task. A later task reuses it with its waker, and tolerates the spurious wake-ups.
+/// Holds one task. A later task reuses the slot and its waker, and tolerates wake-ups meant for the earlier task.
 struct Slot {
-    /// `None` while it is polled, and in a free slot.
+    /// `None` while the task is being polled, and in a free slot.
     task: Option<Task>,
     /// A free slot keeps its waker for the next task.
     spare_waker: Option<Waker>,
@@ -78,7 +78,7 @@ impl Wake for SlotWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // Dropping a simulation wakes tasks that are gone.
+        // The executor may be gone already, because dropping a simulation still calls wakers.
         let _ = EXECUTOR.try_with(|executor| executor.borrow_mut().as_mut().map(|e| e.wake(self.0)));
     }
 }
@@ -250,7 +250,7 @@ impl Simulation {
     }
 
     pub fn sleep(duration: Duration) -> Sleep {
-        Sleep { deadline: NOW.get().saturating_add(nanos(duration)), is_forwarded: false }
+        Sleep { deadline: NOW.get().saturating_add(nanos(duration)), has_waker_task: false }
     }
 
     pub async fn timeout<F: Future>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
@@ -316,8 +316,8 @@ pub(super) fn true_nanos() -> u64 {
 #[derive(Debug)]
 pub struct Sleep {
     deadline: u64,
-    /// Whether a task of its own passes the wake-up on.
-    is_forwarded: bool,
+    /// Whether a helper task was spawned to call this sleep's waker at the deadline.
+    has_waker_task: bool,
 }
 
 impl Sleep {
@@ -350,11 +350,12 @@ impl Future for Sleep {
         }
         if cx.waker().data().addr() == POLLED.get() {
             DEADLINE.set(deadline.min(DEADLINE.get()));
-        } else if !std::mem::replace(&mut self.is_forwarded, true) {
-            // A combinator such as `FuturesUnordered` polls this sleep again only after a call of its own waker.
+        } else if !std::mem::replace(&mut self.has_waker_task, true) {
+            // The waker belongs to a combinator such as `FuturesUnordered`, which polls this sleep again only after
+            // that waker is called. So a helper task calls it at the deadline.
             let waker = cx.waker().clone();
             Simulation::spawn(async move {
-                Sleep { deadline, is_forwarded: false }.await;
+                Sleep { deadline, has_waker_task: false }.await;
                 waker.wake();
             });
         }

@@ -151,6 +151,11 @@ pub enum Seen<'a> {
         /// The caller's reads have shown the address in another place since its last call.
         has_news: bool,
     },
+    /// A member begins a call, whose bytes may never leave.
+    Attempts {
+        swap: &'a Swap,
+        epoch: Epoch,
+    },
     /// Its caller learns that EC2 has accepted an association.
     Associated {
         swap: &'a Swap,

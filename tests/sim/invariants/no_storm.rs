@@ -1,5 +1,6 @@
 //! One route is rewritten at most once a second under one claim, however old the routes are that a look
-//! shows. A call that gives the route another target than the call before is no rewrite.
+//! shows. A call that gives the route another target than the call before is no rewrite, even if that call was dropped
+//! before its bytes left. Its caller cannot know that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +19,11 @@ impl Invariant for NoStorm {
     const PROPERTY: &'static str = "a route is rewritten once a second at most";
 
     fn see(&mut self, _: Duration, seen: &Seen<'_>) -> Option<String> {
+        if let Seen::Attempts { swap, epoch } = seen {
+            self.0.retain(|(route, of), (_, target)| {
+                (route, of) != (&swap.route, epoch) || *target == swap.eni
+            });
+        }
         let Seen::Called(call) = seen else { return None };
         let key = (call.swap.route.clone(), call.permit.epoch());
         let (before, target) = self.0.insert(key, (call.began, call.swap.eni.clone()))?;

@@ -193,6 +193,13 @@ impl Episode {
         self.faults.iter().all(|fault| fault.kind.is_harmless(address))
     }
 
+    /// Whether no fault hits the owner or costs it the majority.
+    pub fn spares_the_owner(&self) -> bool {
+        let lost_votes = self.faults.iter().filter(|fault| fault.kind.takes_a_vote()).count();
+        lost_votes * 2 < self.members
+            && self.faults.iter().all(|fault| fault.seat != 0 || fault.kind.parts().is_empty())
+    }
+
     pub fn lasting(&self) -> impl Iterator<Item = &Fault> {
         self.faults.iter().filter(|fault| fault.lasts.is_none())
     }
@@ -220,9 +227,13 @@ impl Episode {
         self.faults.iter().any(|fault| fault.kind == Kind::PortClosed)
     }
 
+    pub fn keeps_a_port_closed(&self) -> bool {
+        self.lasting().any(|fault| fault.kind == Kind::PortClosed)
+    }
+
     /// A closed port is noticed only by two observers that have reached it before (docs/HEALTH.md).
     fn hides_a_closed_port(&self) -> bool {
-        self.lasting().any(|fault| fault.kind == Kind::PortClosed)
+        self.keeps_a_port_closed()
             && self.faults.iter().filter(|fault| fault.kind.spoils_a_target()).count() > 1
     }
 }

@@ -11,7 +11,7 @@ use crate::notice::Notice;
 use crate::ns;
 use crate::spec::{Spec, VIP_PORT};
 use crate::topology::{Part, Way};
-use crate::vipctl::Vipctl;
+use crate::vipctl::{Misuse, Vipctl};
 
 /// vipd exits within 10 s of SIGTERM, and some more while its address lingers.
 const STOP_WAIT_MS: u64 = 20_000;
@@ -121,6 +121,7 @@ impl Injection<'_> {
             Step::Firewall(ruleset) => ns::within(&self.spec.namespace(self.member)?, || ns::nft(ruleset)),
             Step::Order(words) => {
                 if let Err(refusal) = vipctl.json(&words.iter().map(String::as_str).collect::<Vec<_>>()) {
+                    ensure!(!refusal.is::<Misuse>(), refusal);
                     println!("      {refusal}");
                 }
                 Ok(())

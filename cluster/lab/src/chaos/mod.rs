@@ -3,7 +3,7 @@
 //! A run is a series of episodes. In each one:
 //!
 //! - clients are served within [a limit](Episode::recovery_limit) whenever that is possible;
-//! - no request fails and no connection is lost if all faults are harmless;
+//! - no request fails and no connection is lost if all faults are harmless, or spare the only member that has clients;
 //! - no member asks EC2 for a change after the owner of a newer claim has.
 
 mod clients;
@@ -17,6 +17,7 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
+use serde_json::Value;
 
 use crate::clock::boot_ns;
 use crate::control::{Request, ask};
@@ -26,7 +27,7 @@ use crate::lifecycle;
 use crate::spec::{Spec, Zone};
 use crate::vipctl::{Status, Vipctl};
 use clients::{Client, Outcome};
-use episode::{Episode, Fault, Kind};
+use episode::{Address, Episode, Fault, Kind};
 use fence::Fence;
 use inject::Injection;
 use usage::Usage;
@@ -70,6 +71,8 @@ struct Run<'a> {
     /// EC2's calls before this time have been checked.
     checked_ns: u64,
     port_closed_at: Option<Instant>,
+    /// In how many episodes clients had to be served during the faults.
+    judged: u64,
 }
 
 impl<'a> Run<'a> {
@@ -83,6 +86,7 @@ impl<'a> Run<'a> {
             fence: Fence::default(),
             checked_ns: 0,
             port_closed_at: None,
+            judged: 0,
         }
     }
 
@@ -94,6 +98,7 @@ impl<'a> Run<'a> {
             retry(STEADY_LIMIT, || self.vipctl.json(&["transfer-leader", "--to", wanted]))?;
             owner = retry(STEADY_LIMIT, || self.steady_owner())?;
         }
+        let first_owner = owner.clone();
         while number == plan.first || began.elapsed() < plan.lasting {
             let episode = Episode::draw(seed, number, self.spec.zones.len());
             println!("{number:>4}  {owner} owns; {episode}");
@@ -104,13 +109,22 @@ impl<'a> Run<'a> {
                     println!(
                         "Replay it with the same options and: --seed {seed} --from {number} --owner {owner} --minutes 0"
                     );
-                    println!("If the episodes before it matter: --seed {seed} --from {}", plan.first);
+                    println!(
+                        "If the episodes before it matter: --seed {seed} --from {} --owner {first_owner} --minutes {}",
+                        plan.first,
+                        began.elapsed().as_secs() / 60 + 2
+                    );
                     return Ok(false);
                 }
             }
             number += 1;
         }
-        println!("{} episodes, {} changes in EC2, none stale", number - plan.first, self.fence.changes);
+        println!(
+            "{} episodes, {} with service due during the faults; {} changes in EC2, none stale",
+            number - plan.first,
+            self.judged,
+            self.fence.changes
+        );
         let mut is_good = true;
         for trend in self.usage.trends() {
             let ([first, second], member) = (trend.halves, &self.veteran.member);
@@ -128,7 +142,12 @@ impl<'a> Run<'a> {
     /// Returns the owner after the episode.
     fn play_episode(&mut self, episode: &Episode, owner: &str) -> anyhow::Result<String> {
         let clients = clients::start(self.spec)?;
-        self.disturb(episode, owner, &clients)?;
+        let spares_all_clients = episode.spares_the_owner() && self.owner_has_all_clients()?;
+        let may_follow = episode.keeps_a_port_closed()
+            && self.port_closed_at.is_some_and(|at| at.elapsed() < FOLLOWING_FAULT_PERIOD);
+        let is_service_due = spares_all_clients || (episode.allows_service() && !may_follow);
+        self.judged += u64::from(is_service_due);
+        self.disturb(episode, owner, &clients, is_service_due)?;
         if episode.closes_a_port() {
             self.port_closed_at = Some(Instant::now());
         }
@@ -139,13 +158,19 @@ impl<'a> Run<'a> {
             threads.into_iter().map(joined).collect::<anyhow::Result<Vec<_>>>()
         })?;
         self.check_calls()?;
-        judge(episode, &outcomes)?;
+        judge(&outcomes, |address| spares_all_clients || episode.is_harmless(address))?;
         self.usage.read(&self.spec.member_dir(self.veteran))?;
         Ok(next)
     }
 
     /// Begins and ends the faults, and waits for service wherever it is due.
-    fn disturb(&self, episode: &Episode, owner: &str, clients: &[Client]) -> anyhow::Result<()> {
+    fn disturb(
+        &self,
+        episode: &Episode,
+        owner: &str,
+        clients: &[Client],
+        is_service_due: bool,
+    ) -> anyhow::Result<()> {
         let are_served = |since_ns| {
             retry(episode.recovery_limit(), || {
                 clients.iter().try_for_each(|client| client.is_served(since_ns))
@@ -172,9 +197,7 @@ impl<'a> Run<'a> {
         })?;
         let since_ns = boot_ns();
         sleep(episode.hold);
-        let may_follow = episode.closes_a_port()
-            && self.port_closed_at.is_some_and(|at| at.elapsed() < FOLLOWING_FAULT_PERIOD);
-        if episode.allows_service() && !may_follow {
+        if is_service_due {
             are_served(since_ns).context("clients are not served, although they could be")?;
         }
         let mut lasting: Vec<_> = episode.lasting().collect();
@@ -201,12 +224,24 @@ impl<'a> Run<'a> {
         self.vipctl.json(&["in-service", "--all"])?;
         let status = Status::read(&self.vipctl.json(&["status"])?);
         ensure!(status.settled(), "{status}");
-        for request in [Request::Routes, Request::Addresses] {
-            for route in ask(&self.spec.dir, &request)?.as_array().into_iter().flatten() {
-                ensure!(route["member"] == route["effective_member"], "packets have not followed: {route}");
-            }
+        for route in self.routes()? {
+            ensure!(route["member"] == route["effective_member"], "packets have not followed: {route}");
         }
         status.owner.context("nobody owns the VIP")
+    }
+
+    /// Whether the routing is single, and every route and Elastic IP leads to the same member.
+    fn owner_has_all_clients(&self) -> anyhow::Result<bool> {
+        let status = self.vipctl.json(&["status"])?;
+        let routes = self.routes()?;
+        Ok(status["routing"] == "single" && routes.iter().all(|route| route["member"] == status["owner"]))
+    }
+
+    /// The routes and the Elastic IPs, as the lab's EC2 has them.
+    fn routes(&self) -> anyhow::Result<Vec<Value>> {
+        let list =
+            |request| anyhow::Ok(ask(&self.spec.dir, &request)?.as_array().cloned().unwrap_or_default());
+        Ok([list(Request::Routes)?, list(Request::Addresses)?].concat())
     }
 
     fn check_calls(&mut self) -> anyhow::Result<()> {
@@ -220,7 +255,7 @@ impl<'a> Run<'a> {
 }
 
 /// Prints what the clients got, and fails if harmless faults have cost them anything.
-fn judge(episode: &Episode, outcomes: &[Outcome]) -> anyhow::Result<()> {
+fn judge(outcomes: &[Outcome], are_harmless: impl Fn(Address) -> bool) -> anyhow::Result<()> {
     let hurt: Vec<_> = outcomes.iter().filter(|one| one.short.failed + one.lost > 0).collect();
     if hurt.is_empty() {
         println!(
@@ -237,7 +272,7 @@ fn judge(episode: &Episode, outcomes: &[Outcome]) -> anyhow::Result<()> {
         };
         println!("      {name}: {failed} of {requests} requests failed{how}, {lost} long connections lost");
     }
-    match hurt.iter().find(|one| episode.is_harmless(one.address)) {
+    match hurt.iter().find(|one| are_harmless(one.address)) {
         Some(one) => Err(anyhow!("harmless faults have hurt {}", one.name)),
         None => Ok(()),
     }

@@ -9,7 +9,7 @@ use anyhow::Context;
 /// With fewer readings the first half is mostly warm-up.
 const READINGS_MIN: usize = 60;
 /// Each resource, and by how much its median may rise from the first half of the run to the second.
-const RESOURCES: [(&str, u64); 3] = [("memory in KiB", 3_000), ("descriptors", 4), ("disk in KiB", 2_000)];
+const RESOURCES: [(&str, u64); 3] = [("memory in KiB", 1_500), ("descriptors", 4), ("disk in KiB", 2_000)];
 
 /// One reading after each episode, in the order of [`RESOURCES`].
 #[derive(Default)]

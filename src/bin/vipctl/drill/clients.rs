@@ -39,19 +39,19 @@ pub struct Frontend {
 pub struct Seen {
     pub new_answered: u64,
     pub new_failed: u64,
-    /// The failed ones whose SYN got no response.
+    /// The failed new connections whose SYN got no response.
     pub new_unanswered: u64,
     /// The longest time from a SYN to the answer.
     pub slowest_ms: f64,
     pub held_kept: u64,
-    /// Closed in good order by the service, as after a timeout of its own.
+    /// The held connections that the service closed cleanly, for instance after its own timeout.
     pub held_closed: u64,
     pub held_broken: u64,
-    /// The broken ones that got a reset.
+    /// The broken held connections that got a reset.
     pub held_reset: u64,
-    /// The broken ones that got neither a response nor a reset.
+    /// The broken held connections that got neither a response nor a reset.
     pub held_hung: u64,
-    /// The broken ones whose SYN got no response, which is sent before the move.
+    /// The broken held connections whose SYN got no response. These SYNs are sent before the move.
     #[serde(skip)]
     pub held_unanswered: u64,
     pub first_failure: Option<String>,
@@ -121,15 +121,15 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn start(service: &Frontend) -> Self {
+    pub fn start(frontend: &Frontend) -> Self {
         let (stop, stopped) = watch::channel(());
         let mut tasks = JoinSet::new();
-        tasks.spawn(service.clone().open_connections(stopped.clone()));
+        tasks.spawn(frontend.clone().open_connections(stopped.clone()));
         let held = watch::Sender::new(Held::default());
         for _ in 0..HELD {
-            let (service, stopped, held) = (service.clone(), stopped.clone(), held.clone());
+            let (frontend, stopped, held) = (frontend.clone(), stopped.clone(), held.clone());
             tasks.spawn(async move {
-                let fate = service.hold(stopped).await;
+                let fate = frontend.hold(stopped).await;
                 held.send_modify(|held| {
                     held.ended += 1;
                     held.first_break = held.first_break.or(fate.is_err().then(Instant::now));
@@ -208,8 +208,8 @@ impl Frontend {
                 _ = stopped.changed() => return attempts.join_all().await,
                 _ = pace.tick() => {}
             }
-            let service = self.clone();
-            attempts.spawn(async move { Outcome::New(service.try_once().await) });
+            let frontend = self.clone();
+            attempts.spawn(async move { Outcome::New(frontend.try_once().await) });
         }
     }
 

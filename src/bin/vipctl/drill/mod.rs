@@ -27,11 +27,12 @@ use crate::error::{Error, Kind};
 use crate::render::{self, Column};
 use crate::{Output, duration};
 
-/// How long the clients run before a move, and at least after it.
+/// How long the clients run before a move, and the minimum time that they run after the move.
 const LEAD_IN: Duration = Duration::from_secs(1);
 const LEAD_OUT: Duration = Duration::from_secs(3);
 
-/// How long the clients run after the move of an Elastic IP if no held connection shows its arrival. AWS takes seconds.
+/// How long the clients run after the move of an Elastic IP if no held connection breaks, which would show that the
+/// move has taken effect. AWS needs seconds for such a move.
 const ASSOCIATION_WAIT: Duration = Duration::from_secs(10);
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
@@ -84,7 +85,7 @@ struct Leg {
     seen: Seen,
     /// From the first call to EC2 until it showed every route.
     ec2_ms: Option<f64>,
-    /// How long packets followed the old route after that. `None` if it was not measured.
+    /// How long packets followed the old route after EC2 showed the new one. `None` if it was not measured.
     route_lag_ms: Option<u64>,
     /// Whether packets followed the new route within `--wait`.
     has_followed: bool,
@@ -101,7 +102,7 @@ struct Page<'a> {
 struct Drill<'a> {
     client: &'a Client,
     output: Output,
-    service: Frontend,
+    frontend: Frontend,
     is_elastic_ip: bool,
     /// The members for which the group has reported that forwarding does not work.
     without_forwarding: Vec<String>,
@@ -114,13 +115,13 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     let (ip, is_elastic_ip) = vip(&status, &arguments)?;
     check_options(&status, &arguments)?;
     let address = SocketAddr::new(ip, arguments.port);
-    let service = Frontend { address, path: (!arguments.tcp).then_some(arguments.path) };
+    let frontend = Frontend { address, path: (!arguments.tcp).then_some(arguments.path) };
     let without_forwarding = targets(&status.members).filter(|(_, why)| !why.is_empty());
     let without_forwarding = without_forwarding.map(|(member, _)| member.name.clone()).collect();
     let drill = Drill {
         client,
         output,
-        service,
+        frontend,
         is_elastic_ip,
         without_forwarding,
         wait: arguments.wait,
@@ -135,7 +136,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         drill.there_and_back(&status, arguments.to, owner, &mut legs).await
     };
     match output {
-        // A program reads one value.
+        // JSON output must be a single value, so after a failure only the error is printed.
         Output::Json if outcome.is_ok() => {
             render::print(&render::json(&Page { service: address, is_elastic_ip, moves: &legs })?)?
         }
@@ -192,8 +193,8 @@ impl Drill<'_> {
         let Some(owner) = status.owner.clone().filter(|_| status.state() == GroupState::Steady) else {
             return refused(format!("the group is {}, not steady", status.state), "vipctl status says why");
         };
-        if let Err(why) = self.service.try_once().await {
-            let cause = format!("{} does not answer before any move: {why}", self.service.address);
+        if let Err(why) = self.frontend.try_once().await {
+            let cause = format!("{} does not answer before any move: {why}", self.frontend.address);
             return refused(
                 cause,
                 "check --port, --path and --tcp, and this host's route table and security group",
@@ -242,7 +243,7 @@ impl Drill<'_> {
     }
 
     async fn leg(&self, to: String) -> Result<Leg, Error> {
-        let clients = Clients::start(&self.service);
+        let clients = Clients::start(&self.frontend);
         sleep(LEAD_IN).await;
         let moved = match self.transfer(Some(to), false).await {
             Ok(answer) => answer.last_move.unwrap_or_default(),
@@ -254,8 +255,8 @@ impl Drill<'_> {
         Ok(self.finish(clients, moved, ec2_ms, self.until_packets_leave(&former)).await)
     }
 
-    /// Lets the clients run until packets follow a move that EC2 has just shown. `until_routed` waits for that if the
-    /// address is a VIP, and returns the lag.
+    /// Keeps the clients running after EC2 has confirmed a move, until packets take the new path. For a VIP,
+    /// `until_routed` does the waiting and returns the route lag.
     async fn finish(
         &self,
         clients: Clients,
@@ -281,22 +282,22 @@ impl Drill<'_> {
         }
         let is_unreachable = has_followed
             && seen.new_unanswered > 0
-            && matches!(self.service.try_once().await, Err(Failure::Unanswered));
+            && matches!(self.frontend.try_once().await, Err(Failure::Unanswered));
         // With zonal routing, each end of a move may list several members.
         let mut members = moved.from.iter().chain([&moved.to]).flat_map(|names| names.split(','));
         let lacks_forwarding = members.any(|name| self.without_forwarding.iter().any(|other| other == name));
         causes::of(seen, Circumstances { is_unreachable, lacks_forwarding })
     }
 
-    /// Waits until the Elastic IP answers from its new place. The held connections break when packets follow it, which
-    /// gives the lag.
+    /// Waits until the Elastic IP answers from the new member. Returns the lag, measured up to the first broken held
+    /// connection, because those connections break when packets take the new path.
     async fn until_associated(&self, clients: &Clients) -> Option<u64> {
         let shown = Instant::now();
         let broken = clients.first_break().await;
         if broken.is_none() {
             sleep_until(shown + ASSOCIATION_WAIT).await;
         }
-        while self.service.try_once().await.is_err() {
+        while self.frontend.try_once().await.is_err() {
             sleep(STATUS_INTERVAL).await;
         }
         sleep(LEAD_OUT).await;
@@ -310,7 +311,7 @@ impl Drill<'_> {
         session.transfer_leader(request, self.client.deadline() + self.wait).await
     }
 
-    /// Waits until no packet enters at the former owner any more. Returns the lag that it has measured.
+    /// Waits until packets stop arriving at the former owner. Returns the route lag that the former owner has measured.
     async fn until_packets_leave(&self, former: &str) -> Option<u64> {
         let mut session = None;
         sleep(LEAD_OUT).await;

@@ -1,5 +1,5 @@
-//! The drill with zonal routing. A transfer of the leadership moves no client there, so the drill drains the member that
-//! serves this host, and undrains it.
+//! The drill with zonal routing. A transfer of the leadership moves no client in that mode, so the drill drains the
+//! member that serves this host, and undrains it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::error::{Error, Kind};
 use crate::order::{self, Order};
 use crate::status::{self, View};
 
-/// How long the leader keeps the order to drain. It is short, because the undrain after ^C must not overtake it.
+/// How long the drain request may stay pending at the leader. The time is short, so that the drain cannot take effect
+/// after the undrain that follows ^C.
 const DRAIN_WAIT: Duration = Duration::from_secs(3);
 
 /// How long the undrain is repeated. That is enough for an election.
@@ -63,10 +64,10 @@ async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>
     servers.retain(|name| !is_drained(name));
     let cause = match from {
         Some(name) if servers.contains(name.as_str()) => return Ok(name),
-        Some(name) => format!("{name} serves no client of {}", drill.service.address.ip()),
+        Some(name) => format!("{name} serves no client of {}", drill.frontend.address.ip()),
         None => {
             if servers.len() > 1 {
-                let clients = Clients::start(&drill.service);
+                let clients = Clients::start(&drill.frontend);
                 sleep(LEAD_OUT).await;
                 let busy = status::look(drill.client, &mut None).await?.status;
                 clients.finish().await;
@@ -100,7 +101,7 @@ impl Drain<'_> {
     async fn there_and_back(&self, signals: &mut Signals, legs: &mut Vec<Leg>) -> Result<(), Error> {
         let (drill, member) = (self.drill, self.member);
         drill.tell(&format!("draining {member}"));
-        let clients = Clients::start(&drill.service);
+        let clients = Clients::start(&drill.frontend);
         signals.unless_received(sleep(LEAD_IN)).await?;
         let began = Instant::now();
         self.drain().await?;
@@ -148,7 +149,8 @@ impl Drain<'_> {
         let resources = self.own_routes(self.before);
         let to = self.servers_of(&resources, &after);
         let moved = reassignment(self.member.to_owned(), to, resources);
-        // A member measures the lag only when the ownership leaves it, so its figure may be that of an earlier move.
+        // Discard the reported lag, which may be from an earlier move. A member measures the lag only when it loses the
+        // ownership.
         let until_routed = async {
             drill.until_packets_leave(self.member).await;
             None
@@ -159,14 +161,14 @@ impl Drain<'_> {
     /// Undrains the member, and watches its routes return. `None` if the group has no reason to move them again.
     async fn back(&self, drained: &Status) -> Result<Option<Leg>, Error> {
         let (drill, member) = (self.drill, self.member);
-        let clients = Clients::start(&drill.service);
+        let clients = Clients::start(&drill.frontend);
         sleep(LEAD_IN).await;
         self.undrain().await?;
         // An Elastic IP returns only on request. A leader of version 0.3 does not know the request, and needs none.
         if drill.is_elastic_ip {
             let _ = order::ask(drill.client, self.request(Order::Rebalance), None).await;
         }
-        // The tables without a zone follow the leadership.
+        // Move the leadership back too, because the tables without a zone follow the leader.
         if self.before.owner.as_deref() == Some(member) && drained.owner != self.before.owner {
             drill.transfer(Some(member.to_owned()), false).await?;
         }
@@ -174,7 +176,7 @@ impl Drain<'_> {
         let patience = Duration::from_secs(hold_s).min(drill.wait) + RETURN_MARGIN;
         let count = self.own_routes(self.before).len();
         let has_all = |status: &Status| self.own_routes(status).len() >= count;
-        // Which of the routes have returned by then is read below.
+        // A timeout is not an error here. The code below checks which routes have returned.
         let _ = timeout(patience, self.until(MOVE_INTERVAL, has_all)).await;
         let Ok(after) =
             timeout(drill.wait, self.until(MOVE_INTERVAL, |status| self.is_in_sync(status))).await
@@ -190,7 +192,8 @@ impl Drain<'_> {
             return Ok(None);
         }
         let moved = reassignment(self.servers_of(&resources, drained), member.to_owned(), resources);
-        // The substitute has clients of its own, so only the arrival of packets can be seen.
+        // Wait for packets to arrive at `member`. Waiting for them to stop at its substitute would not work, because
+        // the substitute has clients of its own.
         let until_routed = async {
             self.until(STATUS_INTERVAL, |status| has_traffic(status, member)).await;
             sleep(LEAD_OUT).await;
@@ -210,7 +213,7 @@ impl Drain<'_> {
         }
     }
 
-    /// The tables, or the Elastic IP, that are to lead to the member.
+    /// The route tables, or the Elastic IP, that are assigned to the member.
     fn own_routes(&self, status: &Status) -> Vec<String> {
         let own =
             routes(self.drill, status).iter().filter(|route| route.member.as_deref() == Some(self.member));
@@ -235,7 +238,7 @@ impl Drain<'_> {
 
 /// The routes of the address that the drill asks.
 fn routes<'a>(drill: &Drill<'_>, status: &'a Status) -> &'a [Route] {
-    let vip = status.vips.iter().find(|vip| address_of(vip) == Some(drill.service.address.ip()));
+    let vip = status.vips.iter().find(|vip| address_of(vip) == Some(drill.frontend.address.ip()));
     vip.map(|vip| vip.routes.as_slice()).unwrap_or_default()
 }
 
@@ -247,7 +250,7 @@ fn member_of<'a>(status: &'a Status, name: &str) -> Option<&'a Member> {
     status.members.iter().find(|member| member.name == name)
 }
 
-/// A member without a relay does not count packets, so it may have some.
+/// Whether clients' packets arrive at the member. Assumed for a member without a relay, which does not count packets.
 fn has_traffic(status: &Status, name: &str) -> bool {
     member_of(status, name).is_some_and(|member| member.relay.as_ref().is_none_or(|relay| relay.has_traffic))
 }

@@ -1,4 +1,4 @@
-//! Searches the scripts behind a command for what vipd does not do, or what would interfere with it.
+//! Reads the scripts that a command runs, and finds actions that vipd does not replace or that would interfere with it.
 //!
 //! The search goes by words, and runs nothing. It knows the names of EC2's calls in the CLI and in the SDKs.
 
@@ -195,18 +195,18 @@ fn other_destinations(text: &str, vips: &[IpAddr]) -> impl Iterator<Item = Strin
     words.filter(is_other).map(str::to_owned)
 }
 
-/// Tells whether a command in the text starts or stops the service.
-fn controls(text: &str, service: &str) -> bool {
-    let is_service = |word: &str| word.strip_suffix(".service").unwrap_or(word) == service;
+/// Tells whether a command in the text starts or stops the unit.
+fn controls(text: &str, unit: &str) -> bool {
+    let is_unit = |word: &str| word.strip_suffix(".service").unwrap_or(word) == unit;
     let is_in_variable =
-        text.split('=').skip(1).any(|value| words_of(value, "._-/").next().is_some_and(is_service));
+        text.split('=').skip(1).any(|value| words_of(value, "._-/").next().is_some_and(is_unit));
     text.split(['\n', ';', '|', '&']).any(|command| {
         let words = base_names(command);
         let has = |names: &[&str]| words.iter().any(|word| names.contains(word));
         let has_variable = words.iter().any(|word| word.starts_with('$'));
         let is_managed = has(&["systemctl", "service"]) || command.contains("/init.d/");
         let names_it =
-            words.iter().any(|word| is_service(word)) || (is_in_variable && is_managed && has_variable);
+            words.iter().any(|word| is_unit(word)) || (is_in_variable && is_managed && has_variable);
         let acts =
             has(&["start", "stop", "restart", "kill", "killall", "pkill"]) || (is_managed && has_variable);
         names_it && acts && !has(&["echo", "logger", "-0", "status", "is-active", "reload"])
@@ -298,7 +298,7 @@ fn is_tool(path: &str) -> bool {
 }
 
 fn text_of(path: &str) -> Option<String> {
-    // keepalived's working directory is not ours.
+    // Skip relative paths, because keepalived's working directory is not ours.
     let found = std::fs::metadata(path).ok().filter(|_| path.starts_with('/'))?;
     // Files in /proc claim to be empty, and reading some of them never ends.
     if !found.is_file() || !(1..=SCRIPT_MAX_BYTES).contains(&found.len()) {

@@ -57,7 +57,7 @@ pub fn group_id(name: &str) -> Option<u32> {
 }
 
 /// Fails if HAProxy would not answer at the VIPs. Returns warnings.
-pub fn check_service(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
+pub fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
     let root = Root::new("/");
     let mut warnings = Vec::new();
     for found in haproxy::bind(&root, network, vips).into_iter().chain(host::rp_filter(&root, vips)) {
@@ -70,8 +70,8 @@ pub fn check_service(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Err
     Ok(warnings)
 }
 
-/// Warns if HAProxy would not answer on an arbitrary address. Only vipd finds out which secondary addresses receive the
-/// Elastic IPs, and HAProxy may bind exactly those, so this is no reason to refuse the bundle.
+/// Warns if HAProxy would not answer on an arbitrary address. This is only a warning, because HAProxy may bind exactly
+/// the secondary addresses that receive the Elastic IPs. Only vipd finds out which those are.
 pub fn missing_wildcard(network: &Network) -> Option<String> {
     let arbitrary: Vip = "192.0.2.1/32".parse().ok()?;
     let findings = haproxy::bind(&Root::new("/"), network, &[arbitrary]);

@@ -27,7 +27,7 @@ use crate::{Output, duration, render};
 
 const SOCKET_KEY: &str = "health.haproxy_socket";
 
-/// A witness has no HAProxy, and so not the group that the unit names.
+/// The path and text of a drop-in that removes HAProxy's user group from the unit. A witness does not have that group.
 const WITNESS_DROP_IN: (&str, &str) = (
     "/etc/systemd/system/vipd.service.d/witness.conf",
     "[Service]\nSupplementaryGroups=\nSupplementaryGroups=vipd-tls\n",
@@ -81,7 +81,7 @@ struct Page {
     warnings: Vec<String>,
 }
 
-/// What an installation does, apart from what its page says.
+/// What an installation does, apart from what `Page` reports to the user.
 struct Plan {
     config: Config,
     files: Vec<Change>,
@@ -103,7 +103,7 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
         _ => {
             let plan =
                 write_configuration(&bundle, installed.as_ref(), arguments, &network, &mut page).await?;
-            // A reload applies nothing before the group is founded.
+            // A vipd that has no group yet defers reloads, so it needs a restart to apply any changed file.
             let is_stale = running.as_ref().map_or(!plan.files.is_empty(), Running::awaits_restart);
             Plan { needs_restart: plan.needs_restart || is_stale, ..plan }
         }
@@ -117,12 +117,13 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
         }
         changes::apply(&plan.files, || host::activate(verb)).inspect_err(|_| host::restore(was_running))?;
     }
-    // People see what was done while the wait lasts. Programs read one value, and the wait's result is part of it.
+    // Print the summary before the wait. JSON is printed afterwards, because it must be a single value that includes
+    // the wait's result.
     if output == Output::Table {
         render::print(&summary(&page))?;
     }
     if let Some(limit) = arguments.wait.filter(|_| !arguments.dry_run) {
-        running::wait_for_service(&plan.config, limit).await?;
+        running::wait_until_in_service(&plan.config, limit).await?;
     }
     if output == Output::Json {
         render::print(&render::json(&page)?)?;
@@ -280,7 +281,7 @@ async fn document_for_this_host(
     if config.is_witness() {
         return Ok(document);
     }
-    warnings.extend(host::check_service(network, &config.vip.addresses)?);
+    warnings.extend(host::check_haproxy(network, &config.vip.addresses)?);
     if !config.vip.elastic_ips.is_empty() {
         warnings.extend(host::missing_wildcard(network));
     }

@@ -29,7 +29,7 @@ impl Running {
         Some(Self { client, status })
     }
 
-    /// Whether an earlier reload has left keys for a restart.
+    /// Whether an earlier reload found changed keys that only a restart applies.
     pub fn awaits_restart(&self) -> bool {
         self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
     }
@@ -49,14 +49,15 @@ impl Running {
     }
 }
 
-pub async fn wait_for_service(config: &Config, limit: Duration) -> Result<(), Error> {
+pub async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(), Error> {
     wait(&client(config)?, &in_service::Arguments::default(), limit, PROOF_PERIOD).await.map_err(|error| {
         let cause = format!("{} is installed, but {error}", config.member);
         Error::new(error.kind, cause, "install no further host until vipctl in-service succeeds here")
     })
 }
 
-/// Returns when the answer has been yes for `period`. Fails at the first no after `limit`.
+/// Polls until the in-service check has passed continuously for `period`. Once `limit` has elapsed, returns the next
+/// failure.
 async fn wait(
     client: &Client,
     question: &in_service::Arguments,

@@ -27,11 +27,14 @@ impl Table<'_> {
         let subjects = self
             .each_member(|name, other| format!("ether saddr {} goto about-{name}\n", Mac::of(&other.name)));
         let directions = format!(
-            "udp sport & {by_owner} != 0 {}\n\
+            "udp sport {} {} drop\n\
+             udp sport & {by_owner} != 0 {}\n\
              udp sport & {by_owner} == 0 meta protocol @directed drop\n\
              udp sport & {at_rest} != 0 {}\n\
              udp sport & {no_holders} != 0 {}\n\
              {subjects}drop\n",
+            message::RELEASE,
+            turn_off("directed"),
             turn_on("directed"),
             turn_off(SEARCHING),
             turn_off("unsure"),
@@ -39,7 +42,8 @@ impl Table<'_> {
         chain("directions", &directions) + &self.each_member(|name, _| self.about(name))
     }
 
-    /// Sets the switches of one member. `new` comes last, because a forwarded connection needs the others.
+    /// Sets the switches of one member. `new` comes last, because a forwarded connection needs the other switches to be
+    /// on already.
     fn about(&self, name: &str) -> String {
         let (likely, at_rest) = (message::ANY_LIKELY, message::AT_REST);
         let holds = likely | message::HOLDS;
@@ -63,7 +67,8 @@ impl Table<'_> {
         chain(&format!("about-{name}"), &rules)
     }
 
-    /// vipd gives its own probe the source MAC address of the member that is to get it.
+    /// The chains that forward and answer probes, and record the answers. vipd gives its own probe the source MAC
+    /// address of the member that is to get it.
     fn probes(&self) -> String {
         let ttl = self.ttl;
         let (is_own, is_for_me) = (self.has_secret(SECRET_OF_PROBER), self.has_secret(SECRET_OF_RECEIVER));
@@ -79,14 +84,16 @@ impl Table<'_> {
         chain("probe", &probe) + &chain("answer", &(self.findings("tcp", &Finding::ALL) + "goto to_sender\n"))
     }
 
-    /// Writes the findings that hold into the source port. Each combination has a rule, and the last one that matches wins.
+    /// Encodes the findings that are true of this host in the source port. Each combination has a rule, and the last
+    /// one that matches wins.
     pub(super) fn findings(&self, protocol: &str, findings: &[Finding]) -> String {
         let condition = |finding: &Finding| match finding {
             Finding::Address => "fib daddr type local ".to_owned(),
             Finding::Traffic => format!("meta protocol @{ENTERED} "),
             Finding::Stall => format!("meta protocol @{STALLED} "),
         };
-        // While a VIP is being added or removed, the sender may ask for one that this member does not have.
+        // Answer for one of this member's own VIPs. While a VIP is being added or removed, the probe may be addressed
+        // to a VIP that this member does not have.
         let own_vip = self.rules.vips.iter().map(|vip| vip.ip()).find(|vip| Family::of(*vip) == self.family);
         let mut rules = own_vip.map_or(String::new(), |vip| format!("{} daddr set {vip}\n", self.ip));
         for bits in 0..1 << findings.len() {

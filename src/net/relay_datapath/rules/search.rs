@@ -4,12 +4,13 @@
 //! the packet or sends it back. So the other members' directions play no part, and none of them resets the connection.
 //!
 //! 1. The member that takes new connections, and then the likely holders, keep the packet if they have the connection.
-//! 2. Every holder keeps it if it has the connection or a [trace](Table::keep_trace) of it.
+//! 2. Each holder is asked, and keeps the packet if it has the connection or a [trace](Table::keep_trace) of it.
 //! 3. The packet ends where a new connection would go. That kernel completes the handshake, or resets the connection.
 //!
-//! Each step leads to a later [`Leg`] or to a later name, so a packet cannot circle.
+//! Each step leads to a later [`Leg`] or to a member whose name sorts later, so a packet cannot loop.
 //!
-//! At rest no packet is searched for, unless the kernel has tried to [reset](super::responses) its connection.
+//! A host is *at rest* while its switch `SEARCHING` is off. It then starts to search for a connection only after its
+//! kernel has tried to [reset](super::responses) that connection.
 
 use super::super::device::Mac;
 use super::super::leg::Leg;
@@ -77,7 +78,8 @@ impl Table<'_> {
             self.defer_to_older(),
             self.send_to_new(Leg::AskNew)
         );
-        // The note outlasts the general search, so a connection that is in use never needs a reset to be found.
+        // The entry in `elsewhere` outlasts the general search, so a connection that is in use never needs a reset to
+        // be found.
         let note = format!("update @elsewhere {{ {flow} }}\n");
         let (likely, next_likely) = self.round("likely", Leg::AskLikely);
         let (holders, next_holder) = self.round("holds", Leg::AskHolder);
@@ -102,16 +104,18 @@ impl Table<'_> {
         .concat()
     }
 
-    /// The rules that ask the first member whose switch is on, and those that ask the next one after the packet's sender.
-    /// The member that takes new connections is left out, because it is the first and the last of the search anyway.
+    /// Returns two lists of rules for one round of the search. One asks the first member whose `switch` is on. The
+    /// other handles a packet that a member has sent back, and asks the next member whose `switch` is on.
+    ///
+    /// The first round skips the member that takes new connections, which has just been asked. The second round skips nobody,
+    /// because a move may have given that role to another member while the packet was on its way.
     fn round(&self, switch: &str, leg: Leg) -> (String, String) {
         let (mut first, mut next, mut earlier) = (String::new(), String::new(), Vec::new());
         for other in &self.rules.others {
             let name = other.name.as_str();
-            let ask = format!(
-                "meta protocol @{switch}-{name} meta protocol != @new-{name} {}",
-                self.send(name, leg)
-            );
+            let skip =
+                if leg == Leg::AskLikely { format!("meta protocol != @new-{name} ") } else { String::new() };
+            let ask = format!("meta protocol @{switch}-{name} {skip}{}", self.send(name, leg));
             if !earlier.is_empty() {
                 next += &format!("ether saddr {} {ask}", any_of(&earlier));
             }
@@ -121,7 +125,8 @@ impl Table<'_> {
         (first, next)
     }
 
-    /// The steps of a host that another one asks. If it keeps a packet by mistake, `unsure` suppresses its reset.
+    /// The steps of a host that is asked about a packet. If the host keeps the packet by mistake, the switch `unsure`
+    /// suppresses the resulting reset.
     fn answer_others(&self) -> String {
         let Self { ttl, flow, .. } = self;
         let asked = format!(
@@ -134,9 +139,9 @@ impl Table<'_> {
 
     /// Keeps a packet of a connection that this host has.
     ///
-    /// `socket wildcard 0` also matches a listener that is bound to the VIP. That listener tries to reset the connection,
-    /// which puts it into `elsewhere`. A trace is enough for the client's last packet, or every connection would end with a
-    /// search.
+    /// `socket wildcard 0` also matches a listener that is bound to the VIP. The kernel then tries to reset the
+    /// connection, and the suppressed reset adds the connection to `elsewhere`. A FIN or RST is kept even if the host
+    /// has only a trace of its connection. Otherwise every connection would end with a search.
     fn keep_own(&self) -> String {
         let flow = &self.flow;
         let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };

@@ -88,6 +88,9 @@ fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
         "nobody serves the VIP: 192.168.77.10/32 in rtb-0a leads to az-a, which is unhealthy: http check: refused; \
          az-b could serve, but the group is paused: vipctl resume"
     );
+    let name: Name = "az-b".parse().unwrap();
+    scene.step(Event::Peer(name.clone(), Peer { quarantined: true, ..scene.engine.peers()[&name].clone() }));
+    assert!(scene.first_line("not-served").contains("az-c could serve"), "the engine would refuse az-b");
     scene.change_ledger(|ledger| ledger.drained = ["az-b", "az-c"].map(|n| n.parse().unwrap()).into());
     assert!(scene.first_line("not-served").ends_with("vipctl undrain az-b"));
     for name in ["az-b", "az-c"] {

@@ -44,14 +44,14 @@ impl World {
     pub(super) fn finds(&mut self, change: impl FnOnce(&mut RelayView)) {
         self.pass(ms(1));
         let state = Some(HostState { has_address: true, has_traffic: false, ..HostState::default() });
-        let probed = Probed { asked: self.now, heard: self.now, state };
+        let probed = Probed { asked: self.now, heard: self.now, state, misses: 0 };
         let probed = [(name("b"), probed), (name("c"), probed)].into();
         let mut view = RelayView { probed, connections: Some((self.now, 5)), ..RelayView::default() };
         change(&mut view);
         self.event(Event::Relay(view));
     }
 
-    fn counts(&mut self, connections: usize) {
+    pub(super) fn counts(&mut self, connections: usize) {
         self.finds(|view| view.connections = view.connections.map(|(at, _)| (at, connections)));
     }
 
@@ -96,7 +96,7 @@ impl World {
 pub(super) fn silent(who: &str, silence: Duration) -> impl FnOnce(&mut RelayView) {
     move |view| {
         let probed = view.probed.get_mut(&name(who)).unwrap();
-        probed.heard = probed.asked.before(silence);
+        (probed.heard, probed.misses) = (probed.asked.before(silence), silence.as_secs() as u32);
     }
 }
 

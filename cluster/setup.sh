@@ -151,28 +151,29 @@ setup_firewalls() {
     mv "$dir.part" "$dir"
 }
 
-# setup_cargo NAME VERSION: builds a cargo subcommand of that version, unless it exists.
+# setup_cargo NAME VERSION OPT_LEVEL: builds a cargo subcommand of that version, unless it exists.
 setup_cargo() {
     local dir
     dir="$(setup_tools_dir)"
     if [[ "$("$dir/bin/$1" --version 2>/dev/null)" == *"$2"* ]]; then return 0; fi
     echo "setup: building $1 $2 in $dir (a few minutes)" >&2
     # These programs run for a second, and would build for minutes with the optimizations that they ask for.
-    CARGO_TARGET_DIR="$dir/target" CARGO_PROFILE_RELEASE_OPT_LEVEL=1 CARGO_PROFILE_RELEASE_LTO=off \
+    CARGO_TARGET_DIR="$dir/target" CARGO_PROFILE_RELEASE_OPT_LEVEL="$3" CARGO_PROFILE_RELEASE_LTO=off \
         CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 cargo install --quiet --locked --root "$dir" --version "$2" "$1" >&2
     rm -rf "$dir/target"
 }
 
 setup_cargo_deb() {
-    setup_cargo cargo-deb "$CARGO_DEB_VERSION"
+    # Without any optimization it would compress for minutes.
+    setup_cargo cargo-deb "$CARGO_DEB_VERSION" 1
 }
 
 setup_cargo_deny() {
-    setup_cargo cargo-deny "$CARGO_DENY_VERSION"
+    setup_cargo cargo-deny "$CARGO_DENY_VERSION" 0
 }
 
 setup_cargo_fuzz() {
-    setup_cargo cargo-fuzz "$CARGO_FUZZ_VERSION"
+    setup_cargo cargo-fuzz "$CARGO_FUZZ_VERSION" 0
 }
 
 # Builds the released versions that are missing. They share one source and one target directory, so that each dependency is

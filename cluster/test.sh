@@ -95,11 +95,11 @@ cargo test --workspace --test e2e -- --test-threads=4 --skip chaos:: --skip in_a
     --skip abuse:: --skip compare:: --skip firewalls::
 say "chaos, and moves in a row, where not one request may be lost"
 cargo test --workspace --test e2e -- --test-threads=2 chaos:: in_a_row a_hundred_switchovers
+say "one after the other: attacks, the comparison of two groups and the firewalls, which load the machine"
+cargo test --workspace --test e2e -- --test-threads=1 abuse:: compare:: firewalls::
 say "the group in virtual time: 1 000 seeds, and every guard taken out"
 ended simulation
 say "fuzz targets: ten seconds each (./cluster/scripts/fuzz.sh 3600: an hour each)"
 ended fuzz
 ./cluster/scripts/fuzz.sh 10
-say "one after the other: attacks, the comparison of two groups and the firewalls, which load the machine"
-cargo test --workspace --test e2e -- --test-threads=1 abuse:: compare:: firewalls::
 say "every test has passed"

@@ -1,11 +1,16 @@
 #!/usr/bin/env bash
-# Boots a Debian kernel under QEMU and runs a command in it. cluster/scripts/kernels.sh sources this file.
+# Boots a Debian kernel under QEMU and runs a command in it. kernels.sh and arm64.sh in cluster/scripts source this file.
 # The guest has no network device and no disk. Its root is an initramfs of unpacked Debian packages.
 
 guest_cache="${XDG_CACHE_HOME:-$HOME/.cache}/vipd/guests"
 GUEST_PACKAGES=(bash dash coreutils grep sed util-linux mount procps kmod iproute2 nftables ethtool haproxy curl jq python3)
 # The time after which a guest counts as hung. A run takes about a third of it.
 GUEST_TIMEOUT_S=3600
+# For each architecture, the serial console and the emulator. Graviton2 has Neoverse N1 cores.
+declare -A GUEST_MACHINES=(
+    [amd64]="ttyS0 qemu-system-x86_64 -machine q35 -cpu qemu64"
+    [arm64]="ttyAMA0 qemu-system-aarch64 -machine virt -cpu neoverse-n1"
+)
 
 # guest_apt SUITE ARCH ARGUMENTS...: runs apt-get for SUITE as if nothing were installed, with this machine's mirrors.
 guest_apt() {
@@ -27,13 +32,18 @@ guest_apt() {
     apt-get "${options[@]}" "${@:3}"
 }
 
+# guest_packages SUITE ARCH PACKAGE...: lists the packages and what they depend on.
+guest_packages() {
+    guest_apt "$1" "$2" install --simulate --no-install-recommends "${@:3}" | awk '$1 == "Inst" { print $2 }'
+}
+
 # guest_unpack DIRECTORY SUITE ARCH PACKAGE...: unpacks the packages and what they depend on, unless the directory exists.
 # A kernel package brings only its image and its modules.
 guest_unpack() {
     [[ -d "$1" ]] && return
     local part="$1.part" name packages
     echo "guest: unpacking ${*:4} of Debian $2 for $3" >&2
-    packages="$(guest_apt "$2" "$3" install --simulate --no-install-recommends "${@:4}" | awk '$1 == "Inst" { print $2 }')"
+    packages="$(guest_packages "${@:2}")"
     if [[ "$4" == linux-image-* ]]; then packages="$(grep '^linux-\(image\|modules\|binary\)-' <<<"$packages")"; fi
     rm -rf "$part"
     mkdir -p "$part"/{debs,usr/{bin,sbin,lib,lib64}}
@@ -47,12 +57,14 @@ guest_unpack() {
     mv "$part" "$1"
 }
 
-# guest_run SUITE KERNEL FILES COMMAND: boots the package KERNEL of SUITE. The guest has the programs of Debian 12, and
-# the directory FILES as /vipd, where COMMAND runs. Succeeds if COMMAND does.
+# guest_run SUITE KERNEL FILES COMMAND: boots the package KERNEL of SUITE, whose name ends with the architecture. The
+# guest has the programs of Debian 12, and the directory FILES as /vipd, where COMMAND runs. Succeeds if COMMAND does.
 guest_run() {
-    local kernel="$guest_cache/$2-$1" system="$guest_cache/system-amd64" work image outcome=0
-    guest_unpack "$system" bookworm amd64 "${GUEST_PACKAGES[@]}"
-    guest_unpack "$kernel" "$1" amd64 "$2"
+    local arch="${2##*-}" machine work image outcome=0
+    local kernel="$guest_cache/$2-$1" system="$guest_cache/system-$arch"
+    read -ra machine <<<"${GUEST_MACHINES[$arch]}"
+    guest_unpack "$system" bookworm "$arch" "${GUEST_PACKAGES[@]}"
+    guest_unpack "$kernel" "$1" "$arch" "$2"
     image="$(echo "$kernel"/boot/vmlinuz-*)"
     depmod -b "$kernel" "${image##*/vmlinuz-}"
 
@@ -70,9 +82,9 @@ guest_run() {
     } >"$work/initramfs"
 
     # With -icount the guest's clock counts instructions. So timeouts hold however slow or busy this machine is.
-    timeout --foreground "$GUEST_TIMEOUT_S" qemu-system-x86_64 -machine q35 -cpu qemu64 -accel tcg -m 4G \
+    timeout --foreground "$GUEST_TIMEOUT_S" "${machine[@]:1}" -accel tcg -m 4G \
         -icount shift=0,sleep=off -rtc clock=vm -nic none -display none -monitor none -serial stdio -no-reboot \
-        -kernel "$image" -initrd "$work/initramfs" -append "console=ttyS0 quiet panic=-1 mitigations=off" </dev/null |
+        -kernel "$image" -initrd "$work/initramfs" -append "console=${machine[0]} quiet panic=-1 mitigations=off" </dev/null |
         sed -u 's/\r$//' | tee "$work/console" || outcome=1
     grep -qx 'guest: the command has exited with 0' "$work/console" || outcome=1
     rm -rf "$work"

@@ -1,45 +1,15 @@
 #!/usr/bin/env bash
-# A group forms, forwards and fails over, with timings for an emulated machine. vip-lab, vipd and vipctl are in the PATH.
-set -euo pipefail
+# A group forms, forwards and fails over.
+# shellcheck source=cluster/guest/lab.sh
+source "$(dirname "${BASH_SOURCE[0]}")/lab.sh"
 
-VIP=192.168.77.10
-PATIENCE=120
-
-dir="$(mktemp -d)"
-lab() { vip-lab --name "guest$$" --dir "$dir" "$@"; }
-quietly() { lab "$@" >/dev/null; }
-finish() {
-    local outcome=$?
-    if ((outcome != 0)); then tail -n 15 "$dir"/az-?/vipd.log; fi
-    quietly down
-    rm -rf "$dir"
-}
-trap finish EXIT
-
-# eventually WHAT COMMAND...
-eventually() {
-    local limit=$((SECONDS + PATIENCE))
-    until "${@:2}"; do
-        if ((SECONDS > limit)); then
-            echo "FAILED: $1"
-            exit 1
-        fi
-        sleep 1
-    done
-    echo "ok: $1"
-}
-ctl() { lab vipctl "$1" -- --timeout 30s -o json "${@:2}"; }
-is_steady() { [[ "$(ctl az-a status | jq -r .state)" == steady ]]; }
-answer() { lab ns client -- curl --silent --max-time 5 "http://$VIP:8080/"; }
-is_answered_by() { [[ "$(answer)" == $1 ]]; }
 enters_at() { [[ "$(lab routes | jq -r '.[0].effective_member')" == "$1" ]]; }
 can_forward() {
     local said
     said="$(lab vipctl "$1" -- transfer-leader --to "$2" --dry-run 2>&1)" && [[ "$said" != *reset* ]]
 }
 
-quietly up --heartbeat 500 --election 4000,8000 --set health.interval_ms=2000 --set health.timeout_ms=10000 \
-    --set aws.attempt_timeout_ms=10000 --set policy.min_hold_s=0
+up
 eventually "the group forms" is_steady
 
 old="$(ctl az-a status | jq -r .owner)"

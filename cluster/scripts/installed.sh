@@ -2,7 +2,7 @@
 # vipd as its users have it, outside of a checkout: cargo install from a git repository, and then a move of the VIP in
 # the lab with those programs.
 #   ./cluster/scripts/installed.sh [URL]     this checkout's last commit
-# The first run takes some minutes on two cores, because it shares no build directory with the checkout.
+# The first run takes a quarter of an hour on two cores, because it shares no build directory with the checkout.
 # Needs root, ip, nft and haproxy (./cluster/setup.sh haproxy iproute2 nftables).
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -21,7 +21,7 @@ trap 'lab down >/dev/null 2>&1 || true; rm -rf "$work"' EXIT
 # on the network, also one on this disk.
 (
     cd "$work"
-    CARGO_NET_OFFLINE=false CARGO_TARGET_DIR="$target/installed" cargo install --git "${1:-file://$OLDPWD}" --debug --locked --root "$work" vipd
+    time RUSTC_WRAPPER='' CARGO_NET_OFFLINE=false CARGO_TARGET_DIR="$target/installed" cargo install --git "${1:-file://$OLDPWD}" --locked --root "$work" vipd
 )
 [[ "$(ls "$work/bin")" == $'vipctl\nvipd' ]]
 

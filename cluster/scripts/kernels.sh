@@ -31,7 +31,7 @@ trap 'rm -rf "$files"' EXIT
 cargo build --workspace --bins --test relay --message-format json-render-diagnostics |
     jq -r 'select(.executable and (.target.name | IN("vipd", "vipctl", "vip-lab", "relay"))) | "\(.target.name) \(.executable)"' |
     while read -r name path; do install -s "$path" "$files/$name"; done
-install cluster/guest/scenario.sh "$files"
+install cluster/guest/{lab,scenario}.sh "$files"
 
 results=() outcome=0
 for version in "$@"; do

@@ -16,7 +16,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # default of 16, and so does each seed. Link-time optimization brings no further gain.
 sim() {
     cargo test --release --config 'profile.release.lto="off"' --config profile.release.codegen-units=1 \
-        --config profile.release.package.vip-lab.opt-level=0 \
+        --config profile.release.opt-level=3 --config profile.release.package.vip-lab.opt-level=0 \
         --package vipd --no-default-features --features sim --test sim "$@"
 }
 

@@ -1,0 +1,64 @@
+#!/usr/bin/env bash
+# Builds the programs and the packages for arm64, and prints the packages' paths. It needs Debian 12 on x86-64.
+#   ./cluster/scripts/arm64.sh
+#   ./cluster/scripts/arm64.sh --test    as root; then runs the programs of the .deb under QEMU. A group forms, forwards
+#                                        and fails over, and another opens data directories that x86-64 has written
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+# shellcheck source=cluster/setup.sh
+source cluster/setup.sh
+# shellcheck source=cluster/guest/guest.sh
+source cluster/guest/guest.sh
+
+TRIPLE=aarch64-unknown-linux-gnu
+target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
+
+if [[ -n "$*" && "$*" != --test ]]; then
+    echo "error: there is no option \"$*\"" >&2
+    echo "next: ./cluster/scripts/arm64.sh, or ./cluster/scripts/arm64.sh --test" >&2
+    exit 2
+fi
+
+# Selects Debian's Rust, which has a standard library for arm64. It is only unpacked, so it replaces no installed one.
+use_debians_rust() {
+    local rust="$guest_cache/rust"
+    if [[ ! -d "$rust" ]]; then
+        echo "setup: unpacking Debian's rustc-web and its library for arm64 into $rust" >&2
+        rm -rf "$rust.part"
+        mkdir -p "$rust.part"
+        (cd "$rust.part" && guest_apt bookworm arm64 download libstd-rust-web-dev)
+        # shellcheck disable=SC2046
+        setup_unpack "$rust.part" $(guest_packages bookworm amd64 rustc-web | grep -E 'rust|llvm')
+        mv "$rust.part" "$rust"
+    fi
+    setup libedit2 libxml2 libz3-4
+    export RUSTC="$rust/usr/bin/rustc" LD_LIBRARY_PATH="$rust/usr/lib/x86_64-linux-gnu"
+}
+
+# Prints the path of the .deb.
+build() {
+    if [[ ! -d "$(rustc --print target-libdir --target "$TRIPLE")" ]]; then use_debians_rust; fi
+    export CARGO_BUILD_TARGET="$TRIPLE" CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+    cargo build --workspace --release --bins
+    EMULATOR=qemu-aarch64 QEMU_LD_PREFIX=/usr/aarch64-linux-gnu ./cluster/deb/build.sh release
+}
+
+# Without this option, a function in $(...) would go on after a failed command.
+shopt -s inherit_errexit
+setup build-essential gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user dpkg-dev rpm cargo-deb
+deb="$(build)"
+echo "$deb"
+./cluster/packaging/rpm/build.sh "$deb"
+./cluster/packaging/tar/build.sh "$deb"
+(($#)) || exit 0
+
+setup_toolchain
+setup qemu-system-arm ca-certificates cpio kmod jq haproxy iproute2 nftables ethtool curl
+files="$(mktemp -d)"
+trap 'rm -rf "$files"' EXIT
+dpkg-deb --fsys-tarfile "$deb" | tar -x -C "$files" --strip-components=3 ./usr/bin/{vipd,vipctl}
+install "$target/$TRIPLE/release/vip-lab" cluster/guest/{lab,scenario,stored}.sh "$files"
+cargo build --workspace --bins
+PATH="$target/debug:$PATH" cluster/guest/stored.sh write "$files/x86-64"
+guest_run bookworm linux-image-cloud-arm64 "$files" 'scenario.sh; stored.sh open x86-64'
+echo "arm64: passed"

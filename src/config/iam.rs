@@ -18,7 +18,7 @@ pub struct Whereabouts {
     pub region: Option<String>,
     /// The account that owns the route tables.
     pub account: Option<String>,
-    /// The account that owns the members' ENIs and the Elastic IPs. In a shared VPC it is not that of the tables.
+    /// The account that owns the members' ENIs and the Elastic IPs. In a shared VPC, another account owns the tables.
     pub host_account: Option<String>,
     /// The ENIs of all members, because their hosts may share one role. Empty unless all are known.
     pub enis: Vec<EniId>,

@@ -77,8 +77,8 @@ pub(super) struct Release {
     /// When it learned that no route leads here any more. `None` while one does, or while that is not known.
     unrouted: Option<Time>,
     had_address: bool,
-    /// Since when this member distrusts the ledger, because somebody else seems to have pointed the routes here. The
-    /// distrust lasts until the address is gone, whoever claims the VIP meanwhile.
+    /// When this member noticed that somebody else seems to have pointed the routes here. It distrusts the ledger from
+    /// then until the address is gone, whoever claims the VIP meanwhile.
     distrust: Option<Time>,
 }
 

@@ -325,7 +325,7 @@ pub struct RequestId(pub u64);
 /// An action for the driver. The order within one list matters: a gate closes before the effects that follow it.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
-    /// Replace the permit that the gate holds open; `None` closes the gate.
+    /// Open the gate for this permit instead of the previous one; `None` closes the gate.
     Gate(Option<Permit>),
     /// Append an entry to the log. `Event::ProposalFailed` reports a failure; otherwise the ledger shows the entry.
     Propose(Command),

@@ -34,7 +34,8 @@ pub struct Denied {
 #[derive(Debug)]
 pub struct Permissions {
     known: BTreeMap<Resource, Permission>,
-    /// When a DryRun last found nothing to change in each table. Such a check counts as made, without a result.
+    /// When a DryRun last found nothing to change in each table. The table then counts as checked, although EC2 has
+    /// neither allowed nor denied the change.
     not_found: BTreeMap<Resource, Time>,
     /// When another member last began to report a denial of each table.
     denial_reported: BTreeMap<Resource, Time>,

@@ -168,7 +168,7 @@ impl Clones {
         is_own
     }
 
-    /// Notes a host with another data directory whose request to join is refused.
+    /// Records a refused request to join. The host used the name `member`, but lacks that member's data directory.
     pub(super) fn note_refused(&self, member: &str, source: Option<IpAddr>, kind: StrayKind, now: Time) {
         self.hosts().note(Stray { member: member.to_owned(), source, kind }, now);
     }

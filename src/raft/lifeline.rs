@@ -134,7 +134,7 @@ pub enum Unheld {
 }
 
 impl Lifelines {
-    /// The addresses of the members, by the membership and by the file. Removed members in the file are left out.
+    /// The peer addresses from both the Raft membership and the configuration file, except those of removed members.
     pub fn addresses(&self) -> BTreeSet<String> {
         let members = self.0.nodes().into_values().map(|node| node.peer);
         let removed = &self.0.applied.borrow().ledger.removed;

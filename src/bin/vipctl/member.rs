@@ -78,7 +78,7 @@ Examples:
         /// Hand over even if the group is paused
         #[arg(long)]
         force: bool,
-        /// How long it may take, besides --timeout: 500ms, 10s, 2m
+        /// How long to wait, in addition to --timeout: 500ms, 10s, 2m
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
         wait: Duration,
     },

@@ -103,7 +103,7 @@ pub async fn run(
     daemon.serve(queues, host, found, unmanaged, &mut stop).await
 }
 
-/// SIGTERM and SIGINT stop vipd. SIGPWR also says that the host is going down.
+/// SIGTERM and SIGINT stop vipd. SIGPWR stops it too, and tells it that the host is going down.
 struct StopSignals {
     power: Signal,
     terminate: Signal,

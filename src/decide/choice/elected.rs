@@ -133,8 +133,9 @@ impl Facts<'_> {
         election.is_first_since_start && self.now.since(election.at) < OWNER_WAIT && is_unknown
     }
 
-    /// The owner, if its optional handover (a failback or an operator's request) got this member elected instead of the
-    /// target. We give the leadership back only once per handover, because the owner may be unable to win an election.
+    /// Returns the owner if it tried to hand over to another member, but we won the election. Only a failback or an
+    /// operator's request counts. We give the leadership back only once per handover, because the owner may be unable
+    /// to win an election.
     fn owner_of_failed_handover(&self, election: &Election) -> Option<&MemberState<'_>> {
         let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
         let was_optional = matches!(handover.cause(), Cause::Failback | Cause::Operator);

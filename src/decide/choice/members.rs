@@ -59,8 +59,8 @@ impl<'a> MemberState<'a> {
         self.last_report().map_or(Coverage::Unknown, Coverage::of)
     }
 
-    /// What the clients of `vip` get from it now. `None` stands for an Elastic IP, whose address a member always has. A
-    /// member that does not report may be dead, so we assume that it serves nobody.
+    /// What the clients of `vip` get from the member now. `vip` is `None` for an Elastic IP, which needs no VIP on the
+    /// interface. A member that does not report may be dead, so we assume that it serves nobody.
     pub fn serves(&self, vip: Option<Vip>) -> Coverage {
         let has_address =
             |report: &&Peer| vip.is_none_or(|vip| report.has_addresses && !report.refused.contains(&vip));

@@ -172,8 +172,8 @@ impl Relay {
         }
     }
 
-    /// The directions for this host, and for the others that it can direct. Each host gets what is `wanted` for it,
-    /// minus the members to which its forwarding fails.
+    /// The directions for this host, and for the others that it can direct. Starts from `wanted`, and drops the holders
+    /// to which the host has no link. If its forwarding has stalled and it can serve, the host keeps new connections.
     fn for_each_host(
         &mut self,
         s: &Situation<'_>,

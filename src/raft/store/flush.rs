@@ -177,9 +177,9 @@ impl Job {
 pub(super) struct Flusher {
     queue: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
-    /// Each append that is not saved yet holds a copy.
+    /// Counts the unsaved appends: each holds a clone of this `Arc`.
     unsaved: Arc<()>,
-    /// Each caller that waits in [`saved`](Self::saved) holds a copy.
+    /// Counts the callers that wait in [`saved`](Self::saved) in the same way.
     waiting: Arc<()>,
 }
 

@@ -63,7 +63,7 @@ pub struct Arguments {
     /// The name after INSTANCE [default: the group's name]
     #[arg(long, value_name = "NAME", env = "VIPCTL_NOTIFY_INSTANCE", hide_env_values = true)]
     instance: Option<String>,
-    /// Pass GROUP and this name. The priority is then 0
+    /// Call the command with the word GROUP and this name. The priority is then 0
     #[arg(long, value_name = "NAME", env = "VIPCTL_NOTIFY_GROUP", hide_env_values = true)]
     #[arg(conflicts_with = "instance")]
     group: Option<String>,

@@ -40,7 +40,7 @@ impl Account {
         }
     }
 
-    /// Records that a line without a statement had its effect, such as an `include`.
+    /// Marks a line as taken. Call it directly for a line that is not a statement, such as an `include`.
     pub fn take_line(&mut self, at: &Place) {
         self.open.remove(at);
     }

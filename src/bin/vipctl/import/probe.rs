@@ -90,7 +90,7 @@ fn process(program: &str, arguments: &[&str]) -> Option<Probe> {
     }
 }
 
-/// Tells whether the text substitutes HAProxy's pid file, as `$(cat /run/haproxy.pid)` does.
+/// Whether `text` is a shell substitution that reads HAProxy's pid file, such as `$(cat /run/haproxy.pid)`.
 fn is_haproxy_pid(text: &str) -> bool {
     let between = |open: &str, close: &str| text.strip_prefix(open)?.strip_suffix(close);
     let command = between("$(", ")").or_else(|| between("`", "`")).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Follows directions, answers probes, and notes answers. [`message`] describes the packets.
+//! The rules for vipd's own messages ([`message`]). They apply directions, answer probes, and record the answers to
+//! this host's probes.
 
 use super::super::Family;
 use super::super::device::Mac;

@@ -38,8 +38,8 @@ impl Table<'_> {
             + &self.for_local_client()
     }
 
-    /// A firewall may drop the packet of an unknown connection, so that the kernel never tries to reset it. This rule
-    /// adds the connection to `elsewhere`, as a suppressed reset would.
+    /// A firewall may drop the packet of an unknown connection. The kernel then sends no reset, so no search would
+    /// start. This rule therefore adds the connection to the set `elsewhere` when its packet arrives.
     pub(super) fn note_unknown(&self, vips: &str) -> String {
         let Self { ip, flow, .. } = self;
         format!(

@@ -58,7 +58,7 @@ impl Engine {
         let name = &agreed.name;
         MemberState {
             agreed,
-            is_local: *name == self.settings.me,
+            is_me: *name == self.settings.me,
             is_voter: self.raft.is_voter(name),
             is_drained: self.ledger.drained.contains(name),
             access: match &report {

@@ -248,7 +248,7 @@ impl Facts<'_> {
 /// The report of `member` if it may own the VIP at all; otherwise why it must not.
 fn possible_owner<'a>(member: &'a MemberState<'_>) -> Result<&'a Peer, Refusal> {
     let name = || member.name().clone();
-    if member.is_local {
+    if member.is_me {
         return Err(Refusal::Itself(name()));
     }
     if member.agreed.witness {

@@ -10,7 +10,7 @@ use crate::model::{DiskProblem, HostNotice, Member, Name, Outlook, Time, Vip};
 pub struct MemberState<'a> {
     /// The member as the group's membership describes it.
     pub agreed: &'a Member,
-    pub is_local: bool,
+    pub is_me: bool,
     pub is_voter: bool,
     pub is_drained: bool,
     /// Its last report, however old. `None` if it has not reported since this process started.
@@ -115,13 +115,13 @@ impl<'a> Members<'a> {
 
     /// The last report of another member, however old.
     pub fn report_of(&self, name: &Name) -> Option<&Peer> {
-        self.get(name).filter(|member| !member.is_local)?.last_report()
+        self.get(name).filter(|member| !member.is_me)?.last_report()
     }
 
     /// How `observer` sees `name`.
     pub fn contact(&self, observer: &Name, name: &Name) -> Contact {
         let contact = match self.get(observer) {
-            Some(observer) if observer.is_local => self.get(name).map(|member| &member.contact),
+            Some(observer) if observer.is_me => self.get(name).map(|member| &member.contact),
             observer => observer.and_then(|observer| observer.current_report()?.contacts.get(name)),
         };
         contact.copied().unwrap_or_default()

@@ -286,7 +286,7 @@ impl Facts<'_> {
         let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
         let is_late = self.raft.role == Role::Leader && (is_replaced || silence >= self.timeout(member) / 2);
-        !member.is_local && (member.current_report().is_none() || is_late)
+        !member.is_me && (member.current_report().is_none() || is_late)
     }
 
     /// Whether `member` serves, according to the members that still hear it. One "no" decides. `None` if nobody has
@@ -305,7 +305,7 @@ impl Facts<'_> {
 
     fn presence(&self, record: &StandingRecord, member: &MemberState<'_>, watched: Duration) -> Presence {
         match member.last_report() {
-            _ if member.is_local => Presence::Present,
+            _ if member.is_me => Presence::Present,
             _ if self.raft.role == Role::Leader => self.presence_of_follower(record, member, watched),
             Some(report) if report.reachable => Presence::Present,
             Some(_) => Presence::Lost,

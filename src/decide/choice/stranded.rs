@@ -66,8 +66,8 @@ impl Facts<'_> {
     /// interface. Another member's report only says whether all are.
     fn coverage_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Coverage {
         match self.members.get(name) {
-            Some(member) if member.is_local && is_address_here => self.coverage_of_checks(),
-            Some(member) if !member.is_local => member.serves(vip),
+            Some(member) if member.is_me && is_address_here => self.coverage_of_checks(),
+            Some(member) if !member.is_me => member.serves(vip),
             Some(_) | None => Coverage::Nothing,
         }
     }

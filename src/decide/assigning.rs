@@ -278,7 +278,7 @@ impl Engine {
         let is_open = is_current && is_waiting && !owning.assigner().is_ordered;
         let members = self.standings.iter().map(|(name, _)| name);
         // An Elastic IP that has never left a member needs no call to stay there, so a refusal is no reason to move it.
-        let stays_at = shown.filter(|_| route.is_elastic() && !owning.swaps().record(route).has_moved());
+        let stays_at = shown.filter(|_| route.is_elastic() && !owning.swaps().record(route).is_accepted());
         let mut refused = owning.refused().of(self.now, &resource);
         refused.retain(|name| Some(name) != stays_at);
         ResourceState {

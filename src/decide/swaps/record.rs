@@ -268,7 +268,12 @@ impl RouteRecord {
 
     /// Whether a swap is in flight, or was accepted by EC2 and still awaits a confirming read.
     pub fn has_moved(&self) -> bool {
-        self.is_in_flight() || self.progress().is_some_and(|progress| progress != Progress::NotAccepted)
+        self.is_in_flight() || self.is_accepted()
+    }
+
+    /// Whether EC2 has accepted a swap that still awaits a confirming read.
+    pub fn is_accepted(&self) -> bool {
+        self.progress().is_some_and(|progress| progress != Progress::NotAccepted)
     }
 
     /// Whether a read that began at `asked` says nothing about the route, because a swap of it had not ended by then.

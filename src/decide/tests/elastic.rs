@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use super::world::*;
 use crate::decide::*;
 use crate::ledger::Command;
-use crate::model::route::{Destination, ElasticIp};
+use crate::model::route::{CloudError, Destination, ElasticIp, Outcome};
 use crate::model::*;
 
 const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 11);
@@ -207,6 +207,29 @@ fn a_member_that_is_unfit_for_a_moment_keeps_its_elastic_ip() {
     assert_eq!(w.associations(), 0);
     w.run(ms(400));
     assert_eq!(w.associations(), 1);
+}
+
+/// A call without an answer may have moved the address, so the owner points it back at b when b recovers.
+#[test]
+fn refusals_move_no_elastic_ip_from_the_member_that_still_serves_it() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    w.hands.swap = false;
+    b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
+    w.until(|w| !w.air.is_empty());
+    b_reports(&mut w, |peer| peer.quarantined = true);
+    w.finish(&Outcome::Unknown(unreachable()));
+    let refusal = CloudError::Other {
+        action: "AssociateAddress",
+        code: "IncorrectState".into(),
+        message: String::new(),
+    };
+    for _ in 0..4 {
+        w.until(|w| !w.air.is_empty());
+        assert_eq!(w.air[0].0.eni, eni("eni-b"));
+        w.run(ms(1_500));
+        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own())), Some(&name("b")));
+        w.finish(&Outcome::Refused(refusal.clone()));
+    }
 }
 
 #[test]

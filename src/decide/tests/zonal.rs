@@ -135,6 +135,26 @@ fn a_new_owner_replaces_the_directions_of_a_host_without_a_table() {
 }
 
 #[test]
+fn the_owner_releases_no_host_whose_vipd_it_does_not_hear() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    w.lead(1);
+    w.settle();
+    w.finds(|_| {});
+    assert_eq!(w.plan().released, ["a", "b", "c"].map(name));
+    let heard = Contact { serves: Some(true), ..Contact::default() };
+    w.reports("b", |peer| {
+        super::former_owner::takes_part(peer);
+        peer.contacts = [(name("c"), heard)].into();
+    });
+    w.reports("c", |peer| {
+        super::former_owner::takes_part(peer);
+        peer.reachable = false;
+    });
+    assert_eq!((w.plan().directed, w.plan().released), (vec![], vec![name("a"), name("b")]));
+}
+
+#[test]
 fn zonal_routing_waits_for_an_older_member_and_for_every_file() {
     for routing in [None, Some(Routing::Single)] {
         let mut w = World::zonal_with(|_| {});

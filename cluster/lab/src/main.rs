@@ -161,6 +161,7 @@ fn spec(name: &str, dir: &Path, up: Up) -> anyhow::Result<Spec> {
         route_tables: up.route_table,
         sets: up.set,
         proxy: up.proxy,
+        touches_allocations: false,
     };
     Ok(spec)
 }
@@ -169,7 +170,9 @@ fn chaos(name: &str, dir: &Path, mut options: Chaos) -> anyhow::Result<ExitCode>
     options.up.zone_clients = true;
     // The long connections never end, so each shutdown would take the whole wait.
     options.up.set.insert(0, "policy.shutdown_wait_s=10".into());
-    let spec = spec(name, dir, options.up)?;
+    let mut spec = spec(name, dir, options.up)?;
+    // Otherwise openraft's preallocated queues would become resident over hours, which looks like a leak.
+    spec.vipd.touches_allocations = true;
     let owner = options.owner.map(|owner| spec.zone(&owner).map(|zone| zone.member.clone())).transpose()?;
     let plan = chaos::Plan {
         owner,

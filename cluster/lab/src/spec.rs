@@ -202,6 +202,9 @@ pub struct Vipd {
     pub sets: Vec<String>,
     /// HTTP_PROXY and HTTPS_PROXY in its environment.
     pub proxy: Option<String>,
+    /// Whether the allocator writes to every allocation at once, so that all allocated memory is resident.
+    #[serde(default)]
+    pub touches_allocations: bool,
 }
 
 impl Spec {

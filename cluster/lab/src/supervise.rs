@@ -202,6 +202,10 @@ fn spawn(spec: &Spec, zone: &Zone, program: Program, path: &Path) -> anyhow::Res
     isolate(&mut command, &dir);
     if program == Program::Vipd {
         command.env("VIPD_FAULTS", dir.join("faults"));
+        if spec.vipd.touches_allocations {
+            // The value selects the byte that glibc writes (mallopt(3)).
+            command.env("MALLOC_PERTURB_", "85");
+        }
         if spec.vipd.ec2_tls {
             command.env("SSL_CERT_FILE", tls::certificate(&spec.dir));
         }

@@ -29,7 +29,8 @@ impl Usage {
         let pid = fs::read_to_string(member_dir.join("vipd.pid")).context("vipd has exited")?;
         let process = Path::new("/proc").join(pid.trim());
         let status = fs::read_to_string(process.join("status"))?;
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+        // The program's own pages do not count. They are loaded when a fault first needs them, and cannot leak.
+        let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
         let memory = resident.context("vipd has exited")?.trim().parse()?;
         let descriptors = fs::read_dir(process.join("fd"))?.count() as u64;
         self.0.push([memory, descriptors, disk_kib(&member_dir.join("data"))]);

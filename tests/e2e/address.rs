@@ -146,8 +146,9 @@ fn fault_72_an_address_without_its_lifetime_gets_it_back() {
     measured(&format!("lifetime of 4 s: removed {:.2} s after the freeze", after.as_secs_f64()));
     // The newest refresh was up to a second before the freeze.
     assert!(after > Duration::from_millis(2900), "{after:?}");
-    lab.ok(&["continue", &owner, "--only", "vipd"]);
     lab.taken_over_from(&owner);
+    lab.ok(&["continue", &owner, "--only", "vipd"]);
+    lab.steady();
     lab.assert_fenced();
 }
 

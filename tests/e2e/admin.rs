@@ -77,6 +77,7 @@ fn the_checks_tell_the_owner_from_the_others() {
     let code = |member: &str, path: &str| lab.get(member, "127.0.0.1:9407", path).unwrap().0;
     assert_eq!((code(&owner, "/leader"), code(&owner, "/readyz"), code(&owner, "/livez")), (200, 200, 200));
     for other in others(&owner) {
+        until(&format!("{other} is ready"), BOUND, || holds(code(other, "/readyz") == 200, String::new));
         assert_eq!((code(other, "/leader"), code(other, "/readyz"), code(other, "/livez")), (503, 200, 200));
     }
     // Each of them may be the next to be replaced, until one of them cannot serve.

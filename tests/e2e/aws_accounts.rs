@@ -137,6 +137,9 @@ fn a_replaced_host_with_a_new_address_is_told_the_command() {
     let command = "vipctl member replace az-c --peer 10.0.4.10:7400";
     assert!(status.problems[0].starts_with(words) && status.problems[0].contains(command), "{status:?}");
     lab.logs("az-d", words);
+    lab.says("az-a", "az-c is gone", |s| {
+        s.state == "degraded" && s.owner.as_deref() != Some("az-c") && !s.member("az-c").reachable
+    });
     // That takes it in.
     let change = ["member", "replace", "az-c", "--peer", "10.0.4.10:7400"];
     let (code, answer) = lab.vipctl_json("az-a", &change);

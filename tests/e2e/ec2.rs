@@ -135,6 +135,7 @@ fn a_table_that_is_tagged_is_managed_and_one_that_is_untagged_is_left_alone() {
     lab.routes_come_to(&owner);
     managed(&owner, 3);
     // And it moves with the others.
+    lab.accepts_moves(&owner, other);
     let (code, moved) = lab.vipctl_json(&owner, &["transfer-leader", "--to", other]);
     assert_eq!((code, &moved["to"]), (0, &other.into()), "{moved}");
     lab.routes_are_on(other).unwrap();

@@ -52,8 +52,7 @@ fn each_host_is_told_of_its_own_changes_and_of_those_while_its_member_was_away()
     let owner = lab.taken_over_from(&first);
     lab.ok(&["start", &first, "--only", "vipd"]);
     if owner != second {
-        let (code, moved) = lab.vipctl_json(second, &["transfer-leader", "--to", second]);
-        assert_eq!(code, 0, "{moved}");
+        lab.make_move(second);
     }
     two.has_told(&["BACKUP", "MASTER"]);
     // It lost the VIP while it was gone.

@@ -8,7 +8,7 @@ use crate::lab::{BOUND, Lab, VIP, holds, until};
 use crate::status::others;
 
 /// Slower than the profiles, for a busy machine, and fast enough for several elections within the bound.
-const TIMINGS: [&str; 4] = ["--heartbeat", "100", "--election", "400,800"];
+const TIMINGS: [&str; 6] = ["--heartbeat", "100", "--election", "400,800", "--set", "health.timeout_ms=1500"];
 
 /// The owner waits five seconds before it gives way, and then the VIP has to move.
 const TURN: Duration = BOUND.saturating_add(Duration::from_secs(5));
@@ -60,7 +60,7 @@ fn an_election_succeeds_although_every_sync_outlasts_the_timeout() {
 
 #[test]
 fn a_new_owner_that_ec2_refuses_gives_way_even_in_a_pause() {
-    let lab = up("refused", &[]);
+    let lab = up("grayrefused", &[]);
     let first = lab.steady();
     let [refused, well] = others(&first)[..] else { panic!("three members") };
     // The drain decides who takes over.

@@ -33,11 +33,11 @@ impl Lab {
     /// The client's own path, as the kernel has it: through the router, by its route table, to a member.
     fn is_by_way_of(&self, member: &str) {
         let number = 1 + u32::from(member.as_bytes()[3] - b'a');
-        let looked = self.inside(
-            "router",
-            &["ip", "-6", "route", "get", VIP_V6, "iif", "to-client", "from", "2001:db8:0:109::10"],
-        );
-        assert!(looked.contains(&format!("via 2001:db8:0:10{number}::10")), "{looked}");
+        let get = ["ip", "-6", "route", "get", VIP_V6, "iif", "to-client", "from", "2001:db8:0:109::10"];
+        until(&format!("the route leads to {member}"), BOUND, || {
+            let looked = self.inside("router", &get);
+            holds(looked.contains(&format!("via 2001:db8:0:10{number}::10")), || looked)
+        });
     }
 }
 

@@ -4,7 +4,8 @@ use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::others;
 
 /// No lease and no election timeout ends within a test's bound: what moves the VIP in time is a lifeline.
-const PATIENT: [&str; 4] = ["--heartbeat", "200", "--election", "12000,15000"];
+const PATIENT: [&str; 6] =
+    ["--heartbeat", "200", "--election", "12000,15000", "--set", "health.timeout_ms=1500"];
 
 /// A lab with such timings, and its first owner, whose election takes as long as any without a lifeline.
 fn patient(name: &str) -> (Lab, String) {
@@ -43,9 +44,7 @@ fn a_killed_owner_is_noticed_by_the_end_of_its_lifelines() {
     // A loaded machine can delay the first candidate until the second one campaigns too. They then split the vote and wait
     // for an election timeout, as if there were no lifeline. So only one follower may campaign.
     assert_eq!(lab.vipctl_json(&first, &["drain", others(&first)[1]]).0, 0);
-    for member in others(&first) {
-        lab.says(member, "the drain is applied", |s| s.member(others(&first)[1]).drained);
-    }
+    lab.says(&first, "every member has applied the drain", |s| s.members.iter().all(|m| m.lag == 0));
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
     let second = lab.taken_over_from(&first);
     let moved = lab.says(&second, "the move", |s| s.last_move.is_some()).last_move.unwrap();

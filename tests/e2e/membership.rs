@@ -281,6 +281,7 @@ fn fault_57_two_members_work_while_both_live_and_are_warned_of() {
     let owner = status.owner.unwrap();
     let other = if owner == "az-a" { "az-b" } else { "az-a" };
     lab.client_reaches(&owner);
+    lab.accepts_moves(&owner, other);
     let (code, moved) = lab.vipctl_json(&owner, &["transfer-leader", "--to", other]);
     assert_eq!(code, 0, "{moved}");
     lab.client_reaches(other);

@@ -81,6 +81,7 @@ fn fault_54_who_has_died_this_moment_is_no_target() {
     let lab = Lab::up("deadtarget");
     let first = lab.steady();
     let [dead, left] = others(&first)[..] else { panic!() };
+    lab.gauge_is(&first, "vipd_lifelines", Some("2"));
     lab.ok(&["kill", dead, "--only", "vipd"]);
     refused(&lab, &first, &["transfer-leader", "--to", dead], "does not answer");
     let moved = done(&lab, &first, &["transfer-leader"]);

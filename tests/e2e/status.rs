@@ -137,9 +137,10 @@ impl Lab {
         })
     }
 
-    /// Waits until all is well, and the routes are on the owner; the owner's name.
+    /// Waits until all is well, every member accepts a move, and the routes are on the owner. Returns the owner.
     pub fn steady(&self) -> String {
-        let status = self.says("az-a", "steady", |s| s.state == "steady");
+        let status =
+            self.says("az-a", "steady", |s| s.state == "steady" && s.members.iter().all(|m| !m.quarantined));
         let owner = status.owner.clone().unwrap();
         assert_eq!(status.leader.as_ref(), Some(&owner), "the leader owns: {status:?}");
         assert!(self.routes_are_on(&owner).is_ok(), "steady, but {:?}", self.routes());

@@ -20,6 +20,8 @@ fn the_swaps_of_a_failover_find_their_connections_open() {
         let open = MEMBERS.map(|member| reads(member, &calls).len());
         holds(open.iter().all(|n| *n >= 8), || format!("{open:?}"))
     });
+    // Without a delay, the first swap could end before the third begins, and both could use one connection.
+    lab.ok(&["ec2", "delay", "400", "--action", "ReplaceRoute"]);
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
     let second = lab.taken_over_from(&first);
     let mut before = lab.calls();

@@ -90,13 +90,18 @@ say "the demo, with which the README begins"
 say "what ships beside the programs: alerts, the systemd unit, the Debian package on a booted systemd"
 cargo test --workspace --test pack -- --test-threads=2
 say "the group, end to end, on the lab's EC2 and on moto"
-# Each test has its own lab with slow timings, and mostly waits.
-cargo test --workspace --test e2e -- --test-threads=4 --skip chaos:: --skip in_a_row --skip a_hundred_switchovers \
-    --skip abuse:: --skip compare:: --skip firewalls::
+in_pairs=(chaos:: in_a_row a_hundred_switchovers)
+# These tests load the machine.
+alone=(abuse:: compare:: firewalls::)
+# These depend on timeouts that are shorter than the stalls that other labs cause. Version 0.1, for example, swaps the routes
+# after 50 ms even if the kernel has not added the address yet.
+alone+=(flap:: frozen_for_1_s rolling_change_of_timings before_it_can_forward members_of_0_1)
+# Each of the others has its own lab with slow timings, and mostly waits.
+cargo test --workspace --test e2e -- --test-threads=4 "${in_pairs[@]/#/--skip=}" "${alone[@]/#/--skip=}"
 say "chaos, and moves in a row, where not one request may be lost"
-cargo test --workspace --test e2e -- --test-threads=2 chaos:: in_a_row a_hundred_switchovers
-say "one after the other: attacks, the comparison of two groups and the firewalls, which load the machine"
-cargo test --workspace --test e2e -- --test-threads=1 abuse:: compare:: firewalls::
+cargo test --workspace --test e2e -- --test-threads=2 "${in_pairs[@]}"
+say "the tests that need the machine for themselves"
+cargo test --workspace --test e2e -- --test-threads=1 "${alone[@]}"
 say "the group in virtual time: 1 000 seeds, and every guard taken out"
 ended simulation
 say "fuzz targets: ten seconds each (./cluster/scripts/fuzz.sh 3600: an hour each)"

@@ -83,6 +83,9 @@ pub(crate) async fn accept<F>(
         // Votes are small messages, which Nagle's algorithm would delay.
         let _ = stream.set_nodelay(true);
         unknown.push_back(tokio::spawn(greet(stream, address)).abort_handle());
+        // Each handshake costs a signature on the thread that also sends the heartbeats. If a flood were accepted in
+        // batches, every step of a heartbeat would wait behind a whole batch, and the lease would expire.
+        tokio::task::yield_now().await;
     }
 }
 
@@ -202,4 +205,25 @@ pub(crate) fn local(listener: UnixListener, authenticator: SocketAuthenticator) 
         }
     });
     ReceiverStream::new(calls)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn other_tasks_run_between_the_handshakes_of_a_flood() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let flood: Vec<_> = (0..50).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
+        let (sender, mut handshakes) = mpsc::channel(flood.len());
+        tokio::spawn(accept(Port::Peer, listener, move |_, _| {
+            let sender = sender.clone();
+            async move { sender.send(()).await.unwrap() }
+        }));
+        for _ in &flood {
+            handshakes.recv().await.unwrap();
+            assert!(handshakes.len() <= 1, "{} more handshakes ran first", handshakes.len());
+        }
+    }
 }

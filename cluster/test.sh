@@ -92,12 +92,17 @@ cargo test --workspace --test pack -- --test-threads=2
 say "the group, end to end, on the lab's EC2 and on moto"
 in_pairs=(chaos:: in_a_row a_hundred_switchovers)
 # These tests load the machine.
-alone=(abuse:: compare:: firewalls::)
+alone=(abuse:: compare:: firewalls:: whatever_the_filter)
 # These depend on timeouts that are shorter than the stalls that other labs cause. Version 0.1, for example, swaps the routes
 # after 50 ms even if the kernel has not added the address yet.
 alone+=(flap:: frozen_for_1_s rolling_change_of_timings before_it_can_forward members_of_0_1)
-# Each of the others has its own lab with slow timings, and mostly waits.
-cargo test --workspace --test e2e -- --test-threads=4 "${in_pairs[@]/#/--skip=}" "${alone[@]/#/--skip=}"
+# These keep the default health timeout (DEFAULT_CHECK), so such a stall would fail an HAProxy that they have not frozen.
+alone+=(a_frozen_haproxy_is_replaced whose_haproxy_is_frozen outlast_a_stall_of_haproxy costs_another_service a_stalled_haproxy)
+# These lose a host's connections silently, and expect a reset for each. If HAProxy stalls at that moment, its clients are
+# waiting for a response, and send nothing that could be reset (docs/FORWARDING.md).
+alone+=(stopped_former_owner_expires that_dies_leaves_nobody_waiting)
+# Each of the others has its own lab with slow timings. Four labs would saturate two cores.
+cargo test --workspace --test e2e -- --test-threads=3 "${in_pairs[@]/#/--skip=}" "${alone[@]/#/--skip=}"
 say "chaos, and moves in a row, where not one request may be lost"
 cargo test --workspace --test e2e -- --test-threads=2 "${in_pairs[@]}"
 say "the tests that need the machine for themselves"

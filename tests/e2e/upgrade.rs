@@ -169,7 +169,7 @@ fn upgrade_and_go_back(name: &str, version: &str) {
     let (old, new) = (released(version), programs().join("vipd"));
     let old_forwards = !matches!(version, "0.1" | "0.2");
     let lab = Lab::running(name, &old, &[]);
-    let mut owner = lab.steady();
+    let mut owner = if old_forwards { lab.relay_is_ready() } else { lab.steady() };
     let load = lab.load(&owner);
     for (vipd, is_newer) in [(new, true), (old, false)] {
         let [second, third, last] = owner_last(&owner)[..] else { panic!() };

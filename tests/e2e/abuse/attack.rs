@@ -203,7 +203,7 @@ fn read_again(mut connection: Http2) -> u64 {
 pub fn closed(way: &Way, first: &[u8], count: u64, bound: Duration) -> u64 {
     let (over, mut opened) = (ends(bound), 0);
     while opened < count && !over() {
-        let said = way.open().is_some_and(|mut wire| wire.write_all(first).is_ok());
+        let said = way.open_at_once().is_some_and(|mut wire| wire.write_all(first).is_ok());
         opened += u64::from(said);
     }
     opened
@@ -314,7 +314,7 @@ pub fn half_handshakes(way: &Way, first: &[u8], most: usize, bear: usize, bound:
     let over = ends(bound);
     let (mut held, mut opened) = (Vec::new(), 0);
     while !over() && opened < most {
-        let Some(mut wire) = way.open() else { continue };
+        let Some(mut wire) = way.open_at_once() else { continue };
         if wire.write_all(first).is_err() {
             continue;
         }

@@ -42,8 +42,18 @@ pub enum Wire {
 impl Way {
     /// `None` where it is refused. With TLS the handshake is the first word's.
     pub fn open(&self) -> Option<Wire> {
+        self.open_within(PATIENCE)
+    }
+
+    /// For a flood of connections. If the server's queue is full, waiting for the SYN's retransmission would pause the
+    /// flood for a second.
+    pub fn open_at_once(&self) -> Option<Wire> {
+        self.open_within(Duration::from_millis(10))
+    }
+
+    fn open_within(&self, limit: Duration) -> Option<Wire> {
         let tcp = |address| -> Option<TcpStream> {
-            let stream = TcpStream::connect_timeout(address, PATIENCE).ok()?;
+            let stream = TcpStream::connect_timeout(address, limit).ok()?;
             stream.set_nodelay(true).ok()?;
             stream.set_write_timeout(Some(PATIENCE)).ok()?;
             stream.set_read_timeout(Some(PATIENCE)).ok()?;

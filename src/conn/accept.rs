@@ -27,7 +27,7 @@ use crate::raft::lifeline::Lifelines;
 use crate::tls::{ConnectError, Port, Principal, Role, Transport, Wire};
 
 /// The maximum number of unidentified connections per port. When another one arrives, the oldest is closed. A handshake
-/// takes two round trips, so strangers keep a member out only if they open this many connections within that time.
+/// takes two round trips, so strangers displace a member only if they open this many connections within that time.
 pub const UNKNOWN_MAX: usize = 256;
 
 /// How long a handshake may take. A lost packet is sent again within one second (RFC 6298).
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn other_tasks_run_between_the_handshakes_of_a_flood() {
+    async fn other_tasks_run_while_a_flood_is_accepted() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let flood: Vec<_> = (0..50).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();

@@ -12,7 +12,7 @@
 //! the lab needs (root, ip, nft, haproxy), `./cluster/setup.sh moto awscli` for moto.rs, init.rs and pilot.rs,
 //! `./cluster/setup.sh promtool` for metrics.rs and monitoring.rs,
 //! `./cluster/setup.sh firewalls` for firewalls.rs, and for fault points vipd-faults (`fault.rs`). Each test has its own lab:
-//! `cargo test --workspace --test e2e -- --test-threads=4`.
+//! `cargo test --workspace --test e2e -- --test-threads=3`.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 

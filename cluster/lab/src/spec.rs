@@ -202,7 +202,7 @@ pub struct Vipd {
     pub sets: Vec<String>,
     /// HTTP_PROXY and HTTPS_PROXY in its environment.
     pub proxy: Option<String>,
-    /// Whether the allocator writes to every allocation at once, so that all allocated memory is resident.
+    /// Whether glibc's `malloc` writes to each allocation at once, so that unused capacity is resident too.
     #[serde(default)]
     pub touches_allocations: bool,
 }

@@ -45,7 +45,7 @@ enum Verb {
         member: String,
         #[command(flatten)]
         newcomer: New,
-        /// How long it may take, besides --timeout: 500ms, 10s, 2m
+        /// How long it may take, in addition to --timeout: 500ms, 10s, 2m
         #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration::parse)]
         wait: Duration,
     },
@@ -57,7 +57,7 @@ enum Verb {
         /// The learner, as vipctl member list names it
         #[arg(value_name = "NAME")]
         member: String,
-        /// How long it may take, besides --timeout: 500ms, 10s, 2m
+        /// How long it may take, in addition to --timeout: 500ms, 10s, 2m
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
         wait: Duration,
     },
@@ -105,7 +105,7 @@ Examples:
         /// Hand over even if the group is paused
         #[arg(long)]
         force: bool,
-        /// How long it may take, besides --timeout: 500ms, 10s, 2m
+        /// How long it may take, in addition to --timeout: 500ms, 10s, 2m
         #[arg(long, value_name = "TIME", default_value = "30s", value_parser = duration::parse)]
         wait: Duration,
     },

@@ -317,7 +317,7 @@ fn a_closed_udp_port_is_named_and_leaves_nobody_waiting() {
 /// Nobody renews the address of a former owner whose vipd is stopped.
 #[test]
 fn connections_are_reset_when_the_address_of_a_stopped_former_owner_expires() {
-    let lab = Lab::up_with("expires", &["--set", "vip.lifetime_s=7"]);
+    let lab = Lab::up_with("expires", &["--set", "vip.lifetime_s=3"]);
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
     let ended = lab.json(&["stop", &first, "--only", "vipd"]);

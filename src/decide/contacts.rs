@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::choice::capability::Coverage;
 use super::choice::reachability::Closure;
-use super::{Effect, Engine, Peer};
+use super::{Effect, Engine};
 use crate::model::{Health, Member, Name, OnUnreachable, PortSet, Time};
 
 /// One member's view of another one.
@@ -148,7 +148,7 @@ impl Engine {
         Contact {
             is_missed: self.standings.get(name).is_some_and(|record| record.is_missed),
             serves: answer.map(|report| Coverage::of(report) < Coverage::Absent || is_in_doubt),
-            has_failed: answer.is_some_and(Peer::has_failed),
+            has_failed: answer.is_some_and(|report| self.shows_failure(report)),
             ports: self.contacts.view.ports.get(name).copied().unwrap_or_default(),
         }
     }

@@ -159,14 +159,6 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Whether its HAProxy or its service port has failed. A member that only lacks one of its addresses is unhealthy
-    /// too, but does not count as failed, because it still serves its other addresses.
-    pub(super) fn has_failed(&self) -> bool {
-        let lacks_an_address =
-            self.serves_some && self.proxies_down.unwrap_or(0) == 0 && !self.is_unreachable;
-        self.health.is_unhealthy() && !lacks_an_address
-    }
-
     /// Whether it answers clients, apart from those of a VIP that its kernel refuses.
     pub(super) fn answers_clients(&self) -> bool {
         // EC2 may drop the answers of a member that must not own the VIP.

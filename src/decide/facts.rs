@@ -65,6 +65,7 @@ impl Engine {
                 Some(report) if report.cut_off.is_some() => Access::NoTable,
                 report => self.access(report.as_ref().map_or(0, |report| report.denied.len())),
             },
+            reports_failure: report.as_deref().is_some_and(|report| self.shows_failure(report)),
             report,
             acknowledged: self.lease.acknowledged(id),
             acknowledges: self.has_acknowledged(id),

@@ -24,12 +24,26 @@ impl Engine {
         (self.now.since(since) >= SERVER_SPREAD).then(|| down.why.clone())
     }
 
-    /// Whether a rival has fewer proxies down than the local member. Unhealthy rivals are ignored. A member that does
-    /// not report its proxies may have the same ones down, so it does not count.
     fn has_more_proxies_down(&self) -> bool {
         let ours = self.checkup.proxies_down.as_ref().map_or(0, |down| down.count);
-        let has_fewer = |peer: &Peer| peer.proxies_down.is_some_and(|theirs| theirs < ours);
-        ours > 0 && self.rivals().any(|peer| has_fewer(peer) && !peer.health.is_unhealthy())
+        ours > 0 && self.fewest_proxies_down().is_some_and(|fewest| fewest < ours)
+    }
+
+    /// Whether `report` shows that a member's HAProxy or service port has failed. A member that only lacks one of its
+    /// addresses is unhealthy too, but still serves its other addresses. Its proxies count as failed only if more of them
+    /// are down than on the best member.
+    pub(super) fn shows_failure(&self, report: &Peer) -> bool {
+        let has_more_down = || report.proxies_down.unwrap_or(0) > self.fewest_proxies_down().unwrap_or(0);
+        report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable || has_more_down())
+    }
+
+    /// The fewest proxies that are down on any healthy member that may own the VIP. A member that does not report its
+    /// proxies may have the same ones down as the others, so it does not count.
+    fn fewest_proxies_down(&self) -> Option<u32> {
+        let counts_itself = self.ineligible().is_none() && !self.health().is_unhealthy();
+        let ours = self.checkup.proxies_down.as_ref().filter(|_| counts_itself).map(|down| down.count);
+        let healthy = self.rivals().filter(|peer| !peer.health.is_unhealthy());
+        healthy.filter_map(|peer| peer.proxies_down).chain(ours).min()
     }
 
     /// The other members that report and may own the VIP.

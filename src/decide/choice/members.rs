@@ -15,6 +15,8 @@ pub struct MemberState<'a> {
     pub is_drained: bool,
     /// Its last report, however old. `None` if it has not reported since this process started.
     pub report: Option<Cow<'a, Peer>>,
+    /// Whether that report shows a failure of its HAProxy or its service port.
+    pub reports_failure: bool,
     pub access: Access,
     /// When this leader sent the newest append that the member has acknowledged.
     pub acknowledged: Option<Time>,

@@ -79,9 +79,9 @@ impl Facts<'_> {
     pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
         // Another member may know of a failure that we have missed, because our link is down or we have restarted.
-        let has_failed =
-            member.last_report().is_some_and(|report| report.has_failed() || report.is_host_stopping)
-                || self.members.contacts_with(name).any(|contact| contact.has_failed);
+        let has_failed = member.reports_failure
+            || member.last_report().is_some_and(|report| report.is_host_stopping)
+            || self.members.contacts_with(name).any(|contact| contact.has_failed);
         if has_failed || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
             return false;
         }

@@ -3,6 +3,7 @@
 
 use super::Facts;
 use super::capability::Coverage;
+use super::members::MemberState;
 use crate::model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.
@@ -44,10 +45,24 @@ impl RouteState<'_> {
 impl Facts<'_> {
     /// Whether the route leads to nobody who serves.
     pub(super) fn is_stranded(&self, state: &RouteState<'_>) -> bool {
-        // A route that is assigned to another member, and leads there, never counts as stranded. The assignment decides
-        // whether that member still serves, and uses more evidence than the member's own report.
-        let is_with_other_server = state.is_at_server() && state.server != self.me();
-        !is_with_other_server && self.coverage_behind(state) >= Coverage::Absent
+        let is_left_to_assignment = self.is_with_other_server(state) && !self.lacks_replacement(state.server);
+        !is_left_to_assignment && self.coverage_behind(state) >= Coverage::Absent
+    }
+
+    /// Whether the route is assigned to another member, and leads there. The assignment decides whether that member
+    /// still serves, and uses more evidence than the member's own report.
+    pub(super) fn is_with_other_server(&self, state: &RouteState<'_>) -> bool {
+        state.is_at_server() && state.server != self.me()
+    }
+
+    /// Whether we reach `server`, but no member that could serve in its place. Only a leader that reaches more members
+    /// can help then (the detour of `turns.rs`).
+    fn lacks_replacement(&self, server: &Name) -> bool {
+        let could_serve = |member: &MemberState<'_>| {
+            let may_serve = member.is_voter && !member.agreed.witness && !member.is_drained;
+            may_serve && (member.is_me || member.is_present()) && member.coverage() < Coverage::Absent
+        };
+        self.members.get(server).is_some_and(MemberState::is_present) && !self.members.iter().any(could_serve)
     }
 
     pub(super) fn coverage_behind(&self, state: &RouteState<'_>) -> Coverage {

@@ -77,8 +77,12 @@ impl Facts<'_> {
             let limit = if state.may_be_right { READ_LAG } else { STRANDED_LIMIT };
             tenure.stranded.has_run(&state.route, self.now, limit)
         });
-        let first = outage.stranded.first().filter(|_| !mutant::on(Mutant::Turns))?;
-        if let Some(to) = self.next_in_turn(&outage) {
+        if outage.stranded.is_empty() || mutant::on(Mutant::Turns) {
+            return None;
+        }
+        // A route that is with another server can justify only a detour. A turn would leave it where it is.
+        outage.stranded.retain(|state| !self.is_with_other_server(state));
+        if let Some((first, to)) = outage.stranded.first().zip(self.next_in_turn(&outage)) {
             let leads_there = outage.stranded.iter().find(|state| state.target == Target::Member(&to));
             let reason = self.why_stranded(leads_there.unwrap_or(first), &to);
             return Some(HandoverPlan { to, filter: outage.filter(), reason });

@@ -188,3 +188,43 @@ fn a_server_without_a_report_is_probed_at_the_local_ports_except_by_a_witness() 
         assert_eq!(first, (!is_witness).then(|| (private_ips("b")[0], 443).into()));
     }
 }
+
+#[test]
+fn a_backend_that_is_down_everywhere_moves_no_elastic_ip() {
+    for (down_on_b, expected) in [(1, "bc"), (2, "ac")] {
+        let mut w = group();
+        let down = ProxiesDown { count: 1, is_total: false, why: "backend app has no server".into() };
+        w.event(Event::Health(Checkup { proxies_down: Some(down), ..Health::Healthy.into() }));
+        let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
+        reports(&mut w, "c", |peer| {
+            peer.proxies_down = Some(1);
+            peer.contacts = [(name("b"), Contact { ports, ..Contact::default() })].into();
+        });
+        reports(&mut w, "b", |peer| {
+            peer.health = Health::Unhealthy("the kernel refuses a VIP".into());
+            (peer.serves_some, peer.proxies_down) = (true, Some(down_on_b));
+        });
+        w.run(secs(5));
+        assert_eq!(servers(&w), expected);
+    }
+}
+
+#[test]
+fn a_detour_reaches_the_only_healthy_member_behind_a_cut() {
+    for hears_b in [true, false] {
+        let mut w = group();
+        // Everything is assigned to c. Its quarantine keeps the owner from handing over.
+        reports(&mut w, "b", dead);
+        reports(&mut w, "c", |peer| peer.quarantined = true);
+        w.unhealthy();
+        w.run(secs(2));
+        assert_eq!((servers(&w), w.transfers()), ("cc".into(), vec![]));
+        reports(&mut w, "b", |peer| peer.reachable = false);
+        reports(&mut w, "c", |peer| {
+            dead(peer);
+            peer.healthy_peers.extend(hears_b.then(|| name("b")));
+        });
+        w.run_with(&[C], ms(5_500));
+        assert_eq!(w.transfers().first(), hears_b.then_some(&C));
+    }
+}

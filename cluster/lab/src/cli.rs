@@ -260,6 +260,9 @@ pub struct Chaos {
     /// For how long new episodes begin; 0 plays one.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(..=1440))]
     pub minutes: u64,
+    /// For how many seconds the lasting faults of an episode stay at least (default: 2 to 8).
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=90))]
+    pub hold: Option<u64>,
     #[command(flatten)]
     pub up: Up,
 }

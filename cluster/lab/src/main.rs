@@ -179,6 +179,7 @@ fn chaos(name: &str, dir: &Path, mut options: Chaos) -> anyhow::Result<ExitCode>
         seed: options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000)),
         first: options.from.into(),
         lasting: Duration::from_secs(options.minutes * 60),
+        hold: options.hold.map(Duration::from_secs),
     };
     let good = chaos::run(&spec, &std::env::current_exe()?, &plan)?;
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })

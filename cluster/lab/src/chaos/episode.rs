@@ -11,6 +11,8 @@ const FAULTS_MAX: usize = 3;
 const RECOVERY_LIMIT: Duration = Duration::from_secs(50);
 /// The same for a single trouble: a closed port, late routes, and the time for which clients are watched.
 const PLAIN_RECOVERY_LIMIT: Duration = Duration::from_secs(20);
+/// An Elastic IP stays if its vipd is away for up to 30 seconds. The rest of an episode takes up to ten of them.
+const ATTENDED_HOLD_MAX: Duration = Duration::from_secs(20);
 
 /// One kind of trouble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,7 +192,10 @@ impl Episode {
     }
 
     pub fn is_harmless(&self, address: Address) -> bool {
+        let is_unattended =
+            self.hold > ATTENDED_HOLD_MAX && self.lasting().any(|fault| fault.kind.takes_a_vote());
         self.faults.iter().all(|fault| fault.kind.is_harmless(address))
+            && !(address == Address::Elastic && is_unattended)
     }
 
     /// Whether no fault hits the owner or costs it the majority.

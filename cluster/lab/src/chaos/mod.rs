@@ -37,6 +37,12 @@ const FOLLOWING_FAULT_PERIOD: Duration = Duration::from_secs(600);
 /// How long the group may take to be steady again. A member that has failed twice waits for its tables.
 const STEADY_LIMIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Runs of at least this length begin with a warm-up, and are judged by their use of memory too.
+const LONG_RUN: Duration = Duration::from_secs(3_600);
+/// Enough to fill vipd's history of 256 moves, and to take two snapshots of the full history.
+const WARM_UP_MOVES: u32 = 520;
+/// vipd accepts one transfer a second.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Which episodes to play.
 pub struct Plan {
@@ -46,6 +52,8 @@ pub struct Plan {
     pub owner: Option<String>,
     /// No episode begins after this time, but the first one always does.
     pub lasting: Duration,
+    /// Replaces each episode's own [`Episode::hold`].
+    pub hold: Option<Duration>,
 }
 
 /// Returns `Ok(false)` if vipd has broken a promise. The lab is taken down in any case.
@@ -91,16 +99,20 @@ impl<'a> Run<'a> {
     }
 
     fn play(mut self, plan: &Plan) -> anyhow::Result<bool> {
-        let (began, seed, mut number) = (Instant::now(), plan.seed, plan.first);
+        let (seed, mut number) = (plan.seed, plan.first);
         println!("seed {seed}; the logs are in {}", self.spec.dir.display());
         let mut owner = retry(STEADY_LIMIT, || self.steady_owner()).context("the group does not form")?;
+        if plan.lasting >= LONG_RUN {
+            owner = self.warm_up().context("the warm-up has failed")?;
+        }
         if let Some(wanted) = plan.owner.as_ref().filter(|wanted| **wanted != owner) {
             retry(STEADY_LIMIT, || self.vipctl.json(&["transfer-leader", "--to", wanted]))?;
             owner = retry(STEADY_LIMIT, || self.steady_owner())?;
         }
-        let first_owner = owner.clone();
+        let (began, first_owner) = (Instant::now(), owner.clone());
         while number == plan.first || began.elapsed() < plan.lasting {
-            let episode = Episode::draw(seed, number, self.spec.zones.len());
+            let mut episode = Episode::draw(seed, number, self.spec.zones.len());
+            episode.hold = plan.hold.unwrap_or(episode.hold);
             println!("{number:>4}  {owner} owns; {episode}");
             match self.play_episode(&episode, &owner) {
                 Ok(next) => owner = next,
@@ -120,11 +132,30 @@ impl<'a> Run<'a> {
             number += 1;
         }
         println!(
-            "{} episodes, {} with service due during the faults; {} changes in EC2, none stale",
+            "{} episodes, {} with service due during the faults; {} changes in EC2, none after a newer claim",
             number - plan.first,
             self.judged,
             self.fence.changes
         );
+        Ok(self.judge_usage())
+    }
+
+    /// Moves the VIP until vipd's history and log have their full size, because their growth would look like a leak.
+    /// Returns the owner.
+    fn warm_up(&mut self) -> anyhow::Result<String> {
+        println!("warm-up: {WARM_UP_MOVES} planned moves, one a second");
+        for _ in 0..WARM_UP_MOVES {
+            let began = Instant::now();
+            retry(STEADY_LIMIT, || self.vipctl.json(&["transfer-leader"]))?;
+            self.check_calls()?;
+            sleep(TRANSFER_INTERVAL.saturating_sub(began.elapsed()));
+        }
+        self.usage.is_warmed_up = true;
+        retry(STEADY_LIMIT, || self.steady_owner())
+    }
+
+    /// Prints the trend of each resource. Returns false if one grows.
+    fn judge_usage(&self) -> bool {
         let mut is_good = true;
         for trend in self.usage.trends() {
             let ([first, second], member) = (trend.halves, &self.veteran.member);
@@ -136,7 +167,7 @@ impl<'a> Run<'a> {
             );
             is_good &= trend.is_flat != Some(false);
         }
-        Ok(is_good)
+        is_good
     }
 
     /// Returns the owner after the episode.
@@ -147,7 +178,9 @@ impl<'a> Run<'a> {
             && self.port_closed_at.is_some_and(|at| at.elapsed() < FOLLOWING_FAULT_PERIOD);
         let is_service_due = spares_all_clients || (episode.allows_service() && !may_follow);
         self.judged += u64::from(is_service_due);
-        self.disturb(episode, owner, &clients, is_service_due)?;
+        let served = self.disturb(episode, owner, &clients, is_service_due);
+        // A stale call is reported first, because it may be the cause of an outage.
+        self.check_calls().and(served)?;
         if episode.closes_a_port() {
             self.port_closed_at = Some(Instant::now());
         }
@@ -172,7 +205,8 @@ impl<'a> Run<'a> {
         is_service_due: bool,
     ) -> anyhow::Result<()> {
         let are_served = |since_ns| {
-            retry(episode.recovery_limit(), || {
+            let waited = Duration::from_nanos(boot_ns() - since_ns);
+            retry(episode.recovery_limit().saturating_sub(waited), || {
                 clients.iter().try_for_each(|client| client.is_served(since_ns))
             })
         };

@@ -6,14 +6,19 @@ use std::path::Path;
 
 use anyhow::Context;
 
-/// With fewer readings the first half is mostly warm-up.
+/// The medians of fewer readings depend too much on which faults were drawn.
 const READINGS_MIN: usize = 60;
+const MEMORY: &str = "memory in KiB";
 /// Each resource, and by how much its median may rise from the first half of the run to the second.
-const RESOURCES: [(&str, u64); 3] = [("memory in KiB", 1_500), ("descriptors", 4), ("disk in KiB", 2_000)];
+const RESOURCES: [(&str, u64); 3] = [(MEMORY, 1_500), ("descriptors", 4), ("disk in KiB", 2_000)];
 
-/// One reading after each episode, in the order of [`RESOURCES`].
 #[derive(Default)]
-pub struct Usage(Vec<[u64; 3]>);
+pub struct Usage {
+    /// One after each episode, in the order of [`RESOURCES`].
+    readings: Vec<[u64; 3]>,
+    /// Whether vipd's history was full before the first reading. Otherwise memory is not judged.
+    pub is_warmed_up: bool,
+}
 
 /// The median of one resource in each half of the run.
 pub struct Trend {
@@ -33,16 +38,17 @@ impl Usage {
         let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB"));
         let memory = resident.context("vipd has exited")?.trim().parse()?;
         let descriptors = fs::read_dir(process.join("fd"))?.count() as u64;
-        self.0.push([memory, descriptors, disk_kib(&member_dir.join("data"))]);
+        self.readings.push([memory, descriptors, disk_kib(&member_dir.join("data"))]);
         Ok(())
     }
 
     pub fn trends(&self) -> impl Iterator<Item = Trend> {
-        let (first, second) = self.0.split_at(self.0.len().div_ceil(2));
+        let (first, second) = self.readings.split_at(self.readings.len().div_ceil(2));
         RESOURCES.into_iter().enumerate().map(move |(index, (name, slack))| {
             let halves = [first, second].map(|half| median(half.iter().map(|one| one[index]).collect()));
             let is_flat = halves[1] <= halves[0] + slack;
-            Trend { name, halves, is_flat: (self.0.len() >= READINGS_MIN).then_some(is_flat) }
+            let can_tell = self.readings.len() >= READINGS_MIN && (self.is_warmed_up || name != MEMORY);
+            Trend { name, halves, is_flat: can_tell.then_some(is_flat) }
         })
     }
 }
@@ -65,12 +71,12 @@ mod tests {
 
     #[test]
     fn a_leak_shows_only_in_a_long_run() {
-        let verdicts = |readings| {
-            let usage =
-                Usage((0..readings).map(|n| [30_000 + n % 7, 40 + n / 8, 500 + n % 10 * 100]).collect());
-            usage.trends().map(|trend| trend.is_flat).collect::<Vec<_>>()
+        let verdicts = |count, is_warmed_up| {
+            let readings = (0..count).map(|n| [30_000 + n * 40, 40 + n / 8, 500 + n % 10 * 100]).collect();
+            Usage { readings, is_warmed_up }.trends().map(|trend| trend.is_flat).collect::<Vec<_>>()
         };
-        assert_eq!(verdicts(100), [Some(true), Some(false), Some(true)]);
-        assert_eq!(verdicts(10), [None; 3]);
+        assert_eq!(verdicts(100, true), [Some(false), Some(false), Some(true)]);
+        assert_eq!(verdicts(100, false), [None, Some(false), Some(true)]);
+        assert_eq!(verdicts(10, true), [None; 3]);
     }
 }

@@ -38,3 +38,5 @@ quietly ec2 lag 0
 quietly cut "$new"
 quietly kill "$new"
 eventually "another member answers after $new is lost" is_answered_by "az-[!${new#az-}]"
+has_new_owner() { [[ "$(ctl "$old" status | jq -r .owner)" == "$(answer)" ]]; }
+eventually "that member owns the VIP" has_new_owner

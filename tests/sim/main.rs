@@ -46,6 +46,10 @@ use crate::runner::{After, many_by};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
+/// With glibc's allocator, a seed would spend a fifth of its time on allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A number from the environment; `cluster/scripts/sim.sh` sets it.
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))

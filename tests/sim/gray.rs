@@ -39,6 +39,18 @@ pub enum Gray {
     NoHaproxy(Place),
 }
 
+impl Gray {
+    /// How long clients may wait after the blow, if this is the only trouble.
+    fn allowance(self) -> Duration {
+        match self {
+            Self::Links(..)
+            | Self::Disk(_, DiskTrouble::Slow(_))
+            | Self::Swaps(_, SwapTrouble::NotApplied) => SERVED_WITHIN,
+            _ => SERVED_AFTER_A_TURN,
+        }
+    }
+}
+
 /// The troubles of one run, and what follows them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scenario {
@@ -61,7 +73,10 @@ pub const SHORT_REST: Duration = Duration::from_secs(16);
 /// A VIP that goes round slowly is seen only in a longer time, which few seeds can afford.
 const LONG_REST: Duration = Duration::from_secs(60);
 
-/// With one trouble. An owner may have to wait for `policy.min_hold_s`, and 15 s until it distrusts EC2's answers.
+/// With most troubles, one member fails its turn of 5 s at worst. The next one may then have to move an Elastic IP.
+const SERVED_AFTER_A_TURN: Duration = Duration::from_secs(15);
+
+/// A bad link or a slow disk delays every step of a failover. An owner distrusts EC2's answers only after 15 s.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 
 /// With two troubles, two members may fail their turns.
@@ -82,7 +97,7 @@ impl Scenario {
     /// One trouble, or two in a third of the draws.
     pub fn draw(rng: &mut SmallRng, setup: &Setup) -> Self {
         let mut troubles = draw_troubles(rng, setup);
-        let mut served_within = SERVED_WITHIN;
+        let mut served_within = troubles[0].allowance();
         if rng.random_range(0..3) == 0 {
             troubles.extend(draw_troubles(rng, setup));
             served_within = SERVED_WITHIN_TWO;

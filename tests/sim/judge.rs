@@ -51,8 +51,8 @@ impl World {
         Ok(())
     }
 
-    /// Waits until the clients have been served for `rest` on end, and the VIP has not moved. Until then no outage
-    /// may last longer than `within`. A group without a sound majority may never rest.
+    /// Waits until the clients have been served for `rest` on end, and the VIP has not moved. Until then all outages
+    /// together must be shorter than `within`. A group without a sound majority may never rest.
     pub async fn comes_to_rest(&mut self, rest: Duration, within: Duration) -> Result<(), Broken> {
         if !(0..self.seats.len()).any(|seat| self.has_majority(seat, None)) {
             return Ok(());
@@ -203,8 +203,10 @@ struct Outage {
     /// How long the clients of a table that nobody is denied may wait, and how long any may.
     within: Duration,
     longest: Duration,
-    served_at: Duration,
-    allowed_at: Duration,
+    looked_at: Duration,
+    /// How long clients have waited in all, and how long those of a table that nobody is denied.
+    waited: Duration,
+    allowed_waited: Duration,
     /// When clients were last seen waiting, and why.
     last_seen: Duration,
     why: String,
@@ -214,23 +216,22 @@ impl Outage {
     fn begin(world: &World, within: Duration) -> Self {
         let (now, why) = (true_now(), String::new());
         let longest = if world.conditions.has_unknown_denial() { LEARNT_WITHIN } else { within };
-        Self { began: now, within, longest, served_at: now, allowed_at: now, last_seen: now, why }
+        let (waited, allowed_waited) = (Duration::ZERO, Duration::ZERO);
+        Self { began: now, within, longest, looked_at: now, waited, allowed_waited, last_seen: now, why }
     }
 
     fn look(&mut self, world: &World) -> Result<(), Broken> {
         let now = true_now();
-        let Err(why) = world.served() else {
-            (self.served_at, self.allowed_at) = (now, now);
-            return Ok(());
-        };
-        match world.served_where_allowed() {
-            Ok(()) => self.allowed_at = now,
-            Err(why) if now - self.allowed_at >= self.within => {
+        let passed = now - std::mem::replace(&mut self.looked_at, now);
+        let Err(why) = world.served() else { return Ok(()) };
+        if let Err(why) = world.served_where_allowed() {
+            self.allowed_waited += passed;
+            if self.allowed_waited >= self.within {
                 return Err((SERVED, format!("not for {:?}: {why}", self.within)));
             }
-            Err(_) => {}
         }
-        if now - self.served_at >= self.longest {
+        self.waited += passed;
+        if self.waited >= self.longest {
             return Err((SERVED, format!("not for {:?}: {why}", self.longest)));
         }
         (self.last_seen, self.why) = (now, why);

@@ -134,8 +134,8 @@ const HEARD_OF: Duration = Duration::from_secs(2);
 /// Operators wait so long for what they ask for at most, here, and for the leader's answer a second longer.
 const ASKED_FOR: Duration = Duration::from_secs(5);
 
-/// How long nothing may move.
-const CALM: Duration = Duration::from_secs(3);
+/// How long nothing may move. It exceeds `policy.min_hold_s` and `reconcile_s`, for which a needless move might wait.
+const CALM: Duration = Duration::from_secs(12);
 
 /// So long after the last answer in time no lease is left, and no entry on its way: three of the longest leases.
 const LEASES_OVER: Duration = Duration::from_millis(900);

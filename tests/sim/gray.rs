@@ -76,7 +76,8 @@ const LONG_REST: Duration = Duration::from_secs(60);
 /// With most troubles, one member fails its turn of 5 s at worst. The next one may then have to move an Elastic IP.
 const SERVED_AFTER_A_TURN: Duration = Duration::from_secs(15);
 
-/// A bad link or a slow disk delays every step of a failover. An owner distrusts EC2's answers only after 15 s.
+/// A slow or lossy link, or a slow disk, delays every step of a failover. An owner notices only after 15 s that EC2
+/// does not apply its swaps.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 
 /// With two troubles, two members may fail their turns.

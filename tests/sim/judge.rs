@@ -204,9 +204,10 @@ struct Outage {
     within: Duration,
     longest: Duration,
     looked_at: Duration,
-    /// How long clients have waited in all, and how long those of a table that nobody is denied.
+    /// The sum of all outages.
     waited: Duration,
-    allowed_waited: Duration,
+    /// The sum of the outages in tables that EC2 denies to no member.
+    waited_undenied: Duration,
     /// When clients were last seen waiting, and why.
     last_seen: Duration,
     why: String,
@@ -216,8 +217,8 @@ impl Outage {
     fn begin(world: &World, within: Duration) -> Self {
         let (now, why) = (true_now(), String::new());
         let longest = if world.conditions.has_unknown_denial() { LEARNT_WITHIN } else { within };
-        let (waited, allowed_waited) = (Duration::ZERO, Duration::ZERO);
-        Self { began: now, within, longest, looked_at: now, waited, allowed_waited, last_seen: now, why }
+        let (waited, waited_undenied) = (Duration::ZERO, Duration::ZERO);
+        Self { began: now, within, longest, looked_at: now, waited, waited_undenied, last_seen: now, why }
     }
 
     fn look(&mut self, world: &World) -> Result<(), Broken> {
@@ -225,8 +226,8 @@ impl Outage {
         let passed = now - std::mem::replace(&mut self.looked_at, now);
         let Err(why) = world.served() else { return Ok(()) };
         if let Err(why) = world.served_where_allowed() {
-            self.allowed_waited += passed;
-            if self.allowed_waited >= self.within {
+            self.waited_undenied += passed;
+            if self.waited_undenied >= self.within {
                 return Err((SERVED, format!("not for {:?}: {why}", self.within)));
             }
         }

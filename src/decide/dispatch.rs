@@ -138,13 +138,17 @@ impl Engine {
 
     /// Notes the report of another member. If the owner newly reports that it cannot reach EC2, this member reads the
     /// routes at once. The read tests our own path to EC2, and the owner needs to know which members still have one.
-    fn on_peer_report(&mut self, now: Now, name: Name, peer: Peer) {
+    fn on_peer_report(&mut self, now: Now, name: Name, mut peer: Peer) {
         let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
         if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
             self.routes.read_by(now.time);
         }
         if let Some(before) = self.peers.get(&name) {
             self.permissions.on_peer_report(now.time, before, &peer);
+            // A vipd that has just started may not have listed its ports yet. Keep probing them, in case it exits again.
+            if peer.quarantined && peer.service_ports.is_empty() {
+                peer.service_ports.clone_from(&before.service_ports);
+            }
         }
         self.peers.insert(name, peer);
     }

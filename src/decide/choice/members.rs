@@ -56,6 +56,11 @@ impl<'a> MemberState<'a> {
         self.current_report().is_some() && self.acknowledges
     }
 
+    /// Whether it is present, and neither its role nor a drain keeps clients away from it.
+    pub fn may_get_clients(&self) -> bool {
+        self.is_voter && !self.agreed.witness && !self.is_drained && (self.is_me || self.is_present())
+    }
+
     /// How it answers clients, by its last report.
     pub fn coverage(&self) -> Coverage {
         self.last_report().map_or(Coverage::Unknown, Coverage::of)
@@ -132,6 +137,11 @@ impl<'a> Members<'a> {
     /// How each member sees `name`. A member without a current report yields the default `Contact`.
     pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = Contact> {
         self.iter().map(move |observer| self.contact(observer.name(), name))
+    }
+
+    /// Whether any member reaches a service port of `name`.
+    pub fn answers_probes(&self, name: &Name) -> bool {
+        self.contacts_with(name).any(|contact| contact.ports.is_any_open())
     }
 
     /// The other members that report, are healthy, and may own the VIP.

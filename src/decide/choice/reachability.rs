@@ -120,7 +120,7 @@ impl Reachability {
         };
         Self {
             suspected: ports.filter_map(judge).collect(),
-            has_open_port: facts.members.contacts_with(facts.me()).any(|contact| contact.ports.is_any_open()),
+            has_open_port: facts.members.answers_probes(facts.me()),
             predecessor: losing
                 .map(|member| (member.name().clone(), facts.now))
                 .or_else(|| self.predecessor.clone()),

@@ -85,7 +85,7 @@ impl Facts<'_> {
         if has_failed || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
             return false;
         }
-        let answers = self.members.contacts_with(name).any(|contact| contact.ports.is_any_open());
+        let answers = self.members.answers_probes(name);
         match record.lost_since {
             Some(since) => answers && self.now.since(since) < UNATTENDED_LIMIT,
             None if member.is_stopping() => answers,

@@ -2,13 +2,15 @@
 //!
 //! Every member judges this from the reports. The leader also counts acknowledgements, so it notices the loss of a
 //! follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps its
-//! resources in two cases:
+//! resources in three cases:
 //!
 //! - **Another member hears it.** Then only a link has failed, so we judge the member by the health that the other
 //!   member reports for it.
 //! - **All members may share its failure.** The members notice a common failure, and the recovery from it, at different
 //!   times. So a member counts as worse than another only after the difference has outlasted that delay
 //!   (`failure_spread`).
+//! - **Only its HAProxy is known to listen.** Its vipd is silent, but a move would take the clients from a service port
+//!   that answers to one that does not.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -214,9 +216,12 @@ impl Facts<'_> {
             Presence::Lost => self.heard_by_others(member).map_or(Presence::Lost, Presence::Heard),
             presence => presence,
         };
+        let is_back = record.lost_since.is_some() && presence != Presence::Lost;
+        record.lost_since = (presence == Presence::Lost).then(|| record.lost_since.unwrap_or(self.now));
         let standing = match presence {
             Presence::Present => self.reported_standing(&record, member),
             Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,
+            Presence::Lost if self.is_only_listener(&record, member) => Standing::InDoubt,
             Presence::Lost | Presence::Heard(false) => Standing::Out,
         };
         match standing {
@@ -228,8 +233,6 @@ impl Facts<'_> {
                 record.on_failure(self.now, self.settings.tunable.min_hold)
             }
         }
-        let is_back = record.lost_since.is_some() && presence != Presence::Lost;
-        record.lost_since = (presence == Presence::Lost).then(|| record.lost_since.unwrap_or(self.now));
         record.is_told_to_leave = member.is_drained || member.is_stopping();
         let standing = match standing {
             _ if !record.is_told_to_leave => standing,
@@ -240,6 +243,17 @@ impl Facts<'_> {
             (record.standing, record.since) = (standing, self.now);
         }
         record
+    }
+
+    /// Whether the HAProxy of the `silent` member still answers, and no other member could serve its clients.
+    fn is_only_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
+        let could_serve = |other: &MemberState<'_>| match other.coverage() {
+            _ if other.name() == silent.name() || !other.may_get_clients() => false,
+            // HAProxy may be running behind a misconfigured socket path.
+            Coverage::Absent => self.members.answers_probes(other.name()),
+            coverage => coverage < Coverage::Absent,
+        };
+        self.keeps_elastic_ips(silent.name(), record) && !self.members.iter().any(could_serve)
     }
 
     /// Tracks how long a check has been failing, if the cause may lie outside the host. A member of version 0.3 does

@@ -58,10 +58,8 @@ impl Facts<'_> {
     /// Whether we reach `server`, but no member that could serve in its place. Only a leader that reaches more members
     /// can help then (the detour of `turns.rs`).
     fn lacks_replacement(&self, server: &Name) -> bool {
-        let could_serve = |member: &MemberState<'_>| {
-            let may_serve = member.is_voter && !member.agreed.witness && !member.is_drained;
-            may_serve && (member.is_me || member.is_present()) && member.coverage() < Coverage::Absent
-        };
+        let could_serve =
+            |member: &MemberState<'_>| member.may_get_clients() && member.coverage() < Coverage::Absent;
         self.members.get(server).is_some_and(MemberState::is_present) && !self.members.iter().any(could_serve)
     }
 

@@ -190,6 +190,41 @@ fn a_silent_follower_loses_its_table_within_300_ms_and_without_a_read() {
 }
 
 #[test]
+fn a_silent_member_keeps_its_tables_while_only_its_haproxy_listens() {
+    for (b_listens, a_listens, targets) in [(true, false, "bbb"), (false, false, "aaa"), (true, true, "aaa")]
+    {
+        let mut w = World::in_zones();
+        w.event(Event::Health(Health::Absent("no socket".into()).into()));
+        w.reports("c", dead);
+        w.run(secs(1));
+        assert_eq!(w.targets(), "bbb");
+        let probed = |listens: bool| Contact {
+            ports: Ports { open: listens.then_some(443).into_iter().collect(), ..Ports::default() },
+            ..Contact::default()
+        };
+        w.reports("c", |peer| {
+            dead(peer);
+            peer.contacts = [(name("a"), probed(a_listens)), (name("b"), probed(b_listens))].into();
+        });
+        w.run_with(&[C], secs(2));
+        assert_eq!(w.targets(), targets, "b listens: {b_listens}, a listens: {a_listens}");
+        w.run_with(&[C], timing::UNATTENDED_LIMIT);
+        assert_eq!(w.targets(), "aaa");
+    }
+}
+
+#[test]
+fn a_restarted_member_is_probed_before_it_has_listed_its_ports() {
+    let mut w = World::in_zones();
+    let probed = |w: &World| w.engine.probe_plan().targets[&name("b")].0.len();
+    w.reports("b", |peer| peer.service_ports = vec![([10, 0, 0, 2], 443).into()]);
+    w.reports("b", |peer| peer.quarantined = true);
+    assert_eq!(probed(&w), 1);
+    w.reports("b", |_| {});
+    assert_eq!(probed(&w), 0);
+}
+
+#[test]
 fn a_leader_that_was_frozen_blames_no_follower() {
     let mut w = World::in_zones();
     w.now = w.now + ms(400);

@@ -16,6 +16,9 @@ use crate::model::{Name, Term, Time};
 pub struct FailedTurns {
     pub count: u32,
     pub last: Time,
+    /// Whether the only failure is one handover that did not elect the member. The link to the owner of that time may have
+    /// been the cause, so the member may well succeed under the next owner.
+    pub is_one_miss: bool,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +32,8 @@ struct PastOwner {
 
 impl PastOwner {
     fn fail_turn(&mut self, now: Time) {
-        self.failed_turns = FailedTurns { count: self.failed_turns.count.saturating_add(1), last: now };
+        self.failed_turns =
+            FailedTurns { count: self.failed_turns.count.saturating_add(1), last: now, is_one_miss: false };
     }
 }
 
@@ -57,6 +61,7 @@ impl PastOwners {
         if let Some(missed) = known.handover.as_ref().filter(|handover| handover.to != new.member) {
             let record = self.records.entry(missed.to.clone()).or_default();
             record.fail_turn(now);
+            record.failed_turns.is_one_miss = record.failed_turns.count == 1;
             if missed.cause() == Cause::Failback {
                 record.failed_failbacks = record.failed_failbacks.saturating_add(1);
             }

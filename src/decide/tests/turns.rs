@@ -162,6 +162,32 @@ fn turns_are_rare_while_some_clients_are_served() {
 }
 
 #[test]
+fn a_member_that_missed_one_handover_gets_its_turn_soon() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    let reason = Cause::Health.words(&name("b"), "no answer");
+    let missed = Command::Handover {
+        from: name("b"),
+        to: name("c"),
+        term: Term(1),
+        reason,
+        cause: None,
+        at: w.wall(),
+    };
+    w.apply(Term(1), &missed);
+    w.lead(2);
+    w.acknowledge();
+    w.apply_all();
+    w.put_addresses();
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    refuse_swaps(&mut w, &["rtb-2"], secs(9));
+    assert!(w.transfers().is_empty());
+    refuse_swaps(&mut w, &["rtb-2"], secs(2));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
 fn failed_turns_are_forgotten_once_clients_are_served() {
     let mut w = after_failover();
     refuse_swaps(&mut w, &["rtb-2"], secs(6));

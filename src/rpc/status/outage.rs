@@ -70,7 +70,9 @@ impl View<'_> {
         } else {
             forwarder
         };
-        if member.is_some_and(|entry| forwards_to(entry).is_some() && has_failing_handshakes(entry)) {
+        // The owner directs a lost host to forward too, until the tunnel's probes show that its kernel is gone.
+        let may_drop = |entry| has_failing_handshakes(entry) || has_vanished(entry, members);
+        if member.is_some_and(|entry| forwards_to(entry).is_some() && may_drop(entry)) {
             return Target::Unknown;
         }
         // If the host forwards the clients' packets, judge the member that receives them.

@@ -282,7 +282,8 @@ impl Engine {
     /// incarnation is about to replace `id`, and has no vote.
     fn answers(&self, id: Incarnation) -> bool {
         let speaks = |p: &Peer| p.reachable && p.says.as_ref().is_none_or(|(speaker, _)| *speaker == id);
-        let peer = self.raft.nodes.get(&id).and_then(|m| self.peers.get(&m.name));
+        let member = self.raft.nodes.get(&id).filter(|m| !self.has_hung_disk(&m.name));
+        let peer = member.and_then(|m| self.peers.get(&m.name));
         id == self.settings.my_incarnation || (peer.is_some_and(speaks) && self.has_answered(id))
     }
 
@@ -331,7 +332,7 @@ impl Engine {
         let voters = self.raft.voters();
         let fits = |(id, m): &(Incarnation, &Member)| {
             let there = voters.contains(id) && m.name != self.settings.me;
-            there && self.is_present(&m.name) && !self.is_quarantined(&m.name)
+            there && self.is_present(&m.name) && !self.is_quarantined(&m.name) && !self.has_hung_disk(&m.name)
         };
         self.raft.members().find(fits).map(|(_, m)| m.name.clone())
     }

@@ -12,8 +12,8 @@ pub fn absent_after(election_max: Duration) -> Duration {
     (election_max * 2).max(ABSENCE_MIN)
 }
 
-/// The extra time for an answer of a member with a slow disk. It acknowledges nothing while it syncs, and may have two
-/// more syncs ahead of the one that is awaited.
+/// The extra time for an answer of a member with a slow disk. It acknowledges a new leader or an entry only after a
+/// sync, and may have two more syncs ahead of the one that is awaited.
 pub(super) fn sync_allowance(disk: Option<DiskProblem>) -> Duration {
     match disk {
         Some(DiskProblem::Slow(sync)) => sync.min(TOLERATED_SYNC) * 3,
@@ -31,6 +31,12 @@ impl Engine {
     /// [`is_present`](Self::is_present).
     pub(super) fn is_reachable(&self, name: &Name) -> bool {
         *name == self.settings.me || self.peers.get(name).is_some_and(|p| p.reachable)
+    }
+
+    /// Whether another member reports that its disk hangs. It may still acknowledge heartbeats, but it can neither vote
+    /// nor store an entry.
+    pub(super) fn has_hung_disk(&self, name: &Name) -> bool {
+        self.peers.get(name).is_some_and(|peer| matches!(peer.disk, Some(DiskProblem::Stalled(_))))
     }
 
     pub(super) fn is_quarantined(&self, name: &Name) -> bool {
@@ -81,7 +87,7 @@ impl Engine {
     /// enough, because after a start Raft names the leader of the stored vote, which may be dead.
     pub fn has_quorum(&self, now: Time, leader_heard: Option<Time>) -> bool {
         if self.raft.role == Role::Leader {
-            return self.has_lease(now);
+            return self.has_lease(now) && !self.depends_on_hung_disk();
         }
         let patience = self.settings.election_max * LEADER_SILENCE_TIMEOUTS;
         let hears_leader =
@@ -90,12 +96,17 @@ impl Engine {
         hears_leader && !report.is_some_and(|leader| leader.reachable && leader.leads_without_quorum)
     }
 
-    /// Whether this member leads, and has had no lease for a while. A new leader has no lease yet, but does not match,
-    /// because it counts every member as acknowledging at first.
+    /// Whether this member leads, and has had no lease for a while or cannot commit. A new leader has no lease yet, but
+    /// does not match, because it counts every member as acknowledging at first.
     pub fn leads_without_quorum(&self, now: Time) -> bool {
-        self.raft.role == Role::Leader
-            && !self.has_lease(now)
-            && !self.is_majority(|name| self.acknowledges(name))
+        let is_unanswered = || !self.has_lease(now) && !self.is_majority(|name| self.acknowledges(name));
+        self.raft.role == Role::Leader && (is_unanswered() || self.depends_on_hung_disk())
+    }
+
+    /// Whether this leader can commit nothing, because its majority needs a member whose disk hangs.
+    fn depends_on_hung_disk(&self) -> bool {
+        self.peers.keys().any(|name| self.has_hung_disk(name))
+            && !self.is_majority(|name| self.acknowledges(name) && !self.has_hung_disk(name))
     }
 
     /// Whether the voters for which `counts` is true are a majority.

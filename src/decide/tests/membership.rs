@@ -450,6 +450,18 @@ fn fault_86_a_member_that_hears_nothing_does_not_count_for_the_quorum() {
     );
 }
 
+#[test]
+fn a_member_with_a_hung_disk_does_not_count_for_the_quorum() {
+    let mut w = World::steady();
+    w.peer("c", |p| p.disk = Some(DiskProblem::Stalled(secs(2))));
+    change(&mut w, 1, MemberChange::Remove(name("b")));
+    assert!(matches!(answer(&w, 1), Some(Err(Refusal::LosesQuorum(_)))), "{:?}", w.answers);
+    assert!(w.engine.has_quorum(w.now, None));
+    w.run_with(&[C], secs(2));
+    assert!(w.open(), "its heartbeats still grant the lease");
+    assert!(!w.engine.has_quorum(w.now, None) && w.engine.leads_without_quorum(w.now));
+}
+
 /// A new leader that one voter has answered: the other may hear nothing, although it reports.
 #[test]
 fn a_new_leader_removes_nobody_before_those_that_stay_have_answered() {

@@ -215,7 +215,7 @@ setup_copy_dependencies() {
 setup_build_commit() {
     mkdir -p "$3/source"
     # Like a switch of branches, this touches only the files that differ from the last version. If it touched the
-    # vendored crate, cargo would compile openraft again.
+    # crate that these versions vendor, cargo would compile openraft again.
     GIT_INDEX_FILE="$3/index" git -C "$1" --work-tree="$3/source" read-tree -u --reset "$2"
     (
         cd "$3/source"

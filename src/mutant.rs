@@ -46,7 +46,7 @@ pub enum Mutant {
     VoteShutsGate,
     /// A pre-vote is always granted (hole 6).
     PreVote,
-    /// A restarted leader resumes its term (hole 1).
+    /// A restarted leader campaigns during its quarantine (hole 2).
     LeaderRestore,
     /// A message for another incarnation is accepted (hole 9).
     TargetIncarnation,

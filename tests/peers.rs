@@ -290,6 +290,10 @@ async fn hole_7_a_transfer_breaks_an_earlier_promise_and_an_ordinary_vote_does_n
     asked.vote = Some(RaftVote { term: 6, voted_for: 98, committed: false });
     let answer = m.client.vote(asked.clone()).await.expect("an answer").into_inner();
     assert!(!answer.granted, "it is bound to the leader of term 4");
+    let outdated = Some(RaftVote { term: 4, voted_for: 98, committed: false });
+    let outdated = VoteRequest { vote: outdated, leadership_transfer: true, ..asked.clone() };
+    let answer = m.client.vote(outdated).await.expect("an answer").into_inner();
+    assert!(!answer.granted, "a transfer by the leader of term 3 does not depose that of term 4");
     // 98 was handed the leadership by that of term 5, of which this member has heard nothing.
     asked.leadership_transfer = true;
     assert!(m.client.vote(asked).await.expect("an answer").into_inner().granted);

@@ -44,8 +44,8 @@ pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The longest wait for the target of a transfer. The group has no leader meanwhile.
 pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 
-/// How long a leader may lack a lease before it falls silent. A voter acknowledges nothing while it syncs an entry, so
-/// this time has to outlast a few slow syncs in a row.
+/// How long a leader may lack a lease before it falls silent. A voter of version 0.3 acknowledges nothing while it syncs
+/// an entry, so this time has to outlast a few slow syncs in a row.
 pub(super) const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// After this many election timeouts without an append, a follower reports that it has no quorum.

@@ -77,12 +77,13 @@ fn raft(shared: &Shared) -> Result<&Raft, Refusal> {
     shared.raft.get().filter(|r| r.is_leader()).ok_or(Refusal::NotLeader)
 }
 
-/// As `raft`, once the current membership is committed. Until then, for example right after an election, openraft
+/// As `raft`, once the current membership and an entry of this term are committed. Until then openraft
 /// refuses every change.
 async fn settled(shared: &Shared) -> Result<&Raft, Refusal> {
     let is_settled = |metrics: &RaftMetrics| {
-        !metrics.state.is_leader()
-            || metrics.committed_membership_config.log_id() == metrics.membership_config.log_id()
+        let is_committed = metrics.committed_membership_config.log_id() == metrics.membership_config.log_id();
+        let has_own_entry = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
+        !metrics.state.is_leader() || (is_committed && has_own_entry)
     };
     let wait = raft(shared)?.wait(Some(CHANGE_DEADLINE));
     let waited = wait.metrics(is_settled, "the membership is committed").await;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -70,6 +70,8 @@ pub enum CodecError {
     NotConsecutive { found: LogId, expected: u64 },
     #[error("{what}'s vote is of the wrong kind: {found}")]
     VoteKind { what: &'static str, found: Vote },
+    #[error("the response refers to an entry that the append did not name")]
+    NotSent,
     #[error("not a command: {0}")]
     Command(#[source] serde_json::Error),
     #[error("not a ledger: {0}")]
@@ -308,8 +310,51 @@ impl Wire for AppendEntriesRequest<TypeConfig> {
     }
 }
 
+/// The response to an append. Unlike openraft's result, it does not repeat the positions that the request has named.
+#[derive(Debug)]
+pub enum AppendAnswer {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl From<AppendResult<TypeConfig>> for AppendAnswer {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            // openraft accepts an append whole or not at all.
+            Ok(_) => Self::Success,
+            // The hint would only shorten the search for the last common entry, and vipd's logs are short.
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+}
+
+impl AppendAnswer {
+    /// openraft's result for `request`. Fails if no follower could have responded to that request in this way.
+    pub(super) fn into_result(
+        self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResult<TypeConfig>, CodecError> {
+        let previous = request.prev_log_id;
+        let mut sent = request.entries.iter().map(|entry| entry.log_id);
+        match self {
+            Self::Success => Ok(Ok(sent.next_back().or(previous))),
+            Self::PartialSuccess(last) => {
+                let was_sent = last == previous || sent.any(|id| Some(id) == last);
+                if was_sent { Ok(Ok(last)) } else { Err(CodecError::NotSent) }
+            }
+            Self::Conflict => {
+                Ok(Err(AppendError::Conflict { log_id: previous.ok_or(CodecError::NotSent)?, hint: None }))
+            }
+            Self::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
+        }
+    }
+}
+
 /// The transport handles `granted_ms`. It is zero here on the way out, and ignored on the way in.
-impl Wire for AppendEntriesResponse<TypeConfig> {
+impl Wire for AppendAnswer {
     type Message = proto::AppendResponse;
 
     fn to_proto(&self) -> Result<proto::AppendResponse, CodecError> {
@@ -336,7 +381,8 @@ impl Wire for AppendEntriesResponse<TypeConfig> {
     }
 }
 
-/// The transport handles `ended_term`, here and in the answer, as it does `granted_ms`.
+/// The transport handles `ended_term`, here and in the answer, as it does `granted_ms`. A transfer travels as a flag,
+/// and the voter fills in the leader (`serve.rs`).
 impl Wire for VoteRequest<TypeConfig> {
     type Message = proto::VoteRequest;
 
@@ -345,7 +391,7 @@ impl Wire for VoteRequest<TypeConfig> {
             envelope: None,
             vote: Some(self.vote.to_proto()?),
             last_log_id: optional_to(&self.last_log_id)?,
-            leadership_transfer: self.leadership_transfer,
+            leadership_transfer: self.leadership_transfer_from.is_some(),
             ended_term: 0,
         })
     }
@@ -356,8 +402,7 @@ impl Wire for VoteRequest<TypeConfig> {
         if vote.committed {
             return Err(CodecError::VoteKind { what: "a candidate", found: vote });
         }
-        let last_log_id = optional(message.last_log_id)?;
-        Ok(Self { vote, last_log_id, leadership_transfer: message.leadership_transfer })
+        Ok(Self::new(vote, optional(message.last_log_id)?))
     }
 }
 

@@ -98,6 +98,10 @@ impl Contacts {
         Time::from_nanos(self.led_since.load(Ordering::Relaxed))
     }
 
+    pub(super) fn leads(&self) -> bool {
+        self.led_since.load(Ordering::Relaxed) != u64::MAX
+    }
+
     pub(super) fn note_role(&self, before: &RaftView, view: &RaftView) {
         let led = |v: &RaftView| v.role == Role::Leader;
         if !led(view) {

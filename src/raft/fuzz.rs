@@ -7,12 +7,11 @@ use std::fmt::Debug;
 
 use openraft::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use prost::Message;
 
-use super::codec::{SnapshotPush, TransferAnswer, Wire};
+use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire};
 use super::form::Founding;
 use super::reports::Reports;
 use super::types::TypeConfig;
@@ -32,7 +31,7 @@ pub fn peer(data: &[u8]) -> Option<Said> {
     let (which, bytes) = data.split_first()?;
     match which % 18 {
         0 => drop(wire::<AppendEntriesRequest<TypeConfig>>(bytes)),
-        1 => drop(wire::<AppendEntriesResponse<TypeConfig>>(bytes)),
+        1 => drop(wire::<AppendAnswer>(bytes)),
         2 => drop(wire::<VoteRequest<TypeConfig>>(bytes)),
         3 => drop(wire::<VoteResponse<TypeConfig>>(bytes)),
         4 => drop(taken::<proto::SnapshotRequest>(bytes).map(SnapshotPush::from_leader)),

@@ -13,12 +13,10 @@
 //!          <-- Applied               LedgerStateMachine: the ledger after each batch of entries
 //! ```
 
-mod beat;
 mod change;
 mod clones;
 pub mod codec;
 mod contacts;
-mod deadline;
 mod delegated;
 mod form;
 #[cfg(any(test, fuzzing))]
@@ -331,7 +329,6 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         // This cannot fail, because nothing else sets it.
         let _ = shared.raft.set(raft.clone());
         runtime::spawn(quarantine::end(Arc::clone(&shared), until));
-        runtime::spawn(beat::run(Arc::clone(&shared), raft.clone(), self.timing));
         if let Found::Founder(nodes) = found {
             // The first vote is on disk before the first entry (hole 8).
             let nobody = types::Vote::new(0, shared.me.0);
@@ -359,7 +356,7 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
-        // Disabled, because a restarted leader would otherwise resume its old term (hole 1).
+        // Disabled, because a restarted leader would otherwise campaign during its quarantine (hole 2).
         enable_leader_restore: Some(mutant::on(Mutant::LeaderRestore)),
         removed_leader_step_down: StepDownPolicy::Never,
         enable_elect: false,

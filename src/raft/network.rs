@@ -9,13 +9,12 @@ use futures_util::future::select_all;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use super::Shared;
-use super::codec::{SnapshotPush, TransferAnswer, Wire, in_reach};
-use super::deadline::own_deadline;
+use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire, in_reach};
 use super::links::{CallError, Client};
 use super::types::{Node, Snapshot, TypeConfig, Vote};
 use crate::clock;
@@ -83,7 +82,7 @@ impl Network {
         }
         let promise = self.shared.promise();
         let now = clock::now();
-        if !rpc.leadership_transfer && !promise.may_ask(now) {
+        if rpc.leadership_transfer_from.is_none() && !promise.may_ask(now) {
             return Err(unreachable("this member is bound to its leader"));
         }
         let ended_term = promise.ended_term(now).0;
@@ -102,7 +101,7 @@ impl Network {
             return Err(unreachable("this member's data directory is an older copy"));
         }
         let may = self.shared.promise().may_vote(clock::now(), Term(answer.ended_term));
-        if answer.granted && !rpc.leadership_transfer && !may {
+        if answer.granted && rpc.leadership_transfer_from.is_none() && !may {
             return Err(unreachable("the voter has not seen the leader's end"));
         }
         Ok(())
@@ -118,7 +117,7 @@ impl Network {
         rpc: &AppendEntriesRequest<TypeConfig>,
         heartbeat: Duration,
         timeout: Duration,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let interval = heartbeat.max(timeout / APPEND_REPEATS_MAX);
         let mut attempts = Vec::new();
         for _ in 0..=APPEND_REPEATS_MAX {
@@ -135,7 +134,7 @@ impl Network {
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
         timeout: Duration,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let (vote, term) = (rpc.vote, Term(rpc.vote.leader_id.term));
         if self.shared.contacts.is_silent_in(term) {
             return Err(unreachable("this leader has no lease, and lets the others elect"));
@@ -154,11 +153,13 @@ impl Network {
         };
         let granted = Duration::from_millis(granted);
         self.shared.copies.hear_saved(self.to, response.saved, || self.shared.nodes());
-        let response = AppendEntriesResponse::from_proto(response).map_err(unreachable)?;
-        if let AppendEntriesResponse::HigherVote(theirs) = &response {
+        let response = AppendAnswer::from_proto(response)
+            .and_then(|answer| answer.into_result(rpc))
+            .map_err(unreachable)?;
+        if let Err(AppendError::HigherVote(theirs)) = &response {
             check_term(&vote, theirs)?;
         }
-        if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
+        if response.is_ok() {
             self.shared.contacts.note_answer(self.to);
             // If the queue is full, the acknowledgement is lost. That only shortens the lease.
             let _ = self.shared.events.try_send(Event::Acknowledged { from: self.to, term, sent, granted });
@@ -185,14 +186,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         let heartbeat = option.hard_ttl();
         let timeout = if mutant::on(Mutant::LateAcknowledgement) {
             heartbeat
         } else {
             self.shared.round_trip_limit.max(heartbeat)
         };
-        own_deadline(self.append_with_repeats(&rpc, heartbeat, timeout)).await
+        self.append_with_repeats(&rpc, heartbeat, timeout).await
     }
 
     async fn vote(
@@ -211,7 +212,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         } else {
             VOTE_TIMEOUT.max(option.hard_ttl())
         };
-        let response = own_deadline(self.call(timeout, |mut c| async move { c.vote(request).await })).await?;
+        let response = self.call(timeout, |mut c| async move { c.vote(request).await }).await?;
         fault!(wait "peer.vote.answer", error(e) => return Err(unreachable(e)));
         self.check_vote(&rpc, &response)?;
         let response = VoteResponse::from_proto(response).map_err(unreachable)?;
@@ -224,17 +225,21 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        // openraft makes a leader campaign if its transfer takes an election timeout. That leader wants to leave, and
+        // `decide/handover.rs` asks the next target instead.
+        if self.shared.contacts.leads() {
+            return Err(unreachable("this member is transferring its leadership"));
+        }
         // Every election after a timeout begins with a pre-vote, so withholding the pre-vote delays the election.
         if !self.shared.contacts.may_ask_for_election(self.shared.reports.sync_time(&self.node.name)) {
             return Err(unreachable("this member waits for another candidate"));
         }
         let request = self.to_vote_request(&rpc, true)?;
         fault!(wait "peer.pre-vote.send", error(e) => return Err(unreachable(e)));
-        // openraft allows only the shortest election timeout. Extend that to the longest round trip that the lease
+        // openraft suggests only the shortest election timeout. Extend that to the longest round trip that the lease
         // tolerates.
         let timeout = self.shared.round_trip_limit.max(option.hard_ttl());
-        let response =
-            own_deadline(self.call(timeout, |mut c| async move { c.pre_vote(request).await })).await?;
+        let response = self.call(timeout, |mut c| async move { c.pre_vote(request).await }).await?;
         self.check_vote(&rpc, &response)?;
         let response = VoteResponse::from_proto(response).map_err(unreachable)?;
         check_term(&rpc.vote, &response.vote)?;
@@ -282,7 +287,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
     }
 
-    /// How long replication to a silent member pauses. Heartbeats have their own clock (`beat.rs`).
+    /// How long replication to a silent member pauses. Heartbeats continue meanwhile.
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(Duration::from_millis(50))))
     }

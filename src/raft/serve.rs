@@ -8,11 +8,9 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 
-use super::codec::{SnapshotPush, TransferAnswer, Wire, in_reach};
+use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire, in_reach};
 use super::join::JoinError;
 use super::reverted::OLDER_COPY;
 use super::types::{Raft, Snapshot, TypeConfig, Vote};
@@ -281,8 +279,7 @@ impl Peer for PeerService {
         fault!(wait "serve.append", error(e) => return Err(internal(e)));
         let response = raft.append_entries(rpc).await.map_err(internal)?;
         fault!(wait "serve.append.answer", error(e) => return Err(internal(e)));
-        let accepted =
-            matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_));
+        let accepted = response.is_ok();
         if accepted {
             let until = came + Duration::from_millis(self.0.lease_ms);
             if !self.0.promise().acknowledge(term, until) {
@@ -290,7 +287,7 @@ impl Peer for PeerService {
             }
             self.0.contacts.note_heard();
         }
-        let mut answer = response.to_proto().map_err(internal)?;
+        let mut answer = AppendAnswer::from(response).to_proto().map_err(internal)?;
         answer.granted_ms = if accepted { self.0.lease_ms } else { 0 };
         answer.saved = self.0.store.saved_changes();
         Ok(Response::new(answer))
@@ -300,9 +297,15 @@ impl Peer for PeerService {
         let (principal, request) = open(request)?;
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         self.may_vote()?;
-        let ended = request.ended_term;
-        let rpc = VoteRequest::from_proto(request).map_err(garbled)?;
-        let (transfer, candidate) = (rpc.leadership_transfer, rpc.vote);
+        let (ended, transfer) = (request.ended_term, request.leadership_transfer);
+        let mut rpc = VoteRequest::from_proto(request).map_err(garbled)?;
+        if transfer {
+            // openraft waives its lease only for a transfer by the leader that this voter follows. Naming that leader is
+            // safe: the target of an earlier leader's transfer asks in a term that is over, and is refused for that.
+            let followed = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(internal)?;
+            rpc.leadership_transfer_from = Some(followed);
+        }
+        let candidate = rpc.vote;
         fault!(wait "serve.vote", error(e) => return Err(internal(e)));
         let mut response = if self.is_free(ended, transfer) {
             raft.vote(rpc).await.map_err(internal)?
@@ -329,9 +332,9 @@ impl Peer for PeerService {
         let (principal, request) = open(request)?;
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         self.may_vote()?;
-        let ended = request.ended_term;
+        let (ended, transfer) = (request.ended_term, request.leadership_transfer);
         let rpc = VoteRequest::from_proto(request).map_err(garbled)?;
-        let (transfer, candidate) = (rpc.leadership_transfer, rpc.vote);
+        let candidate = rpc.vote;
         fault!(wait "serve.pre-vote", error(e) => return Err(internal(e)));
         let mut response = raft.pre_vote(rpc).await.map_err(internal)?;
         response.vote_granted &= self.is_free(ended, transfer);

@@ -35,7 +35,7 @@ async fn openraft_is_set_as_the_fence_needs_it() {
     let (events, _) = mpsc::channel(1);
     let (starting, _dir) = starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
     let set = settings(&starting.shared, &starting.timing, SNAPSHOT_EVERY).unwrap();
-    assert_eq!(set.enable_leader_restore, Some(false), "hole 1");
+    assert_eq!(set.enable_leader_restore, Some(false), "hole 2");
     assert!(!set.enable_elect, "hole 2: the quarantine turns it on");
     assert_eq!(
         set.election_timeout_max, starting.shared.lease_ms,

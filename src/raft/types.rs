@@ -17,7 +17,7 @@ openraft::declare_raft_types!(
         Node = Node,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = super::deadline::RaftRuntime,
+        AsyncRuntime = crate::runtime::Runtime,
 );
 
 /// One incarnation, as the membership describes it. The fields after `peer` have defaults, because memberships written

@@ -11,6 +11,7 @@
 
 mod executor;
 mod host;
+mod watch;
 
 use std::convert::Infallible;
 use std::fmt;
@@ -21,7 +22,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
-use openraft_rt_sim::SimWatch;
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -79,8 +79,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = SmallRng;
     type Mpsc = TokioMpsc;
-    // tokio's watch channel wakes its receivers in a random order, so a run could not be reproduced with it.
-    type Watch = SimWatch;
+    type Watch = watch::OrderedWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -222,5 +221,13 @@ impl Sub<Moment> for Moment {
 impl openraft_rt::Instant for Moment {
     fn now() -> Self {
         Self(now())
+    }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        self.0.as_nanos().checked_add(nanos(duration)).map(Time::from_nanos).map(Self)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        self.0.as_nanos().checked_sub(nanos(duration)).map(Time::from_nanos).map(Self)
     }
 }

@@ -74,7 +74,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::SendTime => (chaos::calls_in_the_air, &[LEASED, ONE_PERMIT]),
         Mutant::GrantedLength => (chaos::restarts, &[LEASED, ONE_PERMIT]),
         Mutant::QuarantineVote => (chaos::restarts, &[PROMISE]),
-        Mutant::QuarantineCampaign => (chaos::restarts, &[PROMISE, FIT]),
+        Mutant::QuarantineCampaign | Mutant::LeaderRestore => (chaos::restarts, &[PROMISE, FIT]),
         Mutant::LongestLease => (chaos::shortened, &[PROMISE]),
         Mutant::BodyCheck => (chaos::calls_in_the_air, &[LEASED, TRANSFERRED]),
         Mutant::DropInAir => (chaos::calls_in_the_air, &["no attempt outlives its time or its lease"]),
@@ -87,7 +87,6 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::SpentTerm => (chaos::failed_transfers, &[TRANSFERRED, ONE_PERMIT]),
         Mutant::VoteWhileLeading | Mutant::VoteShutsGate => (chaos::short_cuts, &[PROMISE]),
         Mutant::PreVote => (chaos::one_cut_off, &["the faults move nothing"]),
-        Mutant::LeaderRestore => (chaos::restarts, &["one leader in a term"]),
         // An emptied member hears how much its former directory had saved, and takes the new one for an older copy. It
         // starts over with an empty one each time (`raft/reverted.rs`), and never comes back.
         Mutant::TargetIncarnation => (

@@ -64,7 +64,7 @@ fn membership() -> Membership {
     Membership::new(vec![[1].into(), [1, u64::MAX].into()], nodes).unwrap()
 }
 
-fn entry(term: u64, index: u64, payload: EntryPayload<Command, u64, Node>) -> Entry {
+fn entry(term: u64, index: u64, payload: EntryPayload<Command, Membership>) -> Entry {
     Entry { log_id: id(term, index), payload }
 }
 
@@ -141,7 +141,11 @@ pub(in crate::raft) fn append() -> AppendEntriesRequest<TypeConfig> {
 
 pub(in crate::raft) fn vote_request() -> VoteRequest<TypeConfig> {
     let vote = Vote::new(8, 0xffff_0000_1111_2222);
-    VoteRequest { vote, last_log_id: Some(id(7, 11)), leadership_transfer: true }
+    VoteRequest {
+        vote,
+        last_log_id: Some(id(7, 11)),
+        leadership_transfer_from: Some(Vote::new_committed(7, 1)),
+    }
 }
 
 pub(in crate::raft) fn push() -> SnapshotPush {
@@ -173,6 +177,31 @@ where
 }
 
 #[test]
+fn a_transfer_travels_as_a_flag() {
+    assert!(vote_request().to_proto().unwrap().leadership_transfer);
+    let ordinary = VoteRequest { leadership_transfer_from: None, ..vote_request() };
+    assert!(!ordinary.to_proto().unwrap().leadership_transfer);
+}
+
+#[test]
+fn a_response_refers_only_to_entries_that_the_append_named() {
+    let request = append();
+    let (previous, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+    let heartbeat = AppendEntriesRequest { entries: vec![], ..append() };
+    assert_eq!(AppendAnswer::Success.into_result(&request).unwrap(), Ok(last));
+    assert_eq!(AppendAnswer::Success.into_result(&heartbeat).unwrap(), Ok(previous));
+    assert_eq!(AppendAnswer::PartialSuccess(last).into_result(&request).unwrap(), Ok(last));
+    assert_eq!(AppendAnswer::PartialSuccess(previous).into_result(&request).unwrap(), Ok(previous));
+    assert!(AppendAnswer::PartialSuccess(last).into_result(&heartbeat).is_err());
+
+    let conflict = AppendError::Conflict { log_id: previous.unwrap(), hint: None };
+    assert_eq!(AppendAnswer::Conflict.into_result(&request).unwrap(), Err(conflict));
+    // openraft would panic on a conflict with the empty log.
+    let first_heartbeat = AppendEntriesRequest { prev_log_id: None, ..heartbeat };
+    assert!(AppendAnswer::Conflict.into_result(&first_heartbeat).is_err());
+}
+
+#[test]
 fn every_value_survives_its_message() {
     round_trip(id(5, 6));
     round_trip(id(0, 0));
@@ -191,14 +220,13 @@ fn every_value_survives_its_message() {
     };
     round_trip(beginning);
     round_trip(AppendEntriesRequest { entries: vec![], ..append() });
-    type Answer = AppendEntriesResponse<TypeConfig>;
-    round_trip(Answer::Success);
-    round_trip(Answer::PartialSuccess(None));
-    round_trip(Answer::PartialSuccess(Some(id(1, 2))));
-    round_trip(Answer::Conflict);
-    round_trip(Answer::HigherVote(Vote::new(9, 2)));
-    round_trip(vote_request());
-    round_trip(VoteRequest { last_log_id: None, leadership_transfer: false, ..vote_request() });
+    round_trip(AppendAnswer::Success);
+    round_trip(AppendAnswer::PartialSuccess(None));
+    round_trip(AppendAnswer::PartialSuccess(Some(id(1, 2))));
+    round_trip(AppendAnswer::Conflict);
+    round_trip(AppendAnswer::HigherVote(Vote::new(9, 2)));
+    round_trip(VoteRequest { leadership_transfer_from: None, ..vote_request() });
+    round_trip(VoteRequest { last_log_id: None, leadership_transfer_from: None, ..vote_request() });
     round_trip(VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true));
     round_trip(VoteResponse::<TypeConfig>::new(Vote::new(8, 2), None, false));
     round_trip(push());
@@ -505,7 +533,7 @@ fn fault_68_random_bytes_never_panic() {
         abused(r, &entries()[1]),
         abused(r, &entries()[2]),
         abused(r, &append()),
-        abused(r, &AppendEntriesResponse::<TypeConfig>::PartialSuccess(Some(id(1, 2)))),
+        abused(r, &AppendAnswer::PartialSuccess(Some(id(1, 2)))),
         abused(r, &vote_request()),
         abused(r, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true)),
         abused(r, &push()),

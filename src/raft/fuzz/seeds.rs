@@ -56,13 +56,12 @@ where
 }
 
 fn raft() -> Vec<(&'static str, Vec<u8>)> {
-    type Appended = AppendEntriesResponse<TypeConfig>;
     vec![
         ("append", sent(0, &append())),
         ("heartbeat", sent(0, &AppendEntriesRequest { entries: vec![], ..append() })),
-        ("append-done", sent(1, &Appended::Success)),
-        ("append-partial", sent(1, &Appended::PartialSuccess(Some(id(1, 2))))),
-        ("append-higher-vote", sent(1, &Appended::HigherVote(Vote::new(9, 2)))),
+        ("append-done", sent(1, &AppendAnswer::Success)),
+        ("append-partial", sent(1, &AppendAnswer::PartialSuccess(Some(id(1, 2))))),
+        ("append-higher-vote", sent(1, &AppendAnswer::HigherVote(Vote::new(9, 2)))),
         ("vote", sent(2, &vote_request())),
         ("voted", sent(3, &VoteResponse::<TypeConfig>::new(Vote::new(8, 2), Some(id(7, 11)), true))),
         ("snapshot", sent(4, &push())),

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use http_body_util::Full;
-use openraft::AsyncRuntime as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tonic::codegen::http;
@@ -13,7 +12,6 @@ use tower::util::BoxCloneSyncService;
 
 use super::super::Shared;
 use super::super::codec::TERMS_AHEAD_MAX;
-use super::super::deadline::RaftRuntime;
 use super::super::lifeline;
 use super::super::links::{Carrier, Dial};
 use super::super::tests::starting;
@@ -95,19 +93,16 @@ impl Leader {
         self.sends_within(Duration::from_secs(10), entries)
     }
 
-    /// The same under openraft's `timeout`.
+    /// The same, with the `timeout` that openraft suggests.
     fn sends_within(&self, timeout: Duration, entries: Vec<Entry>) -> tokio::task::JoinHandle<bool> {
         let mut network = self.network();
         let rpc = AppendEntriesRequest {
             vote: Vote::new_committed(3, 1),
-            prev_log_id: None,
+            prev_log_id: Some(LogId::new_term_index(0, 0)),
             entries,
             leader_commit: None,
         };
-        tokio::spawn(async move {
-            let call = network.append_entries(rpc, RPCOption::new(timeout));
-            matches!(RaftRuntime::timeout(timeout, call).await, Ok(Ok(_)))
-        })
+        tokio::spawn(async move { network.append_entries(rpc, RPCOption::new(timeout)).await.is_ok() })
     }
 
     /// Waits for the next request, which may be a repeat.
@@ -131,8 +126,7 @@ fn accepted() -> proto::AppendResponse {
     proto::AppendResponse { result, granted_ms: GRANTED_MS, ..Default::default() }
 }
 
-/// openraft credits the answer to every append in flight up to the same log id, the newest one's send
-/// time included.
+/// Both appends end at the same entry, but the response says nothing about the newer one.
 #[tokio::test]
 async fn hole_4_an_old_append_is_acknowledged_while_a_newer_empty_one_is_lost() {
     let mut leader = leader();
@@ -191,11 +185,24 @@ async fn a_silent_member_gets_few_repeats() {
 }
 
 #[tokio::test]
+async fn a_leader_whose_transfer_is_late_does_not_campaign() {
+    use crate::decide::{RaftView, Role};
+    let mut leader = leader();
+    leader
+        .shared
+        .contacts
+        .note_role(&RaftView::default(), &RaftView { role: Role::Leader, ..RaftView::default() });
+    let request = VoteRequest::new(Vote::new(4, 1), None);
+    assert!(leader.network().pre_vote(request, RPCOption::new(SHORT_TIMEOUT)).await.is_err());
+    assert!(leader.requests.try_recv().is_err(), "no request has left");
+}
+
+#[tokio::test]
 async fn a_pre_vote_outlasts_the_shortest_election_timeout() {
     let mut leader = leader();
     let (mut network, vote) = (leader.network(), Vote::new(4, 1));
-    let request = VoteRequest { vote, last_log_id: None, leadership_transfer: false };
-    let call = RaftRuntime::timeout(SHORT_TIMEOUT, network.pre_vote(request, RPCOption::new(SHORT_TIMEOUT)));
+    let request = VoteRequest::new(vote, None);
+    let call = network.pre_vote(request, RPCOption::new(SHORT_TIMEOUT));
     let slow_voter = async {
         let held = leader.next_request().await;
         tokio::time::sleep(SHORT_TIMEOUT * 20).await;
@@ -203,7 +210,7 @@ async fn a_pre_vote_outlasts_the_shortest_election_timeout() {
         held.send(framed(granted.to_proto().unwrap())).unwrap();
     };
     let (response, ()) = tokio::join!(call, slow_voter);
-    assert!(response.unwrap().unwrap().vote_granted);
+    assert!(response.unwrap().vote_granted);
 }
 
 /// Nobody is bound by an append that it refused.

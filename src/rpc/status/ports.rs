@@ -15,7 +15,11 @@ pub(super) fn closure(member: &proto::Member) -> Option<Closure> {
 pub(super) fn has_vanished(member: &proto::Member, all: &[proto::Member]) -> bool {
     let views =
         || all.iter().flat_map(|observer| &observer.contacts).filter(|view| view.member == member.name);
-    !member.reachable && views().any(|view| view.open_ports.is_empty() && !view.closed_ports.is_empty())
+    // A member counts as reachable for a second after its loss, but the leader misses it sooner.
+    let is_missed_by_all = views().any(|view| view.missed)
+        && views().all(|view| view.serves.is_none() && view.open_ports.is_empty());
+    (!member.reachable || is_missed_by_all)
+        && views().any(|view| view.open_ports.is_empty() && !view.closed_ports.is_empty())
 }
 
 pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {

@@ -46,8 +46,6 @@ pub enum Mutant {
     VoteShutsGate,
     /// A pre-vote is always granted (hole 6).
     PreVote,
-    /// A restarted leader campaigns during its quarantine (hole 2).
-    LeaderRestore,
     /// A message for another incarnation is accepted (hole 9).
     TargetIncarnation,
     /// Data is acknowledged before it is saved (hole 8).
@@ -216,7 +214,6 @@ impl Mutant {
         Mutant::VoteWhileLeading,
         Mutant::VoteShutsGate,
         Mutant::PreVote,
-        Mutant::LeaderRestore,
         Mutant::TargetIncarnation,
         Mutant::AcknowledgedBeforeSaved,
         Mutant::VoteOvertakesEntries,

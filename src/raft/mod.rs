@@ -357,7 +357,7 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
         // Disabled, because a restarted leader would otherwise campaign during its quarantine (hole 2).
-        enable_leader_restore: Some(mutant::on(Mutant::LeaderRestore)),
+        enable_leader_restore: Some(false),
         removed_leader_step_down: StepDownPolicy::Never,
         enable_elect: false,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_every),

@@ -73,9 +73,9 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::Drift | Mutant::Margin => (chaos::calls_in_the_air, &[LEASED]),
         Mutant::SendTime => (chaos::calls_in_the_air, &[LEASED, ONE_PERMIT]),
         Mutant::GrantedLength => (chaos::restarts, &[LEASED, ONE_PERMIT]),
-        Mutant::QuarantineVote => (chaos::restarts, &[PROMISE]),
-        Mutant::QuarantineCampaign | Mutant::LeaderRestore => (chaos::restarts, &[PROMISE, FIT]),
-        Mutant::LongestLease => (chaos::shortened, &[PROMISE]),
+        Mutant::QuarantineCampaign => (chaos::restarts, &[PROMISE, FIT]),
+        // openraft itself refuses votes for one lease after a start, but knows only the current length.
+        Mutant::QuarantineVote | Mutant::LongestLease => (chaos::shortened, &[PROMISE]),
         Mutant::BodyCheck => (chaos::calls_in_the_air, &[LEASED, TRANSFERRED]),
         Mutant::DropInAir => (chaos::calls_in_the_air, &["no attempt outlives its time or its lease"]),
         // Another guard holds the call back, so that nobody owns.

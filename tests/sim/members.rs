@@ -62,7 +62,8 @@ impl World {
 
     /// Whether each member votes with the directory that it has: one that was emptied is taken in first.
     pub fn all_vote(&self) -> bool {
-        let Some(view) = self.membership() else { return false };
+        // In a joint configuration the old data directory still counts for one of the two majorities.
+        let Some(view) = self.membership().filter(|view| !view.is_joint()) else { return false };
         let (directories, voters) = (self.around.referee.directories(), view.voters());
         (0..self.around.founders).all(|seat| directories.get(&seat).is_some_and(|me| voters.contains(me)))
     }

@@ -435,12 +435,23 @@ impl World {
         loop {
             self.lift_orders().await?;
             self.settle_members().await?;
+            let began = true_now();
             match self.until_healed(HEALS_WITHIN).await {
                 Ok(_) => match self.until_home().await {
                     Err(_) if again > 0 && !self.is_whole() => again -= 1,
                     outcome => return outcome.map(drop),
                 },
                 Err(_) if again > 0 && !self.is_whole() => again -= 1,
+                // A group that has just restarted shows its pause only once it has applied its log.
+                Err(_) if again > 0 && self.members().iter().any(|m| m.applied.ledger.paused.is_some()) => {
+                    again -= 1
+                }
+                // The wait of an emptied member begins again with each leader (`until_all_vote`).
+                Err(_) if again > 0 && !self.all_vote() && self.around.referee.owned_since() > began => {
+                    again = 0;
+                    let left = (self.around.referee.owned_since() + HEALS_WITHIN).saturating_sub(true_now());
+                    self.until_healed(left).await.map_err(|why| (property, why))?;
+                }
                 Err(why) => return Err((property, why)),
             }
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use vipd::model::Routing;
 use vipd::runtime::simulated::true_now;
 
 use super::{Gray, ONE_LINK, SERVED_WITHIN, SERVED_WITHIN_TWO, Scenario};
@@ -47,7 +48,7 @@ fn gray_plan(troubles: &[Gray], blow: LastFault) -> Plan {
         troubles: troubles.to_vec(),
         lead: ms(3_000),
         blow,
-        served_within: SERVED_WITHIN,
+        served_within: if let [only] = troubles { only.allowance() } else { SERVED_WITHIN },
         recovers: false,
         rest: LONG_REST,
     };
@@ -126,6 +127,31 @@ fn failback(trouble: Gray) -> Plan {
         c.setup.preferred = Some(0);
         c.gray.iter_mut().for_each(|scenario| (scenario.lead, scenario.recovers) = (Duration::ZERO, true));
     })
+}
+
+fn zonal(plan: Plan) -> Plan {
+    with(plan, |c| c.setup.routing = Routing::Zonal)
+}
+
+#[test]
+fn tables_stay_with_the_only_haproxy_while_its_vipd_keeps_exiting() {
+    let troubles = [Gray::Disk(1, DiskTrouble::Exhausted), Gray::NoHaproxy(0)];
+    hold(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
+}
+
+#[test]
+fn status_does_not_count_on_forwarding_by_a_lost_host() {
+    let troubles = [Gray::Disk(0, DiskTrouble::Hung), Gray::Pause, Gray::WithoutEc2(1)];
+    hold(3 * SEEDS, &zonal(gray_plan(&troubles, LastFault::Power)));
+}
+
+#[test]
+fn a_table_leaves_a_member_with_a_hung_disk_before_its_address_expires() {
+    let plan = with(zonal(gray_plan(&[Gray::Disk(1, DiskTrouble::Hung)], LastFault::Power)), |c| {
+        c.setup.lifetime_s = 2;
+        c.gray.iter_mut().for_each(|scenario| scenario.recovers = true);
+    });
+    hold(3 * SEEDS, &plan);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //!   a member's own file has another description --> Change::Describe
 //! ```
 //!
-//! There is one change at a time. A change of the voters is two log entries, and both sets of voters are in force
+//! There is one change at a time. Replacing a voter takes two log entries, and both sets of voters are in force
 //! between them. If the leader crashes in between, the next leader writes the second entry. So a change that was begun
 //! is finished, never undone. A learner alone does not count as a half-done change: it stays in the membership until it
 //! is promoted or removed.

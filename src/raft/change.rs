@@ -207,7 +207,8 @@ pub(super) async fn add_learner(
     node: Node,
     patience: Duration,
 ) -> Result<(), Refusal> {
-    let learn = settled(shared).await?.add_learner(id.0, node, true);
+    let waits_for_learner = !mutant::on(Mutant::VoterKnowsItIsIn);
+    let learn = settled(shared).await?.add_learner(id.0, node, waits_for_learner);
     match runtime::timeout(patience, learn).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => Err(Refusal::Unchanged(error.to_string())),

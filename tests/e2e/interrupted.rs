@@ -88,19 +88,17 @@ fn fault_53_the_next_leader_ends_a_change_of_voters() {
     let faulty = vipd_faults();
     let lab = Lab::up_with_a_newcomer("joint", &["--vipd", faulty.to_str().unwrap()]);
     let old = lab.steady();
-    let ask = others(&old)[0];
-    lab.members_change(ask, &["add", "az-d", "--peer", "10.0.4.10:7400"]);
-    // The leader dies between the two entries: both sets of voters are in force.
+    let [ask, leaver] = others(&old)[..] else { panic!() };
+    // The leader dies between the two entries of a replacement: both sets of voters are in force.
     lab.arm(&old, "machine.joint", "abort");
-    let (code, answer) = lab.member_verb(ask, &["promote", "az-d"]);
+    let (code, answer) = lab.member_verb(ask, &["replace", leaver, "az-d", "--peer", "10.0.4.10:7400"]);
     assert!(![0, 4].contains(&code), "not refused: {answer}");
     assert_eq!(lab.ends(&old), 6);
     lab.hit(&old, "machine.joint", 1);
-    let all = ["az-a", "az-b", "az-c", "az-d"];
+    let all: Vec<_> = ["az-a", "az-b", "az-c", "az-d"].into_iter().filter(|name| *name != leaver).collect();
     let status = lab.voters_are(ask, &all);
     assert_ne!(status.leader.as_deref(), Some(old.as_str()));
     let leader = status.leader.unwrap();
-    // With both sets in force all of them are voters already.
     lab.logs(&leader, "the members have changed change=\"finish an interrupted change\"");
     lab.release(&old, "machine.joint");
     lab.ok(&["start", &old, "--only", "vipd"]);

@@ -394,17 +394,16 @@ fn known_seed(mutant: Mutant) -> u64 {
         return 0;
     }
     match mutant {
-        Mutant::Drift => 115,
-        Mutant::VoteShutsGate => 827,
-        Mutant::Margin => 38,
-        Mutant::GrantedLength => 46,
-        Mutant::QuarantineCampaign => 66,
+        Mutant::Drift => 507,
+        Mutant::VoteShutsGate => 121,
+        Mutant::Margin => 149,
+        Mutant::GrantedLength => 134,
+        Mutant::QuarantineCampaign => 62,
         Mutant::CallsInTheAir => 4,
         Mutant::VoterKnowsItIsIn => 90,
-        Mutant::SilentLeader => 61,
-        Mutant::DirectWithoutLease => 70,
-        Mutant::AskAgain => 286,
-        Mutant::ElectionPause => 32,
+        Mutant::SilentLeader => 14,
+        Mutant::DirectWithoutLease => 118,
+        Mutant::AskAgain => 24,
         _ => 0,
     }
 }

@@ -322,7 +322,7 @@ impl Referee {
             let words = format!("{} is {:?} in term {}", book.names[seat], view.role, view.term);
             book.say(&words);
         }
-        if joint && same_term {
+        if same_term && view.voters() != before {
             book.see(&Seen::Changes { leader: me, term: view.term, before: &before, after: &view.voters() });
         }
         if view.role == Role::Leader {

@@ -138,6 +138,7 @@ impl Member {
             last_index: self.index,
             heard: Some(self.now),
             campaigned: None,
+            has_uncommitted_voters: false,
         }
     }
 

@@ -25,6 +25,8 @@ pub struct RaftView {
     pub leader: Option<Incarnation>,
     /// The voters: one set, or two while they change.
     pub configs: Vec<BTreeSet<Incarnation>>,
+    /// Whether this member leads, and has not committed these voters. The next leader might then undo the change.
+    pub has_uncommitted_voters: bool,
     /// All members, learners too.
     pub nodes: BTreeMap<Incarnation, Member>,
     /// The version of the membership. It only rises.
@@ -586,7 +588,7 @@ impl Refusal {
                 "compare the address with the file of the member that you mean; if its host was in another group that has ended, empty its data_dir first"
             }
             Refusal::Unchanged(_) => {
-                "vipctl member list shows the members; the leader finishes a change that has begun, and you may repeat the request"
+                "vipctl member list shows the members; keep every host until it shows no change under way, and then you may repeat the request"
             }
         }
     }

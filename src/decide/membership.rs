@@ -7,9 +7,11 @@
 //!   a member's own file has another description --> Change::Describe
 //! ```
 //!
-//! There is one change at a time. Replacing a voter takes two log entries, and both sets of voters are in force
-//! between them. If the leader crashes in between, the next leader writes the second entry. So a change that was begun
-//! is finished, never undone. A learner alone does not count as a half-done change: it stays in the membership until it
+//! There is one change at a time. If the old and new majorities need not overlap, it takes two log entries, and both
+//! sets of voters are in force between them. If the leader crashes in between, the next leader writes the second entry.
+//! So a change is never undone once its first entry is committed.
+//!
+//! A learner alone does not count as a half-done change: it stays in the membership until it
 //! is promoted or removed.
 
 use std::collections::BTreeSet;

@@ -536,6 +536,8 @@ impl Group {
             term: Term(metrics.vote.leader_id.term),
             leader: metrics.current_leader.map(Incarnation),
             configs: configs.map(|c| c.iter().map(|id| Incarnation(*id)).collect()).collect(),
+            has_uncommitted_voters: metrics.state.is_leader()
+                && metrics.committed_membership_config.get_joint_config() != membership.get_joint_config(),
             nodes,
             membership: removed::position(membership),
             removed: self.shared.inclusion.removed_at().map(|at| at - 1),

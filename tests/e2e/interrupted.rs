@@ -108,6 +108,21 @@ fn fault_53_the_next_leader_ends_a_change_of_voters() {
     lab.assert_fenced();
 }
 
+#[test]
+fn a_removal_shows_as_unfinished_until_it_is_committed() {
+    let lab = Lab::up_faulty("uncommitted");
+    let owner = lab.steady();
+    let [slow, leaver] = others(&owner)[..] else { panic!() };
+    lab.arm(slow, "store.save", "stall");
+    let (code, answer) = lab.member_verb(&owner, &["remove", leaver]);
+    assert_ne!(code, 0, "{answer}");
+    lab.says(&owner, "the voters are changing", |s| s.changing);
+    lab.release(slow, "store.save");
+    let rest: Vec<_> = MEMBERS.into_iter().filter(|name| *name != leaver).collect();
+    lab.voters_are(&owner, &rest);
+    lab.client_reaches(&owner);
+}
+
 /// The newcomer gets the log already, and nobody has left for it.
 #[test]
 fn fault_53_a_replacement_whose_leader_dies_half_way_is_asked_for_again() {

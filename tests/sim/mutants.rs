@@ -400,7 +400,7 @@ fn known_seed(mutant: Mutant) -> u64 {
         Mutant::GrantedLength => 134,
         Mutant::QuarantineCampaign => 62,
         Mutant::CallsInTheAir => 4,
-        Mutant::VoterKnowsItIsIn => 90,
+        Mutant::VoterKnowsItIsIn => 115,
         Mutant::SilentLeader => 14,
         Mutant::DirectWithoutLease => 118,
         Mutant::AskAgain => 24,

@@ -236,7 +236,7 @@ const COLUMNS: &[Column] = &[
 fn page(members: &Members) -> String {
     let changing = if members.changing {
         format!(
-            "  {} a change of the voters is half done: the leader will complete it\n",
+            "  {} a change of the voters is half done: keep every host until the leader has completed it\n",
             tone(Tone::Warn, "!")
         )
     } else {

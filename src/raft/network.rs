@@ -19,6 +19,7 @@ use super::links::{CallError, Client};
 use super::types::{Node, Snapshot, TypeConfig, Vote};
 use crate::clock;
 use crate::decide::Event;
+use crate::model::disk::{SLOW_SYNC, STALLED_SYNC};
 use crate::model::{Incarnation, Term};
 use crate::mutant::{self, Mutant};
 use crate::proto;
@@ -107,6 +108,16 @@ impl Network {
         Ok(())
     }
 
+    /// The time that a slow disk needs for the entries of `rpc`, with two syncs ahead of them. A shorter wait might never
+    /// get a response, because each retry brings newer entries, which need another sync.
+    fn time_to_store(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> Duration {
+        if rpc.entries.is_empty() {
+            return Duration::ZERO;
+        }
+        let sync = self.shared.reports.sync_time(&self.node.name);
+        if sync < SLOW_SYNC { Duration::ZERO } else { sync.min(STALLED_SYNC) * 3 }
+    }
+
     /// Sends an append, and waits up to `timeout` for the response.
     ///
     /// openraft sends nothing else on this path meanwhile, so the append is repeated at the pace of the heartbeats.
@@ -191,7 +202,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let timeout = if mutant::on(Mutant::LateAcknowledgement) {
             heartbeat
         } else {
-            self.shared.round_trip_limit.max(heartbeat)
+            self.shared.round_trip_limit.max(heartbeat) + self.time_to_store(&rpc)
         };
         self.append_with_repeats(&rpc, heartbeat, timeout).await
     }

@@ -214,6 +214,17 @@ fn an_owner_with_a_slow_disk_hands_over_to_a_target_with_one() {
 }
 
 #[test]
+fn a_slow_disk_acknowledges_entries_although_newer_ones_keep_coming() {
+    let slow = DiskTrouble::Slow(ms(894));
+    let troubles = [Gray::Disk(2, DiskTrouble::Hung), Gray::Disk(0, slow), Gray::Disk(1, slow)];
+    let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| {
+        c.setup.elastic_ips = 2;
+        c.gray.iter_mut().for_each(|scenario| scenario.served_within = SERVED_WITHIN_TWO);
+    });
+    assert_served(&plan, "save on a slow disk");
+}
+
+#[test]
 fn five_slow_disks_elect_a_leader() {
     let slow = [0, 1, 2, 3, 4].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(680))));
     let plan = with(gray_plan(&slow, LastFault::Power), |c| {

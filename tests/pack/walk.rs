@@ -409,8 +409,9 @@ fn hosts_leave(vpc: &Vpc, admin: &Admin<'_>, hosts: &mut [Booted], replaced: &st
         goes_on(&seen, replaced);
         vpc.ok(&["notice", replaced, "termination"]);
         completes_its_termination(&hosts[place(replaced)]);
-        // The host goes on voting, so that the group can lose another one.
+        // Like a terminated host, it neither serves nor offers to. It still votes, so that the group can lose another one.
         vpc.ok(&["cut", replaced, "--from", "client"]);
+        hosts[place(replaced)].ok(&["systemctl", "stop", "haproxy"]);
         let next = owned_by_another(vpc, admin, replaced, "switchover");
         goes_on(&seen, &next);
 
@@ -422,7 +423,7 @@ fn hosts_leave(vpc: &Vpc, admin: &Admin<'_>, hosts: &mut [Booted], replaced: &st
     });
     let seen = seen.into_inner().unwrap();
     let failed: Vec<_> = seen.iter().filter(|answer| answer.is_err()).collect();
-    assert!(failed.is_empty(), "of {}: {failed:?}", seen.len());
+    assert!(failed.is_empty(), "of {}: {failed:?}\n{}", seen.len(), admin.asks(replaced, &["history"]).1);
 }
 
 /// Sends requests on one connection.

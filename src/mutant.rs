@@ -79,7 +79,7 @@ pub enum Mutant {
     OwnPromise,
     /// While members change, the lease rests on the newer set of voters alone (hole 9).
     JointLease,
-    /// A new member votes although it lacks the log entry that added it (hole 9).
+    /// A new member votes although it lacks the log entry that added it (hole 9). Neither vipd nor openraft waits for it.
     VoterKnowsItIsIn,
     /// A member takes part although its data directory was restored from an older copy (hole 9).
     OlderCopy,

@@ -23,7 +23,7 @@ pub struct RaftView {
     pub role: Role,
     pub term: Term,
     pub leader: Option<Incarnation>,
-    /// The voters: one set, or two while they change.
+    /// The voters: one set, or two during a change that takes two log entries.
     pub configs: Vec<BTreeSet<Incarnation>>,
     /// Whether this member leads, and has not committed these voters. The next leader might then undo the change.
     pub has_uncommitted_voters: bool,
@@ -76,6 +76,11 @@ impl RaftView {
     /// Whether two sets of voters are in force, because the voters are changing.
     pub fn is_joint(&self) -> bool {
         self.configs.len() > 1
+    }
+
+    /// Whether a change of the voters has begun, and is not final yet.
+    pub fn is_changing(&self) -> bool {
+        self.is_joint() || self.has_uncommitted_voters
     }
 
     /// The voters, as they are after the change that is under way.

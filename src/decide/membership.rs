@@ -7,12 +7,11 @@
 //!   a member's own file has another description --> Change::Describe
 //! ```
 //!
-//! There is one change at a time. If the old and new majorities need not overlap, it takes two log entries, and both
-//! sets of voters are in force between them. If the leader crashes in between, the next leader writes the second entry.
-//! So a change is never undone once its first entry is committed.
+//! There is one change at a time. If an old and a new majority could be disjoint, the change takes two log entries, and
+//! both sets of voters are in force between them. If the leader crashes in between, the next leader writes the second
+//! entry. So a change is never undone once its first entry is committed.
 //!
-//! A learner alone does not count as a half-done change: it stays in the membership until it
-//! is promoted or removed.
+//! A learner alone does not count as a half-done change: it stays in the membership until it is promoted or removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -128,7 +127,7 @@ impl Engine {
         if !self.has_lease(now.time) {
             return Err(Refusal::NoQuorum);
         }
-        if self.changing.current.is_some() || self.raft.is_joint() {
+        if self.changing.current.is_some() || self.raft.is_changing() {
             return Err(Refusal::Changing);
         }
         match change {

@@ -278,7 +278,7 @@ impl View<'_> {
             owner: d.ledger().owner().map(ToString::to_string),
             clients: clients.word().to_owned(),
             routing: d.routing().word().to_owned(),
-            changing: d.raft().is_joint() || d.raft().has_uncommitted_voters,
+            changing: d.raft().is_changing(),
             members,
             vips,
             last_move: d.ledger().last_move().map(a_move),

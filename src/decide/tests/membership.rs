@@ -331,6 +331,35 @@ fn fault_53_a_leader_that_the_change_leaves_out_hands_over_and_ends_nothing() {
 }
 
 #[test]
+fn a_leaving_leader_skips_a_voter_with_a_hung_disk() {
+    let mut w = World::with(|_| {});
+    w.raft(|v| v.configs.push([B, C].into()));
+    for who in ["b", "c"] {
+        w.peer(who, |p| p.ineligible = Some("no".to_owned()));
+    }
+    w.peer("b", |p| p.disk = Some(DiskProblem::Stalled(secs(2))));
+    w.lead(2);
+    w.run(secs(3));
+    assert_eq!(w.transfers().first(), Some(&C));
+}
+
+#[test]
+fn an_uncommitted_removal_is_still_under_way() {
+    let mut w = World::steady();
+    w.raft(|v| {
+        v.membership += 1;
+        v.nodes.remove(&C);
+        v.configs = vec![[ME, B].into()];
+        v.has_uncommitted_voters = true;
+    });
+    change(&mut w, 1, MemberChange::Remove(name("c")));
+    assert_eq!(answer(&w, 1), Some(&Err(Refusal::Changing)));
+    w.raft(|v| v.has_uncommitted_voters = false);
+    change(&mut w, 2, MemberChange::Remove(name("c")));
+    assert_eq!(answer(&w, 2), Some(&Err(Refusal::Unknown(name("c")))));
+}
+
+#[test]
 fn what_a_members_own_file_says_of_it_is_agreed_on() {
     let mut w = World::steady();
     let says =

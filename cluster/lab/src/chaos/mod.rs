@@ -259,7 +259,8 @@ impl<'a> Run<'a> {
         let status = Status::read(&self.vipctl.json(&["status"])?);
         ensure!(status.settled(), "{status}");
         for route in self.routes()? {
-            ensure!(route["member"] == route["effective_member"], "packets have not followed: {route}");
+            let has_followed = route["member"] == route["effective_member"] && route["pending"] != true;
+            ensure!(has_followed, "packets have not followed: {route}");
         }
         status.owner.context("nobody owns the VIP")
     }

@@ -71,6 +71,8 @@ pub struct AddressView {
     pub private_ip: Option<Ipv4Addr>,
     /// The member to which the gateway sends packets. Null if it sends them nowhere.
     pub effective_member: Option<String>,
+    /// Whether a change has yet to take effect. After a quick move away and back, the two members above do not show that.
+    pub pending: bool,
 }
 
 struct Update {
@@ -229,6 +231,7 @@ impl Addresses {
                 member: place.map(|place| place.member.clone()),
                 private_ip: place.map(|place| place.private_ip),
                 effective_member: self.effective(allocation).map(|place| place.member.clone()),
+                pending: self.lag.is_pending(&allocation.id),
             }
         };
         self.allocations.iter().map(view).collect()

@@ -80,6 +80,11 @@ impl<T: Lagged> Lag<T> {
         Ok(())
     }
 
+    /// Whether a change of this resource has yet to take effect.
+    pub fn is_pending(&self, resource: &str) -> bool {
+        self.waiting.iter().any(|(_, update)| update.resource() == resource)
+    }
+
     /// Removes the oldest change that is due.
     pub fn pop_due(&mut self, now_ns: u64) -> Option<T> {
         let place = self.waiting.iter().position(|(due_ns, _)| *due_ns <= now_ns)?;

@@ -80,7 +80,7 @@ fn packets_follow_an_association_after_its_lag() {
     assert_eq!(
         lab.json(&["addresses"])[0],
         json!({"allocation": "eipalloc-01", "public_ip": FIRST, "member": "az-b", "private_ip": "10.0.2.12",
-            "effective_member": "az-a"})
+            "effective_member": "az-a", "pending": true})
     );
     lab.set_lag("eipalloc-01", "0");
     assert_eq!((lab.public(FIRST), lab.address(0)), ("az-b".into(), json!(["az-b", "az-b"])));
@@ -91,6 +91,21 @@ fn packets_follow_an_association_after_its_lag() {
     assert_eq!(logged(0), json!(["10.0.3.10", "eipalloc-01", "10.0.1.11", "eni-0a"]));
     assert_eq!(logged(1), json!(["hand", "eipalloc-01", "10.0.2.12", "eni-0b"]));
     assert_eq!(logged(2), json!(["hand", "eipalloc-01", null, null]));
+}
+
+#[test]
+fn a_move_away_and_back_is_pending_until_packets_follow() {
+    let lab = elastic_lab("lep", &[]);
+    lab.set_lag("eipalloc-01", "0");
+    lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
+    lab.set_lag("eipalloc-01", "600000");
+    lab.associate_by_hand("eipalloc-01", "b", "10.0.2.11");
+    lab.associate_by_hand("eipalloc-01", "a", "10.0.1.11");
+    assert_eq!(lab.address(0), json!(["az-a", "az-a"]));
+    let pending = || [0, 1].map(|n| lab.json(&["addresses"])[n]["pending"].clone());
+    assert_eq!(pending(), [true, false]);
+    lab.set_lag("eipalloc-01", "0");
+    assert_eq!(pending(), [false, false]);
 }
 
 #[test]

@@ -45,21 +45,6 @@ pub struct Failed {
     pub retry_ok: Option<bool>,
 }
 
-/// About ten times what a request takes on a busy machine.
-const LONGEST_REQUEST_NS: u64 = 50_000_000;
-
-impl Failed {
-    fn was_reset_by(&self, swap: &RangeInclusive<u64>) -> bool {
-        self.kind == "reset" && self.start_boot_ns <= *swap.end() && *swap.start() <= self.end_boot_ns
-    }
-
-    /// A request that had already hung before the swap does not count, nor does one that began after it.
-    fn was_stranded_by(&self, swap: &RangeInclusive<u64>) -> bool {
-        let starts = swap.start() - LONGEST_REQUEST_NS..=*swap.end();
-        self.kind == "answer-timeout" && starts.contains(&self.start_boot_ns)
-    }
-}
-
 impl Lab {
     /// Returns once the VIP has answered, by its owner.
     pub fn load(&self, owner: &str) -> Load {
@@ -126,31 +111,15 @@ impl Report {
     /// Each connection opened after the swap succeeds and none times out; one that was open while a
     /// swap was made may be reset, and one immediate retry succeeds.
     pub fn assert_only_what_straddled_a_swap_failed(&self, lab: &Lab, what: &str, owner: &str) {
-        self.assert_swaps_explain_failures(lab, what, owner, Failed::was_reset_by);
-    }
-
-    /// The same for moves without forwarding, in which the reset can come after the client has given up. Version 0.2
-    /// suppresses resets for a while after its claim. And Linux sends none while it has an earlier connection from the
-    /// client's port in TIME-WAIT.
-    pub fn assert_only_open_connections_were_lost(&self, lab: &Lab, what: &str, owner: &str) {
-        self.assert_swaps_explain_failures(lab, what, owner, |failure, swap| {
-            failure.was_reset_by(swap) || failure.was_stranded_by(swap)
-        });
-    }
-
-    fn assert_swaps_explain_failures(
-        &self,
-        lab: &Lab,
-        what: &str,
-        owner: &str,
-        explains: fn(&Failed, &RangeInclusive<u64>) -> bool,
-    ) {
         self.print_outage(what, owner);
         assert!(self.ok > 0);
         let swaps = self.swaps_ns(lab);
         assert!(!swaps.is_empty(), "nothing was swapped");
         for failure in &self.failures {
-            let across = swaps.iter().any(|swap| explains(failure, swap));
+            let open = |swap: &RangeInclusive<u64>| {
+                failure.start_boot_ns <= *swap.end() && *swap.start() <= failure.end_boot_ns
+            };
+            let across = failure.kind == "reset" && swaps.iter().any(open);
             assert!(
                 across && failure.retry_ok == Some(true),
                 "{failure:?} of {}: swaps {swaps:?}",

@@ -189,11 +189,6 @@ fn upgrade_and_go_back(name: &str, version: &str) {
             "{last} was the last to go, and handed over to {owner}"
         );
     }
-    let report = load.end(&lab, &owner);
-    if old_forwards {
-        report.assert_only_what_straddled_a_swap_failed(&lab, "upgrade and back", &owner);
-    } else {
-        report.assert_only_open_connections_were_lost(&lab, "upgrade and back", &owner);
-    }
+    load.end(&lab, &owner).assert_only_what_straddled_a_swap_failed(&lab, "upgrade and back", &owner);
     lab.assert_fenced();
 }

@@ -159,7 +159,7 @@ impl World {
         routes.any(|route| self.around.ec2.has_foreign_ip_on(&elastic::destination(&route, seat)))
     }
 
-    fn has_haproxy(&self, seat: &Seat) -> bool {
+    pub fn has_haproxy(&self, seat: &Seat) -> bool {
         seat.serves() && !self.around.setup.is_witness(seat.index)
     }
 

@@ -277,13 +277,17 @@ impl World {
         Ok(())
     }
 
-    /// Somebody turns a route to the next seat. Returns how long its repair may take: `within`, but an Elastic IP is not
-    /// associated again before reads must show its last association.
+    /// Points a route at the next seat, as an operator might. Returns how long the repair may take, which is normally
+    /// `within`. If that seat serves an Elastic IP's clients, the repair may wait until reads can no longer lag.
     fn misdirect_a_route(&mut self, within: Duration) -> Duration {
         let table = self.rng.random_range(0..TABLES.len());
         let route = self.route(table, 0);
         let server = seat_behind(&self.around.ec2.routes()[&route]).expect("a route to a member");
-        self.act(Act::RouteByHand { table, seat: (server + 1) % self.seats.len() });
+        let seat = (server + 1) % self.seats.len();
+        self.act(Act::RouteByHand { table, seat });
+        if !self.has_haproxy(&self.seats[seat]) {
+            return within;
+        }
         let shown = self.around.ec2.associated_at(&route).map(|at| at + READ_LAG + R);
         within.max(shown.unwrap_or_default().saturating_sub(true_now()))
     }

@@ -1,4 +1,4 @@
-//! The target of a transfer takes over as soon as its disk allows.
+//! Lets the target of a leadership transfer take over as soon as it has synced its log to disk.
 //!
 //! openraft lets the target campaign only when the target has synced the leader's whole log, and waits one election
 //! timeout for the sync. The leader sends its request only once. Without the retries here, a member whose disk needs
@@ -15,11 +15,12 @@ use crate::clock;
 use crate::decide::timing::LONGEST_TRANSFER;
 use crate::runtime;
 
-/// The pause before each further attempt. With a fast disk the term has ended by then, and openraft ignores the repeat.
+/// The pause before each retry. With a fast disk, a new term has begun before the first retry, so openraft ignores it.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Gives the request to openraft again until the log is synced. That is as safe as a request that arrives late: openraft
-/// ignores it once the term has ended, and the leader opens no permit in that term any more.
+/// Resubmits the transfer request to openraft until the log is synced. A retry is as safe as a request that was delayed
+/// in the network: openraft ignores a request from a past term, and the leader that sent it opens no further permit in
+/// that term.
 pub(super) async fn retry_until_synced(shared: Arc<Shared>, request: TransferLeaderRequest<TypeConfig>) {
     let Some(raft) = shared.raft.get() else { return };
     let deadline = clock::now() + LONGEST_TRANSFER;

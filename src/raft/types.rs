@@ -8,8 +8,8 @@ use crate::ledger::Command;
 use crate::model::{Member, USUAL_PRIORITY};
 
 openraft::declare_raft_types!(
-    /// With `leader_id_std` a term has one leader, so a term is enough to fence (FENCING.md, hole 1). openraft's
-    /// default would allow several.
+    /// `leader_id_std` guarantees at most one leader per term, so the term alone is a sufficient fencing token
+    /// (FENCING.md, hole 1). openraft's default would allow several leaders in one term.
     pub TypeConfig:
         D = Command,
         R = (),
@@ -20,8 +20,8 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::runtime::Runtime,
 );
 
-/// One incarnation, as the membership describes it. The fields after `peer` have defaults, because memberships written
-/// by early versions lack them.
+/// The record of one incarnation of a member in the Raft membership. The fields after `peer` have defaults, because
+/// memberships written by early versions lack them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Node {
     pub name: String,

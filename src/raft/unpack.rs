@@ -17,12 +17,14 @@ use crate::proto;
 /// The limit for messages without log entries and without a ledger. It is a hundred times what vipd needs.
 const SHORT_MAX_BYTES: usize = 64 * 1024;
 
-/// The most fields in a message with log entries, nested fields included. The limit allows three fields for each entry,
-/// and as many again for memberships. A decoded field takes 200 bytes at most, or 5 MiB in total. The limit also
-/// applies to a leader's answer (`ANSWER`), where a field takes 700 bytes, or 17 MiB in total.
+/// The maximum number of fields in a message with log entries, nested fields included. It allows three fields per
+/// entry, plus the same total for memberships. A decoded field takes at most 200 bytes, so the fields of one message
+/// take at most 5 MiB. The limit also applies to a leader's response (`ANSWER`), whose fields take up to 700 bytes
+/// each, or 17 MiB in total.
 const FIELDS_MAX: usize = 6 * MAX_ENTRIES;
 
-/// The nested messages whose fields are counted too, as pairs of a field number and that message's own shape.
+/// Lists the nested messages whose fields also count towards the limit. Each pair holds the field number of a nested
+/// message and its `Shape`.
 struct Shape(&'static [(u32, Shape)]);
 
 const MEMBERSHIP: Shape = FLAT;
@@ -30,9 +32,9 @@ const ENTRY: Shape = Shape(&[(4, MEMBERSHIP)]);
 const APPEND: Shape = Shape(&[(4, ENTRY)]);
 const SNAPSHOT: Shape = Shape(&[(5, MEMBERSHIP)]);
 
-/// A leader's answer to an operator, which another member passes on. The fields of all nested lists are counted. There
-/// are lists in the status (members, routes, last move, problems), in the result of a transfer, and in orders, findings
-/// and members.
+/// The shape of the leader's response to an operator's request that another member delegated. The fields of all nested
+/// lists are counted. There are lists in the status (members, routes, last move, problems), in the result of a
+/// transfer, and in orders, findings and members.
 const ANSWER: Shape = Shape(&[
     (1, Shape(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
     (2, Shape(&[(1, FLAT)])),
@@ -54,7 +56,7 @@ fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool
         match inner.filter(|_| kind == WireType::LengthDelimited) {
             Some((_, inner)) => {
                 let length = usize::try_from(decode_varint(&mut bytes)?).unwrap_or(usize::MAX);
-                // A truncated field may pass, because the decoder stops there with an error.
+                // It is safe to accept a truncated field here, because the decoder fails when it reaches that field.
                 let Some((field, rest)) = bytes.split_at_checked(length) else { return Ok(true) };
                 if !has_at_most(left, field, inner)? {
                     return Ok(false);
@@ -91,8 +93,8 @@ pub(super) fn check<T: 'static>(bytes: &[u8]) -> Result<(), Status> {
     }
 }
 
-/// Whether `kind` is a response that only an operator's own `vipctl` decodes, such as the status of the whole group or
-/// the past moves. The operators' requests have their limit in `rpc/admin.rs`.
+/// Returns true if `kind` is a response that only `vipctl` decodes, such as the group's status or the history of moves.
+/// Requests from operators are limited separately, in `rpc/admin.rs`.
 fn is_told_to_persons(kind: TypeId) -> bool {
     [
         TypeId::of::<proto::Status>(),
@@ -140,7 +142,7 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // tonic provides a message in one piece.
+        // `check` needs the whole message in one contiguous buffer, which is how tonic provides it.
         if from.chunk().len() != from.remaining() {
             return Err(Status::internal("a message in pieces"));
         }

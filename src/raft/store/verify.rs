@@ -1,4 +1,4 @@
-//! The checks before any data in the directory is used.
+//! Verifies the data directory before any of its data is used.
 
 use std::path::Path;
 
@@ -13,10 +13,11 @@ use super::log::log_key;
 use super::mark::Found;
 use super::record;
 
-/// Checks that the head includes every change that the mark records as saved.
+/// Checks that the database has not lost a saved change. `found` is the content of the mark file, which holds the
+/// number of the last change that was reported as saved. `head` must include that change.
 pub(super) fn against_mark(head: Option<&Head>, found: Found) -> Result<(), Damage> {
     match (head, found) {
-        // A first open that did not reach its first save has reported nothing.
+        // A missing head is fine if nothing was ever reported as saved: vipd may have stopped before its first save.
         (None, Found::Nothing) => Ok(()),
         (None, Found::Marked(marked)) if marked.saved == 0 => Ok(()),
         (None, Found::Marked(marked)) => Err(Damage::Behind { saved: marked.saved, found: 0 }),
@@ -52,7 +53,7 @@ pub(super) fn identity(head: &Head, dir: &Path, cluster: &Name, member: &Name) -
     Ok(())
 }
 
-/// Checks that the head refers only to existing data, and removes unreferenced data.
+/// Checks that all data referenced by the head record exists, and removes unreferenced data.
 pub(super) fn contents(core: &Core) -> Result<(), StoreError> {
     let head = core.head();
     if head.last.is_some() && head.vote.is_none() {
@@ -96,7 +97,7 @@ fn remove(tree: &sled::Tree, range: sled::Iter) -> Result<(), sled::Error> {
     Ok(())
 }
 
-/// Checks that the entries lead, link by link, from the purged end to the head.
+/// Checks that the log entries form an unbroken chain of checksums, from the last purged entry to `head.last`.
 fn chain(core: &Core, head: &Head) -> Result<(), StoreError> {
     let mut next = head.purged.map_or(0, |purged| purged.index + 1);
     let mut link = head.purged_link;

@@ -1,4 +1,4 @@
-//! Where the other members' hosts are. A name can get another address at any time.
+//! Resolves the members' host names to IP addresses. The address behind a name can change at any time.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use crate::dns;
 use crate::model::Name;
 use crate::runtime;
 
-/// How long a name server may take.
+/// The timeout of one DNS lookup.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The members' addresses as they were resolved last, each with its `host:port`.
@@ -16,8 +16,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Addresses(BTreeMap<Name, (String, SocketAddr)>);
 
 impl Addresses {
-    /// Resolves the `host:port` of each member by `lookup`, and returns the members whose addresses are known. A member
-    /// keeps its address as long as its host name still resolves to that address, or if no name server answers.
+    /// Resolves each member's `host:port` with `lookup`, and returns the members whose addresses are known. A member
+    /// keeps its previous address if the lookup still returns that address, or if the lookup fails.
     pub(super) async fn resolve(
         &mut self,
         members: &BTreeMap<Name, String>,
@@ -46,8 +46,8 @@ fn prefer(found: &mut Vec<SocketAddr>, ipv4: bool) {
     found.sort();
 }
 
-/// This member's own address, from the `host:port` by which the others know it. If the name resolves to both IP
-/// versions, all members choose IPv4.
+/// Resolves this member's own address. `host` is the `host:port` that the other members use to reach it. If the name
+/// has both IPv4 and IPv6 addresses, all members choose IPv4.
 pub async fn resolve_own(host: &str) -> Option<SocketAddr> {
     let mut found = lookup(host).await;
     prefer(&mut found, true);

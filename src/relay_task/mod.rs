@@ -31,20 +31,22 @@ use crate::net::relay_datapath::{
 use crate::raft::Group;
 use crate::runtime::{sleep, until};
 
-/// The interval of directions and probes for `QUICK_PERIOD` after the plan has changed. It is short because a message
-/// may get lost, and because the plan depends on the next probes: after a failover, and if forwarded handshakes stall.
+/// After the plan changes, directions and probes are sent at this interval for `QUICK_PERIOD`. The interval is short
+/// because a message may get lost. Also, the plan needs fresh probe results after a failover, and when forwarded
+/// handshakes stall.
 const QUICK_INTERVAL: Duration = Duration::from_millis(100);
 const QUICK_PERIOD: Duration = Duration::from_millis(900);
 const _: () =
     assert!(QUICK_PERIOD.as_millis() > HANDSHAKE_GRACE.as_millis() + 2 * QUICK_INTERVAL.as_millis());
 
-// A kernel keeps following the owner if one message is lost. If the owner falls silent, the host's own vipd takes over
-// before the directions expire.
+// The first assertion ensures that a host's kernel keeps following the owner's directions if one message is lost. The
+// second ensures that, if the owner falls silent, the host's own vipd takes over before the directions expire.
 const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < OWNER_PRECEDENCE.as_millis());
 const _: () =
     assert!(OWNER_PRECEDENCE.as_millis() + PROBE_INTERVAL.as_millis() < NEW_TARGET_LIFETIME.as_millis());
 
-/// Counting 100 000 connections is slow, so the pause after a count is at least this many times as long as the count.
+/// The pause between two connection counts is at least this factor times the duration of the last count, because
+/// counting 100 000 connections is slow.
 const COUNT_PAUSE_FACTOR: u32 = 4;
 
 /// How often the members' names are resolved again.
@@ -53,7 +55,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a set-up that failed, or after a name that was not resolved.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-/// The relay's task of one member.
+/// The task that runs the relay on this member.
 pub struct Task<R> {
     pub me: Name,
     /// This member's own peer address.
@@ -67,7 +69,8 @@ pub struct Task<R> {
 }
 
 impl<R: Relay> Task<R> {
-    /// Runs until the process ends. Directions have a loop of their own, because they must not wait for anything slow.
+    /// Runs until the process exits. Directions are sent from a separate loop, so that slow operations cannot delay
+    /// them.
     pub async fn run(self) {
         tokio::join!(self.prepare(), self.direct(), self.probe(), self.tend_sockets());
     }
@@ -77,7 +80,7 @@ impl<R: Relay> Task<R> {
         let mut pace = Pace::new(&self.plan);
         loop {
             let plan = pace.plan();
-            // The permit is checked as the messages leave, because this process may have been frozen since the plan was made.
+            // Check the permit just before sending, because this process may have been frozen since the plan was made.
             let permit = self.gate.current().filter(|permit| Some(permit.epoch()) == plan.claim);
             let is_valid = |permit: &Permit| {
                 self.gate.check(permit, clock::now()).is_ok() || mutant::on(Mutant::DirectWithoutLease)
@@ -90,7 +93,8 @@ impl<R: Relay> Task<R> {
                     self.kernel.release(host, &permit);
                 }
             }
-            // Before the first probes the plan knows no path, so the kernel's present directions are better.
+            // Keep the kernel's current directions until the first probes have run. Before that, the plan does not know
+            // which members are reachable.
             if self.view.borrow().has_started {
                 self.kernel.suggest(&plan.directions);
             }
@@ -102,8 +106,8 @@ impl<R: Relay> Task<R> {
         }
     }
 
-    /// Finds out which members the tunnel reaches, what state their hosts are in, and whether clients' packets enter
-    /// here.
+    /// Probes repeatedly to learn which members are reachable through the tunnel, what state their hosts are in, and
+    /// whether client traffic is arriving at this host.
     async fn probe(&self) {
         let mut pace = Pace::new(&self.plan);
         loop {
@@ -142,7 +146,8 @@ impl<R: Relay> Task<R> {
             let is_final =
                 wanted == Sockets::Ignore || (wanted == Sockets::Close && matches!(outcome, Some(Ok(_))));
             match outcome {
-                // The plan may have changed meanwhile, and then nothing was closed.
+                // Publish the count only if the plan still requests this operation. A change of plan cancels the
+                // closing of connections, so a count of 0 would be wrong.
                 Some(Ok(count)) if plan.borrow().sockets == wanted => {
                     self.view.send_modify(|view| view.connections = Some((began, count)));
                 }
@@ -207,8 +212,8 @@ impl<R: Relay> Task<R> {
     }
 }
 
-/// Removes the relay from the kernel as vipd exits, unless clients may still need it. The kernel is asked too, because
-/// packets may have begun to enter since the plan was made.
+/// Removes the relay from the kernel when vipd exits, unless clients may still need it. Checks the kernel as well as
+/// `plan`, because client traffic may have started to arrive since the plan was made.
 pub async fn close_unless_needed(kernel: &impl Relay, plan: &RelayPlan) -> Result<(), RelayError> {
     if plan.outlasts_vipd || kernel.probe().await.is_ok_and(|probes| probes.traffic_age.is_some()) {
         return Ok(());
@@ -216,7 +221,8 @@ pub async fn close_unless_needed(kernel: &impl Relay, plan: &RelayPlan) -> Resul
     kernel.close().await
 }
 
-/// Adds a round of probes that began at `asked` to the view. Members that are not probed any more are forgotten.
+/// Records the results of one round of probes in `view`. `asked` is the time at which the round began. Members that are
+/// no longer probed are removed from `view`.
 fn note_probes(view: &mut RelayView, asked: Time, now: Time, probes: Probes) {
     let mut probed = BTreeMap::new();
     for (name, answer) in probes.answers {
@@ -230,7 +236,8 @@ fn note_probes(view: &mut RelayView, asked: Time, now: Time, probes: Probes) {
     view.entered = probes.traffic_age.map(|age| now.before(age)).or(view.entered);
 }
 
-/// Times the rounds of a loop: one at once when the plan changes, a few quick ones, and then one at each interval.
+/// Paces a loop. When the plan changes, the loop runs immediately, then every `QUICK_INTERVAL` for `QUICK_PERIOD`, and
+/// then at its normal interval.
 struct Pace {
     plans: watch::Receiver<RelayPlan>,
     plan: RelayPlan,

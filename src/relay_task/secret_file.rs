@@ -1,6 +1,8 @@
-//! The tunnel secrets in the data directory. With them a restarted vipd directs and probes a host whose own vipd is down.
+//! Stores the members' tunnel secrets in the data directory. After a restart, vipd needs the stored secrets to send
+//! directions and probes to a host on which vipd is down.
 //!
-//! The file has a line `MEMBER SECRET` for each member. Losing it is harmless while the other members report.
+//! The file has a line `MEMBER SECRET` for each member. Losing the file is harmless as long as the other members are
+//! sending reports.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};

@@ -13,13 +13,14 @@ const REQUEST_MAX: usize = 64 * 1024;
 /// Serves `vipd.v1.Admin`.
 pub struct AdminService(AdminHandler);
 
-/// The service, with its limit for requests.
+/// Creates the gRPC service, with requests limited to `REQUEST_MAX` bytes.
 pub fn service(handler: AdminHandler) -> AdminServer<AdminService> {
     AdminServer::new(AdminService(handler)).max_decoding_message_size(REQUEST_MAX)
 }
 
 impl AdminService {
-    /// The handler for the caller that the port's guard identified.
+    /// Returns a handler that acts on behalf of the caller of `request`, as identified by the port's authorization
+    /// layer.
     fn handler<T>(&self, request: &Request<T>) -> AdminHandler {
         self.0.asked_by(request.extensions().get::<Principal>())
     }

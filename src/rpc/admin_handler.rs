@@ -43,7 +43,7 @@ impl Failure {
         Self(proto::Failure { kind: kind.into(), cause: cause.into(), next: next.into() })
     }
 
-    /// `waits` says what this member waits for.
+    /// The failure returned while this member is not in a running group yet. `waits` describes what it is waiting for.
     fn starting(waits: Option<String>) -> Self {
         let waits = waits.map(|words| format!(": {words}")).unwrap_or_default();
         Self::new(
@@ -102,12 +102,13 @@ impl From<Failure> for tonic::Status {
 /// How long to wait for the leader's view of the group, before this member answers with its own view.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// How long a member may take to examine itself: three rounds of calls to EC2 of a second each, and its files.
+/// The timeout for a member's self-examination. It allows for three rounds of EC2 calls at one second each, plus the
+/// checks of local files.
 const EXAMINATION_TIMEOUT: Duration = Duration::from_millis(3500);
 
 /// How long a request waits for a switchover, unless it says otherwise.
 const USUAL_WAIT: Duration = Duration::from_secs(10);
-/// The longest wait that a request may ask for. vipctl accepts no longer one either.
+/// The upper limit for a request's `wait_ms`. vipctl enforces the same limit.
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 
 fn wait(wait_ms: u64) -> Duration {
@@ -155,10 +156,10 @@ pub trait Examiner: Send + Sync + 'static {
     /// Finds what would make the next failover to this member fail. `status` is this member's own view.
     fn examine(&self, status: proto::Status) -> BoxFuture<'_, Vec<proto::Finding>>;
 
-    /// Says what this member waits for while it belongs to no group.
+    /// Describes what this member is waiting for, if it is not in a group yet.
     fn waits(&self) -> String;
 
-    /// Examines a member that belongs to no group, and says what it waits for.
+    /// Examines this member when it is not in a group. The diagnosis includes what the member is waiting for.
     fn examine_alone(&self) -> BoxFuture<'_, proto::Diagnosis>;
 
     /// Lists the ports on which this member would answer clients.
@@ -176,7 +177,7 @@ pub trait Examiner: Send + Sync + 'static {
     fn local_warning(&self) -> Option<proto::Problem>;
 }
 
-/// Validates the new member in a request. Errors suggest `next`, the correct form of the command.
+/// Validates the new member in a request. `next` is the correct usage of the command, which is included in any error.
 fn newcomer(newcomer: Option<&proto::Newcomer>, next: &str) -> Result<Member, Failure> {
     let usage = |cause: String, next: &str| Failure::new(FailureKind::Usage, cause, next);
     let n = newcomer.ok_or_else(|| usage("no new member is named".to_owned(), next))?;
@@ -221,18 +222,18 @@ fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>
     }))
 }
 
-/// A member's last known permission to change each table, and the tables that it has not checked.
+/// Returns the latest result of each permission check by member `name`, and the tables that it has not checked yet.
 fn rights(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>) {
     let member = status.members.into_iter().find(|m| m.name == name.as_str()).unwrap_or_default();
     let asked = |table: &String| member.rights.iter().any(|right| right.route_table == *table);
-    // Every overlay address has the same tables, so take only the first one, and the Elastic IPs.
+    // Take the first overlay address and all Elastic IPs. The other overlay addresses use the same tables as the first.
     let vips = status.vips.into_iter().enumerate().filter(|(at, vip)| *at == 0 || vip.allocation.is_some());
     let not_asked =
         vips.flat_map(|(_, vip)| vip.routes).map(|r| r.route_table).filter(|table| !asked(table)).collect();
     (member.rights, not_asked)
 }
 
-/// What a planned move to the member `to` would do to the open connections.
+/// Returns a warning if a planned move to the member `to` would reset the open connections.
 fn resets(status: &proto::Status, to: &str) -> Option<String> {
     let member = status.members.iter().find(|m| m.name == to)?;
     let why = member.resets_connections.as_deref().filter(|why| !why.is_empty())?;
@@ -256,12 +257,12 @@ impl AdminHandler {
         Self { queries, group, examiner: Arc::default(), who: Arc::default(), refusals: Arc::default() }
     }
 
-    /// A handler for this caller's requests. The member that answers them learns who the caller is.
+    /// Returns a copy of this handler that acts on behalf of `who`. Delegated requests carry that identity.
     pub fn asked_by(&self, who: Option<&Principal>) -> Self {
         Self { who: Arc::new(who.map(Who::from).unwrap_or_default()), ..self.clone() }
     }
 
-    /// Sets what examines this member. Only the first call has an effect.
+    /// Sets the `Examiner` for this member. Only the first call has an effect.
     pub fn set_examiner(&self, examiner: Arc<dyn Examiner>) {
         let _ = self.examiner.set(examiner);
     }
@@ -320,7 +321,7 @@ impl AdminHandler {
         rx.await.map_err(|_| Failure::stopping())
     }
 
-    /// Makes a request to this member's engine. `force` moves the VIP although the group is paused.
+    /// Sends a request to this member's engine. With `force`, the VIP may move even if the group is paused.
     async fn request(
         &self,
         what: Requested,
@@ -383,7 +384,8 @@ impl AdminHandler {
         }
     }
 
-    /// Gives an order. The group keeps it once the leader has written it to the log.
+    /// Applies an operator's order, such as a drain or a pause. The order is durable once the leader has written it to
+    /// the log.
     pub async fn order(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, Failure> {
         match self.order_here(&request).await {
             Err(Undone::NotLeader) => {}
@@ -409,7 +411,8 @@ impl AdminHandler {
     ) -> Result<proto::Members, Failure> {
         let moved = match (self.members_here(&request).await, asked) {
             (Ok(Here::Done(members)), _) => return Ok(members),
-            // This member was the owner and is to be removed. It has handed over, and its successor does the rest.
+            // The request removes this member, which was the owner. It has handed over, so the new leader completes the
+            // removal.
             (Ok(Here::HandedOver(moved)), _) => moved,
             (Err(Undone::NotLeader), Asked::ByAnOperator) => None,
             (Err(Undone::NotLeader), Asked::ByAMember) => return Err(Failure::no_leader()),
@@ -445,8 +448,8 @@ impl AdminHandler {
 
     async fn order_here(&self, request: &proto::OrderRequest) -> Result<proto::StandingOrders, Undone> {
         let what = ordered(request)?;
-        // Read the status first. After the move this member is no longer the owner, and cannot tell what the move
-        // resets.
+        // Read the status before the move. Only the owner knows whether a move resets connections, and afterwards this
+        // member is no longer the owner.
         let before = self.ask(Query::Status).await?;
         let last_move = match self.request(what, request.force, request.wait_ms).await? {
             Ok(Answer::Moved(epoch)) => self.made(epoch).await?,
@@ -486,7 +489,7 @@ impl AdminHandler {
                 let last_move = self.made(epoch).await?;
                 Ok(proto::TransferLeaderResponse { last_move, ..Default::default() })
             }
-            // This is never the answer to a request for a move.
+            // The engine never returns `Kept` for a transfer request.
             Ok(Answer::Kept) => Ok(proto::TransferLeaderResponse::default()),
             Ok(Answer::Would { from, to }) => {
                 let would = proto::Move {
@@ -516,7 +519,8 @@ impl AdminHandler {
         if let Err(denied) = delegated::admit(&delegated, &self.refusals) {
             return raft::Answer::Failure(proto::Failure::from(&denied));
         }
-        // If a new leader has to finish the request, this member delegates the rest in the same caller's name.
+        // Keep the original caller's identity, in case this member has to delegate the rest of the request to a new
+        // leader.
         Self { who: Arc::new(delegated.who), ..self.clone() }.carry_out(delegated.verb).await
     }
 
@@ -554,7 +558,8 @@ impl AdminHandler {
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-/// The sender of a request. A member that does not lead delegates an operator's request, but refuses a member's.
+/// The sender of a request. If this member is not the leader, it delegates operators' requests to the leader, and
+/// refuses requests from other members.
 enum Asked {
     ByAnOperator,
     ByAMember,

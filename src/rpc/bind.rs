@@ -11,9 +11,9 @@ use crate::net::survey::{self, Listener};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the start waits for a connection to release a port. A closed connection holds its port for 60 s
-/// (TIME_WAIT), and systemd allows a start 90 s. Failed starts of this length are too far apart to hit the unit's start
-/// rate limit.
+/// How long vipd waits at startup for an outgoing connection to release a port. The value is above the 60 s for which a
+/// closed connection holds its port (TIME_WAIT), and below systemd's start timeout of 90 s. If startup keeps failing
+/// after this wait, the restarts are too far apart to hit the unit's start rate limit.
 const SOURCE_PORT_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// vipd cannot listen on the address that `key` configures.
@@ -35,7 +35,7 @@ enum Cause {
 }
 
 impl BindError {
-    /// Whether another socket has the port. That can end without a change of vipd's configuration.
+    /// Returns true if another socket is using the port. A later attempt may then succeed with the same configuration.
     pub(super) fn is_busy(&self) -> bool {
         match &self.cause {
             Cause::Listener | Cause::SourcePort => true,
@@ -80,8 +80,8 @@ pub(super) async fn now(key: &'static str, address: SocketAddr) -> Result<TcpLis
         Ok(_) => Cause::SourcePort,
         Err(_) => Cause::Other(in_use),
     };
-    // Try once more. If a listener closed between the first attempt and the survey, the port is free now, and
-    // `Cause::SourcePort` would be wrong.
+    // Try once more, because a listener may have closed between the first attempt and `survey::listeners`. In that case
+    // the port is free now, and reporting `Cause::SourcePort` would be wrong.
     TcpListener::bind(address).await.map_err(|_| failed(cause))
 }
 

@@ -10,7 +10,8 @@ use crate::config::Config;
 use crate::model::{cut, truncate};
 use crate::proto;
 
-/// How many values of one setting are named. A few show the problem, and a member may list a thousand.
+/// The maximum number of differing values shown per setting. A few are enough to show the problem, and a member's
+/// configuration may list a thousand.
 const NAMED_MAX: usize = 8;
 
 /// How many characters of a value are shown: enough for an id, and for an ordinary tag.
@@ -35,7 +36,7 @@ pub struct Difference {
     value: String,
     with: Vec<String>,
     without: Vec<String>,
-    /// Further values of that setting, which are not named.
+    /// The number of further differing values that are omitted because of `NAMED_MAX`.
     more: usize,
 }
 
@@ -86,8 +87,8 @@ pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     all.extend(of(Setting::Tables, &reported, |m| {
         [&m.configured_tables[..], &m.configured_table_zones].concat()
     }));
-    // Compare `vip.elastic_ips` and `vip.routing` without older members, which lack both keys, and without witnesses,
-    // which do not need them.
+    // When comparing `vip.elastic_ips` and `vip.routing`, skip witnesses and members that run an older version.
+    // Witnesses do not need these keys, and older versions do not have them.
     let serving: Vec<_> = reported.iter().copied().filter(|m| m.routing.is_some() && !m.witness).collect();
     all.extend(of(Setting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
     all.extend(of(Setting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
@@ -98,14 +99,14 @@ pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     all
 }
 
-/// The differences in `[health]`. They may be intended, so they do not count for the group's state.
+/// Returns the differences in `[health]`. They may be intentional, so they do not affect the group's state.
 pub fn health_differences(members: &[proto::Member]) -> Vec<Difference> {
     let reported: Vec<_> = members.iter().filter(|m| !m.witness && !m.configured_health.is_empty()).collect();
     of(Setting::Health, &reported, |m| m.configured_health.clone())
 }
 
-/// What a member reports of its `[health]`. Paths, host names and addresses are left out, because they depend on the
-/// host. So is the query of a URL, which may hold a secret.
+/// Returns the `[health]` settings that a member includes in its report. File paths, host names and addresses are
+/// omitted, because they depend on the host. A URL's query string is omitted because it may contain a secret.
 pub fn health_settings(config: &Config) -> Vec<String> {
     let health = &config.health;
     let timings = |interval: Duration, timeout: Duration, fall: u32, rise: u32| {

@@ -1,8 +1,8 @@
-//! Checks a request that another member delegated: whether the operator behind it may make it.
+//! Authorizes a request that another member delegated on behalf of an operator.
 //!
-//! The member has proven its identity by its certificate. The operator's identity is only asserted by that member,
-//! because the operator's connection ends there. So this check does not protect against a member that lies. The log
-//! names the member that asserted the identity (docs/SECURITY.md).
+//! The delegating member is authenticated by its certificate. The operator is connected only to that member, so we have
+//! to trust the member to state the operator's identity. This check therefore does not protect against a member that
+//! lies. The log records which member asserted the identity (docs/SECURITY.md).
 
 use crate::conn::roles::{self, Denied};
 use crate::log_limit::Refusals;
@@ -10,7 +10,8 @@ use crate::proto;
 use crate::raft::{Delegated, Verb};
 use crate::tls::Principal;
 
-/// The method by which operators make this request. `None` if members make it for themselves.
+/// Returns the gRPC method that an operator calls to make this request. Returns `None` for a request that members send
+/// on their own behalf.
 fn method(verb: &Verb) -> Option<&'static str> {
     match verb {
         Verb::Status(_) => None,

@@ -18,8 +18,8 @@ use crate::conn::accept;
 use crate::conn::limiter::{ConnectionLimiter, ConnectionLimits};
 use crate::metrics::{MEDIA_TYPE, Metrics};
 
-/// The limits are low, because monitors are few, poll every few seconds and are answered at once. Members' addresses
-/// get no allowance of their own.
+/// The connection limits are low, because there are few monitors, and they only make a quick request every few seconds.
+/// Members' addresses get no separate quota.
 const LIMITS: ConnectionLimits = ConnectionLimits {
     others_total: 64,
     per_other_address: 16,
@@ -27,12 +27,12 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
     half_for_operators: false,
 };
 
-/// The largest head of a request. The paths need less, but hyper accepts no smaller limit.
+/// The maximum size of the request line and headers. Our endpoints need less, but this is hyper's minimum.
 const HEAD_MAX_BYTES: usize = 8 * 1024;
 const HEADERS_MAX: usize = 32;
 
-/// How long the head of a request may take, and how long a connection may be idle. A monitor that scrapes every few
-/// seconds keeps its connection. A slower one opens a new connection each time.
+/// The timeout for reading a request's headers, which is also the idle timeout. A monitor that scrapes every few
+/// seconds keeps its connection. A monitor with a longer interval reconnects for each scrape.
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 
 /// How long a connection may last, even if the other end does not read its answers.
@@ -45,9 +45,8 @@ pub(super) async fn serve(listener: TcpListener, routes: Router) {
         let (stream, from) = accept::next("metrics port", || listener.accept()).await;
         let Some(place) = limiter.admit(from.ip()) else { continue };
         let routes = routes.clone();
-        // Requests may arrive in one batch, and hyper answers them without a break as long as the answers fit into the
-        // socket. That can take half a second, on the thread that also sends heartbeats. So yield to the other tasks
-        // before each request.
+        // Yield to the other tasks before each request. hyper serves pipelined requests without yielding as long as the
+        // responses fit into the socket buffer. That could block the thread that sends heartbeats for half a second.
         let service = service_fn(move |request| {
             let routes = routes.clone();
             async move {

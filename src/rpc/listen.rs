@@ -75,7 +75,7 @@ pub async fn peers(
     Ok(())
 }
 
-/// Serves a peer port that is already bound. The connection limits treat every source address as a non-member's.
+/// Serves a peer port that is already bound. The connection limits for non-members apply to all source addresses.
 pub fn serve_peers(
     listener: TcpListener,
     transport: &Transport,
@@ -85,7 +85,7 @@ pub fn serve_peers(
     serve_peers_until(listener, transport, service, lifelines, Age::USUAL);
 }
 
-/// Like [`serve_peers`], with another maximum age of connections. Lifelines have no maximum age.
+/// Like [`serve_peers`], but `age` sets the maximum connection age. Lifelines have no maximum age.
 pub fn serve_peers_until(
     listener: TcpListener,
     transport: &Transport,
@@ -111,7 +111,7 @@ fn serve_members(
     });
 }
 
-/// Panics, because a member that no longer serves one of its ports would be half alive.
+/// Panics when the server of a port stops, because the member would otherwise keep running with that port dead.
 #[allow(clippy::panic, reason = "FAULTS 5: the process ends whole")]
 fn panic_on_end(port: &str, served: Result<(), tonic::transport::Error>) {
     panic!("the {port} port is no longer served: {served:?}");
@@ -159,7 +159,7 @@ pub fn serve_operators(listener: TcpListener, transport: &Transport, routes: Rou
     serve_operators_until(listener, transport, routes, Age::USUAL);
 }
 
-/// Like [`serve_operators`], with another maximum age of connections.
+/// Like [`serve_operators`], but `age` sets the maximum connection age.
 pub fn serve_operators_until(listener: TcpListener, transport: &Transport, routes: Routes, age: Age) {
     let calls = accept::operators(listener, transport, age);
     tokio::spawn(async move {

@@ -46,21 +46,21 @@ pub struct View<'a> {
     pub config: &'a Config,
     /// Why the newest configuration file was refused.
     pub refused: Option<&'a str>,
-    /// Keys of the newest file that take effect only after a restart.
+    /// The changed configuration keys that take effect only after a restart.
     pub restart: &'a [&'static str],
-    /// Why vipd would not start again.
+    /// Why vipd would fail to start if it were restarted now.
     pub start_problem: Option<&'a str>,
     pub local_host: &'a LocalHost,
     pub engine: &'a Engine,
     pub heard: &'a Heard,
-    /// When the processes of members exited. `heard` drops their reports then.
+    /// When each member's process last exited. A member's report is removed from `heard` when its process exits.
     pub exits: &'a BTreeMap<Name, Time>,
     /// When this member last received an append from another leader.
     pub leader_heard: Option<Time>,
     pub quarantined: bool,
     /// Why the group has not added this member; empty if it has.
     pub not_taken_in: String,
-    /// The hosts that speak in a member's name from another address.
+    /// The hosts that use a member's name but do not connect from that member's address.
     pub strays: Vec<Stray>,
     /// The names that do not resolve on this host.
     pub unresolved: Vec<Unresolved>,
@@ -71,7 +71,8 @@ pub struct View<'a> {
     pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
 }
 
-/// The longest text about a denial: EC2's message (`WORDS_MAX`), the ARN, and the line to add to the policy.
+/// The maximum length of the description of an IAM denial. It has room for EC2's message (`WORDS_MAX`), the ARN, and
+/// the line to add to the policy.
 const DENIAL_MAX: usize = 1024;
 
 /// Converts a `Health` to the protocol's state and its reason.
@@ -103,7 +104,7 @@ pub fn read_disk(member: &proto::Member) -> Option<Disk> {
     })
 }
 
-/// Reads a member's incarnation from its report, and the member as its own file describes it.
+/// Extracts a member's incarnation from its report, along with its settings from its own configuration file.
 pub fn read_member(member: &proto::Member) -> Option<(Incarnation, Member)> {
     let id = u64::from_str_radix(&member.incarnation, 16).ok()?;
     let text = |text: &str| Some(text.to_owned()).filter(|t| !t.is_empty());
@@ -163,7 +164,7 @@ impl View<'_> {
             priority: own.priority,
             lease_ms: u64::try_from(self.config.timing.lease().as_millis()).unwrap_or(u64::MAX),
             incarnation: d.incarnation().to_string(),
-            // Leave a drain out, because all members know from the ledger who is drained.
+            // Do not report a drain as the reason, because all members know from the ledger who is drained.
             not_eligible: d.ineligible_apart_from_drain().map(|why| why.to_string()).unwrap_or_default(),
             quarantined: self.quarantined,
             cloud_error: d.cut_off().unwrap_or_default().to_owned(),
@@ -264,7 +265,7 @@ impl View<'_> {
         let vips = self.vips();
         let routes = self.judge_routes(&members, &vips);
         let (mut clients, mut outage) = (Clients::Unknown, None);
-        // A host outside the group hears nobody, so it knows nothing about the clients.
+        // A host outside the group receives no reports, so it cannot tell whether clients are served.
         if !self.is_outside() {
             clients = Clients::over(&routes);
             outage = self.outage(&members, &routes);
@@ -294,7 +295,8 @@ impl View<'_> {
         let mut problems = self.problems(&status, outage);
         let is_degraded = problems.iter().any(|problem| problem.severity() == Severity::Error);
         status.state = self.state(is_degraded).into();
-        // A host outside the group needs no default remedy, because the group's refusal already names the command.
+        // Suggest `vipctl doctor` if the first problem has no remedy. Skip this on a host outside the group, because
+        // the group's reason for refusing the host already includes the command to run.
         if is_degraded
             && !self.is_outside()
             && let Some(first) = problems.first_mut().filter(|first| first.remedy.is_empty())
@@ -351,7 +353,7 @@ impl View<'_> {
         self.engine.ledger().drained.contains(name)
     }
 
-    /// The members of the group. Before there is a group, those of the configuration file.
+    /// Returns the members of the group, or the members in the configuration file if no group has formed yet.
     fn members(&self) -> Vec<proto::Member> {
         let raft = self.engine.raft();
         let me = &self.config.member;

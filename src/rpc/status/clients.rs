@@ -8,7 +8,7 @@ use crate::mutant::{self, Mutant};
 use crate::proto;
 use crate::rpc::words::HealthState;
 
-/// Whether clients are served, over all routes.
+/// Whether clients are served, summarized across all routes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Clients {
     Served,
@@ -20,7 +20,7 @@ pub enum Clients {
 }
 
 impl Clients {
-    /// Reads the judgement from a status.
+    /// Parses the `clients` field of `status`.
     pub fn of(status: &proto::Status) -> Self {
         let known = [Self::Served, Self::PartlyServed, Self::NotServed];
         known.into_iter().find(|clients| clients.word() == status.clients).unwrap_or(Self::Unknown)
@@ -59,7 +59,7 @@ impl Clients {
 /// Where a route leads.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Target<'a> {
-    /// A member whose reports arrive, or this member.
+    /// The local member, or a member from which we are receiving reports.
     Reporting(&'a proto::Member),
     Silent(&'a proto::Member),
     /// The route is missing, or its target is gone.
@@ -68,13 +68,14 @@ pub(super) enum Target<'a> {
     Unknown,
 }
 
-/// What the clients of one route get.
+/// Whether the clients of one route are served and, if not, why.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Verdict<'a> {
     Served,
     NoTarget,
     Unhealthy(&'a proto::Member),
-    /// HAProxy runs, but has no open frontend or no server. A frontend may still answer by itself, as with a redirect.
+    /// HAProxy is running, but has no open frontend or no backend server. Clients may still get a response that needs
+    /// no backend, such as a redirect.
     ProxiesDown(&'a proto::Member),
     NoAddress(&'a proto::Member),
     /// The other members cannot connect to a service port, and no client connects either.
@@ -83,8 +84,8 @@ pub(super) enum Verdict<'a> {
     PortInDoubt(&'a proto::Member),
     /// The member does not report. Clients may still be served, because HAProxy can run without vipd.
     Silent(&'a proto::Member),
-    /// The member must not own the VIP. Clients may still be served, because only some causes of ineligibility make EC2
-    /// drop the member's packets.
+    /// The member is not eligible to own the VIP. Clients may still be served: whether EC2 drops the member's packets
+    /// depends on why the member is ineligible.
     Ineligible(&'a proto::Member),
     /// Either HAProxy has never started, or the path of its socket is wrong.
     NoSocket(&'a proto::Member),

@@ -9,9 +9,9 @@ use crate::proto;
 /// The kind of an entry that moves routes between members, and leaves the owner as it is.
 pub const REASSIGNMENT: &str = "reassignment";
 
-/// The longest history that is sent, because any viewer may ask for it. With two route tables all stored moves take
-/// 74 KiB. With many tables the request ids may fill up to half of the limit. Beyond that, older moves are sent without
-/// their request ids.
+/// The maximum size of a history response. It is limited because any viewer may request the history. With two route
+/// tables, all stored moves take 74 KiB. With many tables, EC2's request ids may use up to half of the limit. Once they
+/// have used that half, older moves are sent without their request ids.
 pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
 
 /// The bytes of a field's tag and length.
@@ -26,7 +26,7 @@ impl View<'_> {
             let ids: usize = shown.request_ids.iter().map(|id| id.len() + FRAMED).sum();
             match for_ids.checked_sub(ids) {
                 Some(less) => for_ids = less,
-                // Older moves get no request ids either.
+                // The budget for request ids is used up. Omit them from this move and from all older moves.
                 None => {
                     for_ids = 0;
                     shown.request_ids_left_out = u32::try_from(shown.request_ids.len()).unwrap_or(u32::MAX);

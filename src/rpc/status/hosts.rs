@@ -64,7 +64,7 @@ impl View<'_> {
         Some(Problem::new(Kind::ClonedHost, summary).with_remedy(remedy))
     }
 
-    /// Names a host that asks to join in a member's name. That host has no vote, so it does no harm.
+    /// Reports a second host that is trying to join under the name of `m`. That host has no vote, so it does no harm.
     fn namesake(&self, m: &proto::Member, members: &[proto::Member]) -> Option<Problem> {
         let namesake = self.second_hosts_of(m, members).find(|host| !host.is_clone)?;
         let name = &m.name;
@@ -79,8 +79,8 @@ impl View<'_> {
         )))
     }
 
-    /// The other hosts that use the name of `original`. They never call `original`, so all members' reports are
-    /// searched.
+    /// Returns the other hosts that use the name of `original`. Searches the reports of all members, because those
+    /// hosts never connect to `original` itself.
     fn second_hosts_of<'m>(
         &self,
         original: &proto::Member,
@@ -120,8 +120,8 @@ impl View<'_> {
         )))
     }
 
-    /// The names that do not resolve on a member. Open connections and remembered addresses hide that until the member
-    /// restarts.
+    /// Reports the host names that `m` cannot resolve. Open connections and cached addresses mask the DNS failure until
+    /// `m` restarts.
     fn unresolved_names(&self, m: &proto::Member, who: &Names) -> Option<Problem> {
         (self.reports(&m.name) && !m.unresolved.is_empty()).then(|| {
             let summary =

@@ -12,7 +12,7 @@ pub(super) fn report(notice: HostNotice) -> proto::HostNotice {
     }
 }
 
-/// Reads the notice from a report. `None` also if its kind is that of a newer version.
+/// Returns the notice in a member's report. Returns `None` if there is none, or if this version does not know its kind.
 pub fn read_notice(member: &proto::Member) -> Option<HostNotice> {
     let notice = member.notice.as_ref()?;
     let time = notice.time.as_deref().and_then(WallMs::of_rfc3339);

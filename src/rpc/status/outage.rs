@@ -30,8 +30,8 @@ impl View<'_> {
         judged
     }
 
-    /// Where a route leads, by the newest evidence. A follower reads the routes rarely, so after a move it relies on what
-    /// the owner has written into the ledger.
+    /// Determines where a route leads, using the most recent information. A follower rarely reads the routes, so after
+    /// a move it relies on what the owner has written to the ledger.
     fn target<'a>(
         &self,
         members: &'a [proto::Member],
@@ -40,7 +40,7 @@ impl View<'_> {
     ) -> Target<'a> {
         let ledger = self.engine.ledger();
         let has_swap_failed = self.swap_error(vip, route).is_some();
-        // While reads fail, a swap may have succeeded unseen since the last successful read.
+        // While reads are failing, a route that was last seen out of sync may have been swapped without our knowledge.
         let may_be_swapped = !route.in_sync && self.engine.read_error().is_some() && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
@@ -50,8 +50,8 @@ impl View<'_> {
         let Some(resource) = key(vip, route).map(|key| key.resource()) else { return Target::Unknown };
         let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
         let is_assigned = ledger.assignment.servers.contains_key(&resource);
-        // If the member that the route last led to forwards its packets, clients reach the same server whether or not a
-        // swap has succeeded since.
+        // Check whether the route's previous target is forwarding packets. If it is, clients reach the same server
+        // whether or not the swap has succeeded.
         let forwarder =
             named(former_server.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
         let member = if is_read && may_be_swapped {
@@ -70,7 +70,8 @@ impl View<'_> {
         } else {
             forwarder
         };
-        // The owner directs a lost host to forward too, until the tunnel's probes show that its kernel is gone.
+        // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
+        // until the tunnel probes show that its kernel is down.
         let may_drop = |entry| has_failing_handshakes(entry) || has_vanished(entry, members);
         if member.is_some_and(|entry| forwards_to(entry).is_some() && may_drop(entry)) {
             return Target::Unknown;
@@ -99,11 +100,12 @@ impl View<'_> {
         self.engine.route_error(&key(vip, route)?).filter(|_| self.engine.is_owner() && !route.in_sync)
     }
 
-    /// The problem of the routes whose clients get no answer, or may get none.
+    /// Returns a problem if the clients of any route are not served, or might not be.
     pub(super) fn outage(&self, members: &[proto::Member], routes: &[JudgedRoute<'_>]) -> Option<Problem> {
         let failing = routes.iter().filter(|route| route.verdict.is_failure()).count();
         let (kind, result) = match (failing, routes.len()) {
-            // Do not report a mere suspicion without a quorum, because the local member may be the one that is cut off.
+            // No route is known to fail. Without a quorum, do not report a suspected outage, because the local member
+            // itself may be cut off.
             (0, _) if !self.has_quorum() => return None,
             (0, _) => (Kind::MaybeNotServed, "clients may get no answer".to_owned()),
             (_, all) if failing == all => (Kind::NotServed, "nobody serves the VIP".to_owned()),
@@ -123,7 +125,7 @@ impl View<'_> {
         Some(self.with_obstacle(Problem { summary, ..end.clone() }.of_resources(tables()), members, first))
     }
 
-    /// What is wrong with a route's target. The summary completes "the route leads to".
+    /// Describes what is wrong with a route's target. The summary is a fragment that the caller puts after "leads to".
     fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
         let at = |m: &proto::Member, state: &str| {
             Problem::new(kind, format!("{}, {state}", m.name)).of_members([&m.name])
@@ -161,8 +163,8 @@ impl View<'_> {
         })
     }
 
-    /// Adds what keeps the route from moving to another member. The remedy prefers removing that obstacle to repairing
-    /// the route's current target.
+    /// Extends `outage` with the obstacle that prevents the route from moving to another member. Where possible, the
+    /// remedy advises removing that obstacle instead of repairing the route's current target.
     fn with_obstacle(
         &self,
         mut outage: Problem,
@@ -172,8 +174,8 @@ impl View<'_> {
         if !self.has_quorum() {
             return outage;
         }
-        // Suggest a move only if it can help. A missing route stays missing under another owner, and a table with a
-        // zone does not follow the owner.
+        // Suggest a move only if it can help. Changing the owner does not create a missing route, nor does it move a
+        // table that is routed by zone.
         let follows_owner = judged.route.zone.is_none() || self.engine.ledger().paused.is_some();
         let can_move = follows_owner && !matches!(judged.verdict, Verdict::NoTarget);
         let alternative = self.alternative(members).filter(|_| can_move);
@@ -201,7 +203,7 @@ impl View<'_> {
         }
     }
 
-    /// The call that keeps the owner from changing a route, and its error.
+    /// Returns the action that the owner cannot perform in EC2 (changing or reading the route), and the error.
     fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &str)> {
         let swap = self.swap_error(judged.vip, judged.route).map(|error| ("change the route", error));
         let read = self.engine.read_error().filter(|_| self.engine.is_owner() && !judged.route.in_sync);
@@ -221,7 +223,7 @@ impl View<'_> {
                 && !closure(m).is_some_and(Closure::is_risk)
         };
         let others = || members.iter().filter(can_serve).filter(|m| !is_owner(m) && !m.all_proxies_down);
-        // The leader knows which members a transfer would refuse.
+        // The leader sets `unfit` for each member that it would refuse as the target of a transfer.
         let is_target = |m: &&proto::Member| !m.drained && m.unfit.as_deref().is_none_or(str::is_empty);
         if let Some(proto::Member { name, .. }) = others().find(is_target) {
             return Some(if ledger.paused.is_some() {
@@ -241,7 +243,7 @@ impl View<'_> {
 
 /// The step that gives the VIP to another member.
 enum Alternative {
-    /// An operator's order keeps the VIP from that member.
+    /// A member could serve, but an operator's order (a pause or a drain) prevents the move.
     Held(String),
     Free(String),
 }

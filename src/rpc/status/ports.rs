@@ -11,11 +11,12 @@ pub(super) fn closure(member: &proto::Member) -> Option<Closure> {
     Closure::of_word(&member.closed_port_verdict)
 }
 
-/// Whether a member neither acknowledges the leader nor answers a probe. Its last report is then outdated, however new it is.
+/// Returns true if `member` responds neither to the leader nor to probes. In that case even a recent report from
+/// `member` is out of date.
 pub(super) fn has_vanished(member: &proto::Member, all: &[proto::Member]) -> bool {
     let views =
         || all.iter().flat_map(|observer| &observer.contacts).filter(|view| view.member == member.name);
-    // A member counts as reachable for a second after its loss, but the leader misses it sooner.
+    // `reachable` stays true for a second after a member is lost, so also check `missed`, which the leader sets sooner.
     let is_missed_by_all = views().any(|view| view.missed)
         && views().all(|view| view.serves.is_none() && view.open_ports.is_empty());
     (!member.reachable || is_missed_by_all)

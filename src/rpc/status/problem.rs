@@ -1,4 +1,5 @@
-//! A problem as `status`, `doctor` and `--watch` share it: its kind, whom it concerns, its cause and its remedy.
+//! The `Problem` type shared by `status`, `doctor` and `--watch`. A problem has a kind, the affected members and
+//! resources, a cause and a remedy.
 
 use std::fmt;
 
@@ -65,7 +66,8 @@ words! {
 }
 
 words! {
-    /// An error makes the group `degraded`, and a notice does not. Both are in `problems`, and begin with `!`.
+    /// An error makes the group `degraded`, but a notice does not. Errors and notices are both listed in `problems`,
+    /// and are printed with a leading `!`.
     Severity { Error = "error", Warning = "warning", _ => Notice = "notice" }
 }
 
@@ -100,7 +102,7 @@ impl Kind {
 /// The longest text that a problem quotes, in bytes: EC2's message (`WORDS_MAX`) with an ARN and an error code.
 const QUOTE_MAX: usize = 700;
 
-/// How many members or tables a sentence names. The others are counted.
+/// The maximum number of members or tables that a message lists by name. For the rest, it shows only a count.
 const NAMED_MAX: usize = 8;
 
 impl Problem {
@@ -113,12 +115,12 @@ impl Problem {
         }
     }
 
-    /// Quotes the check, the member or the service that has given the cause.
+    /// Sets the problem's reason, which is text quoted from a health check, a member or a service.
     pub fn because(self, reason: &str) -> Self {
         Self { reason: quote(reason), ..self }
     }
 
-    /// Quotes an error of EC2, whose advice becomes the remedy.
+    /// Sets the problem's reason from an EC2 error. If `error` includes advice, that advice replaces the remedy.
     pub fn because_of_ec2(self, error: &str) -> Self {
         let (cause, advice) = split_advice(error);
         Self { remedy: advice.map_or(self.remedy, quote), reason: quote(cause), ..self }
@@ -162,7 +164,7 @@ impl Problem {
         }
     }
 
-    /// All of it in one line, as `problems` and `warnings` have it.
+    /// Formats the statement and the remedy as one line, for the `problems` and `warnings` fields of a status.
     pub fn line(&self) -> String {
         joined(&self.statement(), "; ", &self.full_remedy())
     }
@@ -228,7 +230,7 @@ impl fmt::Display for Names {
     }
 }
 
-/// One problem for each cause. Members share a problem if `detect` says the same of them, apart from their names.
+/// Runs `detect` on each member, and merges the problems that differ only in the member's name.
 pub fn per_member<'a>(
     members: impl IntoIterator<Item = &'a proto::Member>,
     detect: impl Fn(&proto::Member, &Names) -> Option<Problem>,
@@ -269,7 +271,8 @@ fn per_cause<'a, T: 'a>(
 }
 
 impl proto::Status {
-    /// The problems and the warnings. A member of version 0.3 sends only their lines, which get the kind `Other`.
+    /// Returns all problems and warnings. A member that runs version 0.3 sends them only as lines of text, which are
+    /// converted to problems of kind `Other`.
     pub fn all_problems(&self) -> Vec<Problem> {
         if !self.problem_details.is_empty() {
             return self.problem_details.clone();
@@ -279,7 +282,7 @@ impl proto::Status {
         self.problems.iter().map(other).chain(self.warnings.iter().map(warning)).collect()
     }
 
-    /// Appends a problem, unless the status has it.
+    /// Appends `problem`, unless the status already contains it.
     pub fn add_problem(&mut self, mut problem: Problem) {
         if self.problem_details.is_empty() {
             self.problem_details = self.all_problems();

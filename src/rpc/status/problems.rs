@@ -12,7 +12,7 @@ use crate::rpc::config_drift::{Difference, differences};
 use crate::rpc::words::HealthState;
 use crate::tls::Lifetime;
 
-/// The advice for a member that counts as worse because it has more frontends or backends down than another member.
+/// The advice shown when a member ranks below another member because more of its frontends or backends are down.
 pub const PROXIES_MAY_DIFFER: &str =
     "if the members' proxies differ on purpose, set health.haproxy_serving = false on every member";
 
@@ -50,7 +50,7 @@ impl View<'_> {
         all.extend(per_member(members, |m, _| self.too_far(m)));
         all.extend(per_member(members, |m, _| expiry(m)));
         all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
-        // Warn only about tables that have a zone. The clients of a table without one are expected to cross zones.
+        // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
         all.extend(routes::crossing(status, |route| route.zone.is_some()));
         all.extend(lingering(status));
         all.sort_by_key(Problem::kind);
@@ -123,7 +123,7 @@ impl View<'_> {
         ))
     }
 
-    /// The worst that is wrong with a member, and what to do there.
+    /// Returns the most serious problem of member `m`, with its remedy.
     fn trouble(&self, m: &proto::Member, who: &Names) -> Option<Problem> {
         let may_not_own =
             || Problem::new(Kind::NotEligible, format!("{who} may not own")).because(&m.not_eligible);
@@ -179,7 +179,8 @@ impl View<'_> {
         ))
     }
 
-    /// Names a member whose reports arrive although it acknowledges nothing, with the most likely cause.
+    /// Builds the problem for a member that sends reports but does not acknowledge the leader's messages. The problem
+    /// includes the most likely cause.
     fn not_acknowledging(&self, m: &proto::Member) -> Problem {
         // A measured round trip means that `m` answers our reports, so its peer port is open.
         let (cause, remedy) = match (m.round_trip_ms, self.delay(m)) {
@@ -209,8 +210,8 @@ impl View<'_> {
         Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(problem)))
     }
 
-    /// The disk or the link that delays a member's votes and acknowledgements. A full disk is left out, because it
-    /// causes no delay.
+    /// Reports a slow disk or network link that delays the votes and acknowledgements of `m`. Ignores a full disk,
+    /// because it causes no delay.
     fn delay(&self, m: &proto::Member) -> Option<Problem> {
         let Some(disk) = self.disk_problem(m).filter(|problem| !matches!(problem, DiskProblem::Full(_)))
         else {
@@ -234,7 +235,7 @@ impl View<'_> {
     }
 }
 
-/// What the loss of the quorum means with the default `policy.on_quorum_loss`.
+/// The message for a lost quorum when `policy.on_quorum_loss` has its default value.
 pub const NO_QUORUM: &str = "no quorum: the routes stay as they are, and the VIP cannot fail over";
 
 pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
@@ -255,7 +256,7 @@ pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
     problem.because(&m.health_reason).with_remedy(remedy)
 }
 
-/// The next step for a peer port that the leader does not reach.
+/// Returns the remedy for a peer port that the leader cannot reach.
 pub(super) fn open_port(peer: &str) -> String {
     let (host, port) = peer.rsplit_once(':').unwrap_or((peer, ""));
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -264,7 +265,7 @@ pub(super) fn open_port(peer: &str) -> String {
     )
 }
 
-/// The next step for a sick disk.
+/// Returns the remedy for a slow, full or stalled disk.
 pub fn disk_remedy(problem: DiskProblem) -> &'static str {
     match problem {
         DiskProblem::Slow(_) => {
@@ -287,7 +288,7 @@ fn differing_settings(members: &[proto::Member]) -> Vec<Problem> {
     all.chunk_by(|one, next| one.what == next.what).filter_map(problem).collect()
 }
 
-/// What holds the VIP where it is: a pause, and `policy.min_hold_s`.
+/// Reports whether a pause or `policy.min_hold_s` is preventing the VIP from moving.
 pub fn held(status: &proto::Status) -> Vec<Problem> {
     let paused = status.paused_since.as_ref().map(|since| {
         Problem::new(
@@ -368,7 +369,7 @@ pub fn two_haproxys([older, newer]: [u32; 2], who: &Names) -> Problem {
     Problem::new(Kind::SecondHaproxy, summary).with_remedy(remedy)
 }
 
-/// What keeps clients from an HAProxy that counts as healthy.
+/// Reports an HAProxy that passes its health checks, but is too busy to accept clients or has all its proxies down.
 fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     if !m.reachable || m.health() != HealthState::Healthy {
         None

@@ -60,19 +60,20 @@ impl View<'_> {
     }
 }
 
-/// The members to which a planned move could go, each with the reason why that move would reset the open connections.
-/// The reason is empty if the connections would survive.
+/// Returns the possible targets of a planned move. Each target is paired with the reason why a move to it would reset
+/// the open connections, or with an empty string if they would survive.
 pub fn targets(members: &[proto::Member]) -> impl Iterator<Item = (&proto::Member, &str)> {
     let targets = members.iter().filter(|m| m.reachable && m.voter && !m.witness);
     targets.filter_map(|m| Some((m, m.resets_connections.as_deref()?)))
 }
 
-/// The member to which `member`'s host is forwarding clients' packets; `None` if none enter there, or it serves them.
+/// Returns the member to which `member` is forwarding client traffic. Returns `None` if `member` receives no client
+/// traffic, or serves the traffic itself.
 pub fn forwarding(member: &proto::Member) -> Option<&str> {
     forwards_to(member).filter(|_| member.relay.as_ref().is_some_and(|relay| relay.has_traffic))
 }
 
-/// Like `forwarding`, but also if no packets enter at that host at present.
+/// Like `forwarding`, but returns the target even if `member` is not receiving any client traffic.
 pub(super) fn forwards_to(member: &proto::Member) -> Option<&str> {
     member.relay.as_ref()?.forwards_to.as_deref()
 }
@@ -87,7 +88,7 @@ pub(super) fn has_failing_handshakes(member: &proto::Member) -> bool {
     member.relay.as_ref().is_some_and(|relay| relay.handshakes_fail && relay.has_traffic)
 }
 
-/// The hosts whose forwarded clients get no response.
+/// Reports a member if the client connections that it forwarded got no response.
 pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Problem> {
     members.iter().filter(|member| has_failing_handshakes(member)).map(|member| {
         let result = match forwards_to(member) {
@@ -103,7 +104,8 @@ pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Pro
     })
 }
 
-/// The pairs of running members whose probes of each other fail. The owner's own paths are left to [`targets`].
+/// Reports each pair of running members that cannot reach each other through the tunnel. Skips pairs that include the
+/// owner, because [`targets`] covers them.
 pub fn broken_paths(members: &[proto::Member], owner: Option<&str>) -> Vec<Problem> {
     let misses = |from: &proto::Member, to: &proto::Member| {
         let relay = from.relay.as_ref().filter(|relay| relay.problem.is_empty());
@@ -145,8 +147,8 @@ pub(super) fn problems(status: &proto::Status) -> Vec<Problem> {
     all
 }
 
-/// Reports the members to which a planned move would reset the open connections. Reports nothing if the relay is
-/// disabled: such a group still serves its clients, and resets are expected.
+/// Reports a member if a planned move to it would reset the open connections. Reports nothing if the relay is disabled,
+/// because resets are then expected and the group still serves its clients.
 fn lost_connections(members: &[proto::Member], owner: Option<&str>) -> Vec<Problem> {
     let targets = targets(members).filter(|(_, why)| !why.is_empty() && has_relay(members, owner));
     per_member(targets.map(|(member, _)| member), |member, who| {

@@ -1,4 +1,4 @@
-//! What `status` says of each route and Elastic IP: where it leads, and where it is to lead.
+//! The part of `status` that shows the actual and the desired target of each route and Elastic IP.
 
 use super::View;
 use super::problem::{Kind, Names, per_resource};
@@ -90,7 +90,7 @@ impl View<'_> {
         Some(Destination { eni: self.eni_of(member)?.parse().ok()?, private_ip })
     }
 
-    /// What keeps the routes from being managed as configured.
+    /// Returns the problems that prevent vipd from managing the routes as configured.
     pub(super) fn routing_problems(&self, status: &proto::Status) -> Vec<Problem> {
         let mut all = Vec::new();
         let older: Vec<&str> = self.engine.upgrade_waits_for().into_iter().map(Name::as_str).collect();
@@ -164,7 +164,7 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
     status.vips.iter().flat_map(of_vip).collect()
 }
 
-/// The reason for a missing route, unless the owner has given one.
+/// The reason shown for a missing route if the owner has reported no error for it.
 const MISSING: &str = "the route is missing";
 
 fn how_to_create(status: &proto::Status, vip: &proto::VipRoutes, route: &proto::Route) -> String {
@@ -177,8 +177,8 @@ fn how_to_create(status: &proto::Status, vip: &proto::VipRoutes, route: &proto::
     format!("{}, or set aws.create_missing = true", create_command(&route.route_table, &vip.address, eni))
 }
 
-/// With zonal routing, those of the `chosen` tables whose clients cross zones. Every overlay address has the same
-/// tables, so only the first address is examined.
+/// With zonal routing, reports the tables whose client traffic crosses zones. Considers only the routes for which
+/// `chosen` returns true. Every overlay address has the same tables, so only the first address is examined.
 pub fn crossing(status: &proto::Status, chosen: impl Fn(&proto::Route) -> bool) -> Vec<Problem> {
     let routes = status.vips.iter().take(1).flat_map(|vip| &vip.routes).filter(|route| chosen(route));
     per_resource(

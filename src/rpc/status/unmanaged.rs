@@ -7,7 +7,7 @@ use crate::config::AwsConfig;
 use crate::model::route::UnmanagedRoute;
 use crate::proto::Problem;
 
-/// How many tables are named; the others are counted.
+/// The maximum number of tables that a message lists by id. For the rest, it shows only a count.
 const NAMED_MAX: usize = 8;
 
 /// The problems for `status`: first the tables whose subnets cannot reach the VIP now, then those that will lose it
@@ -38,7 +38,7 @@ pub(super) fn problems(
         .collect()
 }
 
-/// `rtb-0a (192.168.77.10/32 to eni-0a)`, for each of them.
+/// Formats `routes` as a list with entries like `rtb-0a (192.168.77.10/32 to eni-0a)`.
 fn tables(routes: &[&UnmanagedRoute]) -> String {
     let named = routes.iter().take(NAMED_MAX);
     let named: Vec<_> = named.map(|r| format!("{} ({} to {})", r.table, r.destination, r.target)).collect();
@@ -47,8 +47,9 @@ fn tables(routes: &[&UnmanagedRoute]) -> String {
     format!("{}{more}", named.join(", "))
 }
 
-/// What an operator must do so that vipd manages the tables. The advice makes an exception for a route to a firewall's
-/// interface, which must stay as it is: the table behind the firewall leads to the owner.
+/// Returns advice on how to make vipd manage the tables. If a route leads to a non-member's interface, the advice adds
+/// that the interface may be a firewall. A route to a firewall must stay as it is, because the table behind the
+/// firewall leads to the owner.
 pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> String {
     let how = manage(routes, aws);
     let is_foreign = |target: &&str| target.starts_with("eni-") && !members.contains(target);

@@ -20,7 +20,7 @@ pub use simulated::{Runtime, compute, random_u64, sleep, spawn, timeout};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Elapsed;
 
-/// Waits until the value is as `wanted`, for `limit` at most.
+/// Waits until `wanted` returns true for the watched value, or until `limit` has elapsed.
 pub async fn until<T: Send + Sync>(
     value: &mut watch::Receiver<T>,
     limit: Option<Duration>,

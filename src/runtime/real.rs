@@ -1,4 +1,4 @@
-//! Tasks and timers of tokio, and random numbers of the kernel.
+//! The production runtime: tasks and timers come from tokio, and random numbers from the kernel.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use super::Elapsed;
 /// The runtime that openraft uses.
 pub type Runtime = openraft_rt_tokio::TokioRuntime;
 
-/// Runs `task` until it ends or the process ends.
+/// Runs `task` in the background until it completes or the process exits.
 pub fn spawn<F>(task: F)
 where
     F: Future + Send + 'static,
@@ -22,7 +22,7 @@ pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is ending, and this task with it.
+        // The runtime is shutting down and will drop this task.
         Err(_) => std::future::pending().await,
     }
 }
@@ -31,7 +31,7 @@ pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }
 
-/// The result of `work` if it ends within `duration`.
+/// Returns the result of `work`, or `Elapsed` if it does not complete within `duration`.
 pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F::Output, Elapsed> {
     tokio::time::timeout(duration, work).await.map_err(|_| Elapsed)
 }

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! `watch` runs on the same runtime as everything else. So a ping proves two things: the runtime works, and the
-//! driver's loop has turned since the last ping. Without pings systemd ends the process (FAULTS 6). A message never
-//! blocks the runtime, because a service manager that hangs must not stall a member.
+//! driver's loop has run since the last ping. If the pings stop, systemd kills the process (FAULTS 6). Sending a
+//! message never blocks the runtime, because a hung service manager must not stall a member.
 
 use std::ffi::OsString;
 use std::io;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit};
 
-/// How often the driver's loop has turned; 0 until there is a driver.
+/// Counts the iterations of the driver's loop. The count is 0 until the driver starts.
 #[derive(Clone, Debug, Default)]
 pub struct Pulse(Arc<AtomicU64>);
 
@@ -76,7 +76,7 @@ impl Systemd {
 
     /// Reports that a reload has begun. [`ready`](Self::ready) reports its end.
     pub async fn reloading(&self) {
-        // With this time systemd can distinguish the reload from earlier ones (sd_notify(3)).
+        // The timestamp lets systemd distinguish this reload from earlier ones (sd_notify(3)).
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
         let us = now.tv_sec * 1_000_000 + now.tv_nsec / 1000;
         self.notify(&format!("RELOADING=1\nMONOTONIC_USEC={us}")).await;
@@ -101,7 +101,8 @@ impl Systemd {
             } else {
                 tracing::error!("the driver's loop stands still: the watchdog is not fed");
             }
-            // Two pings within the watchdog's time are enough (sd_watchdog_enabled(3)). With three, one may be late.
+            // Ping three times per watchdog timeout. Twice would be enough (sd_watchdog_enabled(3)), but the extra ping
+            // leaves room for one to be late.
             tokio::time::sleep(patience / 3).await;
         }
     }
@@ -119,7 +120,7 @@ impl Systemd {
     }
 }
 
-/// Sends to a path, or to a name of the abstract namespace after an `@`.
+/// Sends `words` to `socket`, which is either a path or, if it starts with `@`, a name in the abstract namespace.
 async fn send(socket: &OsString, words: &str) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,

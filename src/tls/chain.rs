@@ -10,7 +10,7 @@ use x509_parser::public_key::PublicKey;
 
 use super::identity::Role;
 
-/// What ring verifies, as object identifiers (RFC 5480, 5758, 8017 and 8410).
+/// The object identifiers of the algorithms and curves that `ring` can verify (RFC 5480, 5758, 8017 and 8410).
 const ED25519: &str = "1.3.101.112";
 const RSA: &str = "1.2.840.113549.1.1.1";
 const P256: &str = "1.2.840.10045.3.1.7";
@@ -25,7 +25,7 @@ const SIGNATURES: [&str; 7] = [
     "1.2.840.113549.1.1.13", // RSA with SHA-512
 ];
 const RSA_BITS_MIN: usize = 2048;
-/// The longest RSA key that ring signs with. It verifies longer ones.
+/// The largest RSA key size that `ring` can sign with. For verification, it also accepts larger keys.
 const RSA_BITS_MAX_OWN: usize = 4096;
 const RSA_BITS_MAX_CA: usize = 8192;
 
@@ -97,7 +97,8 @@ pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[Certificat
     None
 }
 
-/// Why vipd cannot sign with the key of the chain's own certificate, which is the first one that is not a CA's.
+/// Returns the flaw, if any, that prevents vipd from signing with the leaf certificate's key. The leaf is the first
+/// non-CA certificate in `chain`.
 pub(super) fn own_key_flaw(chain: &[CertificateDer<'_>]) -> Option<Flaw> {
     key_flaw(parse_all(chain).iter().find(|certificate| !certificate.is_ca())?, RSA_BITS_MAX_OWN)
 }

@@ -43,7 +43,7 @@ const LINGER: Duration = Duration::from_millis(500);
 /// part of the handshake, and one request.
 const LINGER_BYTES: u64 = 64 * 1024;
 
-/// The certificate, its key and the CA in use. A connection keeps those with which it was made.
+/// The certificate, key and CA that are currently in use. A reload does not affect established connections.
 #[derive(Debug)]
 pub struct Credentials {
     files: Files,
@@ -54,15 +54,15 @@ pub struct Credentials {
 /// Whose certificate the file must contain.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Wanted {
-    /// This member's.
+    /// The certificate of this member.
     Member { cluster: Name, name: Name },
-    /// Any operator's or viewer's.
+    /// The certificate of any operator or viewer.
     Person,
 }
 
 #[derive(Debug)]
 struct Ready {
-    /// The files' version before they were read.
+    /// The version of the files, taken just before they were read.
     version: Version,
     material: Material,
     peer: Arc<ServerConfig>,
@@ -117,7 +117,7 @@ impl Credentials {
         self.ready().material.ca
     }
 
-    /// When the first of the revocation lists should be replaced. `None` if no list says so.
+    /// Returns the earliest `nextUpdate` time of the revocation lists, or `None` if no list has that field.
     pub fn next_list(&self) -> Option<WallMs> {
         self.ready().material.next_list
     }
@@ -210,7 +210,7 @@ fn server(material: &Material, port: Port) -> Result<Arc<ServerConfig>, rustls::
         .with_client_cert_verifier(Arc::new(clients))
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&material.key))));
     config.alpn_protocols = vec![b"h2".to_vec()];
-    // Sessions cannot be resumed, because a client whose certificate was revoked meanwhile could resume one.
+    // Disable session resumption. Otherwise a client could resume a session after its certificate was revoked.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     Ok(Arc::new(config))
@@ -224,8 +224,9 @@ async fn tcp(address: &str) -> Result<TcpStream, ConnectError> {
     Ok(stream)
 }
 
-/// Connects to the address that answers first. If they were tried one after the other, a silent address would use up
-/// the deadline. An IPv6 address is silent, for example, behind a firewall that is open for IPv4 only.
+/// Tries `addresses` concurrently, and returns the first connection that succeeds. With sequential attempts, one
+/// unresponsive address would use up the deadline. An example is an IPv6 address behind a firewall that allows only
+/// IPv4.
 async fn first_to_connect(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
     let attempts = addresses.zip(0..).map(|(address, before)| async move {
         tokio::time::sleep(STAGGER * before).await;

@@ -11,7 +11,7 @@ use super::identity::IdentityError;
 use super::pem::PemError;
 use crate::dns::Unresolved;
 
-/// Why the TLS files are refused. None of them is used then.
+/// Why the TLS files could not be loaded. If one file is rejected, none of the files is used.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error("{key}: {} cannot be read: {source}", .path.display())]
@@ -144,10 +144,10 @@ fn in_words(error: &io::Error) -> String {
 /// Which end refused the other one's certificate, and why.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// This end refused the other one's certificate.
+    /// We refused the peer's certificate.
     #[error("the certificate of the other end is refused: {0}")]
     Mine(String),
-    /// The other end refused this one's certificate, and its alert says why.
+    /// The peer refused our certificate. The reason comes from its TLS alert.
     #[error("the other end refuses the certificate that it was shown: {0}")]
     Theirs(&'static str),
 }
@@ -155,7 +155,7 @@ pub enum Refusal {
 /// Finds the refusal behind an error, if there is one.
 pub fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
     let mut next = Some(error);
-    // Eight is deeper than any chain that tonic builds. It also ends a chain that loops.
+    // Limit the depth, in case the error sources form a cycle. tonic nests errors fewer than eight deep.
     for _ in 0..8 {
         let error = next?;
         if let Some(found) = of_one(error) {
@@ -166,7 +166,8 @@ pub fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
     None
 }
 
-/// Puts a refusal into words, because h2 passes on only the text of an error.
+/// If a refused certificate caused `error`, puts the reason into the error's message, because h2 preserves only the
+/// message.
 pub(super) fn worded(error: io::Error) -> io::Error {
     match refusal(&error) {
         Some(refusal) => io::Error::new(error.kind(), refusal),
@@ -191,7 +192,7 @@ fn of_one(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
         rustls::Error::AlertReceived(alert) => of_alert(*alert).map(Refusal::Theirs),
         rustls::Error::InvalidCertificate(CertificateError::Other(why)) => {
             Some(Refusal::Mine(match why.0.to_string().as_str() {
-                // webpki gives only the names of its errors.
+                // webpki prints only the name of the error variant, so translate the name into a readable message.
                 "CaUsedAsEndEntity" => "it is a CA certificate".to_owned(),
                 "UnsupportedCertVersion" => "it is an X.509 v1 certificate, and v3 is needed".to_owned(),
                 other => other.to_owned(),

@@ -24,7 +24,7 @@ const WARNINGS: [(i64, i64); 3] = [(30, 3), (7, 12), (1, 90)];
 /// How often the dates are checked. A warning can be late by this much.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// How long the same warning is not repeated, even if clocks and lists change meanwhile.
+/// The minimum time before a warning is repeated, even if the wall clock or the revocation lists change in between.
 const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
 
 const STALE: &str = "tls.crl should have been renewed: what it names is refused as before, and what was revoked since \
@@ -38,7 +38,7 @@ pub struct Lifetime {
 }
 
 impl Lifetime {
-    /// How long it lives.
+    /// Returns the length of the validity period, in seconds.
     pub fn seconds(self) -> i64 {
         seconds(self.from, self.until)
     }
@@ -55,7 +55,7 @@ impl Lifetime {
         WARNINGS.into_iter().rev().find(is_due).map(|(days, _)| days)
     }
 
-    /// What the log says of the certificate of member `name` while a warning is due.
+    /// Returns the log message that advises renewing the certificate of member `name`.
     pub fn renewal(self, name: &str, now: WallMs) -> String {
         format!("the certificate of {name} {}: {}", self.ending(now), Self::how_to_renew(name))
     }
@@ -67,7 +67,7 @@ impl Lifetime {
         )
     }
 
-    /// The words for a certificate's end that all messages use: `ends in 24 days`, `ends in 5 hours`, `has expired`.
+    /// Describes the time until expiry, for use in all messages: `ends in 24 days`, `ends in 5 hours` or `has expired`.
     pub fn ending(self, now: WallMs) -> String {
         let many = |n: i64, unit: &str| format!("ends in {n} {unit}{}", if n == 1 { "" } else { "s" });
         match self.seconds_left(now) {
@@ -89,16 +89,16 @@ fn seconds(from: WallMs, to: WallMs) -> i64 {
 pub enum Worry {
     /// The certificate is not valid yet, or this clock is behind.
     NotYet,
-    /// The warning for this many days is due.
+    /// The certificate expires soon. `days` identifies the warning threshold that it has crossed.
     Ends {
         days: i64,
     },
     Over,
-    /// The revocation list is past its next update.
+    /// The `nextUpdate` time of a revocation list has passed.
     ListOverdue,
 }
 
-/// The warnings that a certificate and a revocation list need now.
+/// Returns the warnings that apply to a certificate and its revocation lists at time `now`.
 pub fn worries(lifetime: Lifetime, now: WallMs, list_overdue: bool) -> Vec<Worry> {
     let of_certificate = match lifetime.warning(now) {
         _ if now < lifetime.from => Some(Worry::NotYet),
@@ -150,7 +150,7 @@ impl Credentials {
         worries(self.lifetime(), now, self.next_list().is_some_and(|at| now >= at))
     }
 
-    /// The warnings that the certificate and the revocation list need now, in words.
+    /// Returns the messages of the current warnings about the certificate and the revocation lists.
     pub fn warnings(&self) -> Vec<String> {
         self.worries().into_iter().map(|worry| self.words(worry)).collect()
     }

@@ -56,7 +56,7 @@ impl Port {
     }
 }
 
-/// One name in one role of one cluster.
+/// The cluster, role and name of a certificate's holder.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Identity {
     pub cluster: Name,
@@ -126,7 +126,7 @@ impl Identity {
 pub enum Principal {
     /// Proven by a certificate of the CA.
     Proven(Identity),
-    /// Reported by the kernel for the process at the other end of the unix socket.
+    /// A local process on the unix socket, identified by the peer credentials that the kernel reports.
     Local { role: Role, uid: u32 },
     /// Not proven at all: `tls.insecure`.
     Unproven,

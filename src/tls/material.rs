@@ -1,4 +1,4 @@
-//! Reads the TLS files, and checks that they fit together before any of them is used.
+//! Reads the TLS files, and checks that they are consistent with each other before any of them is used.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -61,7 +61,7 @@ impl Files {
     }
 }
 
-/// A certificate, its key and its CA, which fit together.
+/// A certificate, with its matching private key and the CA that issued it.
 #[derive(Debug)]
 pub struct Material {
     pub identity: Identity,
@@ -70,7 +70,7 @@ pub struct Material {
     pub until: WallMs,
     /// The lifetime of the CA in `tls.ca` that has issued the chain.
     pub ca: Option<Lifetime>,
-    /// When the first of the revocation lists should be replaced.
+    /// The earliest `nextUpdate` time of the revocation lists.
     pub next_list: Option<WallMs>,
     pub(super) issued: Issued,
     pub(super) key: Arc<CertifiedKey>,
@@ -131,7 +131,7 @@ fn read(key: &'static str, path: &Path, file: File) -> Result<Vec<u8>, LoadError
     Ok(bytes)
 }
 
-/// All objects of the wanted kind in a PEM file, at least one.
+/// Reads all objects of the `wanted` kind from a PEM file. Fails if there are none.
 fn objects<T: PemObject>(key: &'static str, path: &Path, wanted: Wanted) -> Result<Vec<T>, LoadError> {
     let bytes = read(key, path, open(key, path)?)?;
     pem::read(&bytes, wanted).map_err(|source| LoadError::Pem { key, path: path.to_owned(), source })
@@ -155,7 +155,7 @@ fn read_crls(path: Option<&Path>) -> Result<Vec<CertificateRevocationListDer<'st
     objects("tls.crl", path, Wanted::List)
 }
 
-/// Why no member would accept this certificate.
+/// Builds the error that explains why every member would reject this certificate.
 fn unfit(files: &Files, error: &rustls::Error, flaw: Option<Flaw>) -> LoadError {
     use rustls::CertificateError::{BadSignature, UnknownIssuer};
     let path = files.cert.clone();
@@ -237,8 +237,8 @@ fn is_ca(der: &CertificateDer<'_>) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, certificate)| certificate.is_ca())
 }
 
-/// Builds the error that names the certificate that expired at `until`. If that is a CA's certificate, renewing the
-/// member's does not help.
+/// Builds the error for an expired `chain`, whose validity ended at `until`. An expired CA certificate gets a separate
+/// error, because renewing the member's certificate would not help.
 fn expired(path: &Path, chain: &[CertificateDer<'_>], until: WallMs, now: WallMs) -> LoadError {
     let (path, at) = (path.to_owned(), until.rfc3339());
     let mut parsed = chain.iter().filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1));
@@ -259,7 +259,8 @@ fn validity(chain: &[CertificateDer<'_>]) -> Result<(WallMs, WallMs), IdentityEr
     Ok((from, until))
 }
 
-/// The lifetime of the CA that issued `chain`. If a renewed CA is in the file twice, the later expiry counts.
+/// Returns the lifetime of the CA that issued `chain`. If `cas` holds both the old and the renewed certificate of that
+/// CA, uses the one that expires later.
 fn issuer_lifetime(chain: &[CertificateDer<'_>], cas: &[CertificateDer<'_>]) -> Option<Lifetime> {
     let issuers: Vec<Vec<u8>> = chain
         .iter()

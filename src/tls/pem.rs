@@ -85,15 +85,15 @@ impl Wanted {
 
     fn takes(self, label: &str) -> bool {
         match self {
-            // Old versions of OpenSSL wrote the second label (PEM_read_bio_X509).
+            // Old versions of OpenSSL used the label `X509 CERTIFICATE` (PEM_read_bio_X509).
             Wanted::Certificate => label == "CERTIFICATE" || label == "X509 CERTIFICATE",
             Wanted::List => label == "X509 CRL",
             Wanted::Key => ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY"].contains(&label),
         }
     }
 
-    /// The command that converts a block with this label. `Some` if the block contains the wanted object in a form that
-    /// vipd does not read. The caller reports an error, so that the object is not dropped silently.
+    /// Returns a conversion command if `label` denotes the wanted kind of object in a format that vipd cannot read. The
+    /// caller then reports an error instead of silently skipping the block.
     fn converted_by(self, label: &str) -> Option<&'static str> {
         match (self, label) {
             (Wanted::Certificate, "TRUSTED CERTIFICATE") => Some("openssl x509 -in FILE -out FILE.pem"),
@@ -118,7 +118,7 @@ impl Wanted {
     }
 }
 
-/// All objects of the wanted kind in a file, at least one.
+/// Parses all objects of the `wanted` kind in a file. Fails if there are none.
 pub(super) fn read<T: PemObject>(bytes: &[u8], wanted: Wanted) -> Result<Vec<T>, PemError> {
     wanted_blocks(bytes, wanted)?
         .into_iter()
@@ -128,7 +128,7 @@ pub(super) fn read<T: PemObject>(bytes: &[u8], wanted: Wanted) -> Result<Vec<T>,
         .collect()
 }
 
-/// The certificates in a file, at least one. Each is a PEM text of its own.
+/// Returns each certificate in a file as a separate PEM block. Fails if there are none.
 pub fn certificates(bytes: &[u8]) -> Result<Vec<Block>, PemError> {
     wanted_blocks(bytes, Wanted::Certificate)
 }
@@ -159,7 +159,7 @@ fn wanted_blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
         if wanted == Wanted::Key && is_encrypted {
             return Err(PemError::Encrypted { line: block.line });
         }
-        // Microsoft's CA labels a bundle as a CERTIFICATE.
+        // Check the content too, because Microsoft's CA gives PKCS #7 bundles the label `CERTIFICATE`.
         if wanted == Wanted::Certificate
             && CertificateDer::from_pem_slice(block.text.as_bytes()).is_ok_and(|der| is_pkcs7(&der))
         {
@@ -181,8 +181,9 @@ fn wanted_blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
 
 /// Names the binary formats in which CAs deliver certificates and keys.
 fn binary_format(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
-    // DER begins with a SEQUENCE (X.690, section 8.1.3). Only a key is short enough for a one-byte length field, which
-    // is followed by the key's version. In PKCS #12 the length is followed by the version 3 (RFC 7292, section 4).
+    // DER begins with the SEQUENCE tag 0x30 and a length (X.690, section 8.1.3). A one-byte length indicates a key,
+    // because all other objects are too long for it. In a key, the next field is the version. PKCS #12 is recognized by
+    // the version number 3 after the length (RFC 7292, section 4).
     match bytes {
         [0xfe, 0xed, 0xfe, 0xed, ..] => Some(PemError::Keystore),
         _ if is_pkcs7(bytes) => Some(PemError::Pkcs7 { form: "der" }),
@@ -201,16 +202,16 @@ fn is_pkcs7(der: &[u8]) -> bool {
         && (2..=6).any(|at| der.get(at..).is_some_and(|rest| rest.starts_with(&SIGNED_DATA)))
 }
 
-/// Whether the text is PEM that was encoded once more, as in a Kubernetes secret, or DER in base64.
+/// Returns true if `text` looks like base64-encoded PEM (as in a Kubernetes secret) or base64-encoded DER.
 fn is_bare_base64(text: &str) -> bool {
     ["LS0tLS1CRUdJTi", "MII", "MIG", "MHc"].iter().any(|start| text.trim_start().starts_with(start))
 }
 
-/// The text of a file in UTF-8, or in UTF-16 with a byte order mark, as Windows also saves it. The two characters `\n`,
-/// copied from JSON, count as a newline, because base64 has no backslash.
+/// Decodes a file as UTF-8, unless it starts with a UTF-16 byte order mark, as some files saved on Windows do. A
+/// literal `\n` in text copied from JSON becomes a newline. That is safe because base64 never contains a backslash.
 ///
-/// PowerShell appends UTF-16 to any file, so one file may mix both encodings. Removing the zero bytes turns all PEM
-/// blocks of a mixed file into ASCII.
+/// One file may mix both encodings, because PowerShell appends UTF-16 text regardless of the file's encoding. Removing
+/// the zero bytes turns all PEM blocks of a mixed file into ASCII.
 fn decode(bytes: &[u8]) -> String {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = rest.chunks_exact(2).filter_map(|pair| pair.try_into().ok()).map(unit);

@@ -1,4 +1,5 @@
-//! TLS to servers outside the group, which prove their DNS name by a CA that the host trusts.
+//! TLS for connections to servers outside the group. Their certificates are verified against their DNS name and the
+//! host's trusted CAs.
 
 use std::sync::{Arc, LazyLock};
 
@@ -8,8 +9,8 @@ use super::verify::provider;
 
 pub type PublicClient = Arc<ClientConfig>;
 
-/// The settings for connections to EC2: TLS 1.2 or 1.3, and the host's CA certificates. `SSL_CERT_FILE` and
-/// `SSL_CERT_DIR` name other ones. The first call reads the files.
+/// Returns the settings for connections to EC2: TLS 1.2 or 1.3, and the host's CA certificates. `SSL_CERT_FILE` and
+/// `SSL_CERT_DIR` override the location of those certificates. They are loaded once, on the first call.
 pub fn public_client() -> PublicClient {
     static CONFIG: LazyLock<PublicClient> = LazyLock::new(|| {
         let mut roots = RootCertStore::empty();

@@ -32,7 +32,7 @@ pub enum ShowError {
     Garbled,
 }
 
-/// Describes each certificate of a PEM file, at least one.
+/// Describes each certificate in a PEM file. Fails if there are none.
 pub fn describe(pem: &[u8]) -> Result<Vec<Described>, ShowError> {
     let all: Vec<CertificateDer<'_>> = pem::read(pem, Wanted::Certificate)?;
     all.iter().map(|der| of_one(der)).collect()
@@ -66,11 +66,11 @@ pub struct DescribedList {
     /// The serial numbers of the revoked certificates.
     pub serials: Vec<String>,
     pub from: WallMs,
-    /// When it should be replaced. `None` if it does not say.
+    /// When the list is due to be replaced, according to its optional `nextUpdate` field.
     pub until: Option<WallMs>,
 }
 
-/// Describes each revocation list of a PEM file, at least one.
+/// Describes each revocation list in a PEM file. Fails if there are none.
 pub fn describe_lists(pem: &[u8]) -> Result<Vec<DescribedList>, ShowError> {
     let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
     let describe = |der: &CertificateRevocationListDer<'_>| {
@@ -92,7 +92,7 @@ pub struct Revoked {
     pub at: WallMs,
 }
 
-/// When a revocation list should be replaced. `None` if it does not say.
+/// Returns the time at which a revocation list is due to be replaced, or `None` if it has no `nextUpdate` field.
 pub(super) fn next_list(der: &[u8]) -> Option<WallMs> {
     let (_, list) = CertificateRevocationList::from_der(der).ok()?;
     list.next_update().map(|at| wall(at.timestamp()))
@@ -112,7 +112,7 @@ pub fn revoked(pem: &[u8]) -> Result<Vec<Revoked>, ShowError> {
     Ok(all)
 }
 
-/// When the first of the revocation lists in a PEM file should be replaced. `None` if none says so.
+/// Returns the earliest `nextUpdate` time of the revocation lists in a PEM file, or `None` if no list has that field.
 pub fn next_update(pem: &[u8]) -> Result<Option<WallMs>, ShowError> {
     let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
     Ok(lists.iter().filter_map(|l| next_list(l)).min())

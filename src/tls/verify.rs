@@ -18,7 +18,8 @@ use rustls::{
 use super::identity::{Identity, IdentityError, Port, Role};
 use crate::model::Name;
 
-/// ring is named here and not taken from the process's default, because the AWS SDK brings its own.
+/// Returns the `ring` crypto provider. The process-wide default is not used, because the AWS SDK brings its own
+/// provider.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
@@ -27,7 +28,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExpectedPeer {
     Member(Name),
-    /// Any member. An operator asks whichever one answers.
+    /// Any member of the cluster. For an operator's request, it does not matter which member answers.
     AnyMember,
 }
 
@@ -80,7 +81,7 @@ impl Issued {
         Ok(Self { roots, clients: clients.map_err(|e| Error::General(e.to_string()))? })
     }
 
-    /// Checks a chain for the purposes of a role. A member is a server and a client.
+    /// Verifies that `chain` is valid for `role`. A member's certificate must be valid for both server and client use.
     pub(super) fn check(&self, role: Role, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), Error> {
         let (leaf, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         self.clients.verify_client_cert(leaf, rest, at)?;
@@ -121,7 +122,7 @@ impl ClientCertVerifier for Clients {
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // First check that the CA issued it. Nothing else in a stranger's certificate is read.
+        // Verify the chain first, so that we never parse the identity in an untrusted certificate.
         let verified = self.issued.clients.verify_client_cert(leaf, rest, now)?;
         let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;
         if identity.cluster != self.cluster {

@@ -26,8 +26,8 @@ impl Wire {
         }
     }
 
-    /// Whether a read without bytes means that the other end has closed its TCP connection (FIN). TLS's own
-    /// close_notify reads as `Ok(0)` and does not count as a FIN, because a TLS library sends it while its process is
+    /// Returns true if the result `read` means that the peer has closed its TCP connection (FIN). With TLS, `Ok(0)`
+    /// means a `close_notify` alert. The alert does not count as a FIN, because the peer sends it while its process is
     /// still running.
     pub fn is_fin(&self, read: &io::Result<usize>) -> bool {
         match (self, read) {

@@ -21,7 +21,7 @@ use super::errors;
 use super::fenced_body::FencedBody;
 use crate::clock;
 
-/// How far into an answer its first element may begin, after the XML declaration.
+/// The root element of an XML response must start within this many bytes. The XML declaration comes before it.
 const ROOT_WITHIN: usize = 512;
 
 /// The state of one request: its name, the end of its User-Agent and, if it changes a route, its fence (`Door`).
@@ -35,12 +35,12 @@ pub(super) struct Call {
     clock: Arc<ClockOffset>,
 }
 
-/// How far EC2's clock is ahead, in seconds, by the `Date` of the newest answer.
+/// How many seconds EC2's clock is ahead of ours, according to the `Date` header of the latest response.
 #[derive(Debug)]
 pub(super) struct ClockOffset {
-    /// Ahead of this machine's wall clock.
+    /// EC2's time minus this machine's wall-clock time.
     ahead: AtomicI64,
-    /// Ahead of the time in the request's signature.
+    /// EC2's time minus the timestamp in the request's signature.
     signature_behind: AtomicI64,
 }
 
@@ -72,7 +72,7 @@ impl ClockOffset {
     }
 }
 
-/// Why a request or its answer was rejected here.
+/// Why this interceptor rejected a request or its response.
 #[derive(Debug, thiserror::Error)]
 enum Stop {
     #[error("a request without a body cannot be fenced")]
@@ -97,7 +97,7 @@ impl Call {
         self.signed.load(Ordering::Acquire)
     }
 
-    /// The time in its signature, in seconds since 1970.
+    /// Returns the timestamp in the request's signature, in seconds since 1970.
     pub(super) fn signed_at(&self) -> Option<i64> {
         Some(self.signed_at.load(Ordering::Relaxed)).filter(|at| *at != UNKNOWN)
     }

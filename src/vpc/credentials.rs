@@ -73,13 +73,14 @@ impl ProvideCredentials for Fetched {
     }
 }
 
-/// Rewords the SDK's error for a user of vipd. `cause` keeps the explanation, in case the SDK does not repeat it.
+/// Rewords the SDK's error for a user of vipd. The result is saved in `cause` and reused later, because the SDK
+/// explains an initialization error only once.
 fn in_words(text: &str, cause: &mut String) -> String {
     if text.contains("initialization error already taken") && !cause.is_empty() {
         return cause.clone();
     }
     let by = |how: &str| format!("the AWS profile gets its credentials by {how}, {NEEDS_LOGIN}");
-    // The SDK names a feature of aws-config if the profile needs one that vipd is built without.
+    // If the profile needs an aws-config feature that is not compiled into vipd, the SDK's error names that feature.
     let text = match text.split_once("feature(s) enabled: ") {
         Some((_, feature)) if feature.starts_with("sso") => by("SSO"),
         Some((_, feature)) if feature.starts_with("credentials-login") => by("`aws login`"),

@@ -15,11 +15,11 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Looks every known name up again. A name that DNS does not answer for keeps its last addresses.
+    /// Resolves every cached name again. If a lookup fails, the name keeps its previous addresses.
     pub async fn refresh(&self) {
         let names: Vec<String> = self.lock().keys().cloned().collect();
         for name in names {
-            // `dns` logs and reports a failure.
+            // Ignore the error, because the `dns` module already logs and reports it.
             let _ = self.look_up(&name).await;
         }
     }

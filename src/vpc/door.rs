@@ -1,4 +1,4 @@
-//! The fence of one attempt. It is asked each time bytes are about to leave.
+//! The fence for one attempt to change a route. It checks the permit each time request bytes are about to be sent.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,8 +8,8 @@ use crate::mutant::{self, Mutant};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Checks each part of one attempt before it leaves. It closes for good when the attempt ends, so that no attempt
-/// outlives its bound (FENCING.md, F-b). It also knows whether anything was sent.
+/// Checks the permit before each part of a request is sent, and records whether anything was sent. The door closes
+/// permanently when the attempt ends, so that nothing is sent after the attempt's timeout (FENCING.md, F-b).
 #[derive(Debug)]
 pub struct Door {
     permit: Permit,
@@ -21,11 +21,11 @@ pub struct Door {
 struct Stage {
     /// A part of the body was passed to the HTTP client.
     left: bool,
-    /// The attempt has ended. Nothing may leave any more.
+    /// The attempt has ended, so no more bytes may be sent.
     over: bool,
 }
 
-/// The attempt ended before these bytes were asked for.
+/// The error returned if the HTTP client polls the request body after the attempt has ended.
 #[derive(Debug, thiserror::Error)]
 #[error("the attempt is over")]
 pub struct Over;
@@ -35,7 +35,7 @@ impl Door {
         Self { permit, gate, stage: Mutex::default() }
     }
 
-    /// Called before bytes are passed on. An error stops them.
+    /// Checks whether more bytes may be passed to the HTTP client. On an error, the caller must not send them.
     pub fn pass(&self) -> Result<(), BoxError> {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         if stage.over {
@@ -48,7 +48,7 @@ impl Door {
         Ok(())
     }
 
-    /// Ends the attempt. Returns true if nothing was sent. Then nothing ever will be.
+    /// Ends the attempt, so that no more bytes can be sent. Returns true if nothing was sent at all.
     pub fn shut(&self) -> bool {
         let mut stage = self.stage.lock().unwrap_or_else(PoisonError::into_inner);
         stage.over = true;

@@ -47,7 +47,8 @@ use crate::model::{AllocationId, EniId, Name, RouteTableId, Vip};
 const DESCRIBE: &str = "DescribeRouteTables";
 const DESCRIBE_INTERFACES: &str = "DescribeNetworkInterfaces";
 
-/// How many pages are read. With the smallest pages that is 500 tables, and a VPC has at most 200 by default.
+/// The maximum number of pages per read. Even the smallest page size allows 500 tables, and a VPC has at most 200 by
+/// default.
 const PAGES_MAX: usize = 100;
 /// Credentials are renewed this long before they expire. Jitter may shorten the margin by up to half. Every member
 /// calls EC2 at least once a minute, so a routine call renews them and a swap does not have to.
@@ -74,7 +75,7 @@ pub enum ConnectError {
     Region(#[from] imds::ImdsError),
 }
 
-/// A network interface, as far as it matters to a member.
+/// The attributes of a network interface that a member needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EniFacts {
     /// While it is on, EC2 drops packets from and to an overlay address.
@@ -95,7 +96,7 @@ pub struct InstanceEni {
     pub source_dest_check: bool,
 }
 
-/// A route table, as far as it matters to the doctor.
+/// The attributes of a route table that `vipctl doctor` needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableFacts {
     pub id: RouteTableId,
@@ -115,14 +116,14 @@ pub struct TableFacts {
 pub struct Ec2 {
     /// For route tables.
     client: Client,
-    /// For the member's own interface. It uses the instance's credentials, even if the tables belong to another
-    /// account.
+    /// The client for calls about this member's own interface. It uses the instance's credentials, even if the tables
+    /// belong to another account.
     own: Client,
     cluster: Name,
     member: Name,
     vips: Vec<Vip>,
     elastic_ips: Vec<AllocationId>,
-    /// Whether the tables belong to another account, which may have other names for the zones.
+    /// True if vipd assumes a role to access tables in another account. That account may name the zones differently.
     assumes_role: bool,
     tables: Mutex<Arc<Tables>>,
     /// The VPC of the managed tables, once one has been read.
@@ -130,7 +131,7 @@ pub struct Ec2 {
     own_vpc: OwnVpc,
     /// `aws.eni`
     eni: Option<EniId>,
-    /// False if the caller has supplied what IMDS would tell.
+    /// Whether IMDS may be queried. False if the caller supplied the region and credentials through `with_config`.
     may_ask_imds: bool,
     region: Option<String>,
     endpoint: String,
@@ -250,8 +251,8 @@ impl Ec2 {
         self
     }
 
-    /// Makes `n` small reads at once, at most 64. Afterwards one connection is open for each read, and the credentials
-    /// are fresh. Returns the first read's error once all have ended.
+    /// Makes `n` small concurrent reads (at most 64). This leaves one open connection per read, and fresh credentials.
+    /// Waits for all reads to finish, and then returns the first error, if any.
     pub async fn warm(&self, n: usize, stamp: Stamp) -> Result<(), CloudError> {
         let Some(filter) = self.tables_now().filters().into_iter().next() else {
             return Ok(());
@@ -281,9 +282,9 @@ impl Ec2 {
         self.clock.ahead()
     }
 
-    /// The lag of the last answered request's signature behind EC2's clock, in seconds. `None` before the first
-    /// response. If this machine's clock is wrong, the SDK learns that from EC2's first response, and then signs with
-    /// EC2's time. So this is about 0 while calls are accepted, however wrong the clock is.
+    /// Returns how many seconds the signature's timestamp was behind EC2's clock, for the last request that got a
+    /// response. Returns `None` before the first response. The value is about 0 while calls are accepted, even if this
+    /// machine's clock is wrong: the SDK detects the skew from EC2's first response, and then signs with EC2's time.
     pub fn signature_behind(&self) -> Option<i64> {
         self.clock.signature_behind()
     }
@@ -301,7 +302,8 @@ impl Ec2 {
         Ok(all)
     }
 
-    /// The tagged tables of other VPCs, as the last [`survey`](Self::survey) or read has found them.
+    /// Returns the tables that have the configured tag but belong to another VPC. Each read by tag updates the list,
+    /// including the reads made by [`survey`](Self::survey).
     pub fn foreign_tables(&self) -> ForeignTables {
         self.own_vpc.foreign()
     }
@@ -359,8 +361,8 @@ impl Ec2 {
         found.find(|found| found.network_interface_id() == Some(eni.as_str())).ok_or_else(missing)
     }
 
-    /// Every interface of an instance. Responses from the VIP may leave through another interface than the requests
-    /// arrive on.
+    /// Reads all network interfaces of `instance`. All of them matter, because traffic for the VIP may arrive on one
+    /// interface while the responses leave through another.
     pub async fn enis_of(&self, instance: &str, stamp: Stamp) -> Result<Vec<InstanceEni>, CloudError> {
         let call = self.call(DESCRIBE_INTERFACES, stamp);
         let of_instance = Filter::builder().name("attachment.instance-id").values(literal(instance)).build();
@@ -426,7 +428,7 @@ impl Ec2 {
         self.run(&call, self.offload.run(send)).await
     }
 
-    /// Ends `read` with an error after `read_deadline`.
+    /// Awaits `read`, and returns an error if it takes longer than `read_deadline`.
     async fn in_time<T>(&self, read: impl Future<Output = Result<T, CloudError>>) -> Result<T, CloudError> {
         let slow = CloudError::SlowRead { action: DESCRIBE, seconds: self.read_deadline.as_secs() };
         tokio::time::timeout(self.read_deadline, read).await.unwrap_or(Err(slow))
@@ -448,7 +450,7 @@ impl Ec2 {
         self.read_by_id_and_tag(tables, stamp).await
     }
 
-    /// Reads the listed and the tagged tables in parallel. A table that is both is in the result twice.
+    /// Reads the tables by id and by tag, in parallel. A table that matches both an id and the tag is returned twice.
     async fn read_by_id_and_tag(&self, tables: &Tables, stamp: Stamp) -> Result<Vec<RouteTable>, CloudError> {
         let reads = tables.filters().into_iter().map(|filter| self.read(tables, filter, stamp));
         let found: Vec<RouteTable> = try_join_all(reads).await?.into_iter().flatten().collect();
@@ -636,15 +638,15 @@ fn next_token(page: &DescribeRouteTablesOutput) -> Option<&str> {
     page.next_token().filter(|token| !token.is_empty())
 }
 
-/// The longest request id that is kept. EC2's ids are UUIDs, so a longer text is not an id. It stays out of the log,
-/// whose entries are bounded.
+/// The maximum length of a request id. EC2's ids are UUIDs, so anything longer is not a real id. Longer values are
+/// discarded, because log entries have a size limit.
 const REQUEST_ID_MAX: usize = 64;
 
 fn request_id(text: &str) -> Option<String> {
     (text.len() <= REQUEST_ID_MAX).then(|| text.to_owned())
 }
 
-/// Shuts a call's door even if its future is dropped half-way.
+/// Shuts a call's `Door` on drop, so that no more bytes are sent if the call is cancelled.
 struct ShutOnDrop<'a>(&'a Call);
 
 impl Drop for ShutOnDrop<'_> {
@@ -675,7 +677,7 @@ fn client(sdk: &SdkConfig, config: &AwsConfig, http: SharedHttpClient) -> Client
     Client::from_conf(builder.build())
 }
 
-/// The credentials of `role`, obtained with those of `own`.
+/// Returns an SDK configuration that assumes `role`, using the credentials in `own` to call STS.
 async fn assume(
     own: SdkConfig,
     role: &str,

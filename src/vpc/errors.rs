@@ -14,10 +14,11 @@ use super::CloudError;
 use crate::clock;
 use crate::decide::Fenced;
 
-/// The longest text that is taken from an answer: EC2's sentence with two ARNs.
+/// The maximum length of text quoted from a response. It is enough for an EC2 error message with two ARNs.
 const TEXT_MAX: usize = 400;
 
-/// The longest denial that is read: a sentence with three ARNs. The resource's ARN is removed from it afterwards.
+/// The maximum length of an IAM denial message before the resource's ARN is removed from it. It is enough for a message
+/// with three ARNs.
 const DENIAL_MAX: usize = 1000;
 
 /// EC2 refuses a signature whose time is more than five minutes off.
@@ -35,11 +36,11 @@ pub(super) struct Failure {
 /// Whether a failed call may have taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Effect {
-    /// The fence stopped it before a byte left.
+    /// The fence stopped the call before any byte was sent.
     Fenced(Fenced),
-    /// Nothing: EC2 refused it, or nothing was sent.
+    /// The call had no effect: EC2 refused it, or nothing was sent.
     Nothing,
-    /// EC2 may have carried it out, or may still do so.
+    /// EC2 may have executed the call, or may still do so.
     Unknown,
 }
 
@@ -49,7 +50,7 @@ impl Failure {
         Self { error, effect: Effect::Unknown, is_too_long: false }
     }
 
-    /// Whether a smaller page might be answered: this one was too long, or did not arrive in time.
+    /// Returns true if the response was too long or timed out, so that a smaller page size might succeed.
     pub(super) fn is_page_too_large(&self) -> bool {
         self.is_too_long || matches!(self.error, CloudError::Timeout { .. })
     }
@@ -77,7 +78,7 @@ pub(super) struct Attempt<'a> {
     pub(super) timeout: Duration,
     /// The request was signed, so there were credentials.
     pub(super) signed: bool,
-    /// The time in its signature, in seconds since 1970.
+    /// The timestamp in the request's signature, in seconds since 1970.
     pub(super) signed_at: Option<i64>,
     /// No byte of the request was sent, and none can be sent any more.
     pub(super) nothing_left: bool,
@@ -135,7 +136,8 @@ impl Attempt<'_> {
                 let said = one_line(said.trim_end(), DENIAL_MAX);
                 let resource = resource(&said);
                 // Remove the generic first sentence and the resource, so that the reason at the end survives
-                // truncation. The error shows both separately.
+                // truncation. Nothing is lost, because `CloudError::Unauthorized` itself prints the denied action and
+                // the resource.
                 let said = said.replace("You are not authorized to perform this operation. ", "");
                 let message = short(&said.replace(&format!(" on resource: {resource}"), ""));
                 CloudError::Unauthorized { action, resource, message }
@@ -201,8 +203,9 @@ fn is_throttle(code: &str) -> bool {
     .contains(&code)
 }
 
-/// EC2 refused the call if it answered with an error code of its own and a 4xx status, or with throttling (status 503).
-/// Any other answer, above all an internal error, may come from a call that took effect.
+/// Returns `Effect::Nothing` if EC2 definitely refused the call. That requires either a 4xx status with an EC2 error
+/// code, or a throttling error (status 503). After any other response, especially an internal error, the call may have
+/// taken effect.
 fn said_no<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Effect {
     let SdkError::ServiceError(answer) = error else {
         return Effect::Unknown;
@@ -247,7 +250,7 @@ pub(super) fn whole_chain(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// One line of bounded length.
+/// Collapses `text` into one line and truncates it to `TEXT_MAX`.
 pub(super) fn short(text: &str) -> String {
     one_line(text, TEXT_MAX)
 }

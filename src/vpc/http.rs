@@ -22,14 +22,15 @@ use super::pool::Pool;
 use super::proxy::{Proxy, ProxyClient, Reached};
 use crate::tls;
 
-/// The longest answer that is read. A route is about 300 bytes of XML, and a table has up to 2000 routes. After a
-/// longer answer the adapter asks for fewer tables (`tables::PAGE_SIZES`).
+/// The maximum size of a response body. A route is about 300 bytes of XML, and a table has up to 2000 routes. If a
+/// response exceeds the limit, the adapter requests fewer tables per page (`tables::PAGE_SIZES`).
 pub const ANSWER_MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// The longest answer that becomes part of the next request. IMDS's tokens have 56 bytes, and IAM's names at most 64.
+/// The maximum size of an IMDS response that the SDK copies into its next request. An IMDS token has 56 bytes, and an
+/// IAM role name at most 64.
 const NARROW_MAX_BYTES: usize = 1024;
 
-/// How many idle connections are kept to one endpoint. EC2 accepts a burst of 50 changes.
+/// The maximum number of idle connections per endpoint. It is enough for the burst of 50 changes that EC2 accepts.
 pub(super) const IDLE_MAX: usize = 64;
 
 /// How long an idle connection is kept, unless EC2 closes it earlier. A member reads the routes several times within
@@ -90,12 +91,12 @@ pub(super) fn provider() -> Provider {
     Provider::Rustls(CryptoMode::Ring)
 }
 
-/// Limits the answers of `client`. The SDK gets no client without this limit.
+/// Wraps `client` to limit the size of its responses. Every HTTP client that vipd gives to the SDK has this wrapper.
 pub(super) fn bounded(client: SharedHttpClient) -> SharedHttpClient {
     SharedHttpClient::new(Bounded(client))
 }
 
-/// Cuts every answer at [`ANSWER_MAX_BYTES`], because the SDK collects answers without a limit.
+/// Limits every response body to [`ANSWER_MAX_BYTES`], because the SDK would buffer a body of any size.
 #[derive(Debug)]
 struct Bounded(SharedHttpClient);
 
@@ -138,8 +139,8 @@ impl HttpConnector for BoundedConnector {
             fault!(wait "vpc.head");
             let body = mem::replace(answer.body_mut(), SdkBody::taken());
             *answer.body_mut() = match narrow {
-                // Validate only a successful answer, because the SDK copies no other into its next request. Pass an
-                // error response on, so that the SDK can explain it.
+                // Validate only successful responses, because only those are copied into the SDK's next request. Pass
+                // error responses through, so that the SDK can report them.
                 Some(narrow) if answer.status().is_success() => narrow.read(body).await?,
                 Some(_) | None => SdkBody::from_body_1_x(Limited::new(body, ANSWER_MAX_BYTES)),
             };
@@ -151,16 +152,16 @@ impl HttpConnector for BoundedConnector {
 /// A response from IMDS that the SDK copies into its next request. The SDK panics if the value is not valid there.
 #[derive(Clone, Copy, Debug)]
 enum Narrow {
-    /// Becomes a header.
+    /// The session token, which the SDK puts into a header.
     Token,
-    /// Becomes a part of a path.
+    /// The name of the instance's role, which the SDK puts into a URL path.
     RoleName,
 }
 
 impl Narrow {
     fn of(request: &HttpRequest) -> Option<Self> {
         let path = request.uri().split('?').next().unwrap_or_default();
-        // Calls to EC2 and STS use POST.
+        // Calls to EC2 and STS never match here, because they use POST.
         match request.method() {
             "PUT" => Some(Narrow::Token),
             "GET" if path.contains("/security-credentials") && path.ends_with('/') => Some(Narrow::RoleName),
@@ -174,7 +175,7 @@ impl Narrow {
         let bytes = bytes.trim_ascii();
         let fits = match self {
             Narrow::Token => bytes.iter().all(u8::is_ascii_graphic),
-            // The characters of IAM's names (CreateRole, RoleName).
+            // Accept only the characters that IAM allows in a role name (see `RoleName` in the `CreateRole` API).
             Narrow::RoleName => bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"+=,.@_-".contains(b)),
         };
         if !fits {

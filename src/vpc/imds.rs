@@ -13,18 +13,20 @@ use super::errors::chain;
 use super::http::http_client;
 use crate::model::{EniId, ParseError};
 
-/// IMDS is on the same host, so one second is long.
+/// The connect timeout and the read timeout. One second is generous, because IMDS is on the same host.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// One attempt: a token and an answer, each with a connect and a read.
+/// The timeout of one attempt, which includes fetching a token and then the value.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Both attempts, and the pause between them.
+/// The overall timeout of a read. It covers both attempts and the pause between them.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// IMDS throttles, so there is a second attempt.
 const ATTEMPTS: u32 = 2;
 
-/// A VPC has at most 50 IPv4 and 50 IPv6 ranges (Amazon VPC User Guide, "Quotas"). The longest takes 44 bytes.
+/// The size limit for a list of CIDR ranges. A VPC has at most 50 IPv4 and 50 IPv6 ranges (Amazon VPC User Guide,
+/// "Quotas"), and one range takes at most 44 bytes.
 const RANGES_MAX_BYTES: usize = 4096;
-/// The limit for every other answer. Each of those is a single word, which users see and other members receive.
+/// The size limit for a response that is a single word, such as the region. These values are shown to users and sent to
+/// other members.
 const ANSWER_MAX_BYTES: usize = 1024;
 
 /// Where this instance runs.
@@ -88,7 +90,7 @@ impl FromStr for Cidr {
     }
 }
 
-/// Why IMDS gave no usable answer. The message names the key that makes the request unnecessary.
+/// Why a value could not be read from IMDS. The message names the configuration key that the user can set instead.
 #[derive(Debug, thiserror::Error)]
 pub enum ImdsError {
     #[error(
@@ -102,7 +104,7 @@ pub enum ImdsError {
     Cidr { what: &'static str, key: &'static str, source: NotACidr },
 }
 
-/// A request to IMDS, and the key of `vipd.toml` that makes it unnecessary.
+/// A value to read from IMDS. `key` is the setting in `vipd.toml` that the user can set to avoid the request.
 #[derive(Clone, Copy)]
 struct Question {
     what: &'static str,
@@ -113,7 +115,8 @@ struct Question {
 const REGION: Question = Question { what: "the region", key: "aws.region", max_bytes: ANSWER_MAX_BYTES };
 const ZONE: Question =
     Question { what: "the zone", key: "this member's zone in [[members]]", max_bytes: ANSWER_MAX_BYTES };
-/// A file without `aws.eni` often has no `aws.region` either. The region is asked for next, so the message names both.
+/// The error message also suggests setting `aws.region`. A configuration without `aws.eni` often lacks that key too, so
+/// the request for the region would fail next.
 const ENI: Question = Question {
     what: "the network interface",
     key: "aws.eni (and aws.region, where the file has none)",
@@ -129,7 +132,7 @@ const CIDRS: Question = Question {
 const ADDRESSES: Question =
     Question { what: "the interface's addresses", key: "aws.private_ips", max_bytes: RANGES_MAX_BYTES };
 
-/// An instance may have several scheduled events.
+/// Notices have a higher size limit, because one response may list several scheduled events.
 const NOTICES: Question =
     Question { what: "a notice", key: "aws.read_notices = false", max_bytes: 16 * 1024 };
 
@@ -139,7 +142,8 @@ const INTERFACES: &str = "/latest/meta-data/network/interfaces/macs";
 /// `AWS_EC2_METADATA_SERVICE_ENDPOINT` is set. Makes six requests of at most 5 s each.
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     let client = client(endpoint, ENI)?;
-    // Ask for the interface first, which only IMDS knows. If IMDS does not answer, the error then names `aws.eni`.
+    // Read the interface first, because IMDS is its only source. If IMDS is unreachable, the error will therefore
+    // suggest setting `aws.eni`.
     let interface = interface_path(&client).await?;
     let of_mac = |leaf: &str| format!("{interface}/{leaf}");
     let eni = ask(&client, of_mac("interface-id"), ENI).await?;
@@ -148,7 +152,7 @@ pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     let zone = "/latest/meta-data/placement/availability-zone".to_owned();
     let zone = ask(&client, zone, ZONE).await?;
     let v4 = ask(&client, of_mac("vpc-ipv4-cidr-blocks"), CIDRS).await?;
-    // IMDS answers 404 if the VPC has none.
+    // IMDS returns 404 if the VPC has no IPv6 ranges.
     let v6 = if_any(&client, of_mac("vpc-ipv6-cidr-blocks"), CIDRS).await?.unwrap_or_default();
     let vpc_cidrs = v4.split_whitespace().chain(v6.split_whitespace()).map(str::parse);
     let vpc_cidrs = vpc_cidrs.collect::<Result<_, _>>().map_err(|source| ImdsError::Cidr {
@@ -190,7 +194,7 @@ pub async fn zone_id(endpoint: Option<&str>) -> Result<String, ImdsError> {
     ask(&client(endpoint, ZONE)?, "/latest/meta-data/placement/availability-zone-id".to_owned(), ZONE).await
 }
 
-/// Reads AWS's notices again and again, with one token.
+/// An IMDS client for polling AWS's notices. It reuses its session token across requests.
 pub(super) struct Reader(Client);
 
 impl Reader {

@@ -66,20 +66,21 @@ pub mod warm;
 
 /// The interface to the cloud. `vpc::ec2` implements it for AWS.
 pub trait Cloud: Send + Sync + 'static {
-    /// Reads every managed route table and the Elastic IPs, once. The result has the group's Elastic IPs and those on
-    /// `interfaces`. It has all of the region's if `interfaces` is empty.
+    /// Reads the current state of every managed route table and of the Elastic IPs. The result includes the group's
+    /// Elastic IPs and any others on `interfaces`. If `interfaces` is empty, it includes every Elastic IP in the
+    /// region. The caller decides whether to retry after an error.
     fn read_routes(
         &self,
         interfaces: &[EniId],
         stamp: Stamp,
     ) -> impl Future<Output = Result<ObservedRoutes, CloudError>> + Send;
 
-    /// Reads the zones of the subnets that use each table, once.
+    /// Reads the zones of each table's subnets. The caller decides whether to retry after an error.
     fn read_zones(&self, stamp: Stamp) -> impl Future<Output = Result<SubnetZones, CloudError>> + Send;
 
-    /// Tries to change one route, once. Asks `gate` about `permit` each time bytes are about to leave.
+    /// Makes one attempt to change a route. Checks `permit` against `gate` each time bytes are about to be sent.
     fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> impl Future<Output = Outcome> + Send;
 
-    /// Asks whether the swap would be allowed (`DryRun`), once, without making it. Needs no permit.
+    /// Checks whether EC2 would allow the swap, with a single `DryRun` request. Changes nothing, and needs no permit.
     fn dry_run(&self, swap: Swap, stamp: Stamp) -> impl Future<Output = Result<(), CloudError>> + Send;
 }

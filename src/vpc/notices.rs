@@ -15,10 +15,10 @@ use crate::config::InForce;
 use crate::decide::Event;
 use crate::model::{HostNotice, NoticeKind, WallMs};
 
-/// AWS recommends this interval for Spot interruptions, which come two minutes ahead.
+/// AWS recommends polling at this interval for Spot interruptions, which are announced two minutes in advance.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Reads the notices until the process ends. A failed read or a malformed response leaves its kind of notice unchanged.
+/// Polls the notices until the process exits. If a notice cannot be read or parsed, its previous value is kept.
 pub async fn watch(mut config: watch::Receiver<InForce>, events: mpsc::Sender<Event>) {
     let Ok(reader) = Reader::new() else { return };
     let mut known = [None; NoticeKind::ALL.len()];

@@ -37,7 +37,7 @@ impl Offload {
                 Ok(Poll::Ready(output)) => return output,
                 Ok(Poll::Pending) => woken.0.notified().await,
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                // The runtime is ending, and this task with it.
+                // The runtime is shutting down and will drop this task.
                 Err(_) => pending().await,
             }
         }

@@ -14,7 +14,7 @@ use crate::model::EniId;
 /// How often the interface is read. A reload reads it at once.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Reads the interface until the process ends, and reports whether this member may own the VIP.
+/// Polls the attributes of `eni` until the process exits, and reports whether this member may own the VIP.
 ///
 /// EC2 drops the VIP's packets while the source/dest check is on, or while the interface is not attached.
 pub async fn watch(

@@ -1,8 +1,8 @@
-//! Keeps the tagged tables of other VPCs out of the managed ones.
+//! Prevents vipd from managing route tables that have the configured tag but belong to another VPC.
 //!
-//! A tag finds tables in the whole region, such as those of a staging VPC that was made from the same template. A route
-//! can only lead to an interface of its own VPC. A table that is listed by its id stays managed even if it is in
-//! another VPC, so that the configuration error is reported.
+//! A tag filter matches tables in the whole region, such as those of a staging VPC that was made from the same
+//! template. But a route can only lead to an interface in its own VPC. A table that is listed by its id stays managed
+//! even if it is in another VPC, so that the configuration error is reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -16,7 +16,7 @@ use crate::model::{RouteTableId, Time};
 /// The pause before a retry, if neither EC2 nor IMDS has returned the VPC. Each attempt delays a read of the routes.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-/// The VPC of each tagged table that is left alone.
+/// The tagged tables that vipd ignores because they are in another VPC, each with the id of that VPC.
 pub type ForeignTables = BTreeMap<RouteTableId, String>;
 
 /// The VPC of this member's network interface.
@@ -39,7 +39,7 @@ impl OwnVpc {
         }
     }
 
-    /// The tables that the last read by tag has left out.
+    /// Returns the tables that were excluded from the last tag lookup because they are in another VPC.
     pub(super) fn foreign(&self) -> ForeignTables {
         self.foreign.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

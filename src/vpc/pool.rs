@@ -79,8 +79,8 @@ impl HttpConnector for Pool {
     }
 }
 
-/// Lets the SDK take the request's connection out of the pool. It does so after a server error, so that the next call
-/// may reach another server.
+/// Lets the SDK evict the request's connection from the pool. The SDK evicts a connection after a server error, so that
+/// the next call may reach a different server.
 fn allow_poisoning(request: &mut Request<SdkBody>) {
     let used = capture_connection(request);
     let poison = move || {

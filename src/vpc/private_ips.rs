@@ -1,7 +1,7 @@
 //! Chooses the secondary addresses on which this member receives the Elastic IPs.
 //!
-//! The primary address is never one of them. An Elastic IP there would release the host's own public address, and each
-//! move would cut the host's connections to EC2.
+//! The primary address is never chosen. Associating an Elastic IP with it would release the host's own public address,
+//! and each move would break the host's connections to EC2.
 
 use std::net::Ipv4Addr;
 
@@ -40,9 +40,9 @@ pub async fn read(cloud: &Ec2, eni: &EniId, stamp: Stamp) -> Result<Assigned, St
 }
 
 impl Assigned {
-    /// One address for each of `count` Elastic IPs: the `configured` ones, or else those in use, or else the lowest.
-    /// The addresses in use come before the lowest, because a change of address would move the Elastic IPs and reset
-    /// their connections.
+    /// Chooses `count` secondary addresses, one per Elastic IP. Prefers `configured`, then `in_use`, and then the
+    /// numerically lowest addresses. Keeping `in_use` matters because a change of address would move the Elastic IPs
+    /// and reset their connections.
     pub fn choose(
         &self,
         eni: &EniId,

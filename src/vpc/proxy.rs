@@ -70,7 +70,7 @@ pub struct Reached {
     pub past: Option<String>,
 }
 
-/// Says in an error which path was taken.
+/// Wraps a connection error to show that the request went through the proxy.
 #[derive(Debug, thiserror::Error)]
 #[error("through the proxy {proxy}")]
 struct ByProxy {
@@ -235,8 +235,8 @@ impl HttpConnector for EitherWay {
     }
 }
 
-/// One request. If the SDK drops it at its timeout, that counts as a failure of the path. If vipd drops it earlier
-/// because the lease has ended, that does not count.
+/// Tracks one request in flight. A request that the SDK drops after a timeout counts as a failure of the path. A
+/// request that vipd cancels earlier, because the lease has expired, does not.
 struct Attempt {
     proxy: Arc<Proxy>,
     host: String,

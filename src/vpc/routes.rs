@@ -61,9 +61,9 @@ pub(super) fn facts(found: &RouteTable, vips: &[Vip]) -> Option<TableFacts> {
     })
 }
 
-/// The routes for the VIPs in an unmanaged table, whatever their origin. A route to an endpoint or a transit gateway is
-/// left out: it leads through a firewall, behind which another table leads to the owner. A route for a wider range
-/// counts only if it leads to a network interface, because that interface may belong to a member.
+/// Returns the routes for the VIPs in an unmanaged table, whatever their origin. Skips routes to a VPC endpoint or a
+/// transit gateway: their traffic passes through a firewall, and another table then routes it to the owner. A route for
+/// a wider range is included only if it leads to a network interface, because that interface may belong to a member.
 pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute> {
     let Some(table) = found.route_table_id().and_then(|id| id.parse::<RouteTableId>().ok()) else {
         return Vec::new();
@@ -99,8 +99,8 @@ fn by_range(found: &RouteTable, vip: Vip) -> Option<(Cidr, &Route)> {
     ranges.max_by_key(|(range, _)| range.prefix_len())
 }
 
-/// Whether CreateRoute made the route. A route without an origin counts as created, because an API endpoint that omits
-/// the field has no other kind of route.
+/// Returns true if the route was made by `CreateRoute`. Also returns true if `origin` is missing, because an API
+/// endpoint that omits the field supports only routes made by `CreateRoute`.
 fn is_created(route: &Route) -> bool {
     matches!(route.origin(), None | Some(RouteOrigin::CreateRoute))
 }

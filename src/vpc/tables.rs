@@ -16,7 +16,7 @@ pub(super) const PAGE_SIZES: [i32; 3] = [100, 25, 5];
 /// How long smaller pages stay in use. The time is limited because they take more calls, and EC2 may have been slow
 /// only briefly.
 const SMALL_PAGES_PERIOD: Duration = Duration::from_secs(600);
-/// How many tables one filter names. EC2 accepts 200 values.
+/// The maximum number of table ids in one filter. EC2 accepts up to 200 values.
 const IDS_MAX: usize = 100;
 /// vipd stops reading the whole VPC if its unmanaged tables have more routes than this, which is about 300 KiB of XML.
 const UNMANAGED_ROUTES_MAX: usize = 1_000;
@@ -25,7 +25,7 @@ const UNMANAGED_ROUTES_MAX: usize = 1_000;
 pub(super) struct Tables {
     pub(super) listed: Vec<RouteTableId>,
     tag: Option<(String, String)>,
-    /// The size of smaller pages, and since when they are used.
+    /// The reduced page size, and the time at which it was reduced.
     small_pages: Mutex<Option<(i32, Time)>>,
     /// The tables' VPC. Set once a read by id and by tag has found all tables in the same VPC.
     vpc: OnceLock<String>,
@@ -50,7 +50,7 @@ impl Tables {
     /// Makes the next pages smaller, because pages of `size` are too large. False if `size` is already the smallest.
     pub(super) fn shrink_pages(&self, size: i32) -> bool {
         let Some(next) = PAGE_SIZES.into_iter().find(|known| *known < size) else { return false };
-        // Reads in parallel may have shrunk them further.
+        // A concurrent read may already have reduced the page size further, so never increase it here.
         if next < self.page_size() {
             *self.small_pages.lock().unwrap_or_else(PoisonError::into_inner) = Some((next, clock::now()));
         }
@@ -99,7 +99,8 @@ impl Tables {
         self.vpc.get().map(|vpc| of_vpc(vpc))
     }
 
-    /// Picks the managed tables from all tables of the VPC, and notes if the others are too large.
+    /// Returns the managed tables among `all` tables of the VPC. If the unmanaged tables have too many routes, later
+    /// reads no longer fetch the whole VPC.
     pub(super) fn select(&self, all: Vec<RouteTable>) -> Vec<RouteTable> {
         let (managed, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|table| self.has(table));
         if others.iter().map(|table| table.routes().len()).sum::<usize>() > UNMANAGED_ROUTES_MAX {

@@ -10,7 +10,7 @@ use super::{Stamp, UnmanagedRoute};
 use crate::config::InForce;
 use crate::decide::Gate;
 
-/// How often the owner reads the VPC's tables. A reload reads them at once.
+/// How often the owner reads the VPC's tables. Reloading the configuration triggers an immediate read.
 const READ_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The interval after a read that failed, or that found an unmanaged table.

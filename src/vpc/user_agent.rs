@@ -1,9 +1,10 @@
-//! The end of every request's User-Agent. In CloudTrail it shows under which term and claim a request was made.
+//! The suffix of every request's User-Agent header. It records in CloudTrail the term and epoch in which the request
+//! was made.
 
 use crate::model::Name;
 use crate::vpc::Stamp;
 
-/// ` vipd/VERSION (cluster=edge; member=az-a; term=7; epoch=93)`, with its leading blank.
+/// Returns a suffix like ` vipd/VERSION (cluster=edge; member=az-a; term=7; epoch=93)`, including the leading space.
 pub(super) fn tail(cluster: &Name, member: &Name, stamp: Stamp) -> String {
     format!(
         " vipd/{} (cluster={cluster}; member={member}; term={}; epoch={})",

@@ -1,6 +1,6 @@
-//! Keeps what a failover needs at hand: EC2's addresses, and as many open connections as `aws.warm_connections` says.
+//! Keeps EC2's IP addresses cached and `aws.warm_connections` connections open, so that they are ready for a failover.
 //!
-//! The reads of the routes (`decide`) keep the credentials fresh and one connection open.
+//! The routes are also read periodically (see `decide`), which keeps the credentials fresh and one connection open.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::Stamp;
 use super::ec2::Ec2;
 use crate::config::InForce;
 
-/// How often the connections are used. This is well below their idle timeout (`http.rs`).
+/// How often a request is sent to keep each connection open. This is well below the idle timeout (`http.rs`).
 const WARM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the process exits.

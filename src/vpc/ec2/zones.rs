@@ -12,7 +12,8 @@ const ACTION: &str = "DescribeSubnets";
 const PAGE_SIZE: i32 = 200;
 
 impl Ec2 {
-    /// Reads all tables of the VPC, because a subnet uses the main table only if no other table is associated with it.
+    /// Returns the zones of each table's subnets. This reads all tables of the VPC, because a subnet uses the main
+    /// table only if no other table is associated with it.
     pub(super) async fn subnet_zones(&self, stamp: Stamp) -> Result<SubnetZones, CloudError> {
         let Some(vpc) = self.vpc_of_tables(stamp).await? else { return Ok(SubnetZones::new()) };
         let (tables, subnets) = tokio::try_join!(self.tables_of(vpc, stamp), self.subnets(vpc, stamp))?;

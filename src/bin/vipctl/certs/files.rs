@@ -13,10 +13,10 @@ use crate::new_file::{create, exists};
 pub const CA_CERT: &str = "ca.pem";
 pub const CA_KEY: &str = "ca.key";
 
-/// The list of revoked certificates, in the same directory.
+/// The file name of the revocation list, in the CA's directory.
 pub const CRL: &str = "crl.pem";
 
-/// The directory with a copy of each certificate, in the same directory.
+/// The subdirectory of the CA's directory that holds a copy of each issued certificate.
 pub const ISSUED: &str = "issued";
 
 /// A certificate is valid from an hour ago, because a member's clock may be behind this host's.
@@ -30,9 +30,9 @@ pub fn moment(at: WallMs) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-/// The whole days left before `until`. Negative if that time has passed. A certificate counts as expired at exactly
-/// `until`, so a new 90-day certificate has 89 days left. Otherwise it would have 90 as long as the clock shows the
-/// same millisecond.
+/// Returns the number of whole days left before `until`, or a negative number if that time has passed. The instant
+/// `until` itself counts as expired. This makes a new 90-day certificate show 89 days consistently, even in the
+/// millisecond in which it was issued.
 pub fn days_left(until: WallMs) -> i64 {
     let now = vipd::clock::wall().0;
     let ms = i64::try_from(until.0.abs_diff(now)).unwrap_or(i64::MAX);
@@ -51,7 +51,7 @@ pub fn valid_for(params: &mut CertificateParams, days: u32, latest: WallMs) -> W
     until
 }
 
-/// The error if rcgen refuses something. Names are checked before, so this is a bug.
+/// Wraps an rcgen error. The message reports a bug in vipctl, because names are validated before they reach rcgen.
 pub fn failed(error: &rcgen::Error) -> Error {
     Error::new(
         Kind::Failed,

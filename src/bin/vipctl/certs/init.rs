@@ -44,7 +44,8 @@ pub fn create(dir: &Path, cluster: &Name, days: u32) -> Result<WallMs, Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     // The name must be unique, because a revocation list identifies its CA by name alone, and a cluster has two CAs
-    // during a rotation. The date is for people. The end of the public key distinguishes two CAs of the same day.
+    // during a rotation. The name includes the date for readability. It also includes the last bytes of the public key,
+    // to distinguish two CAs created on the same day.
     let key = KeyPair::generate().map_err(|e| failed(&e))?;
     let today: String = vipd::clock::wall().rfc3339().chars().take(10).collect();
     let mark: String = key.public_key_raw().iter().rev().take(4).map(|byte| format!("{byte:02x}")).collect();

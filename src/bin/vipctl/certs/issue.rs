@@ -14,8 +14,8 @@ use crate::Output;
 use crate::error::{Error, Kind};
 use crate::{new_file, render};
 
-/// The default lifetime of a person's certificate. It is short because people leave, and its expiry does not affect
-/// failovers.
+/// The default lifetime of an operator's or viewer's certificate. The lifetime is short because people leave the team,
+/// and because failovers do not depend on these certificates.
 const PERSON_DAYS: u32 = 90;
 
 /// Issue a certificate and its key

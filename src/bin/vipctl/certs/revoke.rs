@@ -113,7 +113,7 @@ fn issued_by(ca: &Ca, dir: &Path) -> Vec<Described> {
     all
 }
 
-/// The role and the name in a certificate, as the command takes them.
+/// Returns the certificate's holder as `ROLE NAME`, the form that `vipctl certs revoke` accepts.
 fn holder(leaf: &Described) -> Option<String> {
     let (_, path) = leaf.uris.first()?.strip_prefix("spiffe://")?.split_once('/')?;
     Some(path.replace('/', " "))
@@ -176,13 +176,13 @@ fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
     }
 }
 
-/// Signs a list that lasts as long as the CA, and puts it in the place of the old one.
+/// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
 pub fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
     let now = vipd::clock::wall();
     let list = CertificateRevocationListParams {
         this_update: moment(now),
         next_update: moment(ca.until),
-        // The number must only grow (RFC 5280, section 5.2.3).
+        // Use the current time, because CRL numbers must increase monotonically (RFC 5280, section 5.2.3).
         crl_number: SerialNumber::from(now.0),
         issuing_distribution_point: None,
         revoked_certs: all.into_iter().map(entry).collect(),

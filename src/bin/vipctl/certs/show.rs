@@ -50,7 +50,7 @@ struct ShownList {
     /// The serial numbers of the revoked certificates.
     revoked: Vec<String>,
     not_before: String,
-    /// When the list should be replaced, if it says so.
+    /// The time of the list's next update, if the list specifies one.
     expires: Option<String>,
     days: Option<i64>,
 }

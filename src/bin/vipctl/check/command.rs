@@ -1,4 +1,5 @@
-//! Runs a check's command once: without a shell, for a limited time, and in a process group that ends with the run.
+//! Runs a check's command once, without a shell and with a timeout. The command gets its own process group, which is
+//! killed after the run.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -23,7 +24,7 @@ const OUTPUT_MAX_BYTES: usize = 4096;
 pub struct CheckCommand {
     program: OsString,
     arguments: Vec<OsString>,
-    /// The process of the newest run. It may outlive SIGKILL, for instance on an NFS mount that hangs.
+    /// The child process of the latest run. It may survive SIGKILL, for instance if it is blocked on a hung NFS mount.
     child: Option<Child>,
 }
 
@@ -43,7 +44,7 @@ enum Failure {
 }
 
 impl CheckCommand {
-    /// Checks that the program exists. Every error is wrong usage.
+    /// Creates the command. Returns a usage error if the program is missing or not executable.
     pub fn new(words: Vec<OsString>) -> Result<Self, Error> {
         let mut words = words.into_iter();
         let program = words.next().unwrap_or_default();
@@ -125,7 +126,7 @@ impl ProcessGroup {
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // This fails if no process is left.
+            // Ignore the error, which is expected if all processes in the group have already exited.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
@@ -144,7 +145,7 @@ impl Output {
         }
     }
 
-    /// Reads what is in the pipe now, without waiting. tokio may not have noticed it yet.
+    /// Reads pending output without waiting. This bypasses tokio, which may not have seen the pipe become readable yet.
     fn read_rest(&mut self, pipe: &pipe::Receiver) {
         let mut chunk = [0; OUTPUT_MAX_BYTES];
         let length = rustix::io::read(pipe, &mut chunk).unwrap_or(0);

@@ -11,13 +11,14 @@ use vipd::health::external::protocol::Outcome;
 use crate::error::{Error, Kind};
 use crate::{Output, render};
 
-/// How many lines may wait for the thread. A check that flaps fills this within a minute.
+/// The capacity of the writer thread's queue, in lines. If the thread stalls, a flapping check fills the queue within a
+/// minute.
 const QUEUE_MAX: usize = 64;
 
 pub struct Log {
     output: Output,
     lines: SyncSender<Line>,
-    /// What the newest line has said.
+    /// The most recently logged state.
     state: Option<State>,
 }
 

@@ -22,7 +22,7 @@ use self::log::Log;
 use crate::Global;
 use crate::error::{Error, Kind};
 
-/// The pause between two attempts to connect. vipd waits five seconds for its checkers after a start.
+/// The delay between connection attempts. A freshly started vipd gives its checkers five seconds to connect.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The checker gives up after this many "permission denied" errors in a row. A single denial proves nothing, because
@@ -62,7 +62,8 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
     let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
     let mut checker = Checker { name: arguments.name, command, log: Log::start(global.output)? };
     tokio::select! {
-        // The signals come first. A command that the same signal has killed must not be reported as a failure.
+        // Poll the signals first. The same signal may also have killed the command, which must not be reported as a
+        // failed check.
         biased;
         _ = terminate.recv() => Ok(ExitCode::SUCCESS),
         _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
@@ -70,7 +71,7 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
     }
 }
 
-/// The checkers' socket of the member that `endpoints` names.
+/// Returns the path of the member's socket for checkers. `endpoints` must be a single `unix:` endpoint.
 fn socket(endpoints: &[String]) -> Result<PathBuf, Error> {
     if let [endpoint] = endpoints
         && let Some(path) = endpoint.trim().strip_prefix("unix:")
@@ -92,7 +93,7 @@ struct Checker {
     log: Log,
 }
 
-/// Why a connection to vipd is over.
+/// The reason why a connection to vipd was closed.
 enum Disconnect {
     Refused(Refusal),
     Broken(io::Error),
@@ -105,7 +106,8 @@ impl From<io::Error> for Disconnect {
 }
 
 impl Checker {
-    /// Connects again and again. Returns only if this checker is not allowed to report.
+    /// Serves vipd's requests, and reconnects whenever the connection breaks. Returns only if this checker is not
+    /// allowed to report.
     async fn run(&mut self, socket: &Path) -> Error {
         let mut denials = 0;
         loop {
@@ -144,8 +146,8 @@ impl Checker {
             let name = self.name.insert(name);
             let outcome = tokio::select! {
                 outcome = self.command.run(timeout) => outcome,
-                // vipd sends nothing during a run, so this means that vipd has disconnected. Abandon the run in order
-                // to reconnect in time when vipd restarts.
+                // vipd sends nothing during a run, so this read completes only if vipd has disconnected. Abandon the
+                // run, so that the checker can reconnect in time when vipd restarts.
                 ended = connection.receive::<Request>() => {
                     return Err(ended.err().unwrap_or_else(|| io::Error::other("unexpected request")).into());
                 }

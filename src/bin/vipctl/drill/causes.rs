@@ -43,13 +43,13 @@ const SERVICE: Cause = Cause {
 /// What is known about a move apart from its connections.
 #[derive(Clone, Copy, Default)]
 pub struct Circumstances {
-    /// A new connection got no answer even after packets had followed the routes.
+    /// Whether new connections still got no response after traffic had switched to the new routes.
     pub is_unreachable: bool,
     /// The group has reported that forwarding does not work for one of the move's members.
     pub lacks_forwarding: bool,
 }
 
-/// The likely causes of what failed in one move.
+/// Returns the likely causes of the connection failures during one move.
 pub fn of(seen: &Seen, circumstances: Circumstances) -> Vec<Cause> {
     // An unreachable member explains every other symptom too.
     if circumstances.is_unreachable {

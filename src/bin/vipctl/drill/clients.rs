@@ -1,4 +1,5 @@
-//! The clients of a drill. One opens new connections all the time, and the others hold theirs.
+//! The clients of a drill. One client continuously opens new connections. Each of the others keeps a single connection
+//! open, called a *held* connection.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -22,10 +23,12 @@ const NEW_INTERVAL: Duration = Duration::from_millis(20);
 const HELD: usize = 10;
 const HELD_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a client waits. A lost SYN is sent again after a second, which shows as a slow connection.
+/// The timeout for a client's connects and requests. A lost SYN is retransmitted after one second, so it shows up as a
+/// slow connection rather than a failure.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Without HTTP, keepalives find out whether a held connection still exists. This is their shortest interval.
+/// The TCP keepalive interval, set to the minimum. Without HTTP, the drill uses keepalives to detect that a held
+/// connection has broken.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
@@ -47,11 +50,12 @@ pub struct Seen {
     /// The held connections that the service closed cleanly, for instance after its own timeout.
     pub held_closed: u64,
     pub held_broken: u64,
-    /// The broken held connections that got a reset.
+    /// The number of held connections that were reset.
     pub held_reset: u64,
-    /// The broken held connections that got neither a response nor a reset.
+    /// The number of held connections that hung, receiving neither a response nor a reset.
     pub held_hung: u64,
-    /// The broken held connections whose SYN got no response. These SYNs are sent before the move.
+    /// The number of held connections that were never established because their SYN got no response. These SYNs are
+    /// sent before the move.
     #[serde(skip)]
     pub held_unanswered: u64,
     pub first_failure: Option<String>,
@@ -107,7 +111,7 @@ enum Fate {
     Closed,
 }
 
-/// The held connections so far.
+/// Tracks how many held connections have terminated, and when the first one broke.
 #[derive(Default)]
 struct Held {
     ended: usize,
@@ -140,14 +144,15 @@ impl Clients {
         Self { stop, held, tasks }
     }
 
-    /// Waits until a held connection breaks, and returns when it did. `None` if the service has closed them all.
+    /// Waits until a held connection breaks, and returns the time of the break. Returns `None` if the service has
+    /// closed all held connections cleanly.
     pub async fn first_break(&self) -> Option<Instant> {
         let mut held = self.held.subscribe();
         let held = held.wait_for(|held| held.first_break.is_some() || held.ended == HELD).await;
         held.ok()?.first_break
     }
 
-    /// Waits for the connections that are under way.
+    /// Stops the clients, waits for their in-flight connections, and returns the totals.
     pub async fn finish(self) -> Seen {
         drop(self.stop);
         let mut seen = Seen::default();
@@ -230,7 +235,7 @@ impl Frontend {
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let connection = tokio::spawn(connection);
         let mut is_last = false;
-        // The sender is not ready if the connection has ended between two requests.
+        // `ready` fails if the connection was closed between two requests.
         while sender.ready().await.is_ok() {
             timeout(PATIENCE, self.get(&mut sender, path)).await.map_err(|_| Failure::Hung)??;
             if is_last {

@@ -31,8 +31,8 @@ use crate::{Output, duration};
 const LEAD_IN: Duration = Duration::from_secs(1);
 const LEAD_OUT: Duration = Duration::from_secs(3);
 
-/// How long the clients run after the move of an Elastic IP if no held connection breaks, which would show that the
-/// move has taken effect. AWS needs seconds for such a move.
+/// How long to wait for the move of an Elastic IP to take effect, which takes several seconds in AWS. This is a
+/// fallback: normally the drill detects the move when a held connection breaks.
 const ASSOCIATION_WAIT: Duration = Duration::from_secs(10);
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
@@ -83,7 +83,7 @@ struct Leg {
     moved: Move,
     #[serde(flatten)]
     seen: Seen,
-    /// From the first call to EC2 until it showed every route.
+    /// The time from the first EC2 call until EC2 reported all routes as changed.
     ec2_ms: Option<f64>,
     /// How long packets followed the old route after EC2 showed the new one. `None` if it was not measured.
     route_lag_ms: Option<u64>,
@@ -143,13 +143,13 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         Output::Table if !legs.is_empty() => render::print(&table(&legs, is_elastic_ip))?,
         Output::Json | Output::Table => {}
     }
-    // Moving an Elastic IP always resets the connections, so that move succeeds if packets reach the new member.
+    // Moving an Elastic IP always resets connections, so in that case only require that packets reach the new member.
     let is_clean =
         |leg: &Leg| leg.has_followed && (is_elastic_ip || leg.seen.new_failed + leg.seen.held_broken == 0);
     outcome.map(|()| if legs.iter().all(is_clean) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The address to ask, and whether it is an Elastic IP.
+/// Returns the address that the drill connects to, and whether it is an Elastic IP.
 fn vip(status: &Status, arguments: &Arguments) -> Result<(IpAddr, bool), Error> {
     let mut vips = status.vips.iter().filter_map(|vip| Some((address_of(vip)?, vip.allocation.is_some())));
     vips.find(|(ip, _)| arguments.vip.is_none_or(|asked| asked == *ip)).ok_or_else(|| {
@@ -203,7 +203,7 @@ impl Drill<'_> {
         Ok(owner)
     }
 
-    /// Refuses a move away from `member` that resets the connections of real clients, unless it is forced.
+    /// Returns an error if moving away from `member` would reset real clients' connections. `--force` skips this check.
     fn check_resets(&self, status: &Status, member: &str, resets: &[String]) -> Result<(), Error> {
         if resets.is_empty() || self.force {
             return Ok(());
@@ -289,8 +289,8 @@ impl Drill<'_> {
         causes::of(seen, Circumstances { is_unreachable, lacks_forwarding })
     }
 
-    /// Waits until the Elastic IP answers from the new member. Returns the lag, measured up to the first broken held
-    /// connection, because those connections break when packets take the new path.
+    /// Waits until the new member responds on the Elastic IP. Returns the route lag in milliseconds. The lag is the
+    /// time until the first held connection breaks, which happens when packets start taking the new path.
     async fn until_associated(&self, clients: &Clients) -> Option<u64> {
         let shown = Instant::now();
         let broken = clients.first_break().await;
@@ -327,7 +327,7 @@ impl Drill<'_> {
     }
 }
 
-/// Stops the clients, and adds what they have seen to the error of a move.
+/// Stops the clients after a failed move, and appends the number of failed connections to `error`.
 async fn with_damage(error: Error, clients: Clients) -> Error {
     let Seen { new_failed, held_broken, .. } = clients.finish().await;
     let cause =

@@ -4,7 +4,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::{Error, Kind};
 
-/// The signal handlers. A signal that arrives between two calls of [`Signals::unless_received`] cancels the second
+/// The signal handlers. A signal that arrives outside [`Signals::unless_received`] stays pending, and cancels the next
 /// call.
 pub struct Signals {
     interrupt: Signal,

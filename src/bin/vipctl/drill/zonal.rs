@@ -20,7 +20,7 @@ use crate::status::{self, View};
 /// after the undrain that follows ^C.
 const DRAIN_WAIT: Duration = Duration::from_secs(3);
 
-/// How long the undrain is repeated. That is enough for an election.
+/// How long to keep retrying the undrain. This is long enough for a leader election to complete.
 const UNDRAIN_WAIT: Duration = Duration::from_secs(30);
 
 /// How long after `policy.min_hold_s` the leader may take to give routes back.
@@ -55,7 +55,8 @@ pub async fn run(
     })
 }
 
-/// The member to drain. The group does not know this host's route table, but it sees where packets enter.
+/// Returns the member that serves this host, which is the member to drain. The group does not know which route table
+/// this host uses. If `from` is not given and several members serve, this sends traffic to see which one receives it.
 async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>) -> Result<String, Error> {
     let routes = routes(drill, status);
     // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
@@ -112,7 +113,7 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// Returns when the group has the order. The routes may still be moving.
+    /// Drains the member. Returns once the group has accepted the drain, although the routes may still be moving.
     async fn drain(&self) -> Result<(), Error> {
         let client = self.drill.client;
         let Err(error) = order::ask(client, self.request(Order::Drain), Some(DRAIN_WAIT)).await else {
@@ -138,7 +139,7 @@ impl Drain<'_> {
         OrderRequest { order: order.into(), member: self.member.to_owned(), ..OrderRequest::default() }
     }
 
-    /// Watches the routes leave the drained member. Returns the status after that too.
+    /// Waits for the routes to leave the drained member. Returns the move's results and the group's status afterwards.
     async fn away(&self, clients: Clients, began: Instant) -> Result<(Leg, Status), Error> {
         let drill = self.drill;
         let has_left = |status: &Status| self.own_routes(status).is_empty() && self.is_in_sync(status);
@@ -149,8 +150,8 @@ impl Drain<'_> {
         let resources = self.own_routes(self.before);
         let to = self.servers_of(&resources, &after);
         let moved = reassignment(self.member.to_owned(), to, resources);
-        // Discard the reported lag, which may be from an earlier move. A member measures the lag only when it loses the
-        // ownership.
+        // Discard the reported lag, which may be from an earlier move. A member measures the lag only when it stops
+        // being the owner.
         let until_routed = async {
             drill.until_packets_leave(self.member).await;
             None
@@ -158,13 +159,15 @@ impl Drain<'_> {
         Ok((drill.finish(clients, moved, ec2_ms, until_routed).await, after))
     }
 
-    /// Undrains the member, and watches its routes return. `None` if the group has no reason to move them again.
+    /// Undrains the member, and waits for its routes to move back. Returns `None` if no route moves back in time, as
+    /// happens when the group has no reason to move them again.
     async fn back(&self, drained: &Status) -> Result<Option<Leg>, Error> {
         let (drill, member) = (self.drill, self.member);
         let clients = Clients::start(&drill.frontend);
         sleep(LEAD_IN).await;
         self.undrain().await?;
-        // An Elastic IP returns only on request. A leader of version 0.3 does not know the request, and needs none.
+        // An Elastic IP moves back only after a rebalance. Ignore errors, because a version 0.3 leader rejects this
+        // request and moves the Elastic IP back by itself.
         if drill.is_elastic_ip {
             let _ = order::ask(drill.client, self.request(Order::Rebalance), None).await;
         }
@@ -202,7 +205,7 @@ impl Drain<'_> {
         Ok(Some(drill.finish(clients, moved, None, until_routed).await))
     }
 
-    /// Reads the leader's status until it is as wanted.
+    /// Polls the leader's status until `is_wanted` returns true.
     async fn until(&self, interval: Duration, is_wanted: impl Fn(&Status) -> bool) -> Status {
         let mut session = None;
         loop {
@@ -236,7 +239,7 @@ impl Drain<'_> {
     }
 }
 
-/// The routes of the address that the drill asks.
+/// Returns the routes for the address under test.
 fn routes<'a>(drill: &Drill<'_>, status: &'a Status) -> &'a [Route] {
     let vip = status.vips.iter().find(|vip| address_of(vip) == Some(drill.frontend.address.ip()));
     vip.map(|vip| vip.routes.as_slice()).unwrap_or_default()
@@ -250,7 +253,8 @@ fn member_of<'a>(status: &'a Status, name: &str) -> Option<&'a Member> {
     status.members.iter().find(|member| member.name == name)
 }
 
-/// Whether clients' packets arrive at the member. Assumed for a member without a relay, which does not count packets.
+/// Returns true if client packets arrive at the member. Also returns true if the member has no relay, because it cannot
+/// count packets without one.
 fn has_traffic(status: &Status, name: &str) -> bool {
     member_of(status, name).is_some_and(|member| member.relay.as_ref().is_none_or(|relay| relay.has_traffic))
 }

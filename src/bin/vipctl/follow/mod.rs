@@ -27,12 +27,12 @@ use crate::{Output, duration, render};
 /// The interval between two status requests. They are cheap, because the member answers from its own state.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// After this time without a response the state becomes FAULT. A restart of vipd takes less.
+/// The state becomes FAULT if the member has not responded for this long. A restart of vipd fits within this limit.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
-/// How many changes can wait for their scripts. A member remembers 256 moves, and each is at most one change. If the
-/// queue is full, polling pauses until a script has exited. Moves during that pause are reported afterwards, but a
-/// short FAULT is missed.
+/// The capacity of the queue of state changes whose scripts have yet to run. A member remembers 256 moves, and each
+/// move causes at most one state change. If the queue is full, polling pauses until a script has exited. Moves during
+/// that pause are reported afterwards, but a short FAULT is missed.
 const WAITING_MAX: usize = 256;
 
 /// Run scripts when a member gets or loses the VIP, as keepalived does
@@ -138,7 +138,7 @@ impl Follower<'_> {
         let mut states = States::default();
         let mut session = None;
         let mut heard = Instant::now();
-        // These are from the last answer.
+        // The cluster name and the priority from the member's latest response.
         let (mut cluster, mut priority) = (String::new(), 0);
         let mut said = String::new();
         loop {
@@ -172,7 +172,8 @@ impl Follower<'_> {
                     return error;
                 }
             }
-            // Take the time after `tell`, which may have waited for room in the queue.
+            // Read the clock only after `tell`, so that time spent blocked on a full queue does not count towards
+            // `SILENCE_LIMIT`.
             if answers {
                 heard = Instant::now();
             }
@@ -180,7 +181,8 @@ impl Follower<'_> {
         }
     }
 
-    /// Asks the member. The member closes old connections from time to time, so a failed one is replaced at once.
+    /// Polls the member. Reconnects immediately if the existing connection fails, because the member routinely closes
+    /// old connections.
     async fn look(&self, session: &mut Option<Session>, states: &States) -> Result<Seen, Error> {
         if let Some(mut kept) = session.take()
             && let Ok(seen) = self.ask(&mut kept, states).await
@@ -199,8 +201,8 @@ impl Follower<'_> {
         let status = session.own_status(deadline).await?;
         let own = status.members.iter().find(|member| member.name == status.seen_by);
         let is_current = own.is_some_and(|own| is_current(&status, own));
-        // `has_vip` tells a real owner from a restarted member whose log is stale. That test works only for an overlay
-        // address with single routing.
+        // `has_vip` distinguishes the real owner from a restarted member whose log is stale. This works only for an
+        // overlay address with single routing.
         let is_telling = !is_zonal(&status) && status.vips.first().is_none_or(|vip| vip.allocation.is_none());
         let has_vip = is_telling && own.is_some_and(|own| own.vip_local);
         let observation =
@@ -220,7 +222,7 @@ impl Follower<'_> {
         Ok(Seen { cluster: status.cluster, priority, observation, moves })
     }
 
-    /// Prints the change and has its scripts run.
+    /// Prints the state change, and queues its scripts.
     async fn tell(&self, state: State, cluster: &str, priority: u32) -> Result<(), Error> {
         let Arguments { instance, group, .. } = &self.arguments;
         let (kind, name, priority) = match group {
@@ -243,8 +245,8 @@ impl Follower<'_> {
     }
 }
 
-/// Whether the member votes, hears a quorum and has applied what the leader has. `voter` alone is not enough: the group
-/// may still know the previous host of this name.
+/// Returns true if the member votes, has a quorum and has caught up with the leader's log. Checking `voter` alone is
+/// not enough, because that flag may still refer to a previous host with the same name.
 fn is_current(status: &Status, own: &Member) -> bool {
     let leader = status.members.iter().find(|member| status.leader.as_ref() == Some(&member.name));
     let has_all = leader.is_some_and(|leader| leader.applied > 0 && leader.applied <= own.applied);

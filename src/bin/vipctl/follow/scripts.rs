@@ -33,9 +33,9 @@ pub struct Call {
 
 /// The scripts, and how long each may run.
 pub struct Scripts {
-    /// The scripts for a single state. They get no further arguments.
+    /// The state-specific scripts, such as `--notify-master`. They get no extra arguments.
     of_state: Vec<(State, Script)>,
-    /// The script for every state. It gets keepalived's four arguments.
+    /// The `--notify` script, which runs on every state change. It gets keepalived's four arguments.
     of_all: Option<Script>,
     limit: Duration,
 }
@@ -56,7 +56,8 @@ impl Scripts {
         Self { of_state: Vec::new(), of_all: None, limit }
     }
 
-    /// Adds the command of an option. Every error is wrong usage.
+    /// Parses the command in `text`, and registers it for `state`, or for all states if `state` is `None`. Returns a
+    /// usage error if the command is invalid.
     pub fn add(&mut self, option: &'static str, state: Option<State>, text: &str) -> Result<(), Error> {
         let wrong = |cause: String, next: &str| Error::new(Kind::Usage, format!("{option}: {cause}"), next);
         let words = command::split(text).map_err(|error| {
@@ -88,7 +89,7 @@ impl Scripts {
         }
     }
 
-    /// Runs the scripts for this state. The script for every state comes last, as in keepalived.
+    /// Runs the scripts for `state`. The generic `--notify` script runs last, as in keepalived.
     async fn run(&self, state: State, four: &[String; 4]) {
         for (_, script) in self.of_state.iter().filter(|(of, _)| *of == state) {
             self.run_one(script, &[], state).await;
@@ -125,7 +126,7 @@ impl Script {
     }
 }
 
-/// Stops the script and its children, by SIGTERM first.
+/// Terminates the script and its children with SIGTERM, followed by SIGKILL.
 async fn stop(child: &mut Child) {
     let Some(group) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     let _ = kill_process_group(group, Signal::TERM);

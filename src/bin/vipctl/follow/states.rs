@@ -1,13 +1,13 @@
-//! Derives keepalived's states from what a member says, and finds every change in order.
+//! Derives keepalived's states from a member's status, and reconstructs the state changes in order.
 
 /// keepalived's states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
     /// The member owns the VIP.
     Master,
-    /// It does not own the VIP, but could.
+    /// The member does not own the VIP, but is eligible to.
     Backup,
-    /// It cannot own the VIP, or does not answer.
+    /// The member cannot own the VIP, or does not respond.
     Fault,
 }
 
@@ -28,10 +28,10 @@ pub struct Observation {
     pub state: State,
     /// The epoch of the newest claim that the member knows.
     pub epoch: u64,
-    /// Whether the member votes, hears a quorum and has applied as much of the log as the leader. Otherwise it may know
-    /// an old epoch, or none.
+    /// Whether the member votes, has a quorum and has caught up with the leader's log. If false, `epoch` may be stale
+    /// or unset.
     pub is_current: bool,
-    /// Whether its host has the address.
+    /// Whether the VIP is configured on the member's host.
     pub has_vip: bool,
 }
 
@@ -46,20 +46,20 @@ pub struct Passed {
 #[derive(Default, Debug)]
 pub struct States {
     told: Option<Observation>,
-    /// Whether every move up to the last epoch was either reported or made before this program started. Only then do
-    /// later moves count as missed. A new host, for instance, knows no epoch at first, and then learns of all past
-    /// moves under its name.
+    /// Whether the epoch in `told` is a valid baseline for detecting missed moves. It is valid if every move up to that
+    /// epoch has been reported or predates this process. A new host, for instance, starts without a baseline. It later
+    /// learns of all past moves under its name, and these must not be reported as missed.
     has_base: bool,
 }
 
 impl States {
-    /// Tells whether there may be moves that were not reported.
+    /// Returns true if there may be moves that were not reported.
     pub fn lacks_moves(&self, now: Observation) -> bool {
         self.base().is_some_and(|epoch| epoch < now.epoch)
     }
 
-    /// Whether the last reported epoch is newer than that of `now`. That happens until a restarted member has read its
-    /// log.
+    /// Returns true if the last reported epoch is newer than `now.epoch`. This happens when a member has restarted and
+    /// has not read its log yet.
     pub fn are_newer(&self, now: Observation) -> bool {
         self.told.is_some_and(|told| told.epoch > now.epoch)
     }
@@ -69,8 +69,8 @@ impl States {
         self.told.filter(|_| self.has_base).map(|told| told.epoch)
     }
 
-    /// Returns every state since the last report, the newest one last. The first call returns only the current state,
-    /// and so does every call without a base epoch. `moves` are the group's past moves, in any order.
+    /// Returns the states that the member has entered since the last report, oldest first. On the first call, or
+    /// without a base epoch, only the current state is considered. `moves` are the group's past moves, in any order.
     pub fn changes(&mut self, now: Observation, moves: &[Passed]) -> Vec<State> {
         let base = self.base().filter(|epoch| *epoch <= now.epoch);
         self.has_base = base.is_some() || (now.is_current && now.epoch > 0);
@@ -101,7 +101,7 @@ impl States {
         }
         let state = if is_doubtful { last } else { now.state };
         if last != state {
-            // The member lost the VIP because of its fault. Report only FAULT, not BACKUP and then FAULT.
+            // The fault is what made the member lose the VIP. Report only FAULT, not BACKUP and then FAULT.
             changes.pop_if(|lost| *lost == State::Backup && state == State::Fault);
             changes.push(state);
         }

@@ -11,11 +11,11 @@ use super::blocks::Statement;
 use super::reasons;
 use super::source::{Line, Place};
 
-/// A part of the input that is not taken over with the same meaning, and the reason.
+/// An entry in the report: a part of the input that could not be converted exactly, and the reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeftOut {
     pub at: Place,
-    /// The last line of a block. Otherwise the line of `at`.
+    /// The last line that this entry covers. Equals `at.line` unless the entry is a block.
     pub last_line: usize,
     pub what: String,
     pub why: String,
@@ -23,41 +23,43 @@ pub struct LeftOut {
 
 #[derive(Default)]
 pub struct Account {
-    /// The lines that are neither taken nor listed yet, each with its name for the report.
+    /// The lines that have not yet been converted or reported. Each value is the line's label for the report.
     open: BTreeMap<Place, String>,
-    /// For each statement that was taken, the number of its words that were used.
+    /// For each converted statement, the number of its words that were used.
     taken: BTreeMap<usize, usize>,
-    /// The statements that are listed as a whole.
+    /// The ids of the statements that the report lists as entirely unconverted.
     listed: BTreeSet<usize>,
     left_out: Vec<LeftOut>,
 }
 
 impl Account {
-    /// Registers a line of a file. A line of braces belongs to its block, and needs no entry of its own.
+    /// Starts tracking an input line. A line with only braces is skipped, because it is accounted for with its block.
     pub fn open(&mut self, line: &Line) {
         if line.text.contains(|c: char| !c.is_whitespace() && c != '{' && c != '}') {
             self.open.insert(line.at.clone(), line.name());
         }
     }
 
-    /// Marks a line as taken. Call it directly for a line that is not a statement, such as an `include`.
+    /// Marks a line as converted. Call this directly for a line that is not a statement, such as an `include`.
     pub fn take_line(&mut self, at: &Place) {
         self.open.remove(at);
     }
 
-    /// Records that the first `words` of a statement are taken over. The statements in its block remain open.
+    /// Marks the start of `statement` as converted. `words` is the number of words that were used. Nested statements
+    /// must be marked separately.
     pub fn take(&mut self, statement: &Statement, words: usize) {
         self.taken.insert(statement.id, words);
     }
 
-    /// Lists a statement together with its block.
+    /// Reports `statement` as unconverted, including its block.
     pub fn leave_out(&mut self, statement: &Statement, why: &str) {
         self.listed.insert(statement.id);
         self.list(&statement.at, statement.last_line, statement.shown(), why);
         self.leave_out_included(statement, why);
     }
 
-    /// Lists the statements that `block` includes from other files, because its range of lines does not cover them.
+    /// Reports the statements that `block` includes from other files. They need their own entries, because the block's
+    /// line range does not cover them.
     fn leave_out_included(&mut self, block: &Statement, why: &str) {
         for inner in block.inside() {
             if inner.at.file == block.at.file && inner.last_line <= block.last_line {
@@ -68,12 +70,13 @@ impl Account {
         }
     }
 
-    /// Lists a part of a statement, or a way in which its meaning changes. The statement itself remains open.
+    /// Adds a note about `statement` to the report, for a part that is dropped or a change in meaning. This does not
+    /// mark the statement as handled.
     pub fn remark(&mut self, statement: &Statement, what: impl Into<String>, why: &str) {
         self.list(&statement.at, statement.at.line, what.into(), why);
     }
 
-    /// Lists the lines from `at` to `last_line`.
+    /// Adds a report entry for the lines from `at` to `last_line`.
     pub fn list(&mut self, at: &Place, last_line: usize, what: String, why: &str) {
         for line in at.line..=last_line {
             self.open.remove(&Place { line, ..at.clone() });
@@ -82,8 +85,8 @@ impl Account {
     }
 
     /// Returns the value of `keyword` in `block`, and the statement that sets it. The caller must mark that statement
-    /// as handled. As in keepalived, the last valid statement counts. The other statements are listed. `invalid` is the
-    /// reason for those that `parse` rejects.
+    /// as handled. If the keyword is repeated, the last valid statement wins, as in keepalived. The other statements
+    /// are reported as unconverted. If `parse` rejects a statement, the report gives `invalid` as the reason.
     pub fn setting<'a, T>(
         &mut self,
         block: &'a Statement,
@@ -104,7 +107,7 @@ impl Account {
         found
     }
 
-    /// Lists everything that is still open, and returns the whole list in the order of the lines.
+    /// Reports all input that has not been handled yet. Returns all report entries, sorted by source location.
     pub fn close(mut self, statements: &[Statement]) -> Vec<LeftOut> {
         self.close_block(None, statements);
         for (at, name) in std::mem::take(&mut self.open) {
@@ -112,7 +115,7 @@ impl Account {
         }
         let mut all = self.left_out;
         all.sort_by(|a, b| a.at.cmp(&b.at));
-        // Remove duplicates. If several groups track one script, each lists its lines with the same reason.
+        // Remove duplicates, which occur when several groups track the same script.
         let mut seen = BTreeSet::new();
         all.retain(|entry| seen.insert((entry.at.clone(), entry.what.clone(), entry.why.clone())));
         all

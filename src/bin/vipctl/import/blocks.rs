@@ -2,7 +2,7 @@
 
 use super::source::{Line, Place};
 
-/// keepalived itself has at most four levels.
+/// The maximum nesting depth of blocks. keepalived's own syntax needs at most four levels.
 const DEPTH_MAX: usize = 16;
 
 /// The keywords whose arguments the report must not show.
@@ -11,10 +11,10 @@ const SECRETS: [&str; 2] = ["auth_pass", "key"];
 /// A keyword with its arguments, or an entry of a list.
 #[derive(Debug)]
 pub struct Statement {
-    /// Tells statements apart. One line may hold several.
+    /// A unique id. The line number would not be unique, because one line may hold several statements.
     pub id: usize,
     pub at: Place,
-    /// The line of the closing brace, or that of `at`.
+    /// The line of the closing brace, or `at.line` if the statement has no block.
     pub last_line: usize,
     pub words: Vec<String>,
     block: Option<Vec<Statement>>,
@@ -25,7 +25,7 @@ impl Statement {
         self.word(0)
     }
 
-    /// Returns the word at `index`, or an empty one.
+    /// Returns the word at `index`, or an empty string if there is none.
     pub fn word(&self, index: usize) -> &str {
         self.words.get(index).map_or("", String::as_str)
     }
@@ -34,17 +34,17 @@ impl Statement {
         self.words.get(index..).unwrap_or_default()
     }
 
-    /// Returns the statements in its braces.
+    /// Returns the statements in this statement's block.
     pub fn inside(&self) -> &[Statement] {
         self.block.as_deref().unwrap_or_default()
     }
 
-    /// Returns the statements in its braces that have one of these keywords.
+    /// Returns the statements in this statement's block that start with one of `keywords`.
     pub fn all(&self, keywords: &[&str]) -> Vec<&Statement> {
         self.inside().iter().filter(|inner| keywords.contains(&inner.keyword())).collect()
     }
 
-    /// Returns its text for the report, without its block and without a password.
+    /// Returns the statement's text for the report, omitting its block and any password.
     pub fn shown(&self) -> String {
         let secret = self.words.iter().position(|word| SECRETS.contains(&word.as_str()));
         let words = secret.and_then(|at| self.words.get(..=at)).unwrap_or(&self.words);
@@ -91,7 +91,8 @@ pub fn parse(lines: &[Line]) -> Result<Vec<Statement>, BlockError> {
 
 #[derive(Default)]
 struct Parser {
-    /// For each open block, the outermost first: the statements before it, and the statement that it belongs to.
+    /// The stack of open blocks, outermost first. Each entry holds the statements that precede the block, and the
+    /// statement that opens it.
     outer: Vec<(Vec<Statement>, Statement)>,
     /// The statements of the innermost open block.
     statements: Vec<Statement>,
@@ -133,7 +134,7 @@ impl Parser {
     }
 }
 
-/// White space outside of quotes separates words. A brace also counts if it touches a word.
+/// Splits `text` into tokens at unquoted white space. A brace at the start or end of a word is a separate token.
 fn tokens(text: &str) -> Vec<Token> {
     let mut found = Vec::new();
     let mut rest = text.trim_start();
@@ -144,7 +145,7 @@ fn tokens(text: &str) -> Vec<Token> {
         let (written, after) = first_word(rest, quotes);
         rest = after.trim_start();
         if written.contains("${") {
-            // The braces belong to a parameter that is not defined.
+            // These braces are part of an undefined `${NAME}` parameter, so they do not delimit a block.
             found.push(Token::Word(unquoted(written, quotes)));
             continue;
         }
@@ -163,13 +164,14 @@ fn takes_command(keyword: &str) -> bool {
     keyword == "script" || keyword.starts_with("notify")
 }
 
-/// Splits the text behind its first word. A quote that is not closed makes the rest of the line one word.
+/// Splits `text` after its first word. An unterminated quote extends the word to the end of the line.
 fn first_word<'a>(text: &'a str, quotes: &[char]) -> (&'a str, &'a str) {
     let end = roles(text, quotes).find(|(_, c, role)| *role == Role::Bare && c.is_whitespace());
     text.split_at(end.map_or(text.len(), |(at, _, _)| at))
 }
 
-/// Removes the quotes. Backslashes stay, because keepalived splits a command a second time.
+/// Removes the quotes from `word`. Backslashes are kept, because keepalived interprets them later, when it splits a
+/// command into arguments.
 fn unquoted(word: &str, quotes: &[char]) -> String {
     roles(word, quotes).filter(|(_, _, role)| *role != Role::Quote).map(|(_, c, _)| c).collect()
 }
@@ -177,9 +179,9 @@ fn unquoted(word: &str, quotes: &[char]) -> String {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     Bare,
-    /// A quote that opens or closes.
+    /// An opening or closing quote.
     Quote,
-    /// In quotes, or behind a backslash.
+    /// A character that is quoted, or escaped by a backslash.
     Text,
 }
 

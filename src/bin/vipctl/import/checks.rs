@@ -18,12 +18,12 @@ use super::instances::entries;
 use super::probe::{self, Probe, Target};
 use super::trackers;
 
-/// The ranges that `[health.checks.NAME]` accepts, and the longest time that `[health]` accepts.
+/// The valid ranges for durations and counts in `[health.checks.NAME]`, and the maximum duration in `[health]`.
 const TIME_MS: RangeInclusive<u64> = 10..=86_400_000;
 const COUNT: RangeInclusive<u64> = 1..=100;
 const BUILT_IN_MAX_MS: u64 = 60_000;
 
-/// Leaves room for a number in the 63 characters of a check's name.
+/// The maximum length of a check's base name. vipd allows 63 characters, which leaves room for a suffix such as `-2`.
 const NAME_MAX: usize = 60;
 
 /// keepalived's default interval. It is also the default timeout.
@@ -43,7 +43,7 @@ const UNPRINTABLE: &str = "it has characters that vipctl cannot print: remove th
 pub struct Health {
     pub http: Option<String>,
     pub tcp: Vec<String>,
-    /// `http` and `tcp` share these.
+    /// The timings shared by the `http` and `tcp` checks.
     pub timings: Option<Timings>,
     pub external: Vec<External>,
 }
@@ -62,7 +62,7 @@ pub struct External {
     /// One printable line for `/bin/sh`.
     pub command: String,
     pub timings: Timings,
-    /// Why the command cannot pass without privileges, so that the user has to rewrite it.
+    /// The reason why the command needs privileges, if it does. In that case the user has to rewrite the command.
     pub obstacle: Option<String>,
 }
 
@@ -73,14 +73,14 @@ enum Kind {
     File,
 }
 
-/// The keyword of each tracking list, and the keywords of the blocks that its entries name.
+/// For each kind of tracker: the keyword that references it, and the keywords that define it.
 const KINDS: [(Kind, &str, &[&str]); 3] = [
     (Kind::Script, "track_script", &["vrrp_script"]),
     (Kind::Process, "track_process", &["vrrp_track_process"]),
     (Kind::File, "track_file", &["track_file", "vrrp_track_file"]),
 ];
 
-/// A block that the group tracks, and the way in which its result counts.
+/// A script, process or file that the group tracks, with its `weight` and `reverse` settings.
 #[derive(Clone, Copy)]
 struct Tracked<'a> {
     block: &'a Statement,
@@ -107,7 +107,8 @@ pub fn health(context: &Context<'_>, prefix: &str, account: &mut Account) -> Hea
         for block in context.blocks {
             for entry in entries(block, &[list], converter.account) {
                 let Some(tracked) = converter.tracked(kind, keywords, entry) else { continue };
-                // The sign of the weight is part of the key only for a tracked file, where it changes the test.
+                // For a tracked file, the generated test depends on the sign of the weight, so include the sign in the
+                // key.
                 let sign = matches!(kind, Kind::File).then_some(tracked.weight.signum());
                 let key = (tracked.block.id, tracked.is_reversed, sign);
                 if let Err(why) = converted.entry(key).or_insert_with(|| converter.convert(kind, tracked)) {
@@ -147,7 +148,8 @@ impl<'a> Converter<'a> {
         Some(tracked)
     }
 
-    /// Applies a weight. `reverse` or `noreverse` may follow it, as word number `next` of the statement.
+    /// Sets the weight of `tracked`. Also reads an optional `reverse` or `noreverse` at word index `next` of
+    /// `statement`.
     fn weigh(&mut self, tracked: &mut Tracked<'_>, weight: i64, statement: &Statement, next: usize) {
         tracked.weight = weight;
         let has_direction = ["reverse", "noreverse"].contains(&statement.word(next));
@@ -229,7 +231,8 @@ impl<'a> Converter<'a> {
         Ok(())
     }
 
-    /// Lists the VIPs and the hosts' addresses in a check's text. They can make a member check another host.
+    /// Warns about each VIP or host address in a check's `text`. With these addresses, a member may end up checking
+    /// another host instead of its own.
     fn remark_on_addresses(&mut self, line: &Statement, text: &str) {
         for ip in addresses_in(text) {
             let why = if self.context.vips.contains(&ip) {
@@ -296,8 +299,8 @@ impl<'a> Converter<'a> {
         self.external(tracked, line, command, TRACKER, None, &note)
     }
 
-    /// Adds an external check, and lists `line` as work for the user. `note` is appended to the report's sentence "The
-    /// check runs as the unprivileged user ...".
+    /// Adds an external check, and reports that the user has to install it. `note` is appended to the report's sentence
+    /// "The check runs as the unprivileged user ...".
     fn external(
         &mut self,
         tracked: Tracked<'_>,
@@ -331,7 +334,7 @@ impl<'a> Converter<'a> {
         found.map(|((), statement)| statement).ok_or_else(|| format!("it names no {keyword}"))
     }
 
-    /// Takes over a script's timings. Without `timeout`, keepalived allows the whole interval.
+    /// Converts a script's timings. As in keepalived, `timeout` defaults to the interval.
     fn timings(&mut self, block: &Statement) -> Timings {
         let time: fn(&str) -> _ =
             |text| probe::milliseconds(text).map(|ms| if ms == 0 { INTERVAL_MS } else { ms });

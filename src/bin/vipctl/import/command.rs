@@ -1,5 +1,5 @@
-//! Splits a command as keepalived does, by white space, quotes and backslashes. Nothing is expanded as in a shell.
-//! Also quotes commands for the files that they go into.
+//! Splits a command into words as keepalived does, honouring quotes and backslashes. No shell expansion is performed.
+//! This module also quotes commands for shell scripts and systemd environment files.
 
 use super::blocks::{Role, roles};
 
@@ -42,8 +42,8 @@ pub fn split(text: &str) -> Result<Vec<String>, CommandError> {
     if words.first().is_none_or(String::is_empty) { Err(CommandError::Empty) } else { Ok(words) }
 }
 
-/// Tells whether a command works only in a shell: it has a pipe, a list or a redirection, or does not begin with a
-/// program. keepalived 1 passed every command to a shell, and keepalived 2 does not.
+/// Returns true if the command needs a shell. That is the case if it uses an operator such as `|`, `&&` or `>`, or if
+/// its first word is not a program. keepalived 1 passed every command to a shell, but keepalived 2 does not.
 pub fn needs_shell(text: &str) -> bool {
     const BUILT_IN: [&str; 12] =
         ["if", "for", "while", "case", "[[", "!", ":", ".", "source", "cd", "exit", "exec"];
@@ -56,7 +56,7 @@ pub fn needs_shell(text: &str) -> bool {
     BUILT_IN.contains(&first) || first.contains(['=', '(']) || bare.split_whitespace().any(is_operator)
 }
 
-/// Tells whether a shell would interpret characters in the command that [`split`] takes literally.
+/// Returns true if a shell would interpret characters in the command that [`split`] takes literally.
 pub fn has_shell_characters(text: &str) -> bool {
     outside_of_quotes(text).contains(['$', '`', ';', '|', '&', '<', '>', '*'])
 }
@@ -79,7 +79,7 @@ pub fn in_shell<S: AsRef<str>>(words: &[S]) -> String {
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-/// Tells whether the report can show a command unchanged, so that it is safe to paste.
+/// Returns true if the report can show a command unchanged, so that it is safe to paste.
 pub fn is_printable(text: &str) -> bool {
     !text.contains(char::REPLACEMENT_CHARACTER) && crate::render::clean(text) == text
 }

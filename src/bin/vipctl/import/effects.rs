@@ -1,21 +1,22 @@
-//! Reads the scripts that a command runs, and finds actions that vipd does not replace or that would interfere with it.
+//! Scans the scripts that a command runs. It looks for actions that vipd does not replace, and for actions that would
+//! interfere with vipd.
 //!
-//! The search goes by words, and runs nothing. It knows the names of EC2's calls in the CLI and in the SDKs.
+//! The scan only matches words, and never executes a script. It recognizes EC2 calls by their CLI and SDK names.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 
 use super::blocks::Statement;
 
-/// A longer file is a program or data, and is not searched.
+/// The maximum size of a script. A larger file is assumed to be a binary or data, and is not scanned.
 const SCRIPT_MAX_BYTES: u64 = 256 * 1024;
 
-/// The most files that are opened for one command. Scripts may call each other.
+/// The maximum number of files to scan for one command. A limit is needed because scripts may call other scripts.
 const FILES_MAX: usize = 32;
 
 const SCRIPT_ENDINGS: [&str; 5] = [".sh", ".bash", ".py", ".rb", ".pl"];
 
-/// EC2's and Route 53's calls, in lower case and without `-` and `_`, and what they move.
+/// EC2 and Route 53 API calls, each with the resource that it moves. The names are in lower case, without `-` and `_`.
 const MOVES: [(&[&str], &str); 4] = [
     (&["assignprivateipaddresses", "assignipv6addresses"], "a secondary private address"),
     (&["attachnetworkinterface", "detachnetworkinterface"], "a network interface"),
@@ -27,20 +28,20 @@ pub enum Effect {
     Moves(&'static str),
     /// Associates or disassociates an Elastic IP.
     ElasticIp,
-    /// Changes routes, and names this destination, which is not a VIP.
+    /// The script changes routes, and mentions a destination other than a VIP. The value is that destination.
     OtherRoute(String),
     ControlsHaproxy,
     ControlsKeepalived,
     /// Looks for a process with signal 0.
     Signals,
-    /// Runs this, which works only for root.
+    /// The script does something that requires root. The value describes it.
     NeedsRoot(&'static str),
-    /// Runs this file, which could not be searched.
+    /// The script runs a file that could not be scanned. The value is the file's path.
     Unknown(String),
 }
 
 impl Effect {
-    /// Returns what the script does, without a subject.
+    /// Describes the effect as a verb phrase, such as "moves an Elastic IP".
     pub fn summary(&self) -> String {
         match self {
             Self::Moves(what) => format!("moves {what}"),
@@ -117,7 +118,7 @@ impl Scripts {
             match text_of(&path).filter(|_| opened.len() <= FILES_MAX) {
                 Some(text) => {
                     let files = text.lines().flat_map(|line| files_in(line, is_source(line)));
-                    // A script may mention its own name, as in a usage message.
+                    // Skip the script's own name, which may appear in a usage message, for example.
                     waiting.extend(files.filter(|file| !path.ends_with(file)).take(FILES_MAX));
                     scripts.texts.push((path, text));
                 }
@@ -155,19 +156,22 @@ impl Scripts {
         calls(&self.text(), &["replaceroute", "createroute"])
     }
 
-    /// Whether the scripts bring an address to the host without a route, which works only inside the VPC.
+    /// Returns true if the scripts assign a private address or attach a network interface. Unlike a route change, this
+    /// works only for addresses inside the VPC.
     pub fn moves_private_address(&self) -> bool {
         calls(&self.text(), &["assignprivateipaddresses", "assignipv6addresses", "attachnetworkinterface"])
     }
 
-    /// What only root may do in the scripts. That matters for checks, which run as an unprivileged user.
+    /// Returns the actions in the scripts that require root. These would fail in a check, because checks run
+    /// unprivileged.
     pub fn privileges(&self) -> Vec<Effect> {
         let text = self.text();
         let uses: BTreeSet<&str> = text.lines().flat_map(privileges_in).collect();
         uses.into_iter().map(Effect::NeedsRoot).collect()
     }
 
-    /// Returns each `rtb-` that has eight or more hexadecimal digits, with the origin of its text.
+    /// Returns each route table id in the scripts, and where it was found. An id is `rtb-` followed by at least eight
+    /// hexadecimal digits.
     pub fn route_tables(&self) -> impl Iterator<Item = (String, &str)> {
         self.texts.iter().flat_map(|(origin, text)| {
             let ids = text.split("rtb-").skip(1).map(|rest| {
@@ -178,7 +182,8 @@ impl Scripts {
     }
 }
 
-/// Tells whether the text has one of these names, which are in lower case and without `-` and `_`.
+/// Returns true if `text` contains one of `names`, ignoring case, `-` and `_`. `names` must already be in lower case,
+/// without `-` and `_`.
 fn calls(text: &str, names: &[&str]) -> bool {
     let letters = text.to_ascii_lowercase().replace(['-', '_'], "");
     names.iter().any(|name| letters.contains(name))
@@ -190,12 +195,12 @@ fn other_destinations(text: &str, vips: &[IpAddr]) -> impl Iterator<Item = Strin
         Some((ip, prefix)) => prefix.parse::<u8>().is_ok() && ip.parse().is_ok_and(|ip| !vips.contains(&ip)),
         None => word.strip_prefix("pl-").is_some_and(|id| id.len() >= 8),
     };
-    // A shell's default value is written as ${NAME:-VALUE}.
+    // Extract VALUE from a shell default of the form `${NAME:-VALUE}`.
     let words = words_of(text, ".:/-").map(|word| word.rsplit(":-").next().unwrap_or(word));
     words.filter(is_other).map(str::to_owned)
 }
 
-/// Tells whether a command in the text starts or stops the unit.
+/// Returns true if a command in the text starts or stops the unit.
 fn controls(text: &str, unit: &str) -> bool {
     let is_unit = |word: &str| word.strip_suffix(".service").unwrap_or(word) == unit;
     let is_in_variable =
@@ -213,7 +218,7 @@ fn controls(text: &str, unit: &str) -> bool {
     })
 }
 
-/// Tells whether the command starts HAProxy's program itself. With `-c` it only checks the configuration.
+/// Returns true if the command starts the `haproxy` binary. A configuration check with `-c` does not count.
 fn runs_haproxy(words: &[&str]) -> bool {
     const BEFORE_PROGRAM: [&str; 11] =
         ["if", "then", "else", "do", "exec", "sudo", "nohup", "env", "sh", "bash", "-c"];
@@ -221,7 +226,7 @@ fn runs_haproxy(words: &[&str]) -> bool {
     call.first() == Some(&"haproxy") && call.contains(&"-f") && !call.contains(&"-c")
 }
 
-/// Names the commands in a line that fail, or show nothing, for an unprivileged user.
+/// Describes the operations in `line` that require root. Without root, they fail or print nothing.
 fn privileges_in(line: &str) -> Vec<&'static str> {
     let mut found = Vec::new();
     for words in commands(line) {
@@ -265,7 +270,7 @@ fn base_names(command: &str) -> Vec<&str> {
     words_of(command, "._-$/").filter_map(|path| path.rsplit('/').next()).collect()
 }
 
-/// Returns the IP addresses in a text, also those in a URL or before a port.
+/// Returns the IP addresses in `text`, including addresses in a URL or in `ADDRESS:PORT`.
 pub fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
     let words = words_of(text, ".:").flat_map(|word| word.split(':').chain([word]));
     words.filter_map(|word| word.parse().ok()).collect()
@@ -277,7 +282,7 @@ pub fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = 
         .filter(|word| !word.is_empty())
 }
 
-/// Returns the names of scripts in a text, and with `has_any_file` every full path.
+/// Returns the script names in `text`. If `has_any_file` is set, also returns every absolute path.
 fn files_in(text: &str, has_any_file: bool) -> impl Iterator<Item = String> {
     let is_file = move |word: &&str| is_script(word) || (has_any_file && word.starts_with('/'));
     words_of(text, "/._-+@:${}").filter(is_file).map(str::to_owned)
@@ -291,7 +296,8 @@ fn is_script(path: &str) -> bool {
     SCRIPT_ENDINGS.iter().any(|ending| path.ends_with(ending))
 }
 
-/// Tells whether the program is a general tool, whose arguments say what it does.
+/// Returns true if `path` is the AWS CLI or a system utility. The effect of these programs is evident from their
+/// arguments.
 fn is_tool(path: &str) -> bool {
     path.ends_with("/aws")
         || ["/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/"].iter().any(|dir| path.starts_with(dir))
@@ -300,7 +306,7 @@ fn is_tool(path: &str) -> bool {
 fn text_of(path: &str) -> Option<String> {
     // Skip relative paths, because keepalived's working directory is not ours.
     let found = std::fs::metadata(path).ok().filter(|_| path.starts_with('/'))?;
-    // Files in /proc claim to be empty, and reading some of them never ends.
+    // Skip empty files too. Files in /proc report a size of zero, and reading some of them would never finish.
     if !found.is_file() || !(1..=SCRIPT_MAX_BYTES).contains(&found.len()) {
         return None;
     }

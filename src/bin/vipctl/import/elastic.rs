@@ -12,14 +12,14 @@ use super::blocks::Statement;
 use super::command;
 use super::effects::{Scripts, addresses_in, words_of};
 
-/// The scripts that run on a new MASTER. The other scripts are skipped, because an Elastic IP that they associate is
-/// not the service's address.
+/// The keywords of the scripts that run on a transition to MASTER. Other scripts are ignored: if they associate an
+/// Elastic IP, it is not the service's address.
 const KEYWORDS: [&str; 2] = ["notify", "notify_master"];
 
-/// The most calls that are followed in the scripts of one command. A group has far fewer Elastic IPs.
+/// The maximum number of `AssociateAddress` calls to analyse per command. A group has far fewer Elastic IPs.
 const CALLS_MAX: usize = 64;
 
-/// An Elastic IP, as far as a script names it.
+/// How a script identifies an Elastic IP.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ElasticIp {
     Allocation(AllocationId),
@@ -32,7 +32,7 @@ pub enum ElasticIp {
 #[derive(Default)]
 pub struct Elastic {
     pub ips: Vec<ElasticIp>,
-    /// The ids of the statements whose scripts associate them.
+    /// The ids of the notify statements whose scripts associate an Elastic IP.
     lines: Vec<usize>,
     changes_routes: bool,
     moves_private_address: bool,
@@ -41,7 +41,7 @@ pub struct Elastic {
 impl Elastic {
     pub fn find(blocks: &[&Statement]) -> Self {
         let mut found = Self::default();
-        // keepalived ignores a block's second script for the same event.
+        // If a block has several scripts for the same event, use only the first, as keepalived does.
         let lines =
             blocks.iter().flat_map(|block| KEYWORDS.map(|keyword| block.all(&[keyword]).first().copied()));
         for line in lines.flatten() {
@@ -62,7 +62,7 @@ impl Elastic {
         self.lines.contains(&line.id)
     }
 
-    /// Whether the scripts bring the VIPs to the host as private addresses, and not by routes.
+    /// Returns true if the scripts move the VIPs as private addresses instead of changing routes.
     pub fn assigns_vips(&self) -> bool {
         self.moves_private_address && !self.changes_routes
     }
@@ -75,7 +75,7 @@ impl Elastic {
     }
 }
 
-/// The Elastic IPs of all calls in `text`. `arguments` are the values of `$1` and the like.
+/// Returns the Elastic IPs that the script `text` associates. `arguments` supplies the values of `$1`, `$2` and so on.
 fn associated(text: &str, arguments: &str) -> Vec<ElasticIp> {
     let lines = text.lines().map(|line| line.split(" #").next().unwrap_or(line));
     let commands: Vec<&str> =
@@ -85,15 +85,16 @@ fn associated(text: &str, arguments: &str) -> Vec<ElasticIp> {
     let mut found = Vec::new();
     for operand in commands.iter().filter_map(|command| operand(command)).take(CALLS_MAX) {
         let values = variables.expand(&operand);
-        // Fall back to all ids in the text. Expanding shell variables does not find those in a program or a multi-line
-        // list.
+        // As a last resort, use every allocation id in the text. Variable expansion misses ids in a multi-line list, or
+        // in a program that is not a shell script.
         let candidates = [allocations(&values), public_ips(&values), all_ids.clone()];
         found.extend(candidates.into_iter().find(|ips| !ips.is_empty()).unwrap_or(vec![ElasticIp::Unknown]));
     }
     found
 }
 
-/// If the command calls AssociateAddress: the part of it that names the Elastic IP.
+/// Returns the part of `command` that identifies the Elastic IP, or `None` if `command` does not call
+/// `AssociateAddress`.
 fn operand(command: &str) -> Option<String> {
     let words: Vec<&str> = command.split_whitespace().collect();
     if words.iter().take(2).any(|word| ["echo", "printf", "logger"].contains(word)) {
@@ -115,7 +116,7 @@ fn operand(command: &str) -> Option<String> {
 }
 
 fn allocations(text: &str) -> Vec<ElasticIp> {
-    // A shell's default value is written as ${NAME:-VALUE}.
+    // Strip leading hyphens, so that an id is also found in a shell default of the form `${NAME:-VALUE}`.
     let ids = words_of(text, "-").filter_map(|word| word.trim_start_matches('-').parse().ok());
     ids.collect::<BTreeSet<_>>().into_iter().map(ElasticIp::Allocation).collect()
 }

@@ -15,16 +15,16 @@ use super::source::Place;
 const PORT: u16 = 7400;
 const PORTS_EACH: usize = 10;
 
-/// With more groups, their ports would overlap the metrics ports.
+/// The maximum number of groups. Beyond this, the groups' ports would collide with the metrics ports.
 pub const GROUPS_MAX: usize = 200;
 
 /// The longest group name. `vipd@NAME` derives a user name from it, and Linux limits those to 31 characters.
 const NAME_MAX: usize = 21;
 
-/// One group of vipd, as far as it is known from keepalived's configuration.
+/// A vipd group, with the settings that could be derived from keepalived's configuration.
 pub struct Group {
     pub name: String,
-    /// What it was in keepalived's configuration: `vrrp_instance VI_1`.
+    /// The keepalived block that this group was converted from, such as `vrrp_instance VI_1`.
     pub was: String,
     pub at: Place,
     pub home: Home,
@@ -42,7 +42,7 @@ pub struct Home {
     /// `/etc/vipd` for the only group of a host, `/etc/vipd/NAME` for one of several.
     pub folder: String,
     pub port: u16,
-    /// Whether the group runs as `vipd@NAME`, beside others.
+    /// Whether the host has several groups, so that this group runs as `vipd@NAME`.
     pub is_named: bool,
 }
 
@@ -55,7 +55,7 @@ pub struct Part<'a> {
 
 /// What the checks and the notify scripts need to know of their group.
 pub struct Context<'a> {
-    /// The statements outside of every block.
+    /// The file's top-level statements.
     pub file: &'a [Statement],
     /// The group's instances, followed by its `vrrp_sync_group`.
     pub blocks: &'a [&'a Statement],
@@ -64,7 +64,7 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Returns the user that keepalived runs a script as, unless the script names one.
+    /// Returns keepalived's default user for scripts. A script may override this default.
     pub fn script_user(&self) -> &str {
         let globals = self.file.iter().filter(|block| block.keyword() == "global_defs");
         let user = globals.flat_map(|block| block.all(&["script_user"])).next_back();
@@ -72,10 +72,10 @@ impl Context<'_> {
     }
 }
 
-/// Makes one part of each `vrrp_sync_group`, and one of each other instance.
+/// Returns one [`Part`] for each `vrrp_sync_group`, and one for each instance that is not in a sync group.
 pub fn partition<'a>(file: &'a [Statement], account: &mut Account) -> Vec<Part<'a>> {
     let all = |keyword| file.iter().filter(move |block| block.keyword() == keyword);
-    // Each global setting has a reason of its own, so the block is not listed as a whole.
+    // Mark `global_defs` itself as converted, so that the report lists each setting in it with its own reason.
     all("global_defs").for_each(|block| account.take(block, 1));
     let mut alone = Vec::new();
     let mut names = BTreeSet::new();

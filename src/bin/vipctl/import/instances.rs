@@ -1,4 +1,4 @@
-//! Takes over the hosts, the VIPs, the priority and the preemption of a group's instances.
+//! Converts the hosts, VIPs, priority and preemption settings of a group's VRRP instances.
 
 use std::net::IpAddr;
 
@@ -7,7 +7,8 @@ use super::blocks::Statement;
 use super::elastic::Elastic;
 use super::reasons;
 
-/// The longest prefixes that AWS allows for a subnet. Addresses that share one are in the same subnet.
+/// The prefix lengths of the smallest subnets that AWS allows. Two addresses with a common prefix of this length must
+/// be in the same subnet.
 const SUBNET_PREFIX_V4: u32 = 28;
 const SUBNET_PREFIX_V6: u32 = 64;
 
@@ -17,19 +18,19 @@ const OWNER_PRIORITY: u32 = 255;
 const NO_ADDRESS: &str = "this is not an IP address";
 const ON_LO: &str = "the VIP is on lo and has no network of its own: packets follow the route";
 
-/// The hosts of a group. With multicast, keepalived knows none.
+/// The hosts of a group. A multicast keepalived configuration does not list any.
 #[derive(Default)]
 pub struct Hosts {
     /// `unicast_src_ip`.
     pub own: Option<IpAddr>,
     /// `own` and its peers. They are sorted, because every host has to list the members in the same order.
     pub all: Vec<IpAddr>,
-    /// Every host address, including those that only other instances of the group name.
+    /// The host addresses from all instances of the group, including addresses that are not in `all`.
     pub seen: Vec<IpAddr>,
 }
 
 impl Hosts {
-    /// Tells whether this host may be among the peers. Many people use one list for all hosts.
+    /// Returns true if the peer list may include this host. Many users copy the same peer list to all hosts.
     pub fn may_include_own(&self) -> bool {
         self.own.is_none() && self.all.len() > 1
     }
@@ -48,7 +49,7 @@ pub fn hosts(instances: &[&Statement], account: &mut Account) -> Hosts {
     }
     let ip_of = |own: &Option<Named<'_>>| own.map(|(ip, _)| ip);
     let own = named.iter().find_map(|(source, _)| ip_of(source));
-    // One instance for IPv4 and one for IPv6 may list the same hosts twice, so only one list counts.
+    // Use only one peer list, because an IPv4 instance and an IPv6 instance may both list the same hosts.
     let list = named.iter().find(|(source, peers)| !peers.is_empty() && ip_of(source) == own);
     let mut hosts = Hosts { own, ..Hosts::default() };
     hosts.all.extend(list.iter().flat_map(|(_, peers)| peers).map(|(ip, _)| *ip).chain(own));
@@ -78,7 +79,8 @@ fn peers<'a>(instance: &'a Statement, account: &mut Account) -> Vec<Named<'a>> {
     peers
 }
 
-/// Takes over entries such as `192.168.200.17/24 dev eth1 label eth1:1`. `of_others` are the VIPs of other groups.
+/// Converts entries such as `192.168.200.17/24 dev eth1 label eth1:1` to VIPs. `of_others` holds the VIPs of other
+/// groups.
 pub fn vips(
     instances: &[&Statement],
     hosts: &Hosts,
@@ -128,7 +130,8 @@ fn take_vip(entry: &Statement, ip: IpAddr, prefix: u32, account: &mut Account) {
         account.remark(entry, format!("the prefix of {}", entry.keyword()), why);
     }
     let options = entry.words_from(1);
-    // A second address on the line is not one of the VIP's options. Leave it for `account` to list as surplus.
+    // Do not treat a second address as a VIP option. Mark only the first word as converted, so that the rest of the
+    // line appears in the report.
     if address(entry.word(1)).is_ok() {
         return account.take(entry, 1);
     }
@@ -163,7 +166,7 @@ fn priority_in(statement: &Statement) -> Option<u32> {
     statement.word(1).parse().ok().filter(|priority| (1..=OWNER_PRIORITY).contains(priority))
 }
 
-/// Tells whether any instance takes the VIP back from a host with a lower priority.
+/// Returns true if any instance takes the VIP back from a host with a lower priority.
 pub fn failback(instances: &[&Statement], account: &mut Account) -> bool {
     let mut yielding = Vec::new();
     for instance in instances {
@@ -199,7 +202,8 @@ fn always_preempts(instance: &Statement) -> bool {
     priority == Some(OWNER_PRIORITY) || instance.all(&["state"]).iter().any(|state| state.word(1) == "MASTER")
 }
 
-/// Returns the entries of the lists with these keywords. The caller has to take each entry.
+/// Returns the entries of each list in `block` whose keyword is in `keywords`. The caller must mark each entry as
+/// handled in `account`.
 pub fn entries<'a>(block: &'a Statement, keywords: &[&str], account: &mut Account) -> Vec<&'a Statement> {
     let lists = block.all(keywords);
     lists.iter().for_each(|list| account.take(list, 1));
@@ -229,13 +233,14 @@ fn bits(ip: IpAddr) -> u32 {
     if ip.is_ipv4() { 32 } else { 128 }
 }
 
-/// Tells whether the host is in the VIP's network, or so close to the VIP that no subnet could separate them.
+/// Returns true if `host` and `vip` are in the same subnet. That is the case if `host` is in `vip/prefix`, or if both
+/// fall within one AWS subnet of the minimum size.
 fn share_subnet(vip: IpAddr, prefix: u32, host: IpAddr) -> bool {
     let (common, longest) = match (vip, host) {
         (IpAddr::V4(a), IpAddr::V4(b)) => ((a.to_bits() ^ b.to_bits()).leading_zeros(), SUBNET_PREFIX_V4),
         (IpAddr::V6(a), IpAddr::V6(b)) => ((a.to_bits() ^ b.to_bits()).leading_zeros(), SUBNET_PREFIX_V6),
         _ => return false,
     };
-    // /0 says nothing about the network.
+    // Ignore a /0 prefix, which would match every host.
     common >= longest || (prefix > 0 && common >= prefix)
 }

@@ -8,7 +8,8 @@
 //!                                            notify       advice for vipctl follow, with effects
 //! ```
 //!
-//! Every step tells the [`account`] what it takes over. The [`report`] lists all the rest, with its [`reasons`].
+//! Every step records what it converts in the [`account`]. The [`report`] lists the unconverted input, with
+//! explanations from [`reasons`].
 
 mod account;
 mod blocks;

@@ -1,4 +1,5 @@
-//! Explains how to keep each notify script with `vipctl follow`, and what it does that vipd does not.
+//! Explains how to run each notify script under `vipctl follow`. Also reports the script's actions that vipd does not
+//! replace.
 
 use super::account::Account;
 use super::blocks::Statement;
@@ -16,11 +17,12 @@ const REPLACED: &str =
 #[derive(Default)]
 pub struct RouteTables {
     pub ids: Vec<String>,
-    /// The script that named the last one.
+    /// The script in which the last entry of `ids` was found.
     pub origin: String,
 }
 
-/// Lists the group's notify scripts. `folder` is the place of its `notify.conf`.
+/// Adds advice on each of the group's notify scripts to the report. Returns the route tables that the scripts mention.
+/// `folder` is the directory of the group's `notify.conf`.
 pub fn advise(context: &Context<'_>, elastic: &Elastic, folder: &str, account: &mut Account) -> RouteTables {
     let mut tables = RouteTables::default();
     let mut followed: Vec<&str> = Vec::new();
@@ -73,7 +75,7 @@ pub fn advise(context: &Context<'_>, elastic: &Elastic, folder: &str, account: &
     tables
 }
 
-/// Tells whether the command is one call of the AWS CLI with this action.
+/// Returns true if the command is one call of the AWS CLI with this action.
 fn is_one_call(line: &Statement, words: &[String], action: &str) -> bool {
     let is_cli = words.first().is_some_and(|program| program.rsplit('/').next() == Some("aws"));
     let text = line.word(1);
@@ -110,7 +112,7 @@ fn follow(
     let command = if program.starts_with('/') { text.to_owned() } else { format!("/usr/bin/env {text}") };
     let mut settings = format!("{variable}={}", command::in_environment_file(&command));
     if line.keyword() == "notify" {
-        // The script gets the name as an argument, and may compare it.
+        // Preserve the instance or group name, because the script receives it as an argument and may depend on it.
         let kind = if block.keyword() == "vrrp_instance" { "INSTANCE" } else { "GROUP" };
         settings.push_str(&format!(" and VIPCTL_NOTIFY_{kind}={}", command::in_environment_file(name)));
     }
@@ -122,7 +124,8 @@ fn follow(
     )
 }
 
-/// Lists the words behind the command. People often mean them as its arguments.
+/// Warns about words that follow the command. Users often intend them as arguments, but keepalived reads them as a user
+/// and a group.
 fn remark_on_user(line: &Statement, account: &mut Account) {
     let words = line.words_from(2);
     if !words.is_empty() {

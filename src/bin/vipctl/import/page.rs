@@ -9,7 +9,7 @@ use super::groups::Group;
 /// The mark for a missing value. `vipd --check` refuses it.
 pub const MARK: &str = "FILL IN";
 
-/// A key and its value, with a comment behind it.
+/// A key, its value and a trailing comment.
 struct Entry(&'static str, String, String);
 
 pub fn page(group: &Group) -> String {
@@ -102,7 +102,7 @@ fn members(page: &mut String, group: &Group) {
     if members.len() < 2 {
         members.push(missing("another host", other_priority()));
     }
-    // A group of two has no majority without both of them.
+    // Add a third member, because a group of two loses its majority if either member fails.
     if members.len() < 3 && hosts.may_include_own() {
         let priority = priority_to_fill("FILL IN: the number in its keepalived.conf, or 0 for a new host");
         members.push(missing("this host or, if it is listed above, a third host", priority));
@@ -210,7 +210,7 @@ fn list(values: impl IntoIterator<Item = String>) -> String {
     format!("[{}]", values.join(", "))
 }
 
-/// Quotes a text as a basic string of TOML.
+/// Quotes `text` as a TOML basic string.
 fn string(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {
@@ -232,7 +232,7 @@ fn address(ip: IpAddr, port: u16) -> String {
     SocketAddr::new(ip, port).to_string()
 }
 
-/// Makes one line of a text, so that it can stand in a comment.
+/// Replaces newlines and other control characters with spaces, so that `text` fits in a one-line comment.
 fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

@@ -1,5 +1,5 @@
-//! Recognizes the commands that do exactly what a built-in check does. Any unknown word makes a command an external
-//! check, which keeps its meaning.
+//! Recognizes commands that are equivalent to a built-in check. A command with any unrecognized word becomes an
+//! external check instead, so that its behaviour is preserved.
 
 use std::net::IpAddr;
 
@@ -45,7 +45,8 @@ pub fn recognize(words: &[String]) -> Probe {
     found.unwrap_or(Probe::Other)
 }
 
-/// Removes the directory from the system's programs. A program elsewhere may be anything, whatever its name.
+/// Strips a system directory such as `/usr/bin/` from `path`. Other paths are returned unchanged, because a program
+/// elsewhere may not be the standard tool of that name.
 fn system_program(path: &str) -> &str {
     ["/usr/bin/", "/bin/", "/usr/sbin/", "/sbin/"]
         .iter()
@@ -116,7 +117,7 @@ fn curl(arguments: &[&str]) -> Option<Probe> {
     if !fails {
         return Some(Probe::AnyStatus);
     }
-    // Other characters have a meaning for curl or for a shell.
+    // Reject URLs with characters that curl or a shell would treat specially.
     if !url.chars().all(|c| c.is_ascii_alphanumeric() || ":/._-~?=%,+".contains(c)) {
         return None;
     }
@@ -142,8 +143,8 @@ fn netcat(arguments: &[&str]) -> Option<Target> {
     }
 }
 
-/// Splits arguments as getopt does, into options and their values. An operand has an empty option. The letters in
-/// `short` and the options in `long` take a value.
+/// Parses `arguments` into `(option, value)` pairs, as getopt does. For a positional argument, `option` is empty.
+/// `short` and `long` list the options that take a value.
 fn options<'a>(arguments: &[&'a str], short: &str, long: &[&str]) -> Option<Vec<(String, &'a str)>> {
     let mut found = Vec::new();
     let mut arguments = arguments.iter().copied();

@@ -32,7 +32,7 @@ pub const OVERRIDDEN: &str = "a later line of the same block overrides it";
 pub const SURPLUS: &str = "keepalived expects no further words on this line, and vipctl ignores them";
 pub const NO_EFFECT: &str = "it has no effect: it is empty, or defines a parameter that is not used";
 
-/// Returns the reason for a keyword that was not taken over. `parent` is the keyword of the block around it.
+/// Returns the reason why `keyword` was not converted. `parent` is the keyword of the enclosing block.
 pub fn of(parent: Option<&str>, keyword: &str) -> &'static str {
     match (parent, keyword) {
         (None, _) => of_top(keyword),
@@ -46,7 +46,7 @@ pub fn of(parent: Option<&str>, keyword: &str) -> &'static str {
     }
 }
 
-/// Returns the reason for a keyword of a `vrrp_instance` or `vrrp_sync_group`.
+/// Returns the reason why a keyword in a `vrrp_instance` or `vrrp_sync_group` was not converted.
 fn of_instance(keyword: &str) -> &'static str {
     match keyword {
         "state" => ELECTED,
@@ -90,7 +90,7 @@ fn of_instance(keyword: &str) -> &'static str {
     }
 }
 
-/// Returns the reason for a keyword outside of every block.
+/// Returns the reason why a top-level keyword was not converted.
 fn of_top(keyword: &str) -> &'static str {
     match keyword {
         "virtual_server" | "virtual_server_group" | "SSL" => LVS,
@@ -111,7 +111,7 @@ fn of_top(keyword: &str) -> &'static str {
     }
 }
 
-/// Returns the reason for a keyword of `global_defs`.
+/// Returns the reason why a keyword in `global_defs` was not converted.
 fn of_global(keyword: &str) -> &'static str {
     match keyword {
         "router_id" => NAME,

@@ -1,4 +1,4 @@
-//! What `vipctl import` prints: the files that it wrote, what it did not take over, and the checks to install.
+//! The report of `vipctl import`: the files written, the input that was not converted, and the checks to install.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ struct Written {
     from: String,
     /// The lines with a missing value.
     fill_in: Vec<usize>,
-    /// What the group's Elastic IPs need apart from the file.
+    /// The prerequisites for the group's Elastic IPs that `vipd.toml` does not cover.
     needs: Vec<String>,
 }
 
@@ -165,7 +165,8 @@ fn needs(group: &Group) -> Vec<String> {
 
 fn script(External { command, obstacle, .. }: &External) -> String {
     let mark = obstacle.as_ref().map(|obstacle| format!("# FILL IN: {obstacle}\n")).unwrap_or_default();
-    // With `#!/bin/sh` the process would have the check's name, and `pgrep` might find it.
+    // Start the shell through `env`. With `#!/bin/sh` the process would be named after the check, so a `pgrep` in the
+    // script might match the script itself.
     format!("#!/usr/bin/env sh\n{mark}{command}\n")
 }
 
@@ -175,7 +176,7 @@ fn install(path: &str, mode: &str, text: &str) -> String {
     format!("install -D -m {mode} /dev/stdin {path} <<'EOF'\n{text}EOF\n")
 }
 
-/// Groups entries by a text, in the order in which each text first appears.
+/// Groups `entries` by `key`. The groups are in order of first appearance.
 fn grouped<'a>(
     entries: impl IntoIterator<Item = &'a Skipped>,
     key: fn(&Skipped) -> &String,
@@ -192,7 +193,7 @@ fn grouped<'a>(
     groups
 }
 
-/// Lists places as in `keepalived.conf:12, 30-34`.
+/// Formats the entries' source locations, for example `keepalived.conf:12, 30-34`.
 fn places(entries: &[&Skipped]) -> String {
     let mut previous = "";
     let places = entries.iter().map(|Skipped { file, line, last_line, .. }| {

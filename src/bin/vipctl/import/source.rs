@@ -9,16 +9,16 @@ use std::rc::Rc;
 
 use super::account::Account;
 
-/// The longest file that is accepted. A configuration with a thousand instances is shorter.
+/// The maximum size of an input file. Even a configuration with a thousand instances is smaller.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
-/// With more files than this, one of them includes itself.
+/// The maximum number of files to read. Exceeding it indicates a recursive `include`.
 const FILES_MAX: usize = 256;
 
-/// With more lines than this, a parameter contains itself.
+/// The maximum number of lines during parameter expansion. Exceeding it indicates a recursive parameter.
 const LINES_MAX: usize = 200_000;
 
-/// Limits for parameters inside the values of parameters: how many are replaced in a line, and how long it may get.
+/// Limits on nested parameter expansion: the number of substitutions per line, and the length of the expanded line.
 const ROUNDS_MAX: usize = 32;
 const LINE_MAX: usize = 64 * 1024;
 
@@ -43,7 +43,7 @@ pub struct Line {
 }
 
 impl Line {
-    /// Returns the start of the line for the report. The rest may be a password.
+    /// Returns the start of the line as a label for the report. The rest is omitted because it may contain a password.
     pub fn name(&self) -> String {
         let count = if self.text.trim_start().starts_with('@') { 2 } else { 1 };
         let start = self.text.split('=').next().unwrap_or_default();
@@ -65,8 +65,8 @@ pub enum SourceError {
     TooManyLines(Place),
 }
 
-/// Returns the lines of `path` and of the files that it includes. `config_id` selects the lines that begin with `@`, as
-/// keepalived's `-i`.
+/// Returns the lines of `path` and of the files that it includes. Like keepalived's `-i` option, `config_id` determines
+/// which conditional `@` lines apply.
 pub fn read(path: &Path, config_id: &str, account: &mut Account) -> Result<Vec<Line>, SourceError> {
     let (parameters, lines) = (BTreeMap::new(), Vec::new());
     let mut reader = Reader { config_id, account, files: 0, expansions: 0, parameters, lines };
@@ -78,7 +78,7 @@ struct Reader<'a> {
     config_id: &'a str,
     account: &'a mut Account,
     files: usize,
-    /// How often a parameter with several lines was replaced.
+    /// The number of multi-line parameter expansions so far.
     expansions: usize,
     parameters: BTreeMap<String, Parameter>,
     lines: Vec<Line>,
@@ -87,7 +87,7 @@ struct Reader<'a> {
 struct Parameter {
     /// The lines of the value. Most have one.
     value: Vec<String>,
-    /// The lines of the definition. They count as taken over once the parameter is used.
+    /// The lines that define the parameter. They are marked as converted when the parameter is first used.
     unused: Vec<Place>,
 }
 
@@ -149,7 +149,7 @@ impl Reader<'_> {
                 Err(error @ (SourceError::TooManyFiles(_) | SourceError::TooManyLines(_))) => {
                     return Err(error);
                 }
-                // The other files may still be of use.
+                // Report the error and continue with the remaining files.
                 Err(error) => {
                     self.leave_out(at, format!("include {}", file.display()), &error.to_string());
                 }
@@ -283,7 +283,8 @@ fn included(text: &str) -> Option<&str> {
     variants.contains(&keyword).then(|| pattern.trim().trim_matches('"'))
 }
 
-/// Removes what follows `#` or `!`, unless these are in double quotes or behind a backslash.
+/// Strips a comment, which starts at `#` or `!`. These characters are literal if double-quoted or escaped by a
+/// backslash.
 fn without_comment(line: &str) -> String {
     let mut kept = String::with_capacity(line.len());
     let mut quoted = false;
@@ -308,8 +309,8 @@ fn without_comment(line: &str) -> String {
     kept
 }
 
-/// Returns a file's text. It may have a byte order mark, any line ends, or be in UTF-16. Other encodings matter in
-/// comments only, so their characters are replaced.
+/// Reads a UTF-8 or UTF-16 file, strips any byte order mark, and normalizes line endings. Other encodings are decoded
+/// lossily, which affects only comments.
 fn text_of(path: &Path) -> Result<String, SourceError> {
     let shown = || path.display().to_string();
     let unreadable = |source| SourceError::Unreadable { path: shown(), source };

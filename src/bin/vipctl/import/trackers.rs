@@ -23,7 +23,7 @@ pub fn process(block: &Statement, line: &Statement, is_reversed: bool, account: 
     if is_reversed { format!("! {{ {command}; }}") } else { command }
 }
 
-/// Returns the `pgrep` that counts the processes that keepalived would match.
+/// Builds a `pgrep` command that counts processes by the same matching rules as keepalived.
 fn pgrep(block: &Statement, line: &Statement, account: &mut Account) -> String {
     let full_command = block.all(&["full_command"]);
     full_command.iter().for_each(|statement| account.take(statement, 1));
@@ -53,8 +53,8 @@ fn pgrep(block: &Statement, line: &Statement, account: &mut Account) -> String {
     in_shell(&["pgrep", "-cf", &format!("^{pattern}{end}")])
 }
 
-/// Returns the command for a `track_file`, and the numbers for which it passes. With a weight, it fails if the number
-/// in the file would lower the priority.
+/// Returns the check command for a `track_file`, and a description of the values that pass, such as "is 0". If `weight`
+/// is nonzero, the check fails whenever keepalived would have lowered the priority.
 pub fn file(path: &str, weight: i64, is_reversed: bool) -> (String, &'static str) {
     let (test, passes) = match (weight.signum(), is_reversed) {
         (0, false) => ("-eq", "is 0"),

@@ -1,5 +1,5 @@
-//! `group.toml`, the one file that the operator edits. It has the keys of `vipd.toml`, and `[setup]` for what only
-//! `aws.sh` needs.
+//! Reads and writes `group.toml`, the only file that the operator edits. The file has the same keys as `vipd.toml`,
+//! plus a `[setup]` table for the settings that only `aws.sh` needs.
 
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,8 @@ impl Description {
         Ok(setup)
     }
 
-    /// Returns the file's text, edited to describe `setup` instead of `read`. Everything else stays as written.
+    /// Returns the file's text, updated to match `setup`. `read` holds the values that were parsed from the file. Only
+    /// changed values are rewritten.
     pub fn updated(mut self, read: &Setup, setup: &Setup) -> String {
         update(self.text.as_table_mut(), &document(read).0, &document(setup).0);
         self.text.to_string()
@@ -170,7 +171,7 @@ fn take<T: DeserializeOwned + Default>(document: &mut Document, key: &str) -> Re
     value.map(Option::unwrap_or_default).map_err(|error| format!("{key}: {error}"))
 }
 
-/// Like [`take`], for a string that `parse` has to accept.
+/// Like [`take`], but parses the string value with `parse`.
 fn checked<T, E: std::fmt::Display>(
     document: &mut Document,
     key: &str,
@@ -180,7 +181,7 @@ fn checked<T, E: std::fmt::Display>(
     text.as_deref().map(parse).transpose().map_err(|why| format!("{key}: {why}"))
 }
 
-/// Changes the keys of `table` in which `new` differs from `old`.
+/// Applies the differences between `old` and `new` to `table`.
 fn update(table: &mut dyn TableLike, old: &Map<String, Value>, new: &Map<String, Value>) {
     let none = Map::new();
     for key in old.keys().filter(|key| !new.contains_key(*key)) {

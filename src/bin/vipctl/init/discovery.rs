@@ -1,4 +1,5 @@
-//! Reads the hosts' VPC. It runs the AWS CLI, which `aws.sh` needs anyway, so every way to log in works, also SSO.
+//! Looks up the hosts' VPC by running the AWS CLI, which `aws.sh` needs anyway. As a result, all of the CLI's
+//! authentication methods work, including SSO.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -13,7 +14,7 @@ use vipd::model::{AllocationId, RouteTableId, Vip};
 use super::rules::{GroupReference, SecurityGroup};
 use crate::error::{Error, Kind};
 
-/// The account and region that the AWS CLI is to use, if not its own.
+/// Optional overrides for the AWS CLI's default region and profile.
 #[derive(Clone)]
 pub struct Cli {
     pub region: Option<String>,
@@ -33,7 +34,7 @@ pub struct Vpc {
     /// The tables that subnets use.
     pub route_tables: Vec<RouteTableId>,
     pub cidrs: Vec<IpNet>,
-    /// The destinations of all routes but the default ones.
+    /// The destinations of all routes, excluding default routes.
     pub routed: Vec<IpNet>,
     /// The hosts' interfaces.
     pub interfaces: Vec<Interface>,
@@ -86,7 +87,7 @@ struct Attachment {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct PrivateIp {
-    /// Present if the address has a public one.
+    /// Present if a public address is associated with this private address.
     association: Option<IgnoredAny>,
 }
 
@@ -181,7 +182,7 @@ impl Vpc {
         self.tables.iter().any(|table| table.route_table_id == *id)
     }
 
-    /// The routes for a single address that lead to one of the hosts, each with that host's address.
+    /// Returns `(destination, host address)` for each /32 or /128 route that points to one of the hosts.
     pub fn routes_to_hosts(&self) -> impl Iterator<Item = (Vip, Ipv4Addr)> {
         self.tables.iter().flat_map(|table| &table.routes).filter_map(|route| {
             Some((
@@ -208,14 +209,14 @@ impl Vpc {
         describe(&self.cli, "security-groups", &[filter], "SecurityGroups")
     }
 
-    /// Reads those of the allocations that exist.
+    /// Looks up `allocations` in EC2. Allocations that do not exist are omitted from the result.
     pub fn elastic_ips(&self, allocations: &[AllocationId]) -> Result<Vec<ElasticIp>, Error> {
         let ids: Vec<&str> = allocations.iter().map(AllocationId::as_str).collect();
         let filter = format!("Name=allocation-id,Values={}", ids.join(","));
         describe(&self.cli, "addresses", &[filter], "Addresses")
     }
 
-    /// Reads the zones of each table's subnets. The main table has every subnet that no other table names.
+    /// Returns the zones of each route table's subnets. A subnet without an explicit association uses the main table.
     pub fn table_zones(&self) -> Result<BTreeMap<RouteTableId, BTreeSet<String>>, Error> {
         let filter = format!("Name=vpc-id,Values={}", self.id);
         let subnets: Vec<Subnet> = describe(&self.cli, "subnets", &[filter], "Subnets")?;
@@ -233,7 +234,8 @@ impl Vpc {
     }
 }
 
-/// The one VPC that has all these addresses. Several VPCs of an account often have the same CIDR.
+/// Returns the VPC that contains all `addresses`. Fails unless exactly one VPC matches. Several can match, because the
+/// VPCs of an account often have the same CIDR.
 fn common_vpc<'a>(addresses: &[Ipv4Addr], interfaces: &'a [Interface]) -> Result<&'a str, Error> {
     let has = |vpc: &str, address| {
         interfaces.iter().any(|one| one.vpc_id == vpc && one.private_ip_address == address)

@@ -8,7 +8,8 @@ use super::discovery::{ElasticIp, Vpc};
 use super::setup::{Cidr, Setup};
 use crate::error::{Error, Kind};
 
-/// Fails if an allocation does not exist. Returns a warning for each one whose first move will disturb something.
+/// Checks the group's Elastic IPs, and fails if one does not exist. Returns warnings if moving an Elastic IP would
+/// disrupt its current use, or if it cannot move to one of the hosts.
 pub fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
     if group.elastic_ips.is_empty() {
         return Ok(Vec::new());
@@ -29,8 +30,8 @@ pub fn check(group: &Group, vpc: &Vpc) -> Result<Vec<String>, Error> {
     Ok(warnings)
 }
 
-/// Returns a warning if a host with HAProxy is outside the Elastic IP's network border group, which the address cannot
-/// leave. A border group is the ordinary zones of a region, or some Local Zones.
+/// Returns a warning if an HAProxy host is outside the Elastic IP's network border group. An Elastic IP can move only
+/// within its border group, which is either a region's Availability Zones or a set of Local Zones.
 fn out_of_reach(ip: &ElasticIp, group: &Group, vpc: &Vpc) -> Option<String> {
     let border = ip.network_border_group.as_deref()?;
     let is_inside = |zone: &str| zone.strip_prefix(border).is_some_and(|letter| letter.len() <= 1);
@@ -58,7 +59,8 @@ fn in_use(ip: &ElasticIp, vpc: &Vpc) -> Option<String> {
     }
 }
 
-/// Warns if the script opens the ports only for networks that cannot be clients of an Elastic IP.
+/// Returns a warning if `aws.sh` does not open the service ports to any public IPv4 network. Clients of an Elastic IP
+/// connect from public addresses.
 pub fn closed_ports(setup: &Setup) -> Option<String> {
     let is_public = |cidr: &Cidr| matches!(cidr.0.addr(), IpAddr::V4(ip) if !ip.is_private());
     let needs_rules = !setup.group.elastic_ips.is_empty() && !setup.ports.is_empty();

@@ -24,7 +24,7 @@ use crate::certs::{init, revoke};
 use crate::error::{Error, Kind};
 use crate::new_file::replace;
 
-/// The group's name: that of the directory's CA, if there is one.
+/// Returns the group's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
 pub fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
     if has_ca(dir) {
         return Ca::read(dir)?.cluster_of(dir, asked);
@@ -86,7 +86,7 @@ pub fn write(
     for host in
         earlier.iter().flat_map(|setup| &setup.group.hosts).filter(|host| group.host(&host.name).is_none())
     {
-        // An earlier run may have deleted it.
+        // Ignore errors, because an earlier run may already have deleted the bundle.
         let _ = std::fs::remove_file(dir.join(format!("{}.bundle", host.name)));
     }
     if group.has_admin_port {
@@ -98,7 +98,7 @@ pub fn write(
     put("aws.sh", &script::prepare(setup, &earlier, owner)?, 0o755)
 }
 
-/// When a certificate of each member was last revoked.
+/// Returns the time of the latest certificate revocation for each member.
 pub fn revocations(dir: &Path) -> BTreeMap<Name, WallMs> {
     let list = revoked(&std::fs::read(dir.join(CRL)).unwrap_or_default()).unwrap_or_default();
     let revocation = |path: &Path| {

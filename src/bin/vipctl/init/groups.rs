@@ -1,9 +1,9 @@
-//! Judges the hosts' security groups as they will be after `aws.sh`: do they track the clients' connections, and do they
-//! allow forwarding?
+//! Evaluates the hosts' security groups, including the rules that `aws.sh` will add. It checks whether the groups track
+//! client connections, and whether they allow forwarding.
 //!
-//! AWS leaves a connection untracked only if an inbound rule admits its port from everywhere, and an outbound rule allows
-//! all ports to everywhere (Amazon EC2 User Guide, "Security group connection tracking"). Such rules widen access, so this
-//! module only offers them.
+//! AWS tracks a connection unless two rules exist: an inbound rule that opens its port to all addresses, and an
+//! outbound rule that opens all ports to all addresses (Amazon EC2 User Guide, "Security group connection tracking").
+//! These rules widen access, so this module only suggests them to the operator.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -36,10 +36,10 @@ pub struct Review {
     pub warnings: Vec<String>,
 }
 
-/// How the operator can end the tracking.
+/// Suggested commands with which the operator can turn off connection tracking.
 #[derive(Serialize)]
 pub struct Offer {
-    /// The networks that the commands admit.
+    /// A warning about the network access that `commands` would allow.
     pub caution: String,
     pub commands: Vec<String>,
 }
@@ -51,8 +51,8 @@ struct Server<'a> {
     groups: Vec<&'a SecurityGroup>,
 }
 
-/// Reads and judges the groups. `vpc` has the reason if AWS was not read. `init` is the command that runs `vipctl init` for
-/// this group again.
+/// Fetches and evaluates the security groups. If the VPC was not looked up, `vpc` is an `Err` with the reason. `init`
+/// is the command line for rerunning `vipctl init` on this group.
 pub fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
     let read = vpc.and_then(|vpc| {
         let groups = vpc.security_groups().map_err(|error| error.to_string())?;
@@ -117,7 +117,7 @@ fn judge(setup: &Setup, servers: &[Server<'_>], init: &str) -> Review {
     Review { tracks_clients, allows_forwarding, offer, warnings }
 }
 
-/// Judges only the rules that `aws.sh` adds.
+/// The fallback for when the security groups could not be read. It evaluates only the rules that `aws.sh` adds.
 fn without_rules(setup: &Setup, why: &str, init: &str) -> Review {
     let mut closed = everywhere_by_family(setup);
     closed.retain(|everywhere| !setup.clients.contains(&Cidr(*everywhere)));
@@ -174,7 +174,8 @@ fn forwarding_obstacles(setup: &Setup, servers: &[Server<'_>]) -> Vec<String> {
 }
 
 impl Server<'_> {
-    /// Whether all ports of the service will be open to `everywhere`, by `aws.sh` or by an existing rule.
+    /// Returns true if all service ports will be open to the network `everywhere`. Considers both the existing rules
+    /// and the rules that `aws.sh` adds.
     fn admits_everywhere(&self, setup: &Setup, everywhere: IpNet) -> bool {
         let is_open = |port: &u16| {
             let rules = self.groups.iter().flat_map(|group| &group.inbound);
@@ -193,7 +194,7 @@ impl Server<'_> {
     }
 }
 
-/// `0.0.0.0/0` and `::/0`, each if the group has a VIP of that family.
+/// Returns `0.0.0.0/0` if the group has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
 fn everywhere_by_family(setup: &Setup) -> BTreeSet<IpNet> {
     let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
     all.into_iter().filter(|all| setup.group.vips.iter().any(|vip| all.contains(&vip.ip()))).collect()
@@ -217,7 +218,8 @@ fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
     )
 }
 
-/// Says what the offered rules allow. `inbound` has the networks for which they open the service's ports.
+/// Describes the access that the suggested rules would allow. `inbound` holds the networks that would gain access to
+/// the service ports.
 fn caution(setup: &Setup, servers: &[Server<'_>], inbound: &BTreeSet<IpNet>, opens_outbound: bool) -> String {
     let is_exposed = |server: &&Server<'_>| {
         inbound.iter().any(|everywhere| match everywhere {

@@ -1,7 +1,9 @@
-//! What earlier runs of `init` have described. The steps of this run lead from there to the present description.
+//! The record of earlier `init` runs. The current run compares it with the new configuration to plan the operator's
+//! steps.
 //!
-//! `init` cannot ask the hosts. It only knows whether `aws.sh` has run, because the script then deletes
-//! `state/pending.json`, and with `--prune` also `state/unpruned.json`. So it reminds the operator of the other steps.
+//! `init` cannot query the hosts, so the only step that it can verify is `aws.sh`. That script deletes
+//! `state/pending.json` when it runs, and `aws.sh --prune` also deletes `state/unpruned.json`. For all other steps,
+//! `init` can only print reminders.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -18,7 +20,8 @@ use crate::error::{Error, Kind};
 use crate::new_file::replace;
 use crate::render;
 
-/// The file in which version 0.3 describes the group. Each run still writes it, and the next run adopts any edits.
+/// The file in which version 0.3 stores the group's configuration. Each run still writes this file, and picks up any
+/// manual edits to it.
 pub const SETUP: &str = "setup.json";
 const FIRST: &str = "state/first.json";
 const LAST: &str = "state/last.json";
@@ -49,17 +52,18 @@ impl Run {
 
 pub struct History {
     pub setup_json: Option<Setup>,
-    /// The oldest known group. A host that has no record of its installation (version 0.3 writes none) is assumed to
-    /// have this configuration.
+    /// The group's oldest known configuration. A host without an installation record is assumed to have been installed
+    /// with this configuration. Version 0.3 does not write that record.
     pub first: Option<Group>,
     pub last: Option<Run>,
-    /// The newest run whose steps the operator seems to have begun.
+    /// The latest run that the operator appears to have started rolling out.
     pub done: Option<Run>,
     /// Earlier descriptions whose resources remain in AWS until `aws.sh --prune` has run.
     pub unpruned: Vec<Setup>,
-    /// Whether an `aws.sh` that keeps `aws.added` has ever run.
+    /// Whether `aws.sh` has ever run, judging by the `aws.added` file that it writes.
     pub has_run_script: bool,
-    /// Whether this is the first run with a CA from `vipctl certs`, which belongs to a running group.
+    /// Whether `init` is adopting a running group. This is assumed if the first run finds an existing CA from
+    /// `vipctl certs`.
     pub is_adopted: bool,
 }
 
@@ -71,7 +75,7 @@ impl History {
         let mut done: Option<Run> = read(&dir.join(PENDING), next)?.unwrap_or_else(|| last.clone());
         let first = read(&dir.join(FIRST), next)?.or_else(|| Some(done.as_ref()?.setup.group.clone()));
         let unpruned: Vec<Setup> = read(&dir.join(UNPRUNED), next)?.unwrap_or_default();
-        // Pruning is the last step, so the others have been carried out too.
+        // Pruning is the last step, so if it has run, all steps are complete.
         if let Some(done) =
             done.as_mut().filter(|done| done.steps.contains(&Step::Prune) && unpruned.is_empty())
         {
@@ -82,12 +86,13 @@ impl History {
         Ok(Self { setup_json, first, last, done, unpruned, has_run_script, is_adopted })
     }
 
-    /// The descriptions that a host may still have.
+    /// Returns the earlier configurations that may still be installed on a host.
     pub fn earlier(&self) -> Vec<&Setup> {
         self.last.iter().chain(&self.done).map(|run| &run.setup).chain(&self.unpruned).collect()
     }
 
-    /// The steps of earlier runs that have to come before `next`, unless they have been carried out.
+    /// Returns the steps from earlier runs that must be complete before `next`. The operator may already have done
+    /// them.
     pub fn reminders(&self, next: &[Step]) -> Vec<Step> {
         let steps = self.done.iter().flat_map(|done| &done.steps);
         steps.filter(|step| step.is_needed_besides(next)).cloned().collect()

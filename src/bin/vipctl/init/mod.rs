@@ -129,10 +129,11 @@ struct Page<'a> {
     /// What differs from the last run.
     changes: Vec<KeyChange>,
     warnings: Vec<String>,
-    /// Steps of earlier runs that come before `next`, unless they have been carried out.
+    /// Steps from earlier runs that must be complete before `next`. The operator may already have done them.
     if_unfinished: Vec<String>,
     next: Vec<String>,
-    /// `next` without the previous run's steps. Set if `next` includes those steps because `aws.sh` has not run since.
+    /// The steps to use instead of `next` if the previous run has already been rolled out. This is set only if `next`
+    /// repeats the previous run's steps, which happens when `aws.sh` has not run in between.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_if_done: Option<Vec<String>>,
     #[serde(skip)]
@@ -182,7 +183,8 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The group as the directory, the arguments and EC2 describe it, and the new text of `group.toml`.
+/// Builds the group's configuration from the files in `dir`, the arguments and EC2. Also returns the new text of
+/// `group.toml`.
 fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<(Completed, String), Error> {
     let file = Description::read(dir)?;
     let named =
@@ -203,8 +205,8 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<(Com
     Ok((completed, text))
 }
 
-/// Judges the security groups and finds the owner, as far as this run needs them. A failure to read the VPC is only a
-/// warning, because the set-up does not depend on either.
+/// Reviews the security groups and finds the current owner, if this run needs that information. A failure to read the
+/// VPC is only a warning, because the group can be set up without either result.
 fn survey(
     setup: &Setup,
     vpc: Option<Vpc>,
@@ -228,8 +230,8 @@ fn survey(
     (review, vpc.ok().filter(|_| last.is_some()).and_then(|vpc| setup.owner(&vpc)))
 }
 
-/// The group's directory: `--dir`, or else the directory named after the group. The current directory is used instead
-/// if it holds a group, no option names another, and the default directory does not exist.
+/// Returns the group's directory, which is `--dir` or defaults to the group's name. If neither `--dir` nor `--cluster`
+/// is given and the default directory is missing, a group in the current directory is used instead.
 fn directory(arguments: &Arguments) -> PathBuf {
     let usual = PathBuf::from(arguments.cluster.as_ref().map_or(DEFAULT_CLUSTER, Name::as_str));
     let here = Path::new(".");
@@ -238,8 +240,8 @@ fn directory(arguments: &Arguments) -> PathBuf {
     arguments.dir.clone().unwrap_or(if is_here { here.to_owned() } else { usual })
 }
 
-/// Fails unless the arguments name the routes or Elastic IPs of the running group that `init` adopts. Guessed routes
-/// would not match its configuration.
+/// Checks that the arguments specify the routes or Elastic IPs explicitly. This is required when `init` adopts a
+/// running group, because guessed routes would not match that group's configuration.
 fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
     let names_addresses = match (arguments.vips.is_empty(), arguments.route_tables.is_empty()) {
         (false, false) => true,
@@ -257,7 +259,8 @@ fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
     ))
 }
 
-/// The description in `group.toml`, unless the operator has edited `setup.json` instead. `known` is the last run's.
+/// Returns the configuration from `group.toml` or `setup.json`, whichever the operator has edited. `known` is the
+/// configuration of the previous run.
 fn newest(
     dir: &Path,
     known: Setup,
@@ -273,7 +276,8 @@ fn newest(
     }
 }
 
-/// Whether the security groups matter to this run. Only the traffic of a VIP is forwarded.
+/// Returns true if this run should review the security groups. A group without VIPs needs no review, because only VIP
+/// traffic is forwarded.
 fn needs_review(setup: &Setup, last: Option<&Setup>, arguments: &Arguments) -> bool {
     let is_asked = !arguments.ports.is_empty() || !arguments.clients.is_empty();
     let has_news = last.is_none_or(|last| !script::covers(last, setup));
@@ -346,7 +350,7 @@ fn words(values: &[impl ToString]) -> String {
     values.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// `text` as one word of a shell's command.
+/// Quotes `text` as a single shell word.
 fn shell_word(text: &str) -> String {
     let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', "'\\''")) }

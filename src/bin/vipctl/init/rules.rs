@@ -51,7 +51,7 @@ pub enum Protocol {
     Udp,
 }
 
-/// The networks and groups that some rules allow for one protocol and range of ports.
+/// The networks and security groups allowed by a set of rules, for one protocol and port range.
 pub struct Allowed<'a> {
     networks: Vec<IpNet>,
     groups: Vec<&'a str>,

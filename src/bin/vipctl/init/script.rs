@@ -1,4 +1,5 @@
-//! Writes `aws.sh` and `aws-undo.sh`: the group's values, followed by the scripts beside this file.
+//! Generates `aws.sh` and `aws-undo.sh`. Each consists of the group's variables, followed by a fixed script from this
+//! source directory.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -19,8 +20,8 @@ use crate::render;
 /// How many characters, without white space, IAM allows for all inline policies of a role.
 const INLINE_POLICY_MAX: usize = 10_240;
 
-/// `aws.sh`. Until it is run with `--prune`, its policy also allows what the `earlier` descriptions need. New routes
-/// start at `owner`.
+/// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
+/// run with `--prune`. New routes initially point to `owner`.
 pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Result<String, Error> {
     let group = &setup.group;
     let mut hosts: Vec<&Host> = group.hosts.iter().collect();
@@ -77,7 +78,8 @@ fn head(setup: &Setup, purpose: &str) -> String {
     format!("#!/bin/sh\n{purpose}\nset -euf\n\n{}{}", region.unwrap_or_default(), profile.unwrap_or_default())
 }
 
-/// The configuration of a member with HAProxy. All of them need the same policy.
+/// Returns the configuration of the first member that is not a witness. Any such member will do, because they all need
+/// the same IAM policy.
 fn configuration(setup: &Setup) -> Result<Config, Error> {
     let group = &setup.group;
     let first = group.hosts.iter().find(|host| !host.is_witness).map_or(&group.cluster, |host| &host.name);
@@ -97,7 +99,8 @@ fn policies(setup: &Setup, config: &Config) -> Policies {
     })
 }
 
-/// `config` with the tables and Elastic IPs that hosts still manage until they are installed again.
+/// Returns `config` plus the route tables and Elastic IPs of the `earlier` configurations. Hosts keep managing those
+/// resources until they are reinstalled.
 fn widened(config: &Config, earlier: &[&Setup]) -> Config {
     let mut wide = config.clone();
     for old in earlier.iter().filter_map(|setup| configuration(setup).ok()) {
@@ -119,11 +122,11 @@ enum Need {
     Port(u16),
     Clients(IpNet),
     Operators(IpNet, u16),
-    /// The permissions name the tables and the Elastic IPs.
+    /// An IAM permission. Route tables and Elastic IPs need no variant of their own, because the permissions name them.
     Permission(Grant),
 }
 
-/// Whether the script for `one` provides all that `other` needs.
+/// Returns true if the `aws.sh` generated for `one` also provides everything that `other` needs.
 pub fn covers(one: &Setup, other: &Setup) -> bool {
     needs(other).is_subset(&needs(one))
 }
@@ -143,7 +146,7 @@ fn needs(setup: &Setup) -> BTreeSet<Need> {
     needs
 }
 
-/// What the script cannot do for this group.
+/// Returns a warning for each thing that `aws.sh` cannot set up for this group.
 pub fn warnings(setup: &Setup) -> Vec<String> {
     let Ok(config) = configuration(setup) else { return Vec::new() };
     let mut warnings = Vec::new();

@@ -17,7 +17,8 @@ use super::zonal::{self, Home};
 use super::{Arguments, elastic};
 use crate::error::{Error, Kind};
 
-/// The VIPs to propose: one of each range that a private network may use, starting with the range that VPCs use least.
+/// The candidates for the default VIP, one from each private address range. The range that is least common in VPCs
+/// comes first.
 const PROPOSALS: [&str; 4] = ["192.168.77.10/32", "172.29.77.10/32", "100.77.77.10/32", "10.77.77.10/32"];
 
 /// The description of a group, with what was found in AWS.
@@ -32,13 +33,14 @@ pub struct Setup {
     pub vpc: Option<String>,
     /// The account of the route tables.
     pub account: Option<String>,
-    /// The account of the hosts and the Elastic IPs, if that is another one, as in a shared VPC.
+    /// The account of the hosts and the Elastic IPs. Set only if it differs from `account`, as in a shared VPC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_account: Option<String>,
     pub ports: Vec<u16>,
     pub clients: Vec<Cidr>,
     pub operators: Vec<Cidr>,
-    /// With zonal routing: the tables that have one zone, and a member in it.
+    /// The home zone and member of each route table, for zonal routing. A table has an entry only if all its subnets
+    /// are in one zone and that zone has a member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub homes: BTreeMap<RouteTableId, Home>,
 }
@@ -59,7 +61,7 @@ enum Place {
     Instance(String),
 }
 
-/// A host of the arguments that the group does not have yet.
+/// A host from the command line that is not yet in the group.
 struct NewHost {
     name: Option<Name>,
     address: Ipv4Addr,
@@ -74,7 +76,8 @@ pub struct Completed {
 }
 
 impl Setup {
-    /// Adds the arguments to this description, and asks EC2 about what is missing or differs from the `last` run's.
+    /// Merges `arguments` into this configuration. Queries EC2 if values are missing or have changed since the `last`
+    /// run.
     pub fn complete(mut self, last: Option<&Self>, arguments: &Arguments) -> Result<Completed, Error> {
         self.take_options(arguments);
         let new = self.take_hosts(arguments)?;
@@ -126,7 +129,8 @@ impl Setup {
         discovery::find(&all.collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())
     }
 
-    /// The member to which most of the group's routes lead, or else its Elastic IP. `None` if there is none.
+    /// Returns the member that most of the group's routes point to. If no route points to a member, the Elastic IPs are
+    /// counted instead. Returns `None` if no member has either.
     pub fn owner(&self, vpc: &Vpc) -> Option<Name> {
         let group = &self.group;
         let mut targets: Vec<Ipv4Addr> =
@@ -212,7 +216,7 @@ impl Setup {
         self.group.vips.iter().filter(move |vip| last.is_none_or(|last| !last.group.vips.contains(vip)))
     }
 
-    /// False only for a group with Elastic IPs alone.
+    /// Returns true unless the group uses only Elastic IPs.
     fn has_overlay(&self) -> bool {
         self.group.elastic_ips.is_empty() || !self.group.vips.is_empty() || self.has_tables()
     }
@@ -221,7 +225,8 @@ impl Setup {
         !self.group.route_tables.is_empty() || self.group.settings.get("aws.route_table_tag").is_some()
     }
 
-    /// Gives known members the addresses that the arguments name, and returns the other hosts of the arguments.
+    /// Updates the addresses of existing members from `arguments`. Returns the hosts in `arguments` that are not
+    /// members yet.
     fn take_hosts(&mut self, arguments: &Arguments) -> Result<Vec<NewHost>, Error> {
         let servers = arguments.hosts.iter().map(|host| (host, false));
         let mut new = Vec::new();
@@ -299,7 +304,7 @@ impl Setup {
             );
             return Err(Error::new(Kind::Usage, cause, next));
         }
-        // A list that the user has emptied gets no default.
+        // Apply the defaults only the first time, so that a list stays empty if the user has emptied it.
         let is_first = last.is_none_or(|last| !last.has_overlay());
         if is_first && !self.has_tables() {
             self.group.route_tables.clone_from(&vpc.route_tables);
@@ -396,7 +401,7 @@ impl Setup {
         Ok(())
     }
 
-    /// The configuration of `host`, if vipd would start with it there.
+    /// Returns the configuration of `host`. Fails if vipd could not start on that host with this configuration.
     fn configuration(&self, host: &Host) -> Result<Config, Error> {
         let name = &host.name;
         let config = self.group.check(name).map_err(|error| {

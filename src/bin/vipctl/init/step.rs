@@ -8,14 +8,14 @@ use vipd::bundle::Host;
 /// `via` is the address of the member that gets the request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// Fails if one of these hosts has an edit that its bundle lacks.
+    /// A dry run of the installation on these hosts. It fails if a bundle would undo a local edit.
     Preview(Vec<Host>),
     Prepare,
     Install(Host, Replace),
     AwaitGroup {
         via: Ipv4Addr,
     },
-    /// Installs a host and makes it a voter, perhaps in the place of `old`.
+    /// Installs the host `new` and makes it a voter. If `old` is set, `new` replaces that member.
     Join {
         via: Ipv4Addr,
         new: Host,
@@ -46,7 +46,7 @@ impl Step {
         matches!(self, Self::Prepare | Self::Prune)
     }
 
-    /// Whether this step of an earlier run, if unfinished, is still needed in addition to `next`.
+    /// Returns true if this step from an earlier run is still required, or false if the steps in `next` supersede it.
     pub fn is_needed_besides(&self, next: &[Self]) -> bool {
         match self {
             Self::Join { .. } | Self::Drain { .. } | Self::Remove { .. } => true,
@@ -55,7 +55,7 @@ impl Step {
         }
     }
 
-    /// Whether this step installs or removes that member.
+    /// Returns true if this step installs or removes `member`.
     fn concerns(&self, member: &Host) -> bool {
         match self {
             Self::Install(host, _) | Self::Remove { old: host, .. } => host.name == member.name,

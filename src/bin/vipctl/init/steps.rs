@@ -1,4 +1,4 @@
-//! The steps that bring AWS and the hosts from one description to the next.
+//! Plans the steps that migrate AWS and the hosts from one configuration to the next.
 //!
 //! New AWS resources are added first, and old ones are removed only when no host needs them. Members join before others
 //! leave. The hosts are installed one after the other: a revoked member first, and the owner last.
@@ -20,12 +20,13 @@ pub struct Planner<'a> {
     pub history: &'a History,
     /// The member to which the routes lead, if that is known.
     pub owner: Option<&'a Name>,
-    /// When a certificate of each member was last revoked.
+    /// The time of the latest certificate revocation for each member.
     pub revocations: BTreeMap<Name, WallMs>,
 }
 
 impl Planner<'_> {
-    /// The steps from `before` to `now`. If the two do not differ, they install every host again.
+    /// Returns the steps that migrate the group from `before` to `now`. If nothing has changed, the steps reinstall
+    /// every host to renew its certificate.
     pub fn between(&self, before: Option<&Run>, now: &Run) -> Vec<Step> {
         let group = &now.setup.group;
         let Some(before) = before else { return self.first_steps(group) };
@@ -60,8 +61,9 @@ impl Planner<'_> {
         [Step::Prepare].into_iter().chain(installs(Replace::Nothing)).chain(wait).collect()
     }
 
-    /// The hosts that are members before and afterwards, in the order of their installation. A revoked member needs its
-    /// new certificate before the others get the revocation list, or they would refuse that member.
+    /// Returns the hosts that are members in both `before` and `now`, in installation order. A member with a revoked
+    /// certificate comes first. It needs its new certificate before its peers get the revocation list, or they would
+    /// reject it.
     fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
         let mut hosts = now.setup.group.hosts.clone();
         hosts.retain(|host| stays(host, &before.setup.group));
@@ -74,7 +76,8 @@ impl Planner<'_> {
     }
 }
 
-/// The changes of the membership. `asked` is a host that is a member before and afterwards.
+/// Returns the steps that add, replace and remove members. The requests are sent to `asked`, a member of both `old` and
+/// `new`.
 fn members(old: &Group, new: &Group, asked: Option<&Host>) -> Vec<Step> {
     let (Some(before), Some(after)) = (asked.or(old.hosts.first()), asked.or(new.hosts.first())) else {
         return Vec::new();
@@ -107,7 +110,7 @@ fn stays(host: &Host, old: &Group) -> bool {
     old.host(&host.name).is_some_and(|known| known.address == host.address)
 }
 
-/// Fails if no steps lead from `old` to `new`.
+/// Returns an error if a running group cannot be migrated from `old` to `new`.
 pub fn check(old: &Group, new: &Group) -> Result<(), Error> {
     let refuse = |cause: String, next: String| {
         let otherwise = "If the hosts already run as group.toml says, delete state/ and setup.json beside it";
@@ -134,7 +137,7 @@ pub fn check(old: &Group, new: &Group) -> Result<(), Error> {
     Ok(())
 }
 
-/// The changed keys for which a member that stays has to restart.
+/// Returns the changed configuration keys that require restarting an existing member.
 pub fn restart_keys(old: &Group, new: &Group) -> BTreeSet<&'static str> {
     let of = |host: &Host| {
         let in_force = InForce::new(Arc::new(old.check(&host.name).ok()?));

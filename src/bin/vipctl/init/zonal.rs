@@ -7,7 +7,8 @@ use vipd::model::Name;
 use super::discovery::Vpc;
 use super::setup::Setup;
 
-/// The one zone of a table's subnets, and the member there at which `aws.sh` points a new route.
+/// The zone that contains all subnets of a route table, and a member in that zone. `aws.sh` points the table's new
+/// routes to this member.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Home {

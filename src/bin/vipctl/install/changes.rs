@@ -1,4 +1,4 @@
-//! The files that an installation writes: all of them, or none.
+//! Writes an installation's files, and rolls all of them back on failure.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ impl Change {
         !is_blank(&self.path)
     }
 
-    /// The change that brings back the file as it is now. `None` if there is no file.
+    /// Returns a change that would restore the file to its current state, or `None` if it is missing or unreadable.
     fn undoing(&self) -> Option<Self> {
         let (bytes, file) = (std::fs::read(&self.path).ok()?, std::fs::metadata(&self.path).ok()?);
         Some(Self { path: self.path.clone(), bytes, mode: file.mode() & 0o7777, group: Some(file.gid()) })
@@ -60,7 +60,7 @@ pub fn is_blank(path: &Path) -> bool {
     }
 }
 
-/// Writes the files and calls `then`. If anything fails, it puts the old files back.
+/// Writes the files and calls `then`. Restores the old files if anything fails.
 pub fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
     let undoings: Vec<Option<Change>> = changes.iter().map(Change::undoing).collect();
     let Err(mut error) = changes.iter().try_for_each(Change::write).and_then(|()| then()) else {
@@ -103,12 +103,13 @@ impl Stage {
         Ok(Self { paths, _dir: dir })
     }
 
-    /// The copy of `path`, or the file itself if it does not change.
+    /// Returns the path of the staged copy of `path`. Returns `path` itself if the installation does not change that
+    /// file.
     pub fn of(&self, path: PathBuf) -> PathBuf {
         self.paths.iter().find(|(real, _)| *real == path).map_or(path, |(_, copy)| copy.clone())
     }
 
-    /// `message` with the real paths in place of the copies'.
+    /// Rewrites the paths of staged copies in `message` to the real paths.
     pub fn unstaged(&self, message: &str) -> String {
         let rename = |message: String, (real, copy): &(PathBuf, PathBuf)| {
             message.replace(&*copy.to_string_lossy(), &format!("the new {}", real.display()))

@@ -70,8 +70,8 @@ pub fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Err
     Ok(warnings)
 }
 
-/// Warns if HAProxy would not answer on an arbitrary address. This is only a warning, because HAProxy may bind exactly
-/// the secondary addresses that receive the Elastic IPs. Only vipd finds out which those are.
+/// Returns a warning if HAProxy does not bind a wildcard address. This is not an error, because HAProxy may explicitly
+/// bind the secondary addresses that the Elastic IPs map to. Only a running vipd knows those addresses.
 pub fn missing_wildcard(network: &Network) -> Option<String> {
     let arbitrary: Vip = "192.0.2.1/32".parse().ok()?;
     let findings = haproxy::bind(&Root::new("/"), network, &[arbitrary]);
@@ -82,7 +82,7 @@ pub fn missing_wildcard(network: &Network) -> Option<String> {
     })
 }
 
-/// The first runtime socket that answers, and that vipd's unit may open.
+/// Returns the first HAProxy runtime socket that responds and is accessible to vipd's systemd unit.
 pub async fn haproxy_socket(named: Option<&str>) -> Result<String, Error> {
     let candidates = named.map_or_else(|| haproxy::sockets(&Root::new("/")), |path| vec![path.to_owned()]);
     let mut problems = Vec::new();
@@ -156,7 +156,7 @@ fn forget_failures() {
     let _ = run("systemctl", &["reset-failed", "vipd"]);
 }
 
-/// The program's output, or why it has failed.
+/// Runs `program`, and returns its standard output or an error message.
 fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     let failed = |why: &str| format!("{program} {} failed: {}", arguments.join(" "), why.trim());
     let output =

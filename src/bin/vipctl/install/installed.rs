@@ -11,7 +11,7 @@ use crate::error::{Error, Kind};
 
 pub const CONFIGURATION: &str = "/etc/vipd/vipd.toml";
 
-/// The configuration as `vipctl install` wrote it last.
+/// The path of an unedited copy of the last `vipd.toml` that `vipctl install` wrote.
 pub const RECORD: &str = "/etc/vipd/vipd.toml.installed";
 
 pub struct Installed {
@@ -19,9 +19,9 @@ pub struct Installed {
     pub config: Option<Config>,
     /// The error says why the file is not TOML.
     document: Result<Document, String>,
-    /// The keys before any edit, if they are known.
+    /// The configuration before any local edits, if it is known.
     original: Option<Document>,
-    /// Whether the file is exactly the record, comments included.
+    /// Whether `vipd.toml` is byte-for-byte identical to the copy at `RECORD`.
     is_untouched: bool,
 }
 
@@ -67,8 +67,8 @@ impl Installed {
         self.document.as_ref().map(|document| document.changes_to(wanted)).unwrap_or_default()
     }
 
-    /// The edits that `wanted` would undo. Unless `may_discard` is set, fails if there are such edits or the file
-    /// cannot be parsed. If the unedited configuration is not known, every value counts as an edit.
+    /// Returns the local edits that installing `wanted` would undo. Without `may_discard`, a lost edit or an unparsable
+    /// file is an error. If the original configuration is unknown, every value counts as an edit.
     pub fn edits_lost(&self, wanted: &Document, may_discard: bool) -> Result<Vec<KeyChange>, Error> {
         let original = self.original.clone().unwrap_or_default();
         let lost = self.document.as_ref().map(|document| original.edits_lost(document, wanted));

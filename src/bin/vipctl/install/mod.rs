@@ -1,6 +1,7 @@
 //! `vipctl install`: puts a bundle's files on this host, and starts vipd.
 //!
-//! Every check that needs no running vipd comes before the first change. If a later step fails, the files are put back.
+//! All checks run before any file is changed, except for the checks that need a running vipd. If a later step fails,
+//! the old files are restored.
 
 mod changes;
 mod host;
@@ -81,11 +82,11 @@ struct Page {
     warnings: Vec<String>,
 }
 
-/// What an installation does, apart from what `Page` reports to the user.
+/// The changes that an installation will make. The summary for the user is kept separately, in `Page`.
 struct Plan {
     config: Config,
     files: Vec<Change>,
-    /// Whether a reload would not apply the files.
+    /// Whether applying the files requires a restart rather than a reload.
     needs_restart: bool,
 }
 
@@ -155,7 +156,8 @@ fn keep_configuration(
     Ok(Plan { config: config.clone(), files, needs_restart: false })
 }
 
-/// Plans all files. Fails if that would lose an edit unasked.
+/// Plans a full installation, including `vipd.toml`. Fails if a local edit would be lost, unless `--discard-edits` is
+/// set.
 async fn write_configuration(
     bundle: &Bundle,
     installed: Option<&Installed>,
@@ -185,7 +187,7 @@ async fn write_configuration(
     if let Some(ca) = ca.filter(|_| !arguments.discard_edits) {
         refuse_losing_a_ca(ca, &bundle.ca)?;
     }
-    // The copies come first, so that an interrupted installation loses nothing either.
+    // Write the backups first, so that nothing is lost even if the installation is interrupted.
     let mut copies = Vec::from_iter(ca.and_then(|ca| Change::copy_of(ca, ".old")));
     if let Some(installed) = installed {
         page.changes = installed.changes_to(&document);
@@ -210,7 +212,7 @@ fn refuse_overwriting(files: &[Change], arguments: &Arguments) -> Result<(), Err
     Err(Error::new(Kind::Refused, cause, next))
 }
 
-/// Fails if somebody has added another CA to the bundle's, as one does to replace a CA.
+/// Fails if the file at `path` contains another CA in addition to the bundled CA, as it does during a CA rotation.
 fn refuse_losing_a_ca(path: &Path, bundled: &str) -> Result<(), Error> {
     let installed = std::fs::read_to_string(path).unwrap_or_default();
     if !installed.contains(bundled.trim()) || installed.trim() == bundled.trim() {
@@ -224,7 +226,8 @@ fn refuse_losing_a_ca(path: &Path, bundled: &str) -> Result<(), Error> {
     ))
 }
 
-/// Fails if the bundle would make root write anywhere but to a TLS file of vipd.
+/// Checks that each TLS path in `config` is a TLS file in `/etc/vipd`, or is already used by `installed`. Otherwise a
+/// bundle could make root overwrite arbitrary files.
 fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), Error> {
     let paths = |config: &Config| {
         let tls = config.tls.clone();
@@ -267,7 +270,7 @@ fn unusable(cause: String) -> Error {
     )
 }
 
-/// Checks HAProxy, and returns the bundle's configuration with HAProxy's socket on this host.
+/// Checks HAProxy, and returns the bundle's configuration with the path of this host's HAProxy socket filled in.
 async fn document_for_this_host(
     bundle: &Bundle,
     installed: Option<&Installed>,
@@ -293,8 +296,8 @@ async fn document_for_this_host(
     Ok(document)
 }
 
-/// The TLS files, if they fit together. A member that keeps its configuration keeps its CA too: with another one it
-/// would be cut off from its group.
+/// Returns the TLS files to write, after checking that they are consistent with each other. A member that keeps its
+/// configuration also keeps its CA, because a different CA would cut the member off from its group.
 fn tls_files(
     bundle: &Bundle,
     config: &Config,
@@ -345,8 +348,8 @@ fn tls_files(
     Ok(changes)
 }
 
-/// Whether the installed list revokes a certificate that the bundle's does not. An old bundle must not undo that
-/// revocation.
+/// Returns true if the installed revocation list has an entry that is missing from the bundled list. An old bundle must
+/// not undo that revocation.
 fn revokes_more(installed: &Path, bundled: &str) -> bool {
     let serials = |pem: &[u8]| -> Vec<String> {
         describe_lists(pem).unwrap_or_default().into_iter().flat_map(|list| list.serials).collect()

@@ -1,4 +1,4 @@
-//! Asks the vipd on this host whether it may restart, and whether it serves afterwards.
+//! Queries the local vipd to check that a restart is safe, and that the member is in service afterwards.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::{Global, Output, in_service};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a member has to stay in service. `systemctl reload` returns before new health checks have a result.
+/// How long a member must stay in service before the installation counts as successful. The delay is needed because
+/// `systemctl reload` returns before new health checks have a result.
 const PROOF_PERIOD: Duration = Duration::from_secs(3);
 
 /// A vipd that belongs to a group.
@@ -34,7 +35,7 @@ impl Running {
         self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
     }
 
-    /// Fails unless the group can spare this member within `limit`.
+    /// Waits until all members vote, so that this member can restart safely. Fails if that takes longer than `limit`.
     pub async fn wait_for_all_votes(&self, limit: Duration) -> Result<(), Error> {
         let question = in_service::Arguments { all: true, votes: true, wait: None };
         wait(&self.client, &question, limit, Duration::ZERO).await.map_err(|error| {
@@ -56,8 +57,8 @@ pub async fn wait_until_in_service(config: &Config, limit: Duration) -> Result<(
     })
 }
 
-/// Polls until the in-service check has passed continuously for `period`. Once `limit` has elapsed, returns the next
-/// failure.
+/// Polls until the in-service check has passed continuously for `period`. Failed checks are retried until `limit` has
+/// elapsed.
 async fn wait(
     client: &Client,
     question: &in_service::Arguments,

@@ -68,8 +68,8 @@ async fn until_idle(client: &Client, member: &str) -> Result<bool, Error> {
         }
         sleep(POLL_INTERVAL).await;
     }
-    // Wait, because packets take the old path for a while after EC2 shows the move. An infrequent client may send
-    // nothing in that time, so the host would look idle too early.
+    // Packets keep taking the old path for a while after EC2 reports the move, so wait before checking for traffic.
+    // Otherwise the host could look idle just because an infrequent client has sent nothing yet.
     sleep(ASSOCIATION_LAG).await;
     idle::wait(client, member).await.map(|_| true)
 }

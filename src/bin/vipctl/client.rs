@@ -25,11 +25,12 @@ use vipd::tls::{Credentials, ExpectedPeer, Files};
 use crate::Global;
 use crate::error::{Error, Kind};
 
-// A member on another continent answers with its own view within a second, TLS included. If a member takes longer than
-// this limit, trying the next endpoint is better than waiting.
+// The maximum time to wait for one endpoint before trying the next. Even a member on another continent returns its
+// local status within a second, including the TLS handshake.
 const LONGEST_TRY: Duration = Duration::from_secs(2);
 
-// The limit exceeds the size of any group. Without it, each endpoint's share of the timeout could become too short.
+// The maximum number of endpoints, which exceeds the size of any group. Without a limit, each endpoint's share of the
+// timeout could become too short.
 const MOST_ENDPOINTS: usize = 64;
 
 /// The endpoints, checked but not yet connected to.
@@ -82,7 +83,7 @@ impl Client {
         self.targets.len()
     }
 
-    /// The end of `--timeout`, counted from now.
+    /// Returns the current time plus `--timeout`.
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
     }
@@ -93,7 +94,8 @@ impl Client {
         self.timeout / 2
     }
 
-    /// The deadline for a member that has answered before. After it the others are tried.
+    /// Returns a short deadline for polling a member, so that the caller can soon try the other endpoints if that
+    /// member stops responding.
     pub fn short_deadline(&self) -> Instant {
         Instant::now() + (self.timeout / 2).min(LONGEST_TRY)
     }
@@ -104,7 +106,7 @@ impl Client {
         self.connect_to(deadline, Session::has_majority).await
     }
 
-    /// Connects to the first member that answers, whatever it says of its group.
+    /// Connects to the first member that responds, whether or not that member has a quorum.
     pub async fn connect_to_first(&self, deadline: Instant) -> Result<Session, Error> {
         self.connect_to(deadline, |_| true).await
     }
@@ -239,7 +241,7 @@ impl NoResult {
     fn of_a_question(self, endpoint: &str) -> Error {
         match self {
             NoResult::Answered(status) => Error::from_status(endpoint, &status),
-            // The member answered with its own view a moment ago. So it is the leader that does not answer.
+            // The member returned its local status a moment ago, so attribute the timeout to the leader.
             NoResult::TimedOut => Error::new(
                 Kind::NoQuorum,
                 format!("{endpoint}: no answer in time"),
@@ -378,14 +380,16 @@ async fn channel(target: &Target) -> Result<Channel, String> {
     connected.map_err(|error| in_full(&error))
 }
 
-// Describes a broken connection from the sources of `status`. The status itself would print them in Rust's syntax.
+// Describes a broken connection using the source chain of `status`. Formatting `status` directly would print that chain
+// in Rust's debug syntax.
 fn why_broken(status: &tonic::Status) -> String {
     status.source().map_or_else(|| status.message().to_owned(), in_full)
 }
 
-/// An error and its sources in one line. The outermost errors of tonic and hyper say little.
+/// Formats an error and its source chain on one line. The sources are needed because the outermost errors of tonic and
+/// hyper are vague.
 fn in_full<'a>(error: &'a (dyn std::error::Error + 'static)) -> String {
-    // Eight is deeper than any chain that tonic builds. It also ends a chain that loops.
+    // Stop after eight errors, in case the chain is cyclic. tonic never builds a chain that deep.
     let source = |error: &&'a (dyn std::error::Error + 'static)| (**error).source();
     let chain = std::iter::successors(Some(error), source).take(8);
     let mut said: Vec<String> = Vec::new();

@@ -14,7 +14,7 @@ use crate::error::{Error, Kind};
 use crate::render::{self, Column, Tone, Width, clean, tone};
 use crate::{DEFAULT_ENDPOINT, Global, Output};
 
-/// The file of the vipd that listens on the default endpoint.
+/// The configuration file of the vipd that listens on the default endpoint.
 const DEFAULT_CONFIG: &str = "/etc/vipd/vipd.toml";
 
 /// Find everything that would make the next failover fail
@@ -51,7 +51,7 @@ struct Page<'a> {
     /// The worst level.
     verdict: &'a str,
     findings: &'a [Finding],
-    /// Why vipd was not asked.
+    /// The connection error, if vipd was unreachable.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a Error>,
 }
@@ -107,7 +107,7 @@ fn verdict(diagnosis: &Diagnosis) -> &'static str {
         .word()
 }
 
-/// Merges findings that several members report in the same words.
+/// Merges identical findings from several members. Returns each finding with the names of the members that report it.
 fn together<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<(&'a Finding, String)> {
     let mut all: Vec<(&Finding, String)> = Vec::new();
     for f in findings {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-// vipctl waits for nothing that takes longer. A greater number is a typing error.
+// The maximum duration. Nothing that vipctl waits for takes longer, so a larger value is assumed to be a typo.
 const LONGEST: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

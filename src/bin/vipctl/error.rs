@@ -12,7 +12,7 @@ use vipd::rpc::words::FailureKind;
 use crate::Output;
 use crate::render::{self, Tone, Width, tone};
 
-/// Why a command failed. Members and programs use these names.
+/// The category of an error. These names appear in members' error responses and in the JSON output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -86,7 +86,7 @@ impl Error {
         Self::new(Kind::Failed, said, "see the member's log")
     }
 
-    /// Prints the error: for people on standard error, for programs on standard output.
+    /// Prints the error, either as text on standard error or as JSON on standard output.
     pub fn report(&self, output: Output) {
         match output {
             Output::Table => render::complain(&self.in_words(Width::of(std::io::stderr()))),

@@ -43,8 +43,8 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Names the member that supplied the list of moves. A member answers from its own copy of the log, which grows only
-/// while it has a quorum.
+/// Returns a header that names the member that supplied the moves. The header warns if the member has no quorum,
+/// because the member's copy of the log may then lack newer moves.
 fn seen_by(member: Option<&Status>) -> String {
     let Some(member) = member else { return String::new() };
     let name = clean(&member.seen_by);

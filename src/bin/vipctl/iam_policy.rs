@@ -106,7 +106,7 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
     Ok(ExitCode::SUCCESS)
 }
 
-/// What a running member's policy may lack. `status` is that member's own view.
+/// Returns warnings that the policy from a running member may be incomplete. `status` is that member's local status.
 fn caveats(status: Option<&Status>, policies: &IamPolicies) -> String {
     let Some(status) = status else { return String::new() };
     let matters = |difference: &Difference| matches!(difference.what, Setting::Tables | Setting::ElasticIps);
@@ -139,7 +139,7 @@ fn file_of(dir: &Path, cluster: &str) -> Option<(PathBuf, Config)> {
     })
 }
 
-/// The path of the group's `vipd.toml` under `dir`, if that file needs a different policy from the one `in_force`.
+/// Looks for the group's `vipd.toml` under `dir`. Returns its path if the file needs a policy other than `in_force`.
 fn file_with_another_policy(dir: &Path, cluster: &str, in_force: &IamPolicies) -> Option<PathBuf> {
     let (file, config) = file_of(dir, cluster)?;
     let of_file = texts(&config.iam_policies(&Whereabouts::default())).ok()?;
@@ -203,7 +203,7 @@ fn of_file(arguments: &Arguments) -> Result<IamPolicies, Error> {
         region: arguments.region.clone().or_else(|| config.aws.region.clone()),
         account: arguments.account.clone(),
         host_account: arguments.account.clone(),
-        // Name no ENI. The role needs the ENIs of all members, and the file names at most one member's.
+        // Leave the ENIs unspecified. The role needs the ENIs of all members, but the file names at most one of them.
         enis: Vec::new(),
     };
     texts(&config.iam_policies(&at))

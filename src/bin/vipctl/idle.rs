@@ -21,12 +21,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The wait fails if no member with a quorum has answered for this long.
 const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
-/// vipd resets the remaining connections at `relay.limit_s`. If the last poll was this close to the limit, the
-/// connections that it saw count as reset.
+/// vipd resets the remaining connections when `relay.limit_s` expires. Connections that were last seen within this many
+/// seconds of the limit are assumed to have been reset.
 const NEAR_THE_LIMIT_S: u64 = 2;
 
-/// Returns when `member` serves no connection, and no client's packet enters at its host. The result says what became of
-/// the connections that did not end by themselves; it is empty if all did.
+/// Waits until `member` has no open connections and its host receives no client packets. Returns a note about
+/// connections that were reset, or an empty string if all of them closed normally.
 pub async fn wait(client: &Client, member: &str) -> Result<String, Error> {
     let mut progress = Progress { is_terminal: render::errors_on_a_terminal(), told: None };
     let ended = watch(client, member, &mut progress).await;
@@ -39,7 +39,7 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
     let (mut last, mut answered, mut known) = (RelayState::default(), Instant::now(), Instant::now());
     loop {
         match status::look(client, &mut session).await {
-            // One member's own view may be too old to show that no connection is left.
+            // Ignore a member's local view, because its connection count may be stale.
             Ok(View { short, status }) if short.is_some() || !status.has_quorum() => {
                 if answered.elapsed() > SILENCE_LIMIT {
                     return Err(short.unwrap_or_else(|| no_majority(&status)));
@@ -54,9 +54,9 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
                 if is_zonal(&view.status) && !found.reachable && !has_counted {
                     return Err(uncounted(member));
                 }
-                // A count of zero may be premature. A member that has just started knows nothing of the others'
-                // connections. A former owner has finished counting once it has removed the address or, with zonal
-                // routing, once it reports `counted`.
+                // A connection count of zero may be premature, because a member that has just started does not know the
+                // other members' connections yet. A former owner's count is complete once it has removed the VIP from
+                // its host. With zonal routing, the count is complete once it reports `counted`.
                 let is_counting = |relay: &RelayState| {
                     if is_zonal(&view.status) { !relay.counted } else { found.vip_local }
                 };
@@ -93,8 +93,8 @@ fn still_serves(member: &str, state: &RelayState) -> String {
     format!("{member} still serves {}{left}", render::connections(state.connections))
 }
 
-/// The error for a drained member whose vipd does not answer. With zonal routing no earlier count exists, because a
-/// member counts its connections only after it has lost its tables.
+/// Returns the error for a drained member whose vipd does not respond. With zonal routing there is no earlier
+/// connection count to fall back on, because a member starts counting only after it has lost its route tables.
 fn uncounted(member: &str) -> Error {
     let cause =
         format!("{member} is drained, but its vipd does not answer, so its connections cannot be counted");
@@ -106,7 +106,7 @@ fn no_majority(status: &Status) -> Error {
     Error::new(Kind::NoQuorum, cause, "run it on another member, or name one: --endpoint URL")
 }
 
-/// What became of the connections that were seen `last`.
+/// Returns a note on why the connections counted in `last` were reset, or an empty string if they closed normally.
 fn lost(last: &RelayState, member: &Member) -> String {
     let is_near_the_limit = last.ends_in_s.is_some_and(|left| left <= NEAR_THE_LIMIT_S);
     let why = match member {

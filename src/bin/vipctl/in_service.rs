@@ -59,7 +59,8 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// The names of the members that were asked about, if all of them are in service.
+/// Checks that the members selected by `arguments` are in service, and returns their names. Fails if any of them is
+/// not.
 pub async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Error> {
     let all = arguments.all;
     let deadline = client.deadline();
@@ -106,7 +107,8 @@ fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
     (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
 }
 
-/// Why a member is not in service, if its version does not report `not_in_service`.
+/// Infers why a member is not in service from its other status fields. This is for vipd versions that do not report
+/// `not_in_service`.
 fn lacks_by_its_report(member: &Member) -> Option<String> {
     if !member.voter {
         Some("it does not vote yet".to_owned())

@@ -215,8 +215,8 @@ async fn run(cli: Cli) -> Result<ExitCode, Error> {
     }
 }
 
-/// Reports wrong arguments, with clap's own message or as JSON. Parsing has failed, so the raw arguments are searched
-/// for `-o json`.
+/// Reports a usage error, with clap's own message or as JSON. Parsing has failed, so the raw arguments are searched for
+/// `-o json`.
 fn wrong_usage(wrong: &clap::Error) -> ExitCode {
     let asked_for_help = matches!(wrong.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
     let arguments: Vec<String> =
@@ -234,15 +234,15 @@ fn wrong_usage(wrong: &clap::Error) -> ExitCode {
     } else if wants_json && !asked_for_help {
         Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help").report(Output::Json);
     } else {
-        // If standard error is closed, nobody can see this.
+        // Ignore a write error, because there is nowhere left to report it.
         let _ = wrong.print();
     }
     // These are clap's own exit codes: 0 for --help and --version, 2 for the rest.
     ExitCode::from(u8::try_from(wrong.exit_code()).unwrap_or(2))
 }
 
-/// The help to refer to if the command is missing. clap's own message is unsuitable: it is either just the title of the
-/// help, or a list that includes hidden commands.
+/// Returns a hint such as "see vipctl --help" if the error is a missing subcommand. clap's own message is unsuitable:
+/// it is either just the title of the help, or a list that includes hidden commands.
 fn missing_verb(wrong: &clap::Error) -> Option<String> {
     let kinds = [ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, ErrorKind::MissingSubcommand];
     if !kinds.contains(&wrong.kind()) {
@@ -254,8 +254,8 @@ fn missing_verb(wrong: &clap::Error) -> Option<String> {
     Some(format!("see {} --help", command.join(" ")))
 }
 
-/// The cause in one line. clap names what is missing, or what is possible, on lines of their own, indented below the
-/// first. The usage follows after an empty line.
+/// Joins the first paragraph of clap's error message into one line. That paragraph includes the missing arguments or
+/// possible values, which clap prints on separate lines. The usage text after it is dropped.
 fn cause_of(wrong: &clap::Error) -> String {
     let text = wrong.to_string();
     let paragraph = text.lines().take_while(|line| !line.trim().is_empty()).map(str::trim);

@@ -192,7 +192,8 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// What the removal of `member` does to open connections. The others forward no packets to a host outside of the group.
+/// Returns a warning if removing `member` would reset open connections. They are reset because members do not forward
+/// packets to a host that has left the group.
 fn resets(status: &Status, member: &str) -> Option<String> {
     let serves = |m: &Member| m.name == member && m.relay.as_ref().is_some_and(|relay| relay.connections > 0);
     let mut routes = status.vips.iter().flat_map(|vip| &vip.routes);

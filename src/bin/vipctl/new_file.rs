@@ -1,4 +1,4 @@
-//! Writes files whole or not at all.
+//! Writes files so that a failure leaves no partial content behind.
 
 use std::fs::{OpenOptions, Permissions};
 use std::io::{ErrorKind, Write as _};
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::error::{Error, Kind};
 
-/// The error if `path` is there.
+/// Returns the error to report when `path` already exists.
 pub fn exists(path: &Path) -> Error {
     let cause = format!("{} is there already, and nothing is ever written over", path.display());
     Error::new(Kind::Refused, cause, "move it away, or name another place")
@@ -29,7 +29,7 @@ pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), E
     })
 }
 
-/// Writes a file in the place of an old one, if there is one. If that fails, the old one stays whole.
+/// Atomically creates or replaces the file at `path`. On failure, any existing file is left intact.
 pub fn replace(path: &Path, bytes: &[u8], mode: u32, group: Option<u32>) -> Result<(), Error> {
     let write = || {
         let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::render::{self, Tone, tone};
 
-/// Gives the order and prints the result.
+/// Sends an order, such as drain or pause, to the group and prints the result.
 pub async fn give(
     client: &Client,
     output: Output,
@@ -23,7 +23,7 @@ pub async fn give(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Gives the order. `wait` is added to `--timeout`.
+/// Sends an order, such as drain or pause, to the group. `wait` is added to `--timeout`.
 pub async fn ask(
     client: &Client,
     request: OrderRequest,
@@ -36,7 +36,7 @@ pub async fn ask(
     session.order(OrderRequest { wait_ms, ..request }, deadline).await
 }
 
-/// Prints `words` for people, and all orders in force for programs.
+/// Prints the message `words`. With JSON output, prints all active orders instead.
 pub fn show(output: Output, orders: &StandingOrders, words: &str) -> Result<(), Error> {
     match output {
         Output::Table => {

@@ -1,7 +1,7 @@
-//! Notices that nobody reads standard output any more, as after `| head -1`.
+//! Detects that the reader of standard output has closed the pipe, as `| head -1` does.
 //!
-//! A command that terminates by itself runs to completion and keeps its exit code, because a script may rely on both. A
-//! command that prints until ^C exits when its reader does.
+//! A one-shot command still runs to completion and keeps its exit code, because a script may rely on both. A command
+//! that normally prints until ^C exits when the pipe is closed.
 
 use std::future::pending;
 use std::os::fd::AsFd as _;
@@ -16,12 +16,12 @@ use crate::error::Error;
 
 static WRITE_FAILED: Notify = Notify::const_new();
 
-/// Notes that a write has found the reader gone.
+/// Records that a write to standard output failed with a broken pipe.
 pub fn note_gone() {
     WRITE_FAILED.notify_one();
 }
 
-/// Runs `command` until it ends, or until the reader has gone, which counts as success.
+/// Runs `command` until it completes or the reader closes standard output. A closed pipe counts as success.
 pub async fn while_read(command: impl Future<Output = Result<ExitCode, Error>>) -> Result<ExitCode, Error> {
     tokio::select! {
         ended = command => ended,
@@ -35,7 +35,8 @@ pub async fn while_read(command: impl Future<Output = Result<ExitCode, Error>>) 
 async fn pipe_closed() {
     let out = std::io::stdout();
     let is_pipe = rustix::fs::fstat(&out).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_fifo());
-    // The checked constructor would make the pipe non-blocking, also for the writes to standard output.
+    // Use the unchecked constructor. The checked one would make the pipe non-blocking, which would also affect normal
+    // writes to standard output.
     if is_pipe
         && let Ok(pipe) = out.as_fd().try_clone_to_owned().and_then(Sender::from_owned_fd_unchecked)
         && pipe.ready(Interest::ERROR).await.is_ok()

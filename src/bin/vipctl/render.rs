@@ -29,7 +29,8 @@ pub enum Tone {
     Bar,
 }
 
-// Unicode's invisible operators and variation selectors. Their width is 0 in every table, and no text uses them.
+// The colour markers are Unicode's invisible operators and variation selectors. They always have zero width, and do not
+// occur in normal text.
 const END: char = '\u{2060}';
 const TONES: [(Tone, char, Style); 6] = [
     (Tone::Good, '\u{2061}', AnsiColor::Green.on_default()),
@@ -40,7 +41,7 @@ const TONES: [(Tone, char, Style); 6] = [
     (Tone::Bar, '\u{fe01}', AnsiColor::Cyan.on_default()),
 ];
 
-/// `text`, cleaned and in that tone.
+/// Sanitizes `text` with [`clean`], and marks it to be printed in the style of `tone`.
 pub fn tone(tone: Tone, text: &str) -> String {
     let text = clean(text);
     let mark = TONES.iter().find(|(t, _, _)| *t == tone).map(|(_, mark, _)| *mark);
@@ -56,12 +57,13 @@ pub fn clean(text: &str) -> String {
     text.chars().filter(|c| !ours(*c)).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// `text`, cleaned, or a dash if it is empty.
+/// Returns `text` sanitized by [`clean`], or a dash if it is empty.
 pub fn dash(text: &str) -> String {
     if text.is_empty() { "-".into() } else { clean(text) }
 }
 
-/// The columns of the terminal on which a text is shown. Text for a pipe is not wrapped, because scripts read it by line.
+/// The terminal's width in columns, used to wrap text. Piped output is not wrapped, because scripts read it line by
+/// line.
 #[derive(Clone, Copy, Debug)]
 pub struct Width(Option<usize>);
 
@@ -82,7 +84,8 @@ impl Width {
         self.0.is_none_or(|columns| display_width(line) <= columns)
     }
 
-    /// `lead` and `text`, with a final newline. Further lines begin below the start of `text`. No word is broken.
+    /// Returns `lead` followed by `text`, wrapped at spaces and ending in a newline. Continuation lines are indented to
+    /// align with the start of `text`.
     pub fn paragraph(self, lead: &str, text: &str) -> String {
         let Some(columns) = self.0 else { return format!("{lead}{text}\n") };
         let indent = " ".repeat(display_width(lead));
@@ -143,12 +146,13 @@ pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) ->
     format!("{}\n", table.trim_fmt())
 }
 
-// Anything that is not between 0 and eleven days comes from a broken member. It gets no bar.
+// Returns true if `ms` is a plausible duration, between zero and about eleven days. Any other value comes from a broken
+// member, and is not drawn as a bar.
 fn is_a_time(ms: f64) -> bool {
     (0.0..=1e9).contains(&ms)
 }
 
-/// Milliseconds for people: one decimal below ten, none above.
+/// Formats a duration in milliseconds. Values below 10 get one decimal place, and larger values get none.
 pub fn ms(value: f64) -> String {
     if !is_a_time(value) {
         "?".into()
@@ -164,12 +168,12 @@ pub fn move_kind(m: &Move) -> String {
     tone(if m.kind == ledger::Kind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
 }
 
-/// A move in words, and below it where its time went.
+/// Formats a move as a summary line, followed by a waterfall chart of its phases.
 pub fn whole_move(m: &Move) -> String {
     format!("{}\n{}", move_in_words(m), waterfall(m))
 }
 
-/// `switchover az-a -> az-b in 63 ms, term 8: asked for`
+/// Summarizes a move in one line, such as `switchover az-a -> az-b in 63 ms, term 8: asked for`.
 pub fn move_in_words(m: &Move) -> String {
     let from = match &m.from {
         Some(from) => format!("{} ->", clean(from)),
@@ -197,7 +201,7 @@ pub fn move_in_words(m: &Move) -> String {
     words
 }
 
-// With the phase's name before it and the time behind it, the waterfall is 68 columns wide.
+// The width of a full bar. Together with the phase's name and duration, a line of the waterfall is 68 columns wide.
 const BAR_WIDTH: usize = 46;
 
 /// One line for each phase that took place. Its bar starts where the phase began, and is as long as it took.
@@ -228,7 +232,7 @@ pub fn waterfall(m: &Move) -> String {
         let start = column(begun).min(BAR_WIDTH - 1);
         begun += took;
         let length = column(begun).saturating_sub(start);
-        // The phase is too short for a block. An edge still shows where it was.
+        // If the phase is too short to fill one column, mark its position with a thin line.
         let bar = if length == 0 { "▏".into() } else { "█".repeat(length) };
         let rest = BAR_WIDTH.saturating_sub(start + length.max(1));
         let (before, after) = (" ".repeat(start), " ".repeat(rest));
@@ -265,7 +269,7 @@ pub fn print(text: &str) -> Result<(), Error> {
     print_bytes(paint(text, AutoStream::choice(&out)).as_bytes())
 }
 
-/// Prints to standard output as it is. A reader that has gone (`| head`) is not an error.
+/// Writes `bytes` to standard output unchanged. A broken pipe, as after `| head`, is not an error.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -285,7 +289,7 @@ pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
 pub fn complain(text: &str) {
     let err = std::io::stderr();
     let text = paint(text, AutoStream::choice(&err));
-    // If standard error is closed, nobody can see this.
+    // Ignore a write error, because there is nowhere left to report it.
     let _ = err.lock().write_all(text.as_bytes());
 }
 
@@ -299,22 +303,23 @@ pub fn connections(count: u64) -> String {
     format!("{count} connection{}", if count == 1 { "" } else { "s" })
 }
 
-/// Whether a person watches standard output.
+/// Returns true if standard output is a terminal.
 pub fn on_a_terminal() -> bool {
     std::io::stdout().is_terminal()
 }
 
-/// Whether a person watches standard error.
+/// Returns true if standard error is a terminal.
 pub fn errors_on_a_terminal() -> bool {
     std::io::stderr().is_terminal()
 }
 
-/// Draws `page` over the one before it. It goes line by line, because clearing the screen first would flicker.
+/// Draws `page` over the previous page. Lines are overwritten one by one, because clearing the screen first would cause
+/// flicker.
 pub fn redraw(page: &str) -> Result<(), Error> {
     const HOME: &str = "\x1b[H";
     const CLEAR_LINE: &str = "\x1b[K";
     const CLEAR_BELOW: &str = "\x1b[J";
-    // Long lines are cut at the edge. If they wrapped, they would push the top out of the window.
+    // Turn off line wrapping, because wrapped lines would scroll the top of the page out of the window.
     const CUT: &str = "\x1b[?7l";
     const WRAP: &str = "\x1b[?7h";
     let page = match rustix::termios::tcgetwinsize(std::io::stdout()) {
@@ -327,7 +332,7 @@ pub fn redraw(page: &str) -> Result<(), Error> {
     print_bytes(format!("{CUT}{HOME}{page}{CLEAR_BELOW}{WRAP}").as_bytes())
 }
 
-/// The part of `page` that a window of `rows` shows without scrolling. The last row is for the cursor.
+/// Truncates `page` to fit a window that is `rows` lines high. The last row is reserved for the cursor.
 fn within(page: &str, rows: usize) -> String {
     let lines: Vec<&str> = page.lines().collect();
     let room = rows.saturating_sub(1);

@@ -20,14 +20,15 @@ use crate::model::{Name, PortSet, Time};
 use crate::net::ports::{Clients, Prober};
 use crate::runtime::{self, until};
 
-/// How often a port that has never answered is probed. A firewall may log each attempt.
+/// The probe interval for a port that has never answered. It is long because a firewall may log each attempt.
 const BLIND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How often this member's own ports are listed. The first lists come sooner, because HAProxy may be starting.
+/// How often this member's own ports are listed. The interval is shorter at first, because HAProxy may still be
+/// starting.
 const LIST_INTERVAL: Duration = Duration::from_secs(32);
 const FIRST_LIST_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long the probes of a port are remembered after its member has stopped listing it, as in a restart.
+/// How long to keep the probe results for a port that its member no longer advertises, for example during a restart.
 const UNLISTED_MEMORY: Duration = Duration::from_secs(600);
 
 /// While a local port is suspected (no other member reaches it), vipd lists the clients' connections repeatedly. This
@@ -47,7 +48,7 @@ pub struct Task<P> {
     pub view: watch::Sender<ProbeView>,
 }
 
-/// The probes of one port.
+/// The probe state of one port.
 #[derive(Default)]
 struct Port {
     has_answered: bool,
@@ -145,7 +146,7 @@ impl<P: Prober> Task<P> {
         )
     }
 
-    /// Finds out whether clients still get through to the ports that the other members do not reach.
+    /// Checks whether clients can still connect to the local ports that the other members cannot reach.
     async fn sample_while_suspected(&self) {
         let mut plans = self.plan.clone();
         loop {

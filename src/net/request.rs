@@ -24,30 +24,31 @@ use super::error::{Asked, is_absent, is_there};
 use super::loops::{Family, Link, Rule};
 use crate::model::Vip;
 
-/// The kernel answers within microseconds, unless another process holds its RTNL lock. A second is far above that, and
-/// short enough for the engine to decide again with the next tick. A request may still take effect after this timeout.
+/// The kernel answers within microseconds, unless another process holds its RTNL lock. One second is therefore ample,
+/// yet short enough for the engine to decide again on its next tick. A request may still take effect after this
+/// timeout.
 const NETLINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lifetime that never ends (INFINITY_LIFE_TIME in net/addrconf.h).
 const FOREVER: u32 = u32::MAX;
 
-/// The thread that sends the requests. The kernel executes a request within `sendmsg`, and waits there for the RTNL lock
-/// even if the socket is non-blocking. On the main thread that would stop the heartbeats. A single thread keeps the
-/// order: a request that has missed its deadline takes effect before any later one.
+/// The thread that sends the requests. The kernel executes a request within `sendmsg`, and waits there for the RTNL
+/// lock even if the socket is non-blocking. Blocking the main thread there would stop the heartbeats. Using a single
+/// thread keeps the requests in order: a request that has missed its deadline takes effect before any later one.
 static SENDER: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_multi_thread().worker_threads(1).thread_name("netlink").enable_io().build()
 });
 
-/// Does `work` with a socket of its own, within the deadline. A socket costs a few microseconds. A shared one would
-/// need state for answers that never arrived, and would have to be opened again when it breaks.
+/// Runs `work` on a new netlink socket, for at most `NETLINK_TIMEOUT`. Opening a socket takes only a few microseconds.
+/// With a shared socket we would have to track responses that never arrived, and reopen the socket when it breaks.
 pub(super) async fn ask<T, F>(work: impl FnOnce(Handle) -> F) -> Result<T, NetError>
 where
     F: Future<Output = Result<T, NetError>>,
 {
     fault!(wait "net.socket", error(e) => return Err(NetError::Socket(e)));
     let sender = SENDER.as_ref().map_err(|error| NetError::Socket(error.kind().into()))?;
-    // `_unasked` has to live until the end. Without this receiver the connection ends with its last handle, which can
-    // be before the answer.
+    // Keep the `_unasked` receiver alive until this function returns. Otherwise the connection would close as soon as
+    // its last handle is dropped, possibly before the response arrives.
     let (connection, handle, _unasked) = {
         let _on_its_reactor = sender.enter();
         rtnetlink::new_connection().map_err(NetError::Socket)?
@@ -56,7 +57,7 @@ where
         fault!("net.send");
         connection.await;
     };
-    // Dropping the set ends the task, and with it the requests that have not been sent.
+    // Dropping the `JoinSet` aborts the task, which discards any unsent requests.
     let mut sending = JoinSet::new();
     sending.spawn_on(send, sender.handle());
     let asked = async {
@@ -90,8 +91,8 @@ pub(super) enum Lifetime {
     Ends,
 }
 
-/// The kernel's entries for any of `vips` on the interface with this index. Their prefix length does not matter: the
-/// kernel accepts packets for the address with any.
+/// Returns the kernel's address entries for `vips` on interface `index`. The prefix length is ignored, because it does
+/// not affect whether the kernel accepts packets for the address.
 pub(super) async fn list(
     handle: &Handle,
     index: u32,
@@ -119,8 +120,8 @@ pub(super) async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAdd
         .collect())
 }
 
-/// The address itself. On a point-to-point link IFA_ADDRESS is the other end's address, and IFA_LOCAL is ours
-/// (linux/if_addr.h). IPv6 mostly has no IFA_LOCAL.
+/// Returns the local address in `message`. On a point-to-point link IFA_ADDRESS is the other end's address, and
+/// IFA_LOCAL is ours (linux/if_addr.h). IPv6 messages usually have no IFA_LOCAL.
 fn local(message: &AddressMessage) -> Option<IpAddr> {
     let of = |attribute: &AddressAttribute| match attribute {
         AddressAttribute::Local(ip) => Some((0, *ip)),
@@ -139,7 +140,7 @@ pub(super) fn valid_s(message: &AddressMessage) -> u32 {
     message.attributes.iter().find_map(valid).unwrap_or(FOREVER)
 }
 
-/// The lifetime of each VIP that was found. It is `Forever` if one of its entries is.
+/// Returns the lifetime of each VIP in `found`. A VIP with several entries is `Forever` if any entry is `Forever`.
 pub(super) fn lifetimes(found: &[(Vip, AddressMessage)]) -> BTreeMap<Vip, Lifetime> {
     let mut seen = BTreeMap::new();
     for (vip, message) in found {
@@ -155,8 +156,8 @@ pub(super) fn lifetimes(found: &[(Vip, AddressMessage)]) -> BTreeMap<Vip, Lifeti
     seen
 }
 
-/// Adds the address, or renews it if it exists. `lifetime_s` 0 means for ever, also for an adopted address that has a
-/// lifetime.
+/// Adds the address, or renews it if it exists. A `lifetime_s` of 0 makes the address permanent, even if it already
+/// exists with a finite lifetime.
 pub(super) async fn add(
     handle: &Handle,
     index: u32,
@@ -167,7 +168,7 @@ pub(super) async fn add(
     set(handle, index, vip, vip.prefix_len(), interface, lifetime_s).await
 }
 
-/// Like [`add`], for an entry with this prefix length.
+/// Like [`add`], but with an explicit `prefix_len`.
 pub(super) async fn set(
     handle: &Handle,
     index: u32,
@@ -179,8 +180,8 @@ pub(super) async fn set(
     let mut request = handle.address().add(index, vip.ip(), prefix_len).replace();
     let message = request.message_mut();
     if vip.ip().is_ipv6() {
-        // Duplicate address detection would keep the address unusable for a second (RFC 4862, section 5.4). An overlay
-        // address has no link on which it could be a duplicate.
+        // Skip duplicate address detection, which would keep the address unusable for a second (RFC 4862, section 5.4).
+        // An overlay address belongs to no link, so there is no duplicate to detect.
         message.header.flags = AddressHeaderFlags::Nodad;
     }
     let mut lifetime = CacheInfo::default();

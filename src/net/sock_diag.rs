@@ -12,15 +12,16 @@ use rtnetlink::packet_core::{
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
-/// The kernel puts as many sockets into a datagram as the reader has room for, up to this (`netlink_recvmsg`).
+/// The size of the receive buffer. The kernel fills each datagram to fit the reader's buffer, but not beyond this size
+/// (`netlink_recvmsg`).
 const DATAGRAM: usize = 1 << 15;
 
 /// How long this thread runs before it yields. It has the same real-time priority as the heartbeat thread, which on a
 /// single core cannot run until this thread yields.
 const WORK_SLICE: Duration = Duration::from_millis(5);
 
-/// Sends one request and passes each socket of the answer on. ENOENT as the answer about one socket means that there is
-/// none.
+/// Sends one request and calls `each` for every socket in the response. When a single socket is queried, ENOENT is not
+/// an error: it means that the socket does not exist.
 pub(super) fn ask(
     id: SocketId,
     flags: u16,
@@ -67,8 +68,8 @@ pub(super) fn ask(
     }
 }
 
-/// Aborts the sockets' connections. The kernel's answers are not read: a socket may be gone already, and a kernel without
-/// CONFIG_INET_DIAG_DESTROY leaves the sockets to their programs' timeouts.
+/// Aborts the sockets' connections. The kernel's responses are ignored, because a socket may already be gone. On a
+/// kernel without CONFIG_INET_DIAG_DESTROY, the sockets stay open until their programs time them out.
 pub(super) fn destroy(sockets: Vec<SocketId>) -> io::Result<()> {
     let socket = Socket::new(NETLINK_SOCK_DIAG)?;
     for id in sockets {

@@ -12,7 +12,7 @@ use super::loops::outside_interfaces;
 use super::request::{ask, find_interface, list_global};
 use super::{NetError, sock_diag};
 
-/// This host's network, as the kernel has it now.
+/// A snapshot of this host's network state, read from the kernel.
 #[derive(Clone, Default, Debug)]
 pub struct Network {
     pub listeners: Vec<Listener>,
@@ -81,7 +81,8 @@ fn listener(socket: &InetResponse) -> Listener {
     }
 }
 
-/// A socket stays bound to the index of an interface that was deleted. That index has no name.
+/// Returns the name of interface `index`, or a placeholder if the interface no longer exists. A socket stays bound to
+/// the index even after the interface is deleted.
 fn interface_name(index: u32) -> String {
     let any_socket = rustix::net::socket(AddressFamily::INET, SocketType::DGRAM, None);
     let name = any_socket.and_then(|socket| netdevice::index_to_name(socket, index));

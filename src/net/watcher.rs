@@ -1,4 +1,4 @@
-//! The task that keeps the set of present addresses up to date.
+//! The task that tracks which VIPs are currently on the interface.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -14,12 +14,12 @@ use super::addresses::Seen;
 use super::{Addresses, NetError};
 use crate::model::Vip;
 
-/// Messages about addresses, and about interfaces that are gone or renamed.
+/// The netlink multicast groups that announce address changes and deleted or renamed interfaces.
 pub(super) const GROUPS: [MulticastGroup; 3] =
     [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
 
-/// The pause between two listings. A storm of changes then causes at most 50 listings a second. The first one after a
-/// quiet time is not delayed.
+/// The minimum pause between two address listings. It limits vipd to 50 listings a second during a burst of changes.
+/// The first listing after an idle period is not delayed.
 pub(super) const LISTING_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause after a failed listing, and before a broken monitor is opened again.
@@ -29,23 +29,23 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// skips messages that it cannot decode.
 pub(super) const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The most queued messages that are discarded before one listing. A full socket buffer holds fewer (rmem_default is
-/// 212992 bytes, and a message takes about 800).
+/// The maximum number of queued messages to discard before one listing. A full socket buffer holds fewer (rmem_default
+/// is 212992 bytes, and a message takes about 800).
 const SWEEP: usize = 1024;
 
-/// The monitor socket. It yields an item for each message and for each loss of messages, and ends when the socket
-/// breaks.
+/// A stream of notifications from a netlink socket. It yields an item whenever a message arrives or messages are lost,
+/// and ends when the socket fails.
 pub(super) type Monitor = Pin<Box<dyn Stream<Item = ()> + Send>>;
 
 /// Subscribes to the changes of these groups.
 ///
 /// The socket is read only while the stream is polled. So messages wait in the kernel's bounded buffer, and not in
-/// rtnetlink's unbounded queue. If the buffer overflows, the loss is an item too.
+/// rtnetlink's unbounded queue. If the buffer overflows, the stream yields an item to signal the loss.
 pub(super) fn subscribe(groups: &[MulticastGroup]) -> Result<Monitor, NetError> {
     let (mut connection, handle, mut messages) =
         rtnetlink::new_multicast_connection(groups).map_err(NetError::Socket)?;
     Ok(Box::pin(stream::poll_fn(move |cx| {
-        // The connection ends with its handle, so the handle is kept.
+        // Capture `handle` in the closure, because dropping it would close the connection.
         let _ = &handle;
         let broken = connection.poll_unpin(cx).is_ready();
         match messages.poll_next_unpin(cx) {
@@ -56,7 +56,7 @@ pub(super) fn subscribe(groups: &[MulticastGroup]) -> Result<Monitor, NetError> 
     })))
 }
 
-/// Lists the addresses after each change and publishes them, until nobody reads them.
+/// Lists the addresses after each change and publishes them on `tx`, until all receivers are dropped.
 pub(super) async fn run(
     addresses: Addresses,
     monitor: Monitor,
@@ -119,7 +119,7 @@ async fn follow(
     }
 }
 
-/// Drops the messages that are already there. The next listing shows what they announced.
+/// Discards the queued notifications. They are redundant, because the next listing reads the current state.
 pub(super) fn sweep(monitor: &mut Monitor) {
     for _ in 0..SWEEP {
         if !matches!(monitor.next().now_or_never(), Some(Some(()))) {
@@ -128,7 +128,7 @@ pub(super) fn sweep(monitor: &mut Monitor) {
     }
 }
 
-/// Logs addresses without a lifetime (FAULTS 72). The next refresh sets it.
+/// Warns about each VIP that is newly found without a lifetime (FAULTS 72). The next refresh restores the lifetime.
 fn tell(addresses: &Addresses, before: &BTreeSet<Vip>, now: &BTreeSet<Vip>) {
     for vip in now.difference(before) {
         warn!(

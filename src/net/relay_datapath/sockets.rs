@@ -1,4 +1,4 @@
-//! This host's sockets of connections to the VIPs, by sock_diag(7). Everything here blocks.
+//! Lists and closes this host's TCP connections to the VIPs, using sock_diag(7). These calls block.
 
 use std::ops::RangeInclusive;
 
@@ -14,7 +14,7 @@ pub(super) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
     let states = || StateFlags::all() - StateFlags::LISTEN - StateFlags::TIME_WAIT - StateFlags::CLOSE;
     let is_of_vip = |id: &SocketId| vips.iter().any(|vip| vip.ip() == id.source_address.to_canonical());
     let mut found = Vec::new();
-    // A program that listens on [::] has its IPv4 clients among the IPv6 sockets.
+    // Always list both families, because a program that listens on [::] serves its IPv4 clients on IPv6 sockets.
     for family in [SocketId::new_v4(), SocketId::new_v6()] {
         let listed = sock_diag::ask(family, NLM_F_DUMP, states(), |socket| {
             if is_of_vip(&socket.header.socket_id) {
@@ -26,7 +26,8 @@ pub(super) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
     Ok(found)
 }
 
-/// Whether HAProxy has accepted the connection. If its ports are not known, every connection from another host counts.
+/// Returns true if the connection belongs to HAProxy, which listens on `ports`. If `ports` is `None`, every connection
+/// from another host is assumed to be HAProxy's.
 pub(super) fn is_haproxys(socket: &SocketId, ports: Option<&[RangeInclusive<u16>]>) -> bool {
     match ports {
         Some(ports) => ports.iter().any(|ports| ports.contains(&socket.source_port)),

@@ -31,16 +31,16 @@ pub(super) struct Upkeep {
 #[derive(Default, Debug)]
 struct State {
     others: BTreeSet<Peer>,
-    /// `None` if nothing is installed, or only a part.
+    /// `None` unless the device and the rules are fully installed.
     installed: Option<Installed>,
-    /// Has the task that watches the kernel, once the first installation has succeeded.
+    /// Holds the task that watches the kernel for changes. Empty until the first installation has succeeded.
     watcher: JoinSet<()>,
 }
 
 #[derive(Debug)]
 struct Installed {
     rules: Rules,
-    /// The device and the rules as the kernel has returned them.
+    /// The device as read back from the kernel after the installation. `listing` holds the rules that were read back.
     device: Option<Device>,
     listing: Vec<u8>,
     is_guarded: bool,
@@ -48,7 +48,7 @@ struct Installed {
 
 impl Installed {
     /// Adds or removes the filter that discards unapproved resets. A failure is not fatal, because forwarding works
-    /// without this filter. The interface may have a queueing discipline that does not allow it.
+    /// without this filter. Adding the filter can fail if the interface has an incompatible queueing discipline.
     async fn apply_guard(&self) {
         let Self { rules, device: Some(device), .. } = self else { return };
         let vips = if self.is_guarded { &rules.vips[..] } else { &[] };
@@ -65,7 +65,7 @@ impl Upkeep {
         Self { host, state: Mutex::default(), reloaded: Notify::new() }
     }
 
-    /// Installs everything for these members, and keeps it installed.
+    /// Installs the device and the rules for relaying to `others`, and keeps them installed.
     pub(super) async fn keep(self: &Arc<Self>, others: BTreeSet<Peer>) -> Result<(), RelayError> {
         let mut state = self.state.lock().await;
         state.others = others;
@@ -74,7 +74,7 @@ impl Upkeep {
         }
         self.remove_other_ports().await?;
         if let Err(error) = self.reconcile(&mut state).await {
-            // Ignore a failed cleanup, because the first error names the cause.
+            // Ignore a cleanup error. The installation error is the one that explains what went wrong.
             let _ = remove(self.port()).await;
             return Err(error);
         }
@@ -93,8 +93,8 @@ impl Upkeep {
         self.host.address.port()
     }
 
-    /// Compares the kernel with what is wanted, and installs everything if they differ. Returns how long the comparison
-    /// is good for.
+    /// Compares the kernel's state with the desired state, and reinstalls everything if they differ. Returns the
+    /// maximum time to wait before the next comparison.
     async fn reconcile(&self, state: &mut State) -> Result<Duration, RelayError> {
         let own = self.host.peer();
         let device = device::adopt_or_create(&self.host.cluster, &own).await?;
@@ -137,7 +137,8 @@ impl Upkeep {
         let is_unused = |table: &&Table| !families.iter().any(|family| table.is_of(*family));
         let unused: String = tables.iter().filter(is_unused).map(Table::deletion).collect();
         match load(unused, &rules).await {
-            // Another version of vipd may have left sets of the same names and other types.
+            // Delete our tables and retry. Another version of vipd may have left sets with the same names but different
+            // types.
             Err(RelayError::Refused(_)) if !tables.is_empty() => {
                 load(tables.iter().map(Table::deletion).collect(), &rules).await?;
             }
@@ -154,8 +155,9 @@ impl Upkeep {
         Ok(installed)
     }
 
-    /// Adds or removes [`filters::guard_resets`]. Every outgoing packet passes that filter, so a host has it only while it
-    /// passes packets on. During an installation this does nothing, and the next call catches up.
+    /// Adds or removes the [`filters::guard_resets`] filter. The filter runs on every outgoing packet, so it is
+    /// attached only while this host relays packets. A call made during an installation is skipped, and the next call
+    /// applies the change.
     pub(super) async fn guard_resets(&self, is_wanted: bool) {
         let Ok(mut state) = self.state.try_lock() else { return };
         if let Some(installed) =
@@ -166,8 +168,8 @@ impl Upkeep {
         }
     }
 
-    /// The VIPs that the relay can forward. A host without IPv6 cannot have gateways of that version, and still
-    /// forwards the packets for its other VIPs.
+    /// Returns the VIPs that the relay can forward. A host with IPv6 disabled cannot have IPv6 gateways, but can still
+    /// forward its IPv4 VIPs.
     fn usable_vips(&self, interface: Option<&String>) -> Vec<Vip> {
         let is_off = |interface| {
             let switch = std::fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6"));
@@ -181,8 +183,8 @@ impl Upkeep {
         netfilter::rules(&rules::table(self.port())).await.map_err(RelayError::of_rules)
     }
 
-    /// Removes what this cluster's vipd has made for other peer ports, before its configuration was changed. Other
-    /// clusters may run on this host.
+    /// Removes any relay that this cluster installed earlier, when it was configured with a different peer port. The
+    /// relays of other clusters on this host are left alone.
     async fn remove_other_ports(&self) -> Result<(), RelayError> {
         for device in device::all().await? {
             if device.port != self.port() && device.cluster == self.host.cluster.as_str() {
@@ -203,8 +205,8 @@ async fn load(deletions: String, rules: &Rules) -> Result<(), RelayError> {
     Ok(())
 }
 
-/// Removes the filters, the tables and the device of this port. If the tables cannot be removed, the device stays too,
-/// because a later cleanup finds them through it.
+/// Removes the filters, the tables and the device for `port`. If the tables cannot be removed, the device is kept too,
+/// because a later cleanup needs the device to find the tables.
 pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     let was_installed = device::find(port).await?.is_some();
     filters::remove_guards(port, &if was_installed { outside().await? } else { Vec::new() }).await?;
@@ -221,7 +223,7 @@ async fn own_tables(port: u16) -> Vec<Table> {
     tables.into_iter().filter(|table| rules::port(&table.name) == Some(port)).collect()
 }
 
-/// The interfaces on which clients' packets may arrive. The first is that of the default route.
+/// The interfaces on which clients' packets may arrive. The default route's interface comes first.
 async fn outside() -> Result<Vec<String>, RelayError> {
     let mut found = outside_interfaces().await?;
     found.retain(|name| rules::quotable(name));
@@ -232,7 +234,7 @@ async fn outside() -> Result<Vec<String>, RelayError> {
 async fn watch(upkeep: Weak<Upkeep>) {
     let mut monitors = None;
     loop {
-        // A change before the monitors are open is not lost, because the comparison comes after that.
+        // Subscribe before reconciling, so that no change is missed in between.
         if monitors.is_none() {
             monitors = Changes::subscribe().ok().zip(subscribe(&[MulticastGroup::Link]).ok());
         }
@@ -245,7 +247,8 @@ async fn watch(upkeep: Weak<Upkeep>) {
         drop(upkeep);
         match outcome {
             Ok(wait) => {
-                // The first change after a quiet time is not delayed.
+                // Rate-limit before waiting for a change, so that the first change after an idle period is handled at
+                // once.
                 sleep(LISTING_PAUSE.saturating_sub(began.elapsed())).await;
                 let _ = timeout(wait, next_change(&mut monitors)).await;
             }

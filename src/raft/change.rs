@@ -18,20 +18,20 @@ use crate::model::{GroupId, Incarnation, Member, Time};
 use crate::mutant::{self, Mutant};
 use crate::runtime;
 
-/// How long a membership change may take. It commits at most two entries, which may wait for a new leader's first
-/// entry.
+/// How long a membership change may take. A change commits at most two entries, but may have to wait until a new
+/// leader's first entry is committed.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The least time that a newcomer gets to catch up. The ledger is small.
+/// The minimum time that a new member is given to catch up. This is enough because the ledger is small.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a newcomer's first report. Members report once a second.
 const FIRST_REPORT_WAIT: Duration = Duration::from_secs(3);
 
-/// How often a newcomer that does not answer yet is asked.
+/// The polling interval while waiting for a new member to respond.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// openraft's type, with vipd's ids and nodes.
+/// openraft's description of a membership change, with vipd's id and node types.
 pub(super) type Members = ChangeMembers<u64, Node>;
 
 /// Makes `change`, if this member leads.
@@ -77,8 +77,8 @@ fn raft(shared: &Shared) -> Result<&Raft, Refusal> {
     shared.raft.get().filter(|r| r.is_leader()).ok_or(Refusal::NotLeader)
 }
 
-/// As `raft`, once the current membership and an entry of this term are committed. Until then openraft
-/// refuses every change.
+/// Like `raft`, but first waits until the current membership and an entry of this term are committed. Until then
+/// openraft refuses every membership change.
 async fn settled(shared: &Shared) -> Result<&Raft, Refusal> {
     let is_settled = |metrics: &RaftMetrics| {
         let is_committed = metrics.committed_membership_config.log_id() == metrics.membership_config.log_id();
@@ -111,7 +111,7 @@ async fn voters(shared: &Arc<Shared>, members: Members) -> Result<(), Refusal> {
     write(shared, members).await
 }
 
-/// Replaces the membership's description of a member. Nobody joins or leaves.
+/// Updates the details that the membership stores for `id`, such as its address. Nobody joins or leaves.
 async fn describe(shared: &Arc<Shared>, id: Incarnation, member: &Member) -> Result<(), Refusal> {
     voters(shared, Members::SetNodes(BTreeMap::from([(id.0, Node::from(member))]))).await
 }
@@ -121,17 +121,19 @@ async fn add_voter(shared: &Shared, new: Incarnation, members: Members) -> Resul
     write_once_known(shared, new, members).await
 }
 
-/// Writes a change to the log. The caller holds `changing`. A removed voter leaves the membership too.
+/// Writes a membership change to the log. The caller must hold the `changing` lock. A removed voter leaves the group
+/// entirely, rather than becoming a learner.
 pub(super) async fn write(shared: &Shared, members: Members) -> Result<(), Refusal> {
     write_if(shared, members, None).await
 }
 
-/// As `write`, but first waits until `new`, which is to become a voter, has the entry that added it.
+/// Like `write`, for a change that promotes the learner `new`. It first waits until `new` has replicated the log entry
+/// that added it to the group.
 ///
 /// openraft would promote a learner that lacks a few entries, possibly including the entry that added it. A member that
-/// was removed earlier votes for nobody until it has that entry. If the leader died meanwhile with the only copy of the
-/// change, nobody could be elected. The change is valid only in the term in which the wait ended: a leader that was
-/// deposed and elected again has to wait for its followers again.
+/// was removed and then added again refuses to vote until it has that entry. If the leader died meanwhile with the only
+/// copy of the change, nobody could be elected. The change is valid only in the term in which the wait ended: a leader
+/// that was deposed and elected again has to wait for its followers again.
 pub(super) async fn write_once_known(
     shared: &Shared,
     new: Incarnation,
@@ -166,7 +168,7 @@ async fn write_if(
     }
 }
 
-/// Waits until `member` answers at its address. Returns the incarnation that does.
+/// Waits until `member` answers at its address. Returns the incarnation that answered.
 async fn wait_for(shared: &Shared, member: &Member, until: Time) -> Result<Incarnation, Refusal> {
     loop {
         raft(shared)?;
@@ -185,8 +187,8 @@ async fn wait_for(shared: &Shared, member: &Member, until: Time) -> Result<Incar
 async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -> Result<(), Refusal> {
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
     add_learner(shared, id, Node::from(member), until.since(clock::now()).max(CATCH_UP_WAIT)).await?;
-    // Remove other learners with the same name. They remain when a learner's directory is emptied, and nobody else
-    // would remove them.
+    // Remove stale learners with the same name. A stale learner is left behind when a learner's data directory is
+    // wiped, and nothing else would remove it.
     let of_name = shared.nodes().into_iter().filter(|(_, node)| node.name == member.name.as_str());
     let gone = of_name.map(|(of, _)| of).filter(|of| *of != id && !is_voter(shared, *of));
     let gone: BTreeSet<u64> = gone.map(|of| of.0).collect();
@@ -220,7 +222,7 @@ fn no_match(patience: Duration) -> Refusal {
     Refusal::Unchanged(format!("the newcomer did not catch up within {patience:?}"))
 }
 
-/// Asks at the member's address. Returns its incarnation, or why it is not ready yet.
+/// Sends `Hello` to `member`. Returns the member's incarnation, or the reason why the member is not ready yet.
 async fn newcomer(shared: &Shared, member: &Member) -> Result<Result<Incarnation, String>, Refusal> {
     let there = match hello(shared, member).await {
         Ok(there) => there,

@@ -1,8 +1,8 @@
-//! A second host that runs as a member: started from an image or a disk snapshot, with the member's name, key and data
-//! directory.
+//! Detects clones. A clone is a second host with a member's name, key and data directory, started from an image or a
+//! disk snapshot.
 //!
-//! The member is the process that answers at the address in the membership. Nobody calls a clone, but the clone calls
-//! the others, so only its requests need to be judged.
+//! The real member is the process that answers at the address recorded in the membership. A clone sends requests but
+//! never receives any, so only the requests that it sends need to be checked.
 //!
 //! ```text
 //!   az-b  --report-----------------> az-a's address    process 17 answers
@@ -11,12 +11,13 @@
 //!   clone has run for longer than that, so there are two. It stops campaigning, and says so in its reports.
 //! ```
 //!
-//! Only the clone draws that conclusion. The others cannot tell a clone's message from a late message of a process that
-//! has exited. A process stops being a clone when the group calls it, as after `vipctl member replace`.
+//! Only the clone itself can conclude that it is a clone. The others cannot tell a clone's message from a late message
+//! of a process that has exited. A process stops being a clone once it receives a request from the group, for example
+//! after `vipctl member replace`.
 //!
-//! If a clone was elected while its original was down, it never learns that it is a clone: the original's directory has
-//! become an older copy (`reverted.rs`), so the original refuses every call. The others see reports from two hosts in
-//! turn, and list the host at the wrong address as a stray.
+//! A clone that was elected while the original was down never learns that it is a clone. The reason is that the
+//! original refuses every request, because its directory has become an older copy (`reverted.rs`). The other members
+//! see reports from the two hosts alternate, and list the host at the wrong address as a stray.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -32,11 +33,11 @@ use crate::decide::timing::REPORT_TIMEOUT;
 use crate::model::{Incarnation, Time};
 use crate::proto;
 
-/// How long a stray host stays listed after its last request. This covers the silence of a clone that starts over with
-/// an empty directory (`reverted.rs`) and asks to join 3 s later.
+/// How long a stray host stays listed after its last request. A clone that restarts with an empty directory
+/// (`reverted.rs`) is silent for 3 s before it asks to join, and should stay listed during that gap.
 const STRAY_MEMORY: Duration = Duration::from_secs(6);
 
-/// A host that speaks in a member's name, and is not at that member's address. Its reports are ignored.
+/// A host that claims to be a member but is not at that member's address. Its reports are ignored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stray {
     pub member: String,
@@ -48,20 +49,21 @@ pub struct Stray {
 /// What is known about a [`Stray`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StrayKind {
-    /// It has the member's data directory. It may be the member itself, at a new address.
+    /// The host has the member's data directory. It may be the member itself, at a new address.
     Unconfirmed,
-    /// Its reports alternate with those of the member's own host, but it does not know that it is a clone. It may lead.
+    /// The host is a clone but does not know it, so it may even be the leader. Its reports alternate with those of the
+    /// real member.
     Rival,
-    /// It has the member's data directory, and has run at the same time as the member.
+    /// The host has the member's data directory, and has run at the same time as the member.
     Clone,
-    /// It has a data directory of its own, and asks to join while the member runs. It may be an early replacement, or a
-    /// clone that has started over.
+    /// The host asks to join under the name of a running member, but has a different data directory. It may be a
+    /// replacement that was started too early, or a clone that has restarted with an empty directory.
     Namesake,
-    /// It is at the member's address and asks to join, but its version cannot read the group's log.
+    /// The host is at the member's address and asks to join, but its version cannot read the group's log.
     TooOld,
 }
 
-/// What this process knows about clones of the others, and whether it is one itself.
+/// Tracks clones of the other members, and whether this process is itself a clone.
 pub(super) struct Clones {
     /// When this process began, in nanoseconds since the host booted. It also serves as the id of the process.
     began: Time,
@@ -74,7 +76,8 @@ pub(super) struct Clones {
 #[derive(Default)]
 struct Hosts {
     residents: BTreeMap<Incarnation, Resident>,
-    /// By the member's name, each with the time of its last request.
+    /// The stray hosts, keyed by the member name that they use. Each entry includes the time of the host's last
+    /// request.
     strays: BTreeMap<String, (Time, Stray)>,
     /// The source of each member's last accepted report, and when that report came.
     accepted: BTreeMap<Incarnation, (Time, IpAddr)>,
@@ -84,15 +87,15 @@ struct Hosts {
 #[derive(Clone, Copy)]
 struct Resident {
     process: u64,
-    /// When the request that it answered was sent.
+    /// The send time of the last request that `process` answered.
     asked: Time,
-    /// The source address of its host's reports. It can differ from the dialled address if the host is behind NAT or
-    /// has several addresses.
+    /// The source address of the reports from the member's host. It can differ from the dialled address if the host is
+    /// behind NAT or has several addresses.
     source: Option<IpAddr>,
 }
 
 impl Clones {
-    /// Returns whether this is a change.
+    /// Sets `is_clone`. Returns true if the value changed.
     fn set_clone(&self, is_clone: bool) -> bool {
         let has_changed = self.is_clone.swap(is_clone, Ordering::Relaxed) != is_clone;
         if has_changed {
@@ -101,7 +104,7 @@ impl Clones {
         has_changed
     }
 
-    /// Returns when this host has turned out to be a clone, or no longer is one.
+    /// Waits until `is_clone` changes.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -122,15 +125,15 @@ impl Clones {
         self.is_clone.load(Ordering::Relaxed)
     }
 
-    /// Notes that `process` has answered a request that was sent to the address of `member` at the time `asked`.
+    /// Records that `process` answered a request at the address of `member`. `asked` is when the request was sent.
     pub(super) fn note_answer(&self, member: Incarnation, process: u64, asked: Time) {
         let mut hosts = self.hosts();
         let source = hosts.residents.get(&member).and_then(|resident| resident.source);
         hosts.residents.insert(member, Resident { process, asked, source });
     }
 
-    /// The age of the last request that was answered at the address of `member`. `None` if there is no such request, or
-    /// if `process` itself answered it.
+    /// Checks whether the last response from the address of `member` came from a process other than `process`. If so,
+    /// returns how long ago the corresponding request was sent.
     pub(super) fn other_answered(&self, member: Incarnation, process: u64, now: Time) -> Option<Duration> {
         let resident = *self.hosts().residents.get(&member)?;
         (resident.process != process).then(|| now.since(resident.asked))
@@ -195,8 +198,9 @@ impl Clones {
     }
 }
 
-/// Whether to accept a process as the member before it has answered at the member's address. It is accepted if it runs
-/// on the member's host. It is also accepted if its file names a new address and the old address is silent.
+/// Returns true if a process that has not yet answered at the member's address should be accepted as that member. The
+/// process is accepted if it runs on the member's host. It is also accepted if it is configured with a new address and
+/// the old address no longer responds.
 fn is_successor(
     resident: Option<Resident>,
     node: &Node,
@@ -215,7 +219,8 @@ fn is_successor(
 }
 
 impl Hosts {
-    /// Whether the member has reported from another host since the stray at `source` was last noted.
+    /// Returns true if reports alternate between two hosts: the member's own host has reported since the last request
+    /// from the stray at `source`.
     fn alternates(&self, (id, node): (Incarnation, &Node), source: Option<IpAddr>, now: Time) -> bool {
         let Some((noted, stray)) = self.strays.get(&node.name) else { return false };
         let is_same_stray = stray.source == source && now.since(*noted) < STRAY_MEMORY;
@@ -259,7 +264,8 @@ impl Shared {
         }
     }
 
-    /// The group has called this process, so it is the one at the member's address.
+    /// Clears the clone flag when a request arrives from the group. The request proves that this process is at the
+    /// member's address.
     pub(super) fn on_called(&self) {
         if self.clones.set_clone(false) {
             tracing::warn!("the group now reaches this host as {}: it takes part again", self.name);
@@ -267,7 +273,7 @@ impl Shared {
         }
     }
 
-    /// Why a clone is not a member, for its log and its `status`.
+    /// Returns the message that a clone shows in its log and in `status` to explain why it is not a member.
     pub(super) fn clone_reason(&self) -> String {
         let address = self.node(self.me).map(|node| node.peer).unwrap_or_default();
         format!(

@@ -13,32 +13,36 @@ use crate::ledger::{Command, Ledger, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT}
 use crate::proto;
 use crate::raft::types::{Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 
-/// The most entries in one append: over ten times openraft's default (`max_payload_entries`, 300).
+/// The maximum number of entries in one append: over ten times openraft's default (`max_payload_entries`, 300).
 pub const MAX_ENTRIES: usize = 4096;
-/// The most nodes in a membership. A group has a handful of members, plus their old incarnations during replacements.
+/// The maximum number of nodes in a membership. A group has a handful of members, plus their old incarnations during
+/// replacements.
 pub const MAX_NODES: usize = 64;
-/// The most voter sets in a joint configuration. openraft uses two. The rest is headroom.
+/// The maximum number of voter sets in a joint configuration. openraft uses two. The rest is headroom.
 pub const MAX_CONFIGS: usize = 7;
-/// The longest command. A command names a few members and routes, so a longer one is a mistake. It has to be refused
-/// before it is proposed, because a member exits if its log cannot store an entry.
+/// The maximum size of a command. A command names only a few members and routes, so anything larger is a mistake. An
+/// oversized command must be refused before it is proposed, because a member exits if its log cannot store an entry.
 pub const MAX_COMMAND_BYTES: usize = 32 * 1024;
 /// Half of tonic's default limit for a message (4 MiB).
 pub const MAX_SNAPSHOT_BYTES: usize = 2 * 1024 * 1024;
-/// The most values in a ledger's JSON. 256 past moves have 21 000 of them: 83 each, with their request ids. The rest is
-/// enough for more than eight thousand unsettled routes. Beside its text, a value takes 60 bytes in memory at most.
+/// The maximum number of JSON values in a ledger. The 256 past moves need about 21 000 values (83 per move, including
+/// request ids). The remainder is enough for more than eight thousand unsettled routes. A parsed value takes at most 60
+/// bytes of memory, plus its text.
 const MAX_LEDGER_VALUES: usize = 64 * 1024;
-/// The most values in the commands of one append, which are JSON too. A route takes 60 bytes for three values, so 4 MiB
-/// hold 210 000.
+/// The maximum total number of JSON values in the commands of one append. A route has three values and takes 60 bytes,
+/// so a 4 MiB message full of routes has 210 000 values.
 const MAX_COMMAND_VALUES: usize = 256 * 1024;
-/// The longest text, sized for `host:port`. A DNS name is at most 253 bytes long.
+/// The maximum length of a name or an address, sized for `host:port`. A DNS name is at most 253 bytes long.
 pub const MAX_TEXT_BYTES: usize = 260;
 /// A zone's name is at most as long as a member's.
 pub const MAX_ZONE_BYTES: usize = 64;
-/// The greatest term or index. A group with a new term every millisecond needs 8900 years to get here, so a greater
-/// number is forged or damaged. Such a number must not reach openraft, which adds one to it without a check.
+/// The maximum term or log index. Even at one new term per millisecond, a group would need 8900 years to reach this
+/// limit, so a larger number must be forged or corrupt. It must not reach openraft, which increments these numbers
+/// without checking for overflow.
 pub const MAX_NUMBER: u64 = 1 << 48;
 
-/// How far a received term may be ahead of the member's own. A whole day of 100 ms elections uses fewer terms.
+/// How far a received term may be ahead of the member's own. Even an election every 100 ms for a whole day stays within
+/// this limit.
 ///
 /// Without this limit, one message could bring a whole group to [`MAX_NUMBER`], and nobody could be elected any more.
 /// With the limit, getting there takes 2^28 messages, and each new term is saved to disk before the next.
@@ -49,7 +53,7 @@ pub(super) fn in_reach(own: u64, term: u64) -> bool {
     own == 0 || term <= own.saturating_add(TERMS_AHEAD_MAX)
 }
 
-/// Why a message cannot become an openraft value, or a value a message.
+/// An error in converting between a protobuf message and an openraft value.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     #[error("{0} is missing")]
@@ -248,8 +252,8 @@ impl Wire for Entry {
             }
             Payload::Membership(membership) => {
                 let membership = Membership::from_proto(membership)?;
-                // Refuse a membership without any voter set, because every set of nodes would be a quorum. That is
-                // worse than an empty voter set.
+                // Refuse a membership whose list of voter sets is empty. It is even worse than a set with no voters,
+                // because any group of nodes would count as a quorum.
                 if membership.get_joint_config().is_empty() {
                     return Err(CodecError::NoVoters);
                 }
@@ -310,7 +314,7 @@ impl Wire for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// The response to an append. Unlike openraft's result, it does not repeat the positions that the request has named.
+/// The response to an append. Unlike openraft's result, it does not repeat the log ids from the request.
 #[derive(Debug)]
 pub enum AppendAnswer {
     Success,
@@ -324,7 +328,8 @@ impl From<AppendResult<TypeConfig>> for AppendAnswer {
         match result {
             // openraft accepts an append whole or not at all.
             Ok(_) => Self::Success,
-            // The hint would only shorten the search for the last common entry, and vipd's logs are short.
+            // Drop openraft's conflict hint. It only speeds up the search for the last common entry, and vipd's logs
+            // are short.
             Err(AppendError::Conflict { .. }) => Self::Conflict,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
@@ -332,7 +337,8 @@ impl From<AppendResult<TypeConfig>> for AppendAnswer {
 }
 
 impl AppendAnswer {
-    /// openraft's result for `request`. Fails if no follower could have responded to that request in this way.
+    /// Converts this response into openraft's result for `request`. Fails if the response is inconsistent with the
+    /// request.
     pub(super) fn into_result(
         self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -353,7 +359,7 @@ impl AppendAnswer {
     }
 }
 
-/// The transport handles `granted_ms`. It is zero here on the way out, and ignored on the way in.
+/// The transport sets and reads `granted_ms`, so `to_proto` leaves it at zero and `from_proto` ignores it.
 impl Wire for AppendAnswer {
     type Message = proto::AppendResponse;
 
@@ -381,8 +387,9 @@ impl Wire for AppendAnswer {
     }
 }
 
-/// The transport handles `ended_term`, here and in the answer, as it does `granted_ms`. A transfer travels as a flag,
-/// and the voter fills in the leader (`serve.rs`).
+/// These conversions skip `ended_term`, because the transport sets and reads that field in both the request and the
+/// response. A leadership transfer is encoded as a flag only, and the receiving voter fills in which leader is
+/// transferring (`serve.rs`).
 impl Wire for VoteRequest<TypeConfig> {
     type Message = proto::VoteRequest;
 
@@ -398,7 +405,8 @@ impl Wire for VoteRequest<TypeConfig> {
 
     fn from_proto(message: proto::VoteRequest) -> Result<Self, CodecError> {
         let vote: Vote = required("a candidate's vote", message.vote)?;
-        // A committed vote would be stored as that of a leader, although nobody elected it.
+        // Refuse a committed vote from a candidate. Storing it would record the candidate as the leader without an
+        // election.
         if vote.committed {
             return Err(CodecError::VoteKind { what: "a candidate", found: vote });
         }
@@ -428,8 +436,8 @@ impl Wire for VoteResponse<TypeConfig> {
 }
 
 /// An upper bound for the number of values in `json`: each value but the first follows a comma, an opening bracket or
-/// an opening brace. The values are counted without parsing, because three bytes of JSON can become a string of sixty
-/// bytes in memory.
+/// an opening brace. The values are counted without parsing, because parsing can expand three bytes of JSON into sixty
+/// bytes of memory.
 fn values(json: &[u8]) -> usize {
     let (mut count, mut in_text, mut escaped) = (1, false, false);
     for byte in json {
@@ -451,7 +459,7 @@ fn command_values(entry: &proto::Entry) -> usize {
     }
 }
 
-/// Checks that the ledger's lists are within the limits that hold when entries are applied.
+/// Checks the lengths of the ledger's lists. A ledger built by applying log entries never exceeds these limits.
 fn kept(ledger: &Ledger) -> Result<(), CodecError> {
     at_most("past moves", ledger.moves.len(), MOVES_KEPT)?;
     at_most("removed members", ledger.removed.len(), REMOVED_KEPT)?;
@@ -471,9 +479,10 @@ pub struct SnapshotPush {
 }
 
 impl SnapshotPush {
-    /// A snapshot from a leader, and the vote that says who leads.
+    /// Decodes a snapshot received from a leader. Returns the leader's vote and the snapshot.
     pub fn from_leader(message: proto::SnapshotRequest) -> Result<(Vote, Self), CodecError> {
-        // Only a leader's snapshot has this limit. The store must be able to read back whatever was applied.
+        // Apply this limit only to snapshots received from a leader. The local store must be able to read back any
+        // ledger that it has saved.
         at_most("a ledger's values", values(&message.data), MAX_LEDGER_VALUES)?;
         let push = Self::from_proto(message)?;
         let vote = push.vote.ok_or(CodecError::Missing("a snapshot's vote"))?;
@@ -499,7 +508,7 @@ impl Wire for SnapshotPush {
 
     fn from_proto(message: proto::SnapshotRequest) -> Result<Self, CodecError> {
         short("a snapshot", message.data.len(), MAX_SNAPSHOT_BYTES)?;
-        // The ledger is parsed here, because an install that fails would terminate the receiving process.
+        // Validate the ledger now, because a parse error while the snapshot is installed would terminate this process.
         let ledger: Ledger = serde_json::from_slice(&message.data).map_err(CodecError::Ledger)?;
         kept(&ledger)?;
         let last_log_id: Option<LogId> = optional(message.last_log_id)?;
@@ -576,7 +585,7 @@ impl Wire for TransferAnswer {
     }
 
     fn from_proto(message: proto::TransferResponse) -> Result<Self, CodecError> {
-        // The reason is for people, so one line is enough.
+        // The reason is a one-line message for humans, so this limit is ample.
         short("a reason", message.refused.len(), 4096)?;
         if message.refused.is_empty() {
             return Ok(Self::Accepted);

@@ -1,5 +1,5 @@
-//! When this member last heard a leader, campaigned and got acknowledgements, and when it may next send an append or
-//! ask for votes.
+//! Tracks when this member last heard from a leader, campaigned and received acknowledgements. Also tracks when it may
+//! next send an append or request votes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use crate::runtime;
 
 /// Times are nanoseconds on CLOCK_BOOTTIME.
 pub(super) struct Contacts {
-    /// When the newest append of another leader arrived; 0 if none did.
+    /// When this member last accepted an append from a leader; 0 if it never has.
     heard: AtomicU64,
     /// When the newest campaign began; 0 if there was none.
     campaigned: AtomicU64,
@@ -24,7 +24,7 @@ pub(super) struct Contacts {
     elections: Mutex<Elections>,
     /// The newest term whose leader has asked this member to take over.
     asked_in: AtomicU64,
-    /// This member sends no append of this term before this time.
+    /// A term and a deadline. Until the deadline, this member sends no appends in that term.
     silence: Mutex<(Term, Time)>,
 }
 
@@ -53,7 +53,7 @@ impl Contacts {
         self.elections().on_transfer(clock::now(), targets_sync);
     }
 
-    /// Notes that the leader of `term` asks this member to take over. Returns false if it has asked before.
+    /// Records that the leader of `term` has asked this member to take over. Returns false if the request is a repeat.
     pub(super) fn note_asked_to_lead(&self, term: Term) -> bool {
         self.asked_in.fetch_max(term.0, Ordering::Relaxed) < term.0
     }
@@ -80,8 +80,8 @@ impl Contacts {
         Time::from_nanos(self.heard.load(Ordering::Relaxed))
     }
 
-    /// Records the start of a campaign: its last pre-vote, or its first vote request after a transfer, which has no
-    /// pre-vote.
+    /// Records the start time of a campaign, which is normally the time of the latest pre-vote. A leadership transfer
+    /// skips the pre-vote, so in that case the first vote request marks the start.
     pub(super) fn note_campaign(&self, pre_vote: bool) {
         let begun = self.campaigned.load(Ordering::Relaxed) > self.heard.load(Ordering::Relaxed);
         if pre_vote || !begun {
@@ -93,7 +93,7 @@ impl Contacts {
         Some(self.campaigned.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Time::from_nanos)
     }
 
-    /// When this member's current leadership began. If it does not lead, a time that never comes.
+    /// The time at which this member became the leader, or a time in the far future if it is not the leader.
     pub(super) fn led_since(&self) -> Time {
         Time::from_nanos(self.led_since.load(Ordering::Relaxed))
     }

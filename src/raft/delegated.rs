@@ -7,17 +7,18 @@ use crate::tls::Principal;
 #[derive(Clone, Debug)]
 pub struct Delegated {
     pub verb: Verb,
-    /// The member that delegated it, by its certificate.
+    /// The delegating member, as identified by its certificate.
     pub by: Principal,
-    /// The operator, as that member names it.
+    /// The operator's identity, as reported by the delegating member.
     pub who: Who,
 }
 
-/// The operator for whom a request is delegated. Both fields are empty if the member asks for itself.
+/// The operator for whom a request is delegated. Both fields are empty if the member sends the request on its own
+/// behalf.
 #[derive(Clone, Default, Debug)]
 pub struct Who {
     pub name: String,
-    /// The label of `tls::Role`.
+    /// The operator's role, as returned by `tls::Role::label`.
     pub role: String,
 }
 

@@ -1,5 +1,5 @@
-//! The first start (FENCING.md, hole 9). A group is founded only if every listed member answers, has an empty directory
-//! and has the same list. A member that finds a group asks to join.
+//! Founds or discovers the group on the first start (FENCING.md, hole 9). A group is founded only if every listed
+//! member answers, has an empty directory and has the same member list. A member that finds a group asks to join.
 //!
 //! ```text
 //!   hello to all --- a group answers -----------------------------------> keep its id, join
@@ -21,7 +21,7 @@ use crate::model::{GroupId, Incarnation, Name, truncate};
 use crate::proto;
 use crate::runtime;
 
-/// How often the others are asked while there is no group.
+/// The interval at which the other members are polled while this member has no group.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
 const FORMATION_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -49,21 +49,21 @@ pub enum FormError {
     Store(#[from] StoreError),
 }
 
-/// The founder's record of the founding. After a crash before the first log entry, the founder uses it to found the
-/// same group again.
+/// The record that the founder stores before it founds a group. If the founder crashes before writing the first log
+/// entry, it uses this record to resume founding the same group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Founding {
     group: GroupId,
     members: BTreeMap<Incarnation, Name>,
 }
 
-/// The member list as it is compared: names and addresses in the file's order.
+/// Formats the member list for comparison with another member's list: names and addresses, in configuration file order.
 pub(super) fn list(members: &[Member]) -> Vec<String> {
     members.iter().map(|m| format!("{}={}", m.name, m.peer)).collect()
 }
 
 impl Shared {
-    /// Answers a founder. The group's id is durable before this returns.
+    /// Handles the founder's `Form` request. The group's id is durable before this returns.
     pub(super) async fn form(&self, request: &proto::FormRequest) -> Result<(), FormError> {
         let for_me = request.cluster == self.cluster.as_str()
             && request.to == self.name.as_str()
@@ -95,8 +95,8 @@ pub(super) enum Found {
     Member,
 }
 
-/// Returns when this member belongs to a group. If a founder's log is empty (`log_is_empty`), the founder crashed
-/// before its first entry, and repeats the founding.
+/// Waits until this member has discovered or founded a group. A stored founding record with an empty log means that
+/// this member crashed while founding the group, so the founding is repeated.
 pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Found, StoreError> {
     let founding = read_founding(shared);
     if let Some(founding) = founding.filter(|_| log_is_empty) {
@@ -123,7 +123,7 @@ pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Fo
     Ok(Found::Member)
 }
 
-/// Logs a text, unless it is the last one logged.
+/// Logs `words` as the reason why there is no group yet, unless the reason is unchanged.
 fn log_once(shared: &Shared, words: &str) {
     let is_new = shared.waits.send_if_modified(|last| {
         let is_new = last != words;
@@ -191,7 +191,7 @@ pub(super) async fn hello(shared: &Shared, member: &Member) -> Result<proto::Hel
         .await
 }
 
-/// Makes every member store the group's id. Repeats that until all have.
+/// Founds the group by asking every member to store the group id. Retries until all members have stored it.
 async fn found(shared: &Shared, founding: Founding) -> Result<Found, StoreError> {
     loop {
         let mut missing = Vec::new();

@@ -1,5 +1,5 @@
-//! Lets a member with a new data directory take the place of its old incarnation, first as a learner and then as a
-//! voter (FENCING.md, hole 9). A name that the group does not know has to be added by an operator (`change.rs`).
+//! Lets a member with a new data directory replace its old incarnation, first as a learner and then as a voter
+//! (FENCING.md, hole 9). A name that the group does not know has to be added by an operator (`change.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -22,14 +22,15 @@ const REPLACEMENT_SILENCE: Duration = Duration::from_secs(10);
 /// within this time and need not ask.
 const FIRST_ASK_DELAY: Duration = Duration::from_secs(3);
 
-/// How often a newcomer asks.
+/// The interval between two rounds of join requests.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one member may take to answer. A request that was lost in a partition must not delay the next request. The
-/// leader continues a change that it has begun, so the next request finds that change done.
+/// The timeout for one join request, so that a request lost in a partition does not hold up the next one. If the leader
+/// has already begun a membership change, the change continues despite the timeout, and a later request sees the
+/// result.
 const ASK_DEADLINE: Duration = Duration::from_secs(3);
 
-/// How long a learner may take to catch up. The ledger is small.
+/// How long a learner may take to catch up. This is enough because the ledger is small.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
 /// Why a newcomer cannot join (yet).
@@ -65,7 +66,8 @@ pub(super) enum JoinError {
     Change(#[from] Refusal),
 }
 
-/// Explains why a newcomer does not answer at `peer`, its address in the membership. Its request came from `from`.
+/// Builds the error for a newcomer that does not answer at `peer`, its address in the membership. `from` is the source
+/// address of its join request.
 fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     let known: Option<SocketAddr> = peer.parse().ok();
     match (known, from.map(|ip| ip.to_canonical())) {
@@ -114,7 +116,8 @@ pub(super) async fn admit(
     }
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| JoinError::Busy)?;
     for id in &old {
-        // A new leader has not called every member yet, so silence counts from its election.
+        // Count only the silence since this leader was elected, because a new leader has not contacted every member
+        // yet.
         let since = shared.contacts.last_answer(*id).unwrap_or_default().max(shared.contacts.led_since());
         let silent = clock::now().since(since);
         if silent < REPLACEMENT_SILENCE {
@@ -129,7 +132,8 @@ pub(super) async fn admit(
         change::write_once_known(shared, newcomer, change::swap(newcomer, &out)).await?;
     }
     if !learners.is_empty() {
-        // Learners stay behind if the member was emptied again before it became a voter.
+        // Remove stale learners. One is left behind whenever the member's data directory is wiped again before its
+        // promotion.
         let learners = learners.iter().map(|id| id.0).collect();
         change::write(shared, change::Members::RemoveNodes(learners)).await?;
     }
@@ -154,7 +158,7 @@ impl Shared {
         if same { Ok(()) } else { Err(JoinError::Stranger) }
     }
 
-    /// Builds this member's join request. `reverted` says that its directory is an older copy (`reverted.rs`).
+    /// Builds this member's join request. `reverted` is true if its data directory is an older copy (`reverted.rs`).
     pub(super) fn join_request(&self, reverted: bool) -> proto::JoinRequest {
         proto::JoinRequest {
             cluster: self.cluster.to_string(),
@@ -173,7 +177,7 @@ impl Shared {
         alone || self.is_voter()
     }
 
-    /// Names and addresses of the other members, by the membership and by the configuration file.
+    /// Returns the names and addresses of the other members, from both the Raft membership and the configuration file.
     pub(super) fn askable(&self) -> BTreeSet<(String, String)> {
         let known = self.others().into_iter().map(|(_, node)| (node.name, node.peer));
         let listed = self.members.iter().filter(|m| m.name != self.name);
@@ -181,7 +185,8 @@ impl Shared {
     }
 }
 
-/// The last refusal of each member that is or may be the leader. Versions before 0.3 do not say whether they lead.
+/// The leader's latest reason for refusing a join request, keyed by address. Refusals from versions before 0.3 are
+/// always included, because they do not indicate whether the sender is the leader.
 #[derive(Default)]
 pub(super) struct JoinRefusals(BTreeMap<String, String>);
 

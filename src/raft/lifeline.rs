@@ -7,8 +7,8 @@
 //!   FIN --> Promise::see_end, openraft's lease off --> Event::LeaderDied --> decide --> Group::campaign
 //! ```
 //!
-//! A FIN is the only evidence. A reset, an error or a message proves nothing. A living leader that has to give up a
-//! lifeline closes it by a reset.
+//! Only a FIN counts as evidence that the process has exited. A reset, an error or a message proves nothing. A running
+//! leader therefore always closes a lifeline with a reset.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -40,7 +40,7 @@ use crate::tls::{Principal, Wire};
 /// The first bytes of a lifeline. They are as long as HTTP/2's preface, and no other protocol begins with them.
 pub const PREFACE: [u8; 24] = *b"LIFELINE vipd/1\r\n\r\nFIN\r\n";
 
-/// The leader's only byte. It says that the leader holds the other end.
+/// The only byte that the leader sends on a lifeline. It confirms that the leader has accepted the lifeline.
 const HELD: u8 = 6;
 
 /// The idle time before TCP sends keepalive probes. A lifeline is silent, so without probes a host that lost its power
@@ -50,17 +50,18 @@ const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBES: u32 = 3;
 
-/// The longest greeting: the name of a cluster, and fifty bytes.
+/// The maximum size of a greeting. A real greeting takes about fifty bytes plus the cluster name.
 const GREETING_MAX: usize = 512;
 
 /// How long the greeting and its answer may take.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The most lifelines that a leader holds for one incarnation: the one in use, its replacement, and two whose close
-/// never arrived. Beyond that, the oldest is reset. A follower does not mistake a reset for the leader's exit.
+/// The maximum number of lifelines that a leader holds for one incarnation. This allows for the current lifeline, its
+/// replacement, and two stale ones whose FIN was lost. If another one arrives, the leader resets the oldest. A follower
+/// does not mistake a reset for the leader's exit.
 const HELD_MAX: usize = 4;
 
-/// The pause after a lifeline could not be opened, or broke.
+/// The delay before reconnecting after a lifeline has broken or failed to open.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
 /// The pause before a refused pre-vote is repeated. The voter may not have read the FIN on its own lifeline yet.
@@ -74,14 +75,14 @@ const CAMPAIGN_PERIOD: Duration = Duration::from_millis(100);
 pub enum End {
     /// The process at the other end has exited, as far as this end can tell.
     Fin,
-    /// Anything else. It says nothing about the other process.
+    /// The lifeline ended without a FIN, so the other process may still be running.
     Broken,
 }
 
-/// A lifeline that is held. It resolves when the lifeline ends. Dropping it closes the lifeline.
+/// An established lifeline, as a future that resolves when the connection ends. Dropping it closes the lifeline.
 pub type Held = BoxFuture<'static, End>;
 
-/// Sends the greeting on a new connection and waits for the leader's byte. From then on the lifeline is held.
+/// Establishes a lifeline on a new connection: sends `greeting` and waits for the leader to confirm with `HELD`.
 pub async fn grasp(mut wire: Wire, greeting: Vec<u8>) -> io::Result<Held> {
     let length = u16::try_from(greeting.len()).map_err(io::Error::other)?;
     let words = [&PREFACE[..], &length.to_be_bytes(), &greeting].concat();
@@ -94,7 +95,7 @@ pub async fn grasp(mut wire: Wire, greeting: Vec<u8>) -> io::Result<Held> {
         let mut byte = [0];
         let read = wire.read(&mut byte).await;
         match read {
-            // The leader never sends anything more.
+            // Any data is a protocol error, because the leader sends nothing after `HELD`.
             Ok(1..) => End::Broken,
             Ok(0) | Err(_) => {
                 if wire.is_fin(&read) {
@@ -111,14 +112,14 @@ pub async fn grasp(mut wire: Wire, greeting: Vec<u8>) -> io::Result<Held> {
 #[derive(Clone)]
 pub struct Lifelines(pub(super) Arc<Shared>);
 
-/// A lifeline with a valid greeting, which is not held yet.
+/// An incoming lifeline whose greeting is valid, but which the leader has not confirmed yet.
 #[derive(Debug)]
 pub struct Greeted {
     wire: Wire,
     from: Incarnation,
 }
 
-/// Why a lifeline is not held.
+/// Why an incoming lifeline was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum Unheld {
     #[error("the greeting cannot be read: {0}")]
@@ -142,8 +143,8 @@ impl Lifelines {
         members.chain(listed.map(|m| m.peer.clone())).collect()
     }
 
-    /// The sender of a greeting, if it may hold a lifeline to this member. It must be another member of this group, and
-    /// the greeting must name the term that this member leads.
+    /// Validates a lifeline greeting and returns its sender. The sender must be another member of this group, and this
+    /// member must be the leader of the term in the greeting.
     pub fn admit(&self, principal: &Principal, greeting: &[u8]) -> Result<Incarnation, Unheld> {
         let greeting = proto::LifelineGreeting::decode(greeting)?;
         let raft = self.0.admit(principal, greeting.envelope.as_ref());
@@ -158,9 +159,9 @@ impl Lifelines {
         if leads { Ok(from) } else { Err(Unheld::NotLeader(Term(greeting.term))) }
     }
 
-    /// Reads and checks the greeting on `wire`, after the preface. Until then the sender is a stranger, and its
-    /// connection may be dropped. Dropping it is safe: the sender takes a FIN for the exit of this process only after
-    /// it has received the byte `HELD`.
+    /// Reads and validates the greeting that follows the preface on `wire`. Until the greeting is validated, the sender
+    /// is untrusted and its connection may be dropped. Dropping it is safe: the sender has not received `HELD` yet, so
+    /// it does not interpret the FIN as this process exiting.
     pub async fn greet(&self, mut wire: Wire, principal: &Principal) -> Option<Greeted> {
         match runtime::timeout(OPENING_TIMEOUT, self.greeted(&mut wire, principal)).await {
             Ok(Ok(from)) => return Some(Greeted { wire, from }),
@@ -173,7 +174,7 @@ impl Lifelines {
     /// Holds one lifeline until its other end is gone.
     pub async fn hold(self, greeted: Greeted) {
         let Greeted { mut wire, from } = greeted;
-        // The descriptor is duplicated before the first byte is sent. From then on this end closes by a reset only.
+        // Duplicate the descriptor before sending `HELD`. From then on, this end sends a FIN only if the process exits.
         let kept = match wire.tcp().as_fd().try_clone_to_owned() {
             Ok(kept) => Kept(ManuallyDrop::new(kept)),
             Err(error) => return tracing::warn!(%error, "a lifeline cannot be held"),
@@ -226,11 +227,11 @@ async fn say_held(wire: &mut Wire) -> io::Result<()> {
     wire.flush().await
 }
 
-/// A second descriptor of a connection (close-on-exec). If it is dropped, it stays open until the process exits. So the
-/// other end reads no FIN before that, whatever happens to the task or to the whole runtime.
+/// A duplicate descriptor of a connection (close-on-exec). Dropping this value leaks the descriptor on purpose. The
+/// peer therefore sees no FIN until this process exits, whatever happens to the task or to the whole runtime.
 struct Kept(ManuallyDrop<OwnedFd>);
 
-/// Makes the kernel check whether the other end still exists.
+/// Enables TCP keepalive, so that the kernel detects a dead peer.
 fn probe(line: &Kept) -> io::Result<()> {
     let Kept(fd) = line;
     sockopt::set_tcp_keepidle(&**fd, KEEPALIVE_IDLE_TIME)?;
@@ -240,13 +241,13 @@ fn probe(line: &Kept) -> io::Result<()> {
 }
 
 impl Kept {
-    /// Closes the connection by a reset, once no other descriptor of it is open.
+    /// Closes this descriptor, and makes the kernel reset the connection when its last descriptor is closed.
     fn reset(self) {
         let fd = ManuallyDrop::into_inner(self.0);
         // With a linger time of zero, close(2) sends a reset and never a FIN (socket(7), tcp(7)).
         match sockopt::set_socket_linger(&fd, Some(Duration::ZERO)) {
             Ok(()) => drop(fd),
-            // It is better to lose a descriptor than to send a false FIN.
+            // Leak the descriptor. Closing it would send a FIN, which the follower would mistake for our exit.
             Err(_) => std::mem::forget(fd),
         }
     }
@@ -262,7 +263,8 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    /// Adds a lifeline of `from`. The future resolves when that lifeline has to be given up.
+    /// Registers a lifeline opened by the member `from`. The returned future resolves if the lifeline is evicted
+    /// because that member has more than `HELD_MAX` lifelines.
     fn add(&self, from: Incarnation) -> impl Future<Output = ()> + Send + use<> {
         let (give_up, given_up) = oneshot::channel();
         let mut all = self.others.lock().unwrap_or_else(PoisonError::into_inner);
@@ -284,7 +286,7 @@ impl Registry {
         }
     }
 
-    /// Whether `of` holds a lifeline.
+    /// Returns true if the given incarnation has an open lifeline to this member.
     fn holds(&self, of: Incarnation) -> bool {
         let all = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(&of).is_some_and(|lines| lines.iter().any(|line| !line.is_closed()))
@@ -310,7 +312,7 @@ struct Followed {
     node: Node,
 }
 
-/// The one lifeline of a follower.
+/// A follower's lifeline to its leader.
 struct Line {
     term: Term,
     renew: Time,
@@ -327,7 +329,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     let mut not_before = (Term(0), clock::now());
     loop {
         let followed = shared.followed();
-        // Close a lifeline at its maximum age, even without a replacement. Closing it says nothing about the leader.
+        // Close a lifeline at its maximum age, even without a replacement. This does not count as the leader exiting.
         // The maximum age needs no timer, because each attempt to renew the lifeline wakes this loop.
         if followed.is_none() || line.as_ref().is_some_and(|line| clock::now() >= line.ends) {
             line = None;
@@ -365,16 +367,16 @@ pub(super) async fn keep(shared: Arc<Shared>) {
 
 /// When to open a lifeline to the leader of `term`. A new leader gets one at once.
 ///
-/// `held` is the term of the current lifeline, and the time to renew that lifeline. `not_before` is the term of the
-/// last attempt, or of the last lifeline that ended, and the earliest time for another attempt in that term.
+/// `held` contains the current lifeline's term and renewal time. `not_before` contains the term of the last attempted
+/// or lost lifeline, and the earliest time to retry. Each pair is ignored if its term differs from `term`.
 fn due(term: Term, held: Option<(Term, Time)>, not_before: (Term, Time)) -> Time {
     let of_term = |it: &(Term, Time)| it.0 == term;
     let wait = Some(not_before).filter(of_term).map_or(Time::default(), |(_, until)| until);
     held.filter(of_term).map_or(wait, |(_, renew)| renew.max(wait))
 }
 
-/// Handles the end of a lifeline, where a FIN means that the leader has exited. Returns when the next lifeline may be
-/// opened.
+/// Handles the end of a lifeline. A FIN means that the leader has exited. Returns the lifeline's term and the earliest
+/// time to reconnect.
 async fn lost(shared: &Arc<Shared>, line: &mut Option<Line>, end: End) -> (Term, Time) {
     let term = line.take().map_or(Term(0), |l| l.term);
     let not_before = (term, clock::now() + REOPEN_PAUSE);
@@ -420,8 +422,8 @@ impl Shared {
         Some(Followed { term, leader: Incarnation(leader), node: node.clone() })
     }
 
-    /// The lifeline of `term` has read a FIN. If this member follows that leader and is not in quarantine, openraft's
-    /// lease is switched off, and the engine gets an event.
+    /// Handles a FIN on the lifeline to the leader of `term`: cancels openraft's lease and sends `Event::LeaderDied`.
+    /// Does nothing if this member is in quarantine or no longer follows that leader.
     async fn leader_ended(&self, term: Term) {
         let Some(raft) = self.raft.get() else { return };
         let Some(leader) = self.followed().filter(|f| f.term == term).map(|f| f.leader) else { return };
@@ -432,9 +434,9 @@ impl Shared {
         fault!(wait "lifeline.ended");
         tracing::warn!(%term, %leader, "the leader's process has exited");
         self.forget(leader);
-        // Address a transfer to the dead leader itself. Its only effect is that openraft permanently drops the lease of
-        // this vote (openraft raft_core.rs, HandleTransferLeader). A transfer to this member would make it campaign
-        // unconditionally.
+        // Cancel openraft's lease by faking a transfer from the dead leader to itself. The only effect is that openraft
+        // permanently drops that leader's lease (openraft raft_core.rs, HandleTransferLeader). Naming this member as
+        // the target would instead make it campaign unconditionally.
         let vote = Vote::new_committed(term.0, leader.0);
         let request = TransferLeaderRequest::new(vote, leader.0, None);
         if let Err(error) = raft.handle_transfer_leader(request).await {
@@ -443,15 +445,15 @@ impl Shared {
         let _ = self.events.send(Event::LeaderDied { term }).await;
     }
 
-    /// Drops the last report of `whom`, whose process has exited, so that nothing is handed over to that member.
+    /// Drops the last report of a member whose process has exited, so that nothing is handed over to that member.
     fn forget(&self, whom: Incarnation) {
         if let Some(node) = self.nodes().get(&whom) {
             self.reports.forget(&node.name);
         }
     }
 
-    /// Puts this member into quarantine, as after a start, because it has heard a leader that it believed dead. For a
-    /// lease and its margin it gives no vote and no pre-vote, and does not campaign.
+    /// Quarantines this member after it has heard from a leader that it believed dead. As after a start, the member
+    /// grants no votes or pre-votes and does not campaign. The quarantine lasts for one lease plus the margin.
     pub(super) fn was_wrong(self: &Arc<Self>, term: Term) {
         let Some(raft) = self.raft.get() else { return };
         tracing::warn!(%term, "the leader is running: only its lifeline has ended");
@@ -460,15 +462,15 @@ impl Shared {
         runtime::spawn(quarantine::end(Arc::clone(self), until));
     }
 
-    /// Asks for votes after the delay `after`, and retries while they are refused, for [`CAMPAIGN_PERIOD`] at most. Stops early
-    /// if this member may not campaign, its vote has changed, or it no longer believes that the leader of `term` has
-    /// exited.
+    /// Asks for votes after the delay `after`, and retries while they are refused, for [`CAMPAIGN_PERIOD`] at most.
+    /// Gives up early if this member may not campaign, its vote has changed, or it no longer believes that the leader
+    /// of `term` has exited.
     pub(super) async fn campaign(&self, term: Term, after: Duration) {
         runtime::sleep(after).await;
         let Some(raft) = self.raft.get() else { return };
         let until = clock::now() + CAMPAIGN_PERIOD;
         loop {
-            // This goes through openraft's own queue, so a vote that is being saved is seen after it is saved.
+            // Read the vote through openraft's queue. If a vote is being saved, the read returns after that save.
             let vote = raft.with_raft_state(|state| *state.vote_ref()).await;
             let still = vote.is_ok_and(|v| v.committed && v.leader_id.term == term.0);
             let now = clock::now();

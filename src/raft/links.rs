@@ -1,4 +1,5 @@
-//! One lazy channel to each member. It is replaced when it is dead, and before it grows too old.
+//! Keeps one lazily connected gRPC channel to each member. A channel is replaced when it stops responding, and before
+//! it reaches its maximum age.
 
 mod cork;
 #[cfg(feature = "sim")]
@@ -26,7 +27,7 @@ use crate::runtime;
 use crate::tls::{ConnectError, ExpectedPeer, Transport};
 
 /// A channel is discarded after this time without a response. After a partition, waiting for TCP's retransmission would
-/// take seconds too long.
+/// delay recovery by several seconds.
 const SILENCE_LIMIT: Duration = Duration::from_millis(1000);
 
 /// How long a connection may take to open. Zones of one region are about a millisecond apart.
@@ -35,19 +36,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The ages at which this member replaces the connections that it has opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Renewal {
-    /// For a connection that carries calls. The other end closes the connection after an hour (`conn/caller.rs`), so
-    /// that a member cannot stay connected with a revoked or expired certificate.
+    /// The age at which a gRPC connection is replaced. The other end closes the connection after an hour
+    /// (`conn/caller.rs`), so that a member cannot stay connected with a revoked or expired certificate.
     pub calls: Duration,
-    /// For a lifeline. Connection tracking between the members, such as that of a security group, forgets a silent
-    /// connection and then drops its FIN. That can happen after 60 s (EC2's ConnectionTrackingSpecification).
+    /// The age at which a lifeline is replaced. A stateful firewall, such as a security group, forgets an idle
+    /// connection and would then drop its FIN. That can happen after 60 s (EC2's ConnectionTrackingSpecification).
     pub lifeline: Duration,
-    /// At this age both kinds are closed, even if no new connection could be opened. Otherwise a peer that is no longer
-    /// admitted would keep its existing connection.
+    /// The age at which a gRPC connection or a lifeline is closed, even if no new connection could be opened. Otherwise
+    /// a peer that is no longer admitted would keep its existing connection.
     pub ends: Duration,
 }
 
 impl Renewal {
-    /// The ages that vipd uses.
+    /// The renewal ages used in production.
     pub const USUAL: Self = Self {
         calls: Duration::from_secs(50 * 60),
         lifeline: Duration::from_secs(45),
@@ -62,7 +63,7 @@ const CLOSING_AGE: Duration = Duration::from_secs(66 * 60);
 /// The pause after a renewal that failed.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
 
-/// How long a renewal may take: the new connection, and one answer on it.
+/// The timeout for a renewal, which includes opening the new connection and receiving the first response.
 const RENEW_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The largest message that a peer may send. A snapshot of the whole ledger is under 1 MiB.
@@ -89,7 +90,7 @@ pub enum CallError {
 struct NoConnection;
 
 impl CallError {
-    /// Whether the other member cannot have received the request.
+    /// Returns true if the request definitely did not reach the other member.
     pub fn is_unsent(&self) -> bool {
         match self {
             CallError::Address(_) | CallError::Connect(_) => true,
@@ -111,7 +112,7 @@ pub(super) type Client = proto::peer_client::PeerClient<Carrier>;
 #[cfg(feature = "sim")]
 pub(super) type Client = direct::Client;
 
-/// The interface to the network: how an address is reached.
+/// Opens connections to other members, over either the real or the simulated network.
 pub trait Dial: Send + Sync + 'static {
     /// Returns a carrier to `member` at `address`, `host:port`. Nothing is sent before the first request.
     fn dial(&self, member: &str, address: &str) -> Result<Carrier, CallError>;
@@ -123,13 +124,15 @@ pub trait Dial: Send + Sync + 'static {
         Ok(client.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX))
     }
 
-    /// Returns a client that calls the virtual member at `address`. Only the simulated network has any.
+    /// Returns a client that calls the virtual member at `address`. The default implementation fails, because virtual
+    /// members exist only in the simulated network.
     #[cfg(feature = "sim")]
     fn client(&self, _member: &str, address: &str) -> Result<Client, CallError> {
         Err(CallError::Address(address.to_owned()))
     }
 
-    /// Opens a lifeline to `member`, which leads, at `address`. Returns when the leader has accepted `greeting`.
+    /// Opens a lifeline to the leader `member` at `address`. The future resolves once the leader has accepted
+    /// `greeting`.
     fn lifeline(
         &self,
         member: &str,
@@ -138,12 +141,12 @@ pub trait Dial: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Held, CallError>>;
 }
 
-/// gRPC over TCP, or over TLS to the expected member only. It connects with the first request, and again when a
-/// connection is gone.
+/// Opens gRPC channels over TCP or TLS. With TLS, it verifies that the peer is the expected member. A channel connects
+/// on its first request, and reconnects if the connection is lost.
 #[derive(Debug)]
 pub struct GrpcDialer {
     transport: Transport,
-    /// The age at which this end closes a connection that carries calls.
+    /// The age at which this end closes a gRPC connection.
     closed_at: Duration,
 }
 
@@ -152,7 +155,7 @@ impl GrpcDialer {
         Self::closing(transport, CLOSING_AGE)
     }
 
-    /// As [`new`](Self::new), with connections that are closed at this age.
+    /// Like [`new`](Self::new), but closes connections when they reach the age `closed_at`.
     pub fn closing(transport: Transport, closed_at: Duration) -> Self {
         Self { transport, closed_at }
     }
@@ -161,7 +164,7 @@ impl GrpcDialer {
 impl Dial for GrpcDialer {
     fn dial(&self, member: &str, address: &str) -> Result<Carrier, CallError> {
         let wrong = || CallError::Address(address.to_owned());
-        // The connector adds TLS, if there is any. For tonic every connection is in plain text.
+        // The scheme is always `http`, because TLS is handled by our connector and not by tonic.
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|_| wrong())?;
         let whom = ExpectedPeer::Member(member.parse().map_err(|_| wrong())?);
         let (transport, address, closed_at) = (self.transport.clone(), address.to_owned(), self.closed_at);
@@ -198,12 +201,12 @@ impl Dial for GrpcDialer {
     }
 }
 
-/// The first eight causes of an error. tonic builds no chain that long, so the limit only stops a chain that loops.
+/// The first eight causes of an error. tonic's error chains are shorter, so the limit only guards against a cycle.
 fn causes(error: &tonic::transport::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(error), |error| error.source()).take(8)
 }
 
-/// An error with its causes: tonic's outermost one says little.
+/// Formats `error` with its causes, because tonic's top-level message alone is too vague.
 fn in_full(error: &tonic::transport::Error) -> String {
     causes(error).map(ToString::to_string).fold(error.to_string(), |words, cause| {
         if words.contains(&cause) { words } else { format!("{words}: {cause}") }
@@ -214,7 +217,7 @@ fn in_full(error: &tonic::transport::Error) -> String {
 #[derive(Clone)]
 pub(super) struct Links {
     dial: Arc<dyn Dial>,
-    /// The first request on a connection that is to replace another one.
+    /// The request that tests a new connection before it replaces the old one.
     greeting: proto::HelloRequest,
     pub(super) renewal: Renewal,
     slots: Arc<Mutex<BTreeMap<String, Slot>>>,
@@ -224,11 +227,11 @@ struct Slot {
     /// The member at this address.
     member: String,
     client: Client,
-    /// Since when no answer has come back; `None` while answers come.
+    /// When calls began to go unanswered; `None` while the member responds.
     silent_since: Option<Time>,
-    /// When a new connection is opened in place of this one.
+    /// When to open a replacement for this connection.
     renew: Time,
-    /// When this one is closed, even without a new one.
+    /// When to close this connection, even if no replacement could be opened.
     ends: Time,
 }
 
@@ -244,7 +247,7 @@ impl Links {
         Ok(Slot { member: member.to_owned(), client, silent_since: None, renew, ends })
     }
 
-    /// Opens a lifeline to that member at `address`.
+    /// Opens a lifeline to `member` at `address`.
     pub(super) fn lifeline(
         &self,
         member: &str,
@@ -254,7 +257,7 @@ impl Links {
         self.dial.lifeline(member, address, greeting)
     }
 
-    /// Makes one call to that member at `address`, with a deadline.
+    /// Makes one call to `member` at `address`, with a deadline.
     pub(super) async fn call<T, F, Fut>(
         &self,
         member: &str,

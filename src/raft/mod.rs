@@ -77,7 +77,7 @@ use crate::mutant::{self, Mutant};
 use crate::proto;
 use crate::runtime;
 
-/// A snapshot is taken after this many entries. The ledger is small, and a move writes about five.
+/// The number of log entries between two snapshots. The ledger is small, and a move writes about five entries.
 const SNAPSHOT_EVERY: u64 = 500;
 
 /// Why the group could not be started.
@@ -91,7 +91,7 @@ pub enum StartError {
     Raft(String),
 }
 
-/// Why a command is not known to be in the log. It may still get there.
+/// Why a proposal was not confirmed. The command may still be committed later.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     #[error("no quorum committed it within {0:?}")]
@@ -100,7 +100,7 @@ pub enum ProposeError {
     Raft(String),
 }
 
-/// Answers an operator's request that another member passed on.
+/// Handles an operator's request that another member has delegated to this one.
 pub type DelegationHandler = Box<dyn Fn(Delegated) -> BoxFuture<'static, Answer> + Send + Sync>;
 pub type Verb = proto::forward_request::Verb;
 pub type Answer = proto::forward_response::Answer;
@@ -111,7 +111,7 @@ pub struct Shared {
     cluster: Name,
     name: Name,
     me: Incarnation,
-    /// The members in the configuration file. They are asked while there is no membership.
+    /// The members in the configuration file. This member contacts them while it has no Raft membership yet.
     members: Vec<Member>,
     lease_ms: u64,
     round_trip_limit: Duration,
@@ -135,7 +135,7 @@ pub struct Shared {
     changing: tokio::sync::Mutex<()>,
     delegation_handler: OnceLock<DelegationHandler>,
     refusals: Refusals,
-    /// The reason why this member waits before there is a group, in words.
+    /// A human-readable reason why this member is still waiting to find or join a group.
     waits: Arc<watch::Sender<String>>,
 }
 
@@ -195,7 +195,7 @@ impl Shared {
     }
 }
 
-/// This member's part of the group.
+/// This member's handle to the running Raft group.
 #[derive(Clone)]
 pub struct Group {
     shared: Arc<Shared>,
@@ -227,7 +227,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         Self::renewing(config, log, dial, gate, events, Renewal::USUAL)
     }
 
-    /// As [`new`](Self::new), with connections that are replaced at these ages.
+    /// Like [`new`](Self::new), but replaces connections at the ages given in `renewal`.
     pub fn renewing(
         config: &Config,
         log: S,
@@ -282,7 +282,8 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         })
     }
 
-    /// Takes a snapshot after this many entries, and keeps as many entries behind it.
+    /// Sets the number of log entries between two snapshots. The same number of old entries is kept after each
+    /// snapshot.
     pub fn snapshot_every(self, entries: u64) -> Self {
         Self { snapshot_every: entries, ..self }
     }
@@ -299,7 +300,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         Lifelines(Arc::clone(&self.shared))
     }
 
-    /// The text that says what this member waits for while it has no group. The caller may write to it too.
+    /// Returns the channel that holds the reason why this member has no group yet. The caller may also set the reason.
     pub fn waits(&self) -> Arc<watch::Sender<String>> {
         Arc::clone(&self.shared.waits)
     }
@@ -308,8 +309,8 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
     pub async fn start(self) -> Result<Group, StartError> {
         let (shared, mut log) = (self.shared, self.log);
         let fresh = shared.store.is_fresh();
-        // The longest lease is on disk before any is granted, because the quarantine after the next start depends on it
-        // (FENCING.md, hole 3).
+        // Persist the longest lease duration before granting any lease, because it determines the length of the
+        // quarantine after the next start (FENCING.md, hole 3).
         let stored = if mutant::on(Mutant::LongestLease) { 0 } else { shared.store.longest_lease_ms() };
         let longest = stored.max(shared.lease_ms);
         shared.store.raise_longest_lease_ms(shared.lease_ms).await?;
@@ -326,11 +327,11 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         let raft = Raft::new(shared.me.0, settings, factory, log.clone(), self.machine)
             .await
             .map_err(|e| StartError::Raft(e.to_string()))?;
-        // This cannot fail, because nothing else sets it.
+        // This cannot fail, because `shared.raft` is set nowhere else.
         let _ = shared.raft.set(raft.clone());
         runtime::spawn(quarantine::end(Arc::clone(&shared), until));
         if let Found::Founder(nodes) = found {
-            // The first vote is on disk before the first entry (hole 8).
+            // Persist an initial vote before writing the first log entry (FENCING.md, hole 8).
             let nobody = types::Vote::new(0, shared.me.0);
             log.save_vote(&nobody).await.map_err(|e| StartError::Raft(e.to_string()))?;
             raft.initialize(nodes).await.map_err(|e| StartError::Raft(e.to_string()))?;
@@ -372,8 +373,8 @@ impl Group {
         self.shared.me
     }
 
-    /// The addresses of the other members, `host:port`, by name. `None` until this member has joined, because it may
-    /// know only an old membership, or none.
+    /// Returns the `host:port` address of each other member. Returns `None` until this member has joined, because until
+    /// then its copy of the membership may be outdated or missing.
     pub fn peer_addresses(&self) -> Option<BTreeMap<Name, String>> {
         let view = self.view();
         let others = view.members().filter(|(_, member)| member.name != self.shared.name);
@@ -381,13 +382,13 @@ impl Group {
         (view.nodes.contains_key(&self.shared.me) || view.removed.is_some()).then(|| addresses.collect())
     }
 
-    /// Returns when this member has abandoned its data directory. The process then has to start again. It begins with
-    /// an empty directory and joins as a new incarnation.
+    /// Waits until this member has abandoned its data directory. The process then has to restart. It begins with an
+    /// empty directory and joins as a new incarnation.
     pub fn abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
         self.shared.copies.abandoned()
     }
 
-    /// Whether this member may neither vote nor lead yet (FENCING.md, hole 2).
+    /// Returns true while this member is in quarantine, and so may neither vote nor lead (FENCING.md, hole 2).
     pub fn in_quarantine(&self) -> bool {
         self.shared.quarantine.is_on()
     }
@@ -402,7 +403,7 @@ impl Group {
         self.applied.clone()
     }
 
-    /// Appends to the log, if this member leads. The ledger shows it when it is applied.
+    /// Appends `command` to the log, if this member is the leader. The ledger reflects the command once it is applied.
     pub async fn propose(&self, command: Command, deadline: Duration) -> Result<(), ProposeError> {
         codec::command_bytes(&command).map_err(|e| ProposeError::Raft(e.to_string()))?;
         fault!(wait "raft.propose", error(e) => return Err(ProposeError::Raft(e.to_string())));
@@ -469,17 +470,17 @@ impl Group {
             tracing::debug!(member = %node.name, %error, "a request was not answered");
             if error.is_unsent() { Unanswered::NotSent } else { Unanswered::Unknown(node.name.clone()) }
         })?;
-        // A newer version may send an answer that this one cannot read.
+        // The field can be `None` if a newer vipd has sent a kind of answer that this version does not know.
         answer.answer.ok_or_else(|| Unanswered::Unknown(node.name.clone()))
     }
 
-    /// Triggers the transfer: `to` has to campaign, and the voters drop their leases for this leader.
+    /// Starts a leadership transfer. The target `to` campaigns, and the voters drop their leases for this leader.
     pub async fn transfer(&self, to: Incarnation) -> Result<(), ProposeError> {
         fault!(wait "raft.transfer", error(e) => return Err(ProposeError::Raft(e.to_string())));
         self.raft.trigger().transfer_leader(to.0).await.map_err(|e| ProposeError::Raft(e.to_string()))
     }
 
-    /// Sends no append of `term` before `until`.
+    /// Stops this member from sending appends in `term` until the given time.
     pub fn fall_silent(&self, term: Term, until: Time) {
         self.shared.contacts.fall_silent(term, until);
     }
@@ -494,7 +495,7 @@ impl Group {
         self.shared.lifelines.count()
     }
 
-    /// When an append of another leader last arrived.
+    /// The time at which this member last accepted an append from a leader.
     pub fn heard(&self) -> Option<Time> {
         Some(self.shared.contacts.last_heard()).filter(|at| *at > Time::default())
     }
@@ -512,7 +513,7 @@ impl Group {
         self.shared.waits.borrow().clone()
     }
 
-    /// The hosts that speak in a member's name from another address.
+    /// Returns the hosts that claim to be a member but are not at that member's address.
     pub fn strays(&self) -> Vec<Stray> {
         self.shared.clones.strays(clock::now())
     }
@@ -526,7 +527,8 @@ impl Group {
         let configs = membership.get_joint_config().iter();
         RaftView {
             role: match metrics.state {
-                // A new leader accepts no proposal before its own vote is on disk.
+                // Report a new leader as a candidate until its own vote is on disk, because it accepts no proposals
+                // before then.
                 ServerState::Leader if metrics.current_leader == Some(self.shared.me.0) => Role::Leader,
                 ServerState::Leader => Role::Candidate,
                 ServerState::Candidate => Role::Candidate,
@@ -547,8 +549,8 @@ impl Group {
         }
     }
 
-    /// Sends the view now, and again whenever Raft's role, term, leader or membership change. Ends with an error when
-    /// Raft has stopped.
+    /// Sends a `RaftView` to the driver now, and again whenever Raft's role, term, leader or membership change. The
+    /// future resolves to an error message when Raft has stopped.
     pub fn watch(&self) -> impl Future<Output = String> + Send + use<> {
         let this = self.clone();
         async move {

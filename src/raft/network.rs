@@ -28,8 +28,8 @@ use crate::runtime;
 /// How long a candidate waits for a vote. The voter syncs its vote first, and may have an earlier sync to finish.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often an append without a response is repeated. Without a limit, a short heartbeat with a long lease would pile
-/// up requests at a slow member.
+/// The maximum number of times that an unanswered append is resent. Without a limit, a short heartbeat interval
+/// combined with a long lease would pile up requests at a slow member.
 const APPEND_REPEATS_MAX: u32 = 4;
 
 /// Makes a [`Network`] for each member.
@@ -47,7 +47,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
 pub(super) struct Network {
     shared: Arc<Shared>,
     to: Incarnation,
-    /// Its name and address when openraft created this connection.
+    /// The member's name and address at the time openraft created this connection.
     node: Node,
 }
 
@@ -93,8 +93,8 @@ impl Network {
         Ok(proto::VoteRequest { envelope: self.envelope(), ended_term, ..request })
     }
 
-    /// Refuses a granted vote while this member's promise to a leader lasts, unless the voter too has seen that leader
-    /// exit.
+    /// Checks whether a granted vote may be counted. While this member is still bound by its promise to a leader, the
+    /// vote counts only in a transfer, or if both members have seen that leader exit.
     fn check_vote(&self, rpc: &VoteRequest<TypeConfig>, answer: &proto::VoteResponse) -> Rpc<()> {
         self.shared.copies.hear_saved(self.to, answer.saved, || self.shared.nodes());
         self.shared.compare_saved(answer.known);
@@ -108,8 +108,9 @@ impl Network {
         Ok(())
     }
 
-    /// The time that a slow disk needs for the entries of `rpc`, with two syncs ahead of them. A shorter wait might never
-    /// get a response, because each retry brings newer entries, which need another sync.
+    /// Returns the extra time that a follower with a slow disk needs to store the entries in `rpc`. This allows for
+    /// three syncs: one for these entries, and two that are queued ahead of them. With less time every attempt might
+    /// time out, because each retry carries newer entries that need another sync.
     fn time_to_store(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> Duration {
         if rpc.entries.is_empty() {
             return Duration::ZERO;
@@ -120,9 +121,9 @@ impl Network {
 
     /// Sends an append, and waits up to `timeout` for the response.
     ///
-    /// openraft sends nothing else on this path meanwhile, so the append is repeated at the pace of the heartbeats.
-    /// Otherwise TCP would notice a lost packet only by its retransmission timer, which takes longer than a lease. The
-    /// result comes from whichever attempt finishes first.
+    /// The append is resent at the heartbeat rate, because openraft sends nothing else through this `Network` while it
+    /// waits. Otherwise TCP would notice a lost packet only by its retransmission timer, which takes longer than a
+    /// lease. The result comes from whichever attempt finishes first.
     async fn append_with_repeats(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
@@ -212,7 +213,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        // openraft has saved this vote. From now on appends of earlier leaders are not acknowledged.
+        // openraft has saved this member's vote for itself, so stop acknowledging appends from leaders of earlier
+        // terms.
         let term = Term(rpc.vote.leader_id.term);
         self.shared.promise().vote(term);
         self.shared.contacts.note_vote_saved(term);
@@ -236,8 +238,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        // openraft makes a leader campaign if its transfer takes an election timeout. That leader wants to leave, and
-        // `decide/handover.rs` asks the next target instead.
+        // Do not campaign while leading. openraft starts a campaign if a transfer has not completed within an election
+        // timeout, but this leader is trying to step down. `decide/handover.rs` tries the next target instead.
         if self.shared.contacts.leads() {
             return Err(unreachable("this member is transferring its leadership"));
         }
@@ -247,8 +249,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
         let request = self.to_vote_request(&rpc, true)?;
         fault!(wait "peer.pre-vote.send", error(e) => return Err(unreachable(e)));
-        // openraft suggests only the shortest election timeout. Extend that to the longest round trip that the lease
-        // tolerates.
+        // Wait for the longest round trip that the lease tolerates. The timeout that openraft suggests (`hard_ttl`) is
+        // only the minimum election timeout.
         let timeout = self.shared.round_trip_limit.max(option.hard_ttl());
         let response = self.call(timeout, |mut c| async move { c.pre_vote(request).await }).await?;
         self.check_vote(&rpc, &response)?;
@@ -298,7 +300,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
     }
 
-    /// How long replication to a silent member pauses. Heartbeats continue meanwhile.
+    /// Returns the delay before replication to an unreachable member is retried. Heartbeats continue meanwhile.
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(Duration::from_millis(50))))
     }

@@ -15,7 +15,7 @@ use crate::runtime;
 pub(super) struct Quarantine {
     /// How long a member is quarantined after it wrongly believed the leader dead: a lease plus its margin.
     length: Duration,
-    /// Nanoseconds on CLOCK_BOOTTIME; `u64::MAX` until the first quarantine is set.
+    /// When the quarantine ends, in nanoseconds on CLOCK_BOOTTIME; `u64::MAX` until the first quarantine is set.
     until: AtomicU64,
 }
 
@@ -45,7 +45,7 @@ impl Quarantine {
     }
 }
 
-/// Turns elections on when the quarantine that lasts `until` has ended.
+/// Waits for the quarantine to expire at the time `until`, then enables elections.
 pub(super) async fn end(shared: Arc<Shared>, until: Time) {
     if !mutant::on(Mutant::QuarantineCampaign) {
         runtime::sleep(until.since(clock::now())).await;

@@ -1,9 +1,9 @@
 //! Whether the group has removed this member, and which names the group still knows.
 //!
-//! The entry that removes a voter also ends replication to it, so that member may never receive the entry.
-//! But it still reports to the others once a second, and names the newest membership that includes it. If
-//! another member knows a newer committed membership without the reporter, it answers with the log position
-//! of that membership.
+//! The entry that removes a voter also ends replication to it, so that member may never receive the entry. However, the
+//! removed member still reports to the others once a second. Each report identifies the newest membership that includes
+//! the reporter. If another member knows a newer committed membership without the reporter, it answers with the log
+//! position of that membership.
 //!
 //! The ledger keeps the names of removed members, and a member with such a name is refused even if a
 //! configuration file still lists it (docs/decisions/0041). A removed name may be added again. A member that
@@ -25,16 +25,16 @@ use crate::decide::MEMBERS_MAX;
 use crate::model::{Incarnation, Name, Term};
 use crate::mutant::{self, Mutant};
 
-/// The log index of a membership plus 1; 0 if it has no log entry.
+/// Returns the position of `membership`, defined as its log index plus 1, or 0 if it has no log entry.
 pub(super) fn position(membership: &StoredMembership) -> u64 {
     membership.log_id().map_or(0, |id| id.index + 1)
 }
 
 /// After this time without a leader, a member outside the group ignores the ledger's list of removed names
-/// (`may_admit`). Several elections fit into this time.
+/// (`may_admit`). The limit is long enough for several elections.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
-/// Whether this member belongs to the group, as far as it knows, and what the others say about the members.
+/// Tracks whether this member still belongs to the group, and stores the member lists that the others report.
 #[derive(Default)]
 pub(super) struct Inclusion {
     /// The position of the newest membership that includes this member; 0 if none does.
@@ -67,8 +67,8 @@ impl Rosters {
         self.0.retain(|id, _| members.contains(id));
     }
 
-    /// Whether the newest roster from one of `members` includes `name`. `known` is the position of this
-    /// member's own membership. A roster that is not newer does not count.
+    /// Returns true if `name` is in the newest roster that any of `members` has reported. The roster must be newer than
+    /// this member's own membership, which is at position `known`.
     fn has(&self, name: &Name, known: u64, members: &BTreeSet<Incarnation>) -> bool {
         let of_members = self.0.iter().filter(|(id, _)| members.contains(*id)).map(|(_, roster)| roster);
         let newest = of_members.max_by_key(|roster| roster.position).filter(|roster| roster.position > known);
@@ -87,7 +87,8 @@ impl Inclusion {
         Some(self.removed_at.load(Ordering::Relaxed)).filter(|at| *at > 0)
     }
 
-    /// The membership at position `at` includes this member. Returns whether that ends a removal.
+    /// Records that the membership at position `at` includes this member. Returns true if this member had been removed
+    /// and is now back in the group.
     fn include(&self, at: u64) -> bool {
         self.included_at.fetch_max(at, Ordering::Relaxed);
         let is_back = self.removed_at().is_some_and(|removed| removed < at);
@@ -97,7 +98,8 @@ impl Inclusion {
         is_back
     }
 
-    /// The membership at position `at` excludes this member. Returns whether that begins a removal.
+    /// Records that the membership at position `at` excludes this member. Returns true if this member is newly marked
+    /// as removed.
     fn exclude(&self, at: u64) -> bool {
         let is_removal = at > self.included_at() && self.removed_at().is_none();
         if is_removal {
@@ -112,8 +114,8 @@ impl Inclusion {
 }
 
 impl Shared {
-    /// Looks for this member in openraft's memberships. The effective membership is enough to include it.
-    /// Only a committed one can remove it.
+    /// Updates whether this member belongs to the group, based on openraft's memberships. An addition counts as soon as
+    /// it is in the log, but a removal counts only once it is committed.
     pub(super) fn update_inclusion(&self) {
         let Some(raft) = self.raft.get() else { return };
         let (included, excluded) = {
@@ -133,16 +135,17 @@ impl Shared {
         } else if let Some(at) = excluded
             && self.inclusion.included_at() > 0
         {
-            // A new member, which no membership has included yet, is not a removed one.
+            // The `included_at` check keeps a new member that has not joined yet from being marked as removed.
             self.mark_removed(at);
         }
     }
 
-    /// Another member says that the membership at position `at` has removed this one.
+    /// Handles a peer's message that this member was removed by the membership at position `at`.
     ///
-    /// This member ignores the message while it leads with a valid lease, or while its vote is promised to a leader. A
-    /// promise follows an append, and a leader sends appends only to members, so the message is probably wrong. If the
-    /// removal did just happen, the promise soon expires, and this member accepts the answer to its next report.
+    /// This member ignores the message while it leads with a valid lease, or while its vote is promised to a leader.
+    /// The message is then probably wrong: a promise implies a recent append, and a leader sends appends only to
+    /// members. If the removal did just happen, the promise soon expires, and this member accepts the answer to its
+    /// next report.
     pub(super) fn on_told_removed(&self, at: u64) {
         let now = clock::now();
         let leads = self.gate.current().is_some_and(|permit| now < permit.deadline());
@@ -187,15 +190,16 @@ impl Shared {
         }
     }
 
-    /// Whether to accept messages from a member with this name in its certificate, although this member does
-    /// not know the sender's incarnation. One of three conditions is enough:
+    /// Returns true if a sender with an unknown incarnation should be accepted, based on the `name` in its certificate.
+    /// Any one of these conditions is enough:
     ///
     /// - this member's own membership includes the name;
     /// - the configuration file lists it, and the ledger does not list it as removed;
     /// - another member reports a newer membership that includes it.
     ///
-    /// A removed name may have been added again, and a member outside the group may not know that. If it
-    /// hears no leader, it ignores the ledger's list of removed names. That is safe, because it has no vote.
+    /// A member that is outside the group and hears from no leader ignores the ledger's list of removed names. Its list
+    /// may be outdated, because a removed name can be added again. Ignoring the list is safe, because this member has
+    /// no vote.
     pub(super) fn may_admit(&self, name: &Name) -> bool {
         let listed = self.members.iter().any(|m| m.name == *name);
         let Some(raft) = self.raft.get() else { return listed };
@@ -203,7 +207,7 @@ impl Shared {
             let metrics = raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
-            // The effective membership may never be committed, so the committed one counts too.
+            // Check the committed membership too, because the effective (latest) one might never be committed.
             let nodes = || effective.nodes().chain(committed.nodes());
             let members: BTreeSet<_> = nodes().map(|(id, _)| Incarnation(*id)).collect();
             let included = nodes().any(|(_, node)| node.name == name.as_str());
@@ -234,8 +238,8 @@ impl Shared {
         (position(committed), names.into_iter().collect())
     }
 
-    /// The position of the committed membership, if that membership has removed `who`. `known` comes from the report of
-    /// `who`: the position of the newest membership that includes `who`, or 0 if it knows none.
+    /// Returns the position of the committed membership if the member `who` has been removed from it. `known` is the
+    /// position at which that member last saw itself in the membership, or 0 if it never has.
     pub(super) fn removal_of(&self, who: Incarnation, known: u64) -> Option<u64> {
         let metrics = self.raft.get()?.server_metrics();
         let metrics = metrics.borrow_watched();

@@ -19,7 +19,7 @@ use crate::model::{Incarnation, Name, Secret, Time, truncate};
 use crate::proto;
 use crate::runtime;
 
-/// The newest report of each member, with the round trip to it, and when the report arrived.
+/// Each member's latest report and its arrival time. The report includes the measured round-trip time to that member.
 pub type Heard = BTreeMap<Name, (Time, proto::Member)>;
 
 /// How many slow round trips in a row count as a slow network. A single one may come from a paused process or a lost
@@ -30,10 +30,11 @@ const RECENT: usize = 3;
 /// (EC2's quota for a VPC) takes 11 KiB.
 pub const REPORT_MAX_BYTES: usize = 16 * 1024;
 
-/// How many list entries a report may have. An empty entry takes 3 bytes on the wire and 64 in memory.
+/// How many list entries a report may have. The size limit alone is not enough, because an empty entry takes 3 bytes on
+/// the wire but 64 in memory.
 const PARTS_MAX: usize = 1024;
 
-/// A report is longer than any that vipd writes.
+/// The error for a report that exceeds the size limits. vipd itself never sends such a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "a report of {bytes} bytes and {parts} parts: an honest one has {REPORT_MAX_BYTES} and {PARTS_MAX} at most"
@@ -66,9 +67,9 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
     if bytes > REPORT_MAX_BYTES || parts > PARTS_MAX { Err(TooLong { bytes, parts }) } else { Ok(()) }
 }
 
-/// Shortens this member's report to the limit. EC2's errors are dropped first, starting with the last table. They are
-/// dropped whole, because a truncated policy line is useless. Then the texts are truncated, and then list entries are
-/// dropped. Names, addresses and numbers stay.
+/// Shrinks this member's report to fit the size limits. EC2 error messages are dropped first, starting with the last
+/// route table. They are dropped whole, because a truncated IAM policy line is useless. If the report is still too
+/// large, text fields are truncated, and finally list entries are dropped. Names, addresses and numbers are kept.
 fn fitting(mut mine: proto::Member) -> proto::Member {
     for at in (1..mine.rights.len()).rev() {
         if check(&mine).is_ok() {
@@ -139,7 +140,7 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// Replaces this member's report. A change that others act on is sent at once.
+    /// Replaces this member's report. The report is sent at once if the change affects other members' decisions.
     pub fn set(&self, mine: proto::Member) {
         let mine = fitting(mine);
         let mut old = self.mine.lock().unwrap_or_else(PoisonError::into_inner);
@@ -162,7 +163,7 @@ impl Reports {
         self.heard.subscribe()
     }
 
-    /// How long a sync takes on another member, by its last report. Zero if that is not known.
+    /// Returns the disk sync time that the member `name` last reported, or zero if it is unknown.
     pub(super) fn sync_time(&self, name: &str) -> Duration {
         let heard = self.heard.borrow();
         let report = heard.iter().find(|(member, _)| member.as_str() == name);
@@ -170,7 +171,7 @@ impl Reports {
         Duration::try_from_secs_f64(millis / 1000.0).unwrap_or_default()
     }
 
-    /// Waits for a report of `name`, for at most `patience`.
+    /// Waits until a report from the member `name` has arrived, or until the timeout `patience` expires.
     pub(super) async fn until_heard_of(&self, name: &Name, patience: Duration) {
         self.changed.notify_one();
         let mut heard = self.heard();
@@ -186,7 +187,8 @@ impl Reports {
         self.mine.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Keeps a member's report. The caller has checked who sent it. `took` is the round trip, if this member asked.
+    /// Stores a member's report. The caller must have verified the sender. If the report arrived as the response to our
+    /// request, `took` is the round-trip time.
     fn keep(&self, mut theirs: proto::Member, took: Option<Duration>) -> Result<(), TooLong> {
         check(&theirs)?;
         let Ok(name) = theirs.name.parse::<Name>() else { return Ok(()) };
@@ -229,7 +231,8 @@ impl Reports {
         least.filter(|_| of_this.len() == RECENT)
     }
 
-    /// Forgets the round trip to a member. Otherwise `status` would conclude that the member's peer port is open.
+    /// Clears a member's round-trip time after a failed request. Otherwise `status` would conclude that the member's
+    /// peer port is open.
     fn on_unanswered(&self, name: &str) {
         self.heard.send_if_modified(|heard| {
             let report = heard.values_mut().find(|(_, member)| member.name == name);
@@ -237,8 +240,8 @@ impl Reports {
         });
     }
 
-    /// Drops the report of a member whose process has exited. It counts as silent until it reports again, which takes a
-    /// second if it is running after all.
+    /// Drops the report of a member whose process has exited. The member counts as silent until its next report. If it
+    /// is in fact still running, that report arrives within a second.
     pub(super) fn forget(&self, name: &str) {
         self.keep_where(|member| member.as_str() != name);
     }
@@ -270,7 +273,8 @@ fn millis(took: Duration) -> f64 {
     (took.as_secs_f64() * 1_000_000.0).round() / 1000.0
 }
 
-/// Reports to every other member of the group until the process exits. A member that does not answer delays no other one.
+/// Reports to every other member of the group until the process exits. An unresponsive member does not delay the
+/// reports to the others.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut calls = FuturesUnordered::new();
     let (mut due, mut called) = (BTreeMap::new(), BTreeSet::new());

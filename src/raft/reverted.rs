@@ -1,4 +1,4 @@
-//! A data directory that went back to an earlier state: from a backup, or from a snapshot of its disk.
+//! Detects a data directory that was rolled back to an earlier state by restoring a backup or a disk snapshot.
 //!
 //! A member with such a directory has forgotten votes that it gave and entries that it acknowledged. A majority that
 //! includes this member could elect a leader that lacks committed entries. So the member stays out of Raft until it has
@@ -38,27 +38,27 @@ use crate::mutant::{self, Mutant};
 use crate::proto;
 use crate::runtime;
 
-/// The reason for the other members and for `status`.
+/// The explanation that a member with a rolled-back directory sends to the other members. It appears in `status`.
 pub(super) const OLDER_COPY: &str = "its data directory is an older copy of itself, from a backup or a disk snapshot; it does not vote, and starts over \
      with an empty one as soon as the others have a majority";
 
-/// How often a member asks whether it may start over.
+/// The interval at which a member asks for permission to start over with an empty directory.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long one member may take to answer.
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
 
-/// The evidence that a directory is an older copy of itself.
+/// The state used to detect that a data directory has been replaced by an older copy.
 #[derive(Default)]
 pub(super) struct Copies {
-    /// The highest count of saved changes that was heard from each directory.
+    /// The highest count of saved changes that each incarnation has reported.
     saved_counts: Mutex<BTreeMap<Incarnation, u64>>,
     own: watch::Sender<Directory>,
 }
 
 impl Copies {
-    /// Remembers how many changes the directory `of` has saved. If there are too many directories, only those of
-    /// `members` stay.
+    /// Records how many saved changes an incarnation has reported. If the map is full, incarnations that are not in
+    /// `members` are evicted.
     pub(super) fn hear_saved(
         &self,
         of: Incarnation,
@@ -77,13 +77,15 @@ impl Copies {
         *highest = saved.max(*highest);
     }
 
-    /// The highest count heard from the directory `of`; 0 if there was none.
+    /// Returns the highest count of saved changes that the given incarnation has reported, or 0 if it has reported
+    /// none.
     pub(super) fn saved_count(&self, of: Incarnation) -> u64 {
         self.saved_counts.lock().unwrap_or_else(PoisonError::into_inner).get(&of).copied().unwrap_or(0)
     }
 
-    /// Compares the changes that this directory has `saved` with the count that another member has heard from it. Returns
-    /// true if that shows for the first time that the directory is an older copy.
+    /// Marks this directory as an older copy if `known` exceeds `saved`. `saved` is our current count of saved changes,
+    /// and `known` is the highest count that a peer has received from us. Returns true if the directory was newly
+    /// marked.
     fn compare(&self, saved: u64, known: u64, has_permit: impl FnOnce() -> bool) -> bool {
         if known <= saved || self.is_reverted() || mutant::on(Mutant::OlderCopy) {
             return false;
@@ -118,7 +120,7 @@ impl Copies {
         self.own.send_replace(directory);
     }
 
-    /// Returns when this member's directory was abandoned.
+    /// Waits until this member has abandoned its data directory.
     pub(super) fn abandoned(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut directory = self.own.subscribe();
         async move {
@@ -134,9 +136,9 @@ impl Copies {
 enum Directory {
     #[default]
     Current,
-    /// It lacks changes that it had saved.
+    /// The directory was rolled back, and lacks changes that this member had saved.
     OlderCopy,
-    /// The next start begins with an empty one.
+    /// The directory was abandoned, so the next start uses an empty one.
     Abandoned,
 }
 
@@ -151,7 +153,7 @@ impl Shared {
     }
 }
 
-/// Whether each set of `voters` has a majority of present members without `who`.
+/// Returns true if a majority of every voter set is present, not counting the member `who`.
 fn has_majority_without(
     voters: &[BTreeSet<u64>],
     who: Incarnation,
@@ -170,7 +172,7 @@ pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) ->
     shared.is_of_this_group(request)?;
     let (name, old) = (truncate(&request.member), Incarnation(request.incarnation));
     let voters = raft.server_metrics().borrow_watched().membership_config.get_joint_config().clone();
-    // The lease is as long as the longest election timeout.
+    // `absent_after` expects the maximum election timeout, which equals the lease duration.
     let (now, patience) = (clock::now(), absent_after(Duration::from_millis(shared.lease_ms)));
     let is_present = |id| {
         id == shared.me

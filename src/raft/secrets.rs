@@ -1,4 +1,5 @@
-//! The members' tunnel secrets. They travel beside the reports and not in them, so that no status can show one.
+//! The members' tunnel secrets. They are sent in a separate field from the reports, so that they can never appear in
+//! status output.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -15,8 +16,8 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// Adds the secrets that an earlier process has learned. Reports alone are not enough, because a member's kernel
-    /// may still relay while its vipd is silent.
+    /// Restores the secrets that vipd had learned before it restarted. Waiting for new reports is not enough, because a
+    /// member's kernel may still relay packets while its vipd sends no reports.
     pub fn restore(&self, mut stored: BTreeMap<Name, Secret>) {
         self.others.send_modify(|others| {
             stored.append(others);
@@ -32,7 +33,8 @@ impl Secrets {
         self.own.get_or_init(|| own);
     }
 
-    /// The field `tunnel_secret` of a message. It is empty until the secret is published.
+    /// Returns the value for the `tunnel_secret` field of an outgoing message. It is empty until the secret is
+    /// published.
     pub(super) fn field(&self) -> Option<Vec<u8>> {
         Some(self.own.get().map_or_else(Vec::new, |own| own.to_bytes().to_vec()))
     }

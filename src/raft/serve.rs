@@ -26,7 +26,8 @@ use crate::tls::{Principal, Role};
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// How much of an operator's name is kept from a delegated request. A URI with two names of 63 letters is shorter.
+/// The length to which an operator's name in a delegated request is truncated. It is enough for an identity URI that
+/// contains two 63-character names.
 const WHO_MAX: usize = 200;
 
 /// Serves the peer port of one member.
@@ -45,7 +46,7 @@ fn garbled(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(format!("the message cannot be read: {error}"))
 }
 
-/// The message, and its sender as the port has authenticated it. Without a known sender it is refused.
+/// Splits `request` into its authenticated sender and its message. Fails if the sender is unknown.
 fn open<T>(request: Request<T>) -> Result<(Principal, T), Status> {
     let principal = request.extensions().get::<Principal>().cloned();
     let principal = principal.ok_or_else(|| Status::unauthenticated("the sender is not known"))?;
@@ -58,8 +59,8 @@ fn source<T>(request: &Request<T>) -> Option<IpAddr> {
 }
 
 impl Shared {
-    /// The name in a message must be the one in the sender's certificate. Text that is not a valid name is not repeated
-    /// in answers or in the log.
+    /// Checks that `name`, the sender named in a message, matches the sender's certificate. An invalid name is never
+    /// echoed in the response or in the log.
     fn is_named(&self, principal: &Principal, name: &str) -> Result<(), Status> {
         match (principal, name.parse::<Name>()) {
             (Principal::Unproven, _) => Ok(()),
@@ -93,8 +94,9 @@ impl Shared {
         }
     }
 
-    /// Checks that the certificate names the sender of a message. This member may not know the incarnation yet, because
-    /// the incarnation is new or this member lags behind. Then the name in the certificate decides.
+    /// Checks that the certificate belongs to the claimed sender `from`. This member may not know that incarnation yet,
+    /// because the incarnation is new or this member lags behind. In that case only the name in the certificate is
+    /// checked, by `may_admit`.
     pub(super) fn is_sender(&self, principal: &Principal, from: Incarnation) -> Result<(), Status> {
         match (self.node(from).map(|node| node.name), principal) {
             (Some(name), _) => self.is_named(principal, &name),
@@ -123,7 +125,8 @@ impl Shared {
         Ok(Incarnation(envelope.from))
     }
 
-    /// Checks the receiver and the sender of a message. Returns Raft, once it runs.
+    /// Checks the receiver and the sender of a message. Returns the Raft handle, or an error if Raft has not started
+    /// yet.
     pub(super) fn admit(
         &self,
         principal: &Principal,
@@ -148,7 +151,7 @@ impl PeerService {
         self.0.admit(principal, envelope)
     }
 
-    /// As [`admit`](Self::admit). In addition, the leader or candidate that the message names must be its sender.
+    /// Like [`admit`](Self::admit), but also checks that the sender is the leader or candidate named in `vote`.
     fn admit_from(
         &self,
         principal: &Principal,
@@ -194,7 +197,8 @@ impl PeerService {
         leadership_transfer || self.0.promise().may_vote(clock::now(), Term(ended_term))
     }
 
-    /// Completes the response to `candidate` with the term whose leader has exited and the counts of saved changes.
+    /// Adds vipd's own fields to a vote response. `ended_term` is the term of a leader that this member has seen exit.
+    /// `saved` and `known` are used to detect a rolled-back directory (`reverted.rs`).
     fn vote_answer(&self, answer: proto::VoteResponse, candidate: &Vote) -> proto::VoteResponse {
         proto::VoteResponse {
             ended_term: self.0.promise().ended_term(clock::now()).0,
@@ -204,7 +208,8 @@ impl PeerService {
         }
     }
 
-    /// Allows for a slow disk on the target of a transfer: the target keeps trying, and the other voters wait for it.
+    /// Gives the target of a transfer time to take over, in case its disk is slow. If this member is the target, it
+    /// keeps retrying the takeover. Otherwise it delays its own campaign.
     fn expect_takeover(&self, request: &TransferLeaderRequest<TypeConfig>, stated_sync: Duration) {
         let target = Incarnation(*request.to_node_id());
         if target != self.0.me {
@@ -216,7 +221,8 @@ impl PeerService {
         }
     }
 
-    /// Whether messages of this leader are accepted. For a while after its lifeline has ended, they are not.
+    /// Checks that messages from the leader in `vote` may be accepted. They are refused for a while after that leader's
+    /// lifeline has signalled its exit.
     fn hears(&self, vote: &Vote) -> Result<(), Status> {
         let term = Term(vote.leader_id.term);
         let hearing = self.0.promise().hear(term, clock::now());
@@ -274,7 +280,8 @@ impl Peer for PeerService {
         let raft = self.admit_from(&principal, request.envelope.as_ref(), request.vote.as_ref())?;
         let rpc = AppendEntriesRequest::from_proto(request).map_err(garbled)?;
         self.hears(&rpc.vote)?;
-        // The promise counts from the append's arrival. The leader counts from sending, so its lease ends first.
+        // The promise starts when the append arrives. The leader's lease started when the append was sent, so the lease
+        // expires before the promise.
         let (came, term) = (clock::now(), Term(rpc.vote.leader_id.term));
         fault!(wait "serve.append", error(e) => return Err(internal(e)));
         let response = raft.append_entries(rpc).await.map_err(internal)?;
@@ -300,8 +307,9 @@ impl Peer for PeerService {
         let (ended, transfer) = (request.ended_term, request.leadership_transfer);
         let mut rpc = VoteRequest::from_proto(request).map_err(garbled)?;
         if transfer {
-            // openraft waives its lease only for a transfer by the leader that this voter follows. Naming that leader is
-            // safe: the target of an earlier leader's transfer asks in a term that is over, and is refused for that.
+            // Attribute the transfer to the leader that this voter follows, because openraft waives its lease only for
+            // that leader's transfers. This is safe even if an earlier leader started the transfer: the request then
+            // has a stale term and is refused anyway.
             let followed = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(internal)?;
             rpc.leadership_transfer_from = Some(followed);
         }
@@ -310,8 +318,8 @@ impl Peer for PeerService {
         let mut response = if self.is_free(ended, transfer) {
             raft.vote(rpc).await.map_err(internal)?
         } else {
-            // Refuse without asking openraft, whose own lease may be off (docs/decisions/0020). It might grant the
-            // vote.
+            // Refuse without asking openraft. Its own lease may have been cancelled (docs/decisions/0020), so it might
+            // grant the vote.
             let last = raft.data_metrics().borrow_watched().last_log;
             VoteResponse::new(raft.server_metrics().borrow_watched().vote, last, false)
         };
@@ -377,8 +385,8 @@ impl Peer for PeerService {
         let from = self.0.is_meant(request.envelope.as_ref())?;
         let member = request.member.clone().ok_or_else(|| garbled("no report in it"))?;
         self.0.is_named(&principal, &member.name)?;
-        // Answer a removed member before `admit`, which may find it in no file or membership. The member learns of its
-        // removal, and nothing else.
+        // Check for a removed member first, because `admit` may refuse a sender that is in neither the configuration
+        // file nor the membership. The response reveals only that the member was removed.
         if let Some(at) = self.0.removal_of(from, request.membership) {
             let told = proto::ReportResponse { removed_at: Some(at), ..Default::default() };
             return Ok(Response::new(told));

@@ -1,4 +1,5 @@
-//! Sends each request in one packet, by holding its HTTP/2 headers for one turn of the runtime until the body follows.
+//! Sends each request in one packet. The HTTP/2 headers are buffered while the task yields once to the runtime, which
+//! gives the body time to follow.
 //!
 //! h2 writes the headers and flushes the connection before it queues the body. Without the delay, each call would leave
 //! in two packets and wake its receiver twice. The cost adds up, because most calls are heartbeats.
@@ -10,10 +11,10 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The most bytes that are held back. More than that, such as the frames of a snapshot, is sent without a wait.
+/// The buffer limit. Once this many bytes are buffered, for example during a snapshot, they are sent without delay.
 const KEPT_MAX: usize = 64 * 1024;
 
-/// A connection whose first flush is delayed by one turn.
+/// A connection that buffers writes, and yields once to the runtime before it flushes them.
 #[derive(Debug)]
 pub(super) struct Corked<W> {
     wire: W,

@@ -1,5 +1,5 @@
 //! Calls between virtual members. The simulated network carries the messages as values, because HTTP and gRPC's framing
-//! would take most of the simulation's time. A [`Port`] can still put each message through the shipped codec.
+//! would take most of the simulation's time. A [`Port`] can still pass each message through the production codec.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ pub trait Exchange: Send + Sync + 'static {
     fn exchange(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Response, Status>>;
 }
 
-/// Has the methods of [`PeerClient`].
+/// The simulation's replacement for [`PeerClient`], with the same methods.
 #[derive(Clone)]
 pub struct Client(pub Arc<dyn Exchange>);
 
 /// The peer port of a virtual member.
 pub struct Port {
     service: PeerService,
-    /// The same service behind the codec, if the messages are to pass through it.
+    /// `service` wrapped in a gRPC server. If set, each message is encoded and decoded as in production.
     server: Option<PeerServer<PeerService>>,
 }
 

@@ -14,7 +14,8 @@ use super::crc::crc32;
 use super::error::{Damage, StoreError};
 use super::head::{BlobRef, Head};
 
-/// The size limit of the founding record, which lists the members and their addresses. 64 members take 20 KiB.
+/// The size limit of the founding record, which lists the members' incarnations and names. 64 members take less than
+/// 20 KiB.
 const MAX_FORMING_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,7 +48,7 @@ pub(super) fn prefix(kind: Kind, generation: u64) -> Vec<u8> {
 }
 
 impl Core {
-    /// Makes `bytes` the current blob of its kind, unless the current one reaches further than `last`.
+    /// Stores `bytes` as the current blob of `kind`, unless the existing blob covers log entries beyond `last`.
     pub fn put_blob(&self, kind: Kind, bytes: &[u8], last: Option<LogId>) -> Result<(), StoreError> {
         let generation = self.next_generation();
         let new = prefix(kind, generation);
@@ -69,7 +70,7 @@ impl Core {
         }
     }
 
-    /// Reads the blob that the head refers to. `None` if the bytes do not match that reference.
+    /// Reads the blob that the head refers to. `None` if its length or checksum does not match `named`.
     pub fn blob(&self, kind: Kind, named: &BlobRef) -> Result<Option<Vec<u8>>, sled::Error> {
         let bytes = cells::get(&self.blobs, &prefix(kind, named.generation))?;
         let right = bytes.len() as u64 == named.len && crc32(0, &bytes) == named.crc;
@@ -78,8 +79,8 @@ impl Core {
 
     /// The current snapshot.
     pub fn snapshot(&self) -> Result<Option<Snapshot>, StoreError> {
-        // A newer snapshot may replace this one while it is read. Snapshots are too rare for that to happen three times
-        // in a row.
+        // Retry, because a newer snapshot may replace this one while it is being read. Snapshots are rare, so three
+        // attempts are enough.
         let mut bytes = None;
         for _ in 0..3 {
             let Some(named) = self.head().snapshot else { return Ok(None) };
@@ -95,7 +96,7 @@ impl Core {
         Ok(Some(Snapshot { meta: push.meta, snapshot: push.data }))
     }
 
-    /// Keeps `bytes` as the record of the group's founding. Empty `bytes` remove it.
+    /// Stores `bytes` as the record of the group's founding. Passing an empty slice removes the record.
     pub fn put_forming(&self, bytes: &[u8]) -> Result<(), StoreError> {
         if bytes.len() > MAX_FORMING_BYTES {
             let (what, found) = ("the formation's record", bytes.len());

@@ -25,7 +25,7 @@ pub(super) const SEGMENT_BYTES: usize = 64 * 1024;
 
 pub(super) struct Core {
     pub dir: PathBuf,
-    /// Whether this open created the contents.
+    /// True if the store was newly created rather than loaded from existing data.
     pub fresh: bool,
     pub db: sled::Db,
     pub meta: sled::Tree,
@@ -35,17 +35,17 @@ pub(super) struct Core {
     forming: Mutex<Option<Vec<u8>>>,
     generation: AtomicU64,
     lease_saved_ms: AtomicU64,
-    /// The head's `change` up to which everything is saved.
+    /// The highest value of `Head::change` that is known to be durable.
     saved: AtomicU64,
     /// The first failure. Nothing is saved after it.
     failed: OnceLock<String>,
     on_fatal: OnFatal,
-    // Last, so that it is released after sled's files are closed.
+    // Declared last, so that the lock is released after sled's files are closed.
     _lock: File,
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The value is whole, even if a thread panicked while it held the lock: it is replaced by one assignment.
+    // Ignore poisoning. Each value is replaced by a single assignment, so a panic cannot leave it half updated.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -66,7 +66,7 @@ impl Core {
         if let Found::Newer(found) = found {
             return Err(StoreError::NewerFormat { path: dir.to_owned(), found, known: FORMAT });
         }
-        // sled panics on some of the damage that it finds while it opens.
+        // Catch panics, because sled panics when it opens a database with certain kinds of corruption.
         let load = || Self::load(dir, cluster, member, on_fatal, lock, mark, found);
         catch_unwind(AssertUnwindSafe(load)).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
@@ -142,8 +142,8 @@ impl Core {
         locked(&self.head).clone()
     }
 
-    /// Changes the head. Any other write by `change` precedes the new head in sled's log, so it survives a crash
-    /// whenever the new head does.
+    /// Updates the head by calling the closure `change`. Anything that the closure writes to sled is logged before the
+    /// new head. So if the new head survives a crash, those writes survive too.
     pub fn update<T>(
         &self,
         change: impl FnOnce(&mut Head) -> Result<T, StoreError>,
@@ -158,7 +158,7 @@ impl Core {
         Ok(out)
     }
 
-    /// Passes on the result of a write to sled. A failure is fatal.
+    /// Checks the result of a write to sled. An error permanently marks the store as failed.
     pub fn write<T>(&self, outcome: Result<T, sled::Error>) -> Result<T, StoreError> {
         outcome.map_err(|error| {
             let error = StoreError::Sled(error);
@@ -167,7 +167,7 @@ impl Core {
         })
     }
 
-    /// Fails if something could not be saved before.
+    /// Returns an error if an earlier write or save has failed.
     pub fn alive(&self) -> Result<(), StoreError> {
         match self.failed.get() {
             None => Ok(()),
@@ -175,7 +175,7 @@ impl Core {
         }
     }
 
-    /// Nothing is saved from now on. The first call reports the error to `on_fatal`.
+    /// Marks the store as failed, so that nothing more is saved. The first call reports the error to `on_fatal`.
     pub fn fail(&self, error: &StoreError) {
         let first = error.to_string();
         if self.failed.set(first.clone()).is_ok() {
@@ -187,7 +187,7 @@ impl Core {
         StoreError::Damaged { path: self.dir.clone(), damage }
     }
 
-    /// A number that no blob has had since this directory was opened.
+    /// Returns a new blob generation number. Numbers are not reused while the directory is open.
     pub fn next_generation(&self) -> u64 {
         self.generation.fetch_add(1, Ordering::Relaxed)
     }
@@ -200,7 +200,7 @@ impl Core {
         *locked(&self.forming) = bytes;
     }
 
-    /// The change up to which everything is saved.
+    /// Returns the highest value of `Head::change` that is known to be durable.
     pub fn saved(&self) -> u64 {
         self.saved.load(Ordering::Acquire)
     }
@@ -213,7 +213,7 @@ impl Core {
         self.lease_saved_ms.load(Ordering::Acquire)
     }
 
-    /// Notes that a longest lease of `ms` is saved.
+    /// Records that `ms` has been durably stored as the longest lease duration.
     pub fn lease_saved(&self, ms: u64) {
         self.lease_saved_ms.fetch_max(ms, Ordering::AcqRel);
     }
@@ -251,7 +251,7 @@ fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
     })
 }
 
-/// A random id. It is never zero, which openraft's tests and messages use for nobody.
+/// Returns a random non-zero id. Zero means "no node" in openraft's tests and messages.
 fn random_id() -> Result<u64, StoreError> {
     loop {
         let id = getrandom::u64().map_err(StoreError::Random)?;

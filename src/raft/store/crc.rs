@@ -1,6 +1,6 @@
 //! CRC-32 as in zlib (ISO 3309).
 
-/// Continues from `crc`, the checksum of the bytes before; zero at the start.
+/// Extends the running checksum `crc` with `bytes`. Pass zero to start a new checksum.
 pub(super) fn crc32(crc: u32, bytes: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(crc);
     hasher.update(bytes);
@@ -14,7 +14,7 @@ pub(super) fn seal(bytes: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// The bytes that [`seal`] was given; `None` if they have changed.
+/// Verifies and strips the checksum that [`seal`] added. Returns `None` if the checksum does not match.
 pub(super) fn unseal(sealed: &[u8]) -> Option<&[u8]> {
     let (crc, bytes) = sealed.split_first_chunk()?;
     (u32::from_le_bytes(*crc) == crc32(0, bytes)).then_some(bytes)

@@ -16,17 +16,18 @@ pub(super) fn db(dir: &Path) -> PathBuf {
     dir.join("db")
 }
 
-/// The one file in which sled keeps every value, as long as none is long (`cells.rs`).
+/// sled's main data file. It holds all values, because vipd splits up those that sled would store separately
+/// (`cells.rs`).
 pub(super) fn db_file(dir: &Path) -> PathBuf {
     db(dir).join("db")
 }
 
-/// The file that holds disk space for the store (`space.rs`).
+/// The file that reserves disk space for the store (`space.rs`).
 pub(super) fn reserve(dir: &Path) -> PathBuf {
     dir.join("reserve")
 }
 
-/// Creates `dir`, for this user only, if it does not exist. The directory entries of its path are durable on return.
+/// Creates `dir` with mode 0700 if it does not exist. Every new directory is synced to disk before this returns.
 pub(super) fn prepare(dir: &Path) -> Result<(), StoreError> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|d| !d.exists()).collect();
     if missing.is_empty() {
@@ -47,7 +48,7 @@ fn sync(path: &Path) -> Result<(), StoreError> {
     File::open(path).and_then(|f| f.sync_all()).map_err(StoreError::unwritable(path))
 }
 
-/// Syncs the directory entries that a first open has created. fsync(2) of a file does not sync its directory.
+/// Syncs the directory entries of a newly created store. Calling fsync(2) on a file does not sync its directory entry.
 pub(super) fn sync_created(dir: &Path) -> Result<(), StoreError> {
     sync(&db(dir).join("conf"))?;
     sync(&db(dir).join("blobs"))?;
@@ -55,9 +56,9 @@ pub(super) fn sync_created(dir: &Path) -> Result<(), StoreError> {
     sync(dir)
 }
 
-/// How long a start waits for another vipd to leave the directory. A script may send SIGTERM and start vipd again
-/// without waiting for the first process to exit. That process exits within about 100 ms, unless it owns the VIP and
-/// hands over first.
+/// How long to wait at startup for another vipd to release the directory lock. A script may send SIGTERM and start vipd
+/// again without waiting for the first process to exit. That process exits within about 100 ms, unless it owns the VIP
+/// and hands over first.
 const PREDECESSOR_WAIT: Duration = Duration::from_secs(1);
 
 /// Locks the directory for this process, until the file is dropped (flock(2)).
@@ -85,10 +86,11 @@ pub(super) fn lock(dir: &Path, member: &Name) -> Result<File, StoreError> {
     Ok(file)
 }
 
-/// Removes the file that sled leaves behind if the disk is full while it opens. The next open would read that file as
-/// its newest snapshot and call the data damaged (sled 0.34, `snapshot.rs`). The snapshot before it is still there.
+/// Removes the partial snapshot file that sled leaves behind if the disk is full at startup. Otherwise sled would load
+/// that file as its newest snapshot and report corruption (sled 0.34, `snapshot.rs`). Removing it is safe, because the
+/// previous snapshot still exists.
 pub(super) fn remove_unfinished_snapshots(dir: &Path) -> std::io::Result<()> {
-    // A new directory has no `db` yet. sled reports any other error.
+    // Ignore errors. `db` does not exist yet in a new directory, and sled will report any other problem when it opens.
     let Ok(entries) = std::fs::read_dir(db(dir)) else { return Ok(()) };
     for entry in entries {
         let path = entry?.path();
@@ -99,13 +101,14 @@ pub(super) fn remove_unfinished_snapshots(dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// A file with this name says that the data beside it is abandoned.
+/// The name of the file that marks the data in its directory as abandoned.
 const ABANDONED: &str = "abandoned";
 
-/// Where abandoned data is kept, in case somebody wants to look at it. Only the newest is kept.
+/// The subdirectory where abandoned data is kept for inspection. It holds only the most recently abandoned data.
 const ASIDE: &str = "set-aside";
 
-/// Abandons the data in `dir`. The next open moves it, because a directory is never moved while it is open.
+/// Marks the data in `dir` as abandoned. The data is still in use, so it is not moved aside until the store is next
+/// opened.
 pub(super) fn abandon(dir: &Path) -> Result<(), StoreError> {
     let made = File::create(dir.join(ABANDONED)).and_then(|file| file.sync_all());
     made.map_err(StoreError::unwritable(dir))?;
@@ -146,7 +149,7 @@ pub(super) fn set_aside_if_abandoned(dir: &Path) -> Result<(), StoreError> {
 
 fn holder(file: &File) -> String {
     let mut text = String::new();
-    // A pid and a name take less than 256 bytes. The holder may be writing them at this moment.
+    // A pid and a name take less than 256 bytes. The file may be empty if the lock holder has not written them yet.
     match file.take(256).read_to_string(&mut text) {
         Ok(n) if n > 0 => text.trim_end().to_owned(),
         Ok(_) | Err(_) => "a process that has not said who it is".to_owned(),

@@ -10,26 +10,26 @@ use crate::raft::codec::CodecError;
 /// Each message says what is wrong, where, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// FAULTS 16.
+    /// The data directory is not writable (FAULTS 16).
     #[error("the data directory {} cannot be written: {source}; it must be a directory that vipd may create files in", path.display())]
     Unwritable {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// FAULTS 8.
+    /// Another vipd has locked the data directory (FAULTS 8).
     #[error("the data directory {} is in use by {holder}; stop that one, or give this one a directory of its own", path.display())]
     Held { path: PathBuf, holder: String },
-    /// FAULTS 20.
+    /// The data has a newer format than this vipd can read (FAULTS 20).
     #[error("the data in {} has format {found}, this vipd knows up to {known}; start the vipd that wrote it, or a later one", path.display())]
     NewerFormat { path: PathBuf, found: u32, known: u32 },
-    /// FAULTS 18.
+    /// The data belongs to another cluster or member (FAULTS 18).
     #[error("the data in {} belongs to {what} \"{found}\", the configuration says \"{expected}\"; correct data_dir or {what}", path.display())]
     Stranger { path: PathBuf, what: &'static str, found: String, expected: String },
-    /// FAULTS 15.
+    /// The store has a log but no vote (FAULTS 15).
     #[error("the data in {} holds a log but no vote, so this member could vote twice; {}", path.display(), Rejoin(path))]
     VoteMissing { path: PathBuf },
-    /// FAULTS 14.
+    /// The data is corrupt or incomplete (FAULTS 14).
     #[error("the data in {} is damaged: {damage}; {}", path.display(), Rejoin(path))]
     Damaged {
         path: PathBuf,
@@ -39,7 +39,7 @@ pub enum StoreError {
     /// This incarnation has entries of another group.
     #[error("this data directory belongs to group {other}")]
     OtherGroup { other: GroupId },
-    /// The entry does not follow the last one. openraft never sends such an entry.
+    /// The appended entry does not directly follow the last entry in the log. openraft never sends such an entry.
     #[error("entry {found} does not follow {last:?}")]
     Hole { found: u64, last: Option<u64> },
     #[error("{what} has {found} bytes, more than {max}")]
@@ -75,8 +75,8 @@ impl StoreError {
         matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
-    /// The error of [`Store::open`](super::Store::open) if sled panics over the data in `path`. If a panic aborts the
-    /// process, only the panic hook can report it.
+    /// Builds the error that [`Store::open`](super::Store::open) returns if sled panics while reading `path`. The panic
+    /// can be caught only in a build that unwinds.
     pub fn unreadable(path: &Path, panic: String) -> Self {
         Self::damaged(path)(Damage::Unreadable(panic))
     }
@@ -96,7 +96,7 @@ impl From<StoreError> for io::Error {
     }
 }
 
-/// The part that is missing or does not fit.
+/// The part of the stored data that is missing or inconsistent.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
     #[error("db/: {0}")]

@@ -1,4 +1,4 @@
-//! Makes changes durable, many at a time, in a thread of its own.
+//! Makes changes durable in batches, on a dedicated thread.
 
 use std::fs::File;
 use std::io;
@@ -20,27 +20,27 @@ use super::stable::Probe;
 /// Called once, with the cause, when something could not be saved. It should terminate the process.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// How sled's file is made durable: by fdatasync(2), or by a fake that fails or is slow.
+/// Syncs sled's file to disk. The real implementation calls fdatasync(2), and tests substitute a failing or slow one.
 pub trait DiskSync: Send {
     /// On success, everything that was written to the file survives a power failure.
     fn sync(&self) -> io::Result<()>;
 }
 
 impl DiskSync for File {
-    /// Calls fdatasync(2). sled's own flush only calls sync_file_range(2), which saves neither the file's new length
-    /// nor the drive's cache.
+    /// Calls fdatasync(2). sled's own flush only calls sync_file_range(2), which neither persists the file's new length
+    /// nor flushes the drive's cache.
     fn sync(&self) -> io::Result<()> {
         self.sync_data()
     }
 }
 
 /// The capacity of the job queue. openraft waits for its votes and truncations one by one, and has few appends in
-/// flight. So the queue fills only if the disk has stalled, and then further callers may as well wait.
+/// flight. So the queue fills only if the disk has stalled, in which case callers would have to wait anyway.
 const QUEUE: usize = 256;
-/// How many keys are removed between two saves. That takes about a millisecond.
+/// The maximum number of purged keys to remove between two saves. Removing this many takes about a millisecond.
 const SWEEP_KEYS: usize = 64;
 
-/// A caller that waits for a save, or other work for the thread.
+/// A unit of work for the flusher thread.
 pub(super) enum Job {
     Append(Appended),
     Saved(oneshot::Sender<io::Result<()>>),
@@ -53,11 +53,11 @@ pub(super) enum Job {
 /// An append that is not saved yet.
 pub(super) struct Appended {
     callback: IOFlushed<TypeConfig>,
-    /// Held until openraft learns that the append is saved.
+    /// A clone of `Flusher::unsaved`, which counts this append as unsaved until openraft has been notified.
     unsaved: Arc<()>,
 }
 
-/// Everything that is needed to save.
+/// The state that the flusher thread needs to make changes durable.
 pub(super) struct Saver {
     core: Arc<Core>,
     disk: Box<dyn DiskSync>,
@@ -142,7 +142,7 @@ impl Saver {
                 if let Job::Probe(waiter) = job
                     && let Some(probe) = self.probe()
                 {
-                    // A caller that no longer waits does not need the result.
+                    // Sending fails only if the caller has stopped waiting, so ignore the error.
                     let _ = waiter.send(probe);
                 }
             }
@@ -166,20 +166,20 @@ impl Job {
                 callback.io_completed(outcome);
                 drop(unsaved);
             }
-            // A caller that no longer waits does not need the result.
+            // Sending fails only if the caller has stopped waiting, so ignore the error.
             Job::Saved(waiter) => drop(waiter.send(outcome)),
             Job::Sweep | Job::Probe(_) => {}
         }
     }
 }
 
-/// The thread that saves. Dropping this waits until the thread has done all its work.
+/// A handle to the flusher thread. Dropping it blocks until the thread has finished all queued jobs.
 pub(super) struct Flusher {
     queue: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
     /// Counts the unsaved appends: each holds a clone of this `Arc`.
     unsaved: Arc<()>,
-    /// Counts the callers that wait in [`saved`](Self::saved) in the same way.
+    /// Counts the callers that are waiting in [`saved`](Self::saved): each holds a clone of this `Arc`.
     waiting: Arc<()>,
 }
 
@@ -208,7 +208,7 @@ impl Flusher {
         self.submit(Job::Append(Appended { callback, unsaved: self.unsaved.clone() })).await
     }
 
-    /// Whether any append still awaits its callback to openraft.
+    /// Returns true if any append has not yet been reported to openraft as saved.
     pub fn owes(&self) -> bool {
         Arc::strong_count(&self.unsaved) > 1
     }
@@ -225,7 +225,7 @@ impl Flusher {
         rx.await.ok()
     }
 
-    /// Returns when everything that was changed before the call is durable.
+    /// Waits until all changes made before this call are durable.
     pub async fn saved(&self) -> Result<(), StoreError> {
         let _waiting = Arc::clone(&self.waiting);
         let (tx, rx) = oneshot::channel();
@@ -241,7 +241,8 @@ impl Drop for Flusher {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(thread) = self.thread.take() {
-            // `join` fails only if the thread has panicked. With panic = abort the process has exited by then.
+            // `join` fails only if the thread has panicked. In that case vipd's panic hook has already aborted the
+            // process.
             drop(thread.join());
         }
     }

@@ -1,4 +1,4 @@
-//! The head: the one record that names all other data.
+//! The head: the store's root record, which refers to all other data.
 
 use prost::Message as _;
 
@@ -10,7 +10,7 @@ use crate::raft::types::{LogId, Vote};
 use super::crc::{seal, unseal};
 use super::error::Damage;
 
-/// The format of everything in the data directory. A change that an older vipd would misread gets the next number.
+/// The format version of the data directory. Increment it for any change that an older vipd would misread.
 pub(super) const FORMAT: u32 = 1;
 
 /// Where a blob is, and its length and checksum.
@@ -33,11 +33,11 @@ pub(super) struct Head {
     pub vote: Option<Vote>,
     /// The last purged entry.
     pub purged: Option<LogId>,
-    /// The link of that entry.
+    /// The link (chained checksum) of the `purged` entry.
     pub purged_link: u32,
     /// The last entry of the log; the same as `purged` if the log is empty.
     pub last: Option<LogId>,
-    /// The link of that entry.
+    /// The link (chained checksum) of the `last` entry.
     pub link: u32,
     pub snapshot: Option<BlobRef>,
     pub forming: Option<BlobRef>,
@@ -89,7 +89,7 @@ struct StoredHead {
     change: u64,
 }
 
-/// A stored head, or the number of its newer format.
+/// The result of decoding a head: the head itself, or only its format version if the format is too new to read.
 pub(super) enum Stored {
     Head(Box<Head>),
     Newer(u32),

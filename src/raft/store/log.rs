@@ -21,8 +21,8 @@ use super::error::{Damage, StoreError};
 use super::flush::Job;
 use super::record;
 
-/// The most bytes that a replication task reads at a time. This is far below the size limit of a message, and is read
-/// and sent in well under a heartbeat.
+/// The limit on how many bytes a replication task reads at a time. A batch of this size is far below the message size
+/// limit, and takes much less than a heartbeat interval to read and send.
 const READ_BYTES: usize = 256 * 1024;
 
 /// The key prefix shared by all cells of the entry at `index`.
@@ -62,8 +62,8 @@ impl Core {
             for (index, record) in records {
                 self.write(cells::put(&self.log, &log_key(index), &record))?;
             }
-            // A log without a vote would be refused at the next open (FAULTS 15), and openraft's `initialize` writes
-            // its entry before any vote. So if there is no vote yet, store the one that openraft assumes by default.
+            // If there is no vote yet, store openraft's default vote. openraft's `initialize` writes its entry before
+            // any vote, and vipd refuses to open a store that has a log but no vote (FAULTS 15).
             let incarnation = head.incarnation;
             head.vote.get_or_insert_with(|| Vote::new(0, incarnation));
             (head.last, head.link) = (last, link);
@@ -104,7 +104,7 @@ impl Core {
         } else if last == Some(upto.index) {
             head.link
         } else {
-            // The next entry follows a snapshot, not an entry.
+            // Restart the checksum chain. The next entry follows a snapshot, so it has no previous entry to link to.
             0
         };
         self.update(|head| {
@@ -116,7 +116,7 @@ impl Core {
         })
     }
 
-    /// Removes up to `keys` cells of purged entries. Returns whether there may be more.
+    /// Removes the cells of purged entries, at most `keys` cells per call. Returns true if more may remain.
     pub fn sweep_purged(&self, keys: usize) -> bool {
         let end = after(self.head().purged);
         let mut left = keys;
@@ -138,8 +138,7 @@ impl Core {
         record::decode(index, &bytes).map_err(|damage| self.damaged(damage))
     }
 
-    /// The entries of the log within `start..end`. If they have more than `max_bytes`, only the first ones are
-    /// returned.
+    /// Returns the log entries in `start..end`. Stops early once their total size exceeds `max_bytes`.
     fn entries(&self, start: u64, end: u64, max_bytes: usize) -> Result<Vec<Entry>, StoreError> {
         let head = self.head();
         let start = start.max(after(head.purged));
@@ -161,8 +160,8 @@ impl Core {
         Ok(entries)
     }
 
-    /// Whether the missing entry at `index` is a hole in the log. An entry may be missing if it was purged meanwhile,
-    /// or if the log begins after it.
+    /// Returns true if the missing entry at `index` is a hole in the log. It is not a hole if the entry has just been
+    /// purged, or if the log starts at a later index.
     fn is_hole(&self, index: u64) -> Result<bool, StoreError> {
         if index < after(self.head().purged) {
             return Ok(false);
@@ -211,14 +210,15 @@ impl RaftLogStorage<TypeConfig> for Store {
         LogReader { core: self.core.clone() }
     }
 
-    /// A vote that this member gives is on disk before anybody learns of it.
+    /// Saves `vote`. A vote that this member casts is synced to disk before any other member learns of it.
     ///
     /// A committed vote need not wait for the disk. It only records that a quorum has voted, and each of those voters
-    /// has saved its own vote. So nobody else can win that term, even if this member forgets the committed vote. Saving
-    /// an entry that is acknowledged under that vote also saves the vote (docs/decisions/0032).
+    /// has saved its own vote. So nobody else can win that term, even if this member forgets the committed vote. The
+    /// committed vote reaches the disk with the first entry that this member acknowledges to that leader
+    /// (docs/decisions/0032).
     ///
-    /// But openraft takes a saved vote as a sign that everything it submitted before is saved too. So a committed vote
-    /// waits if there are entries that are not saved yet.
+    /// There is one exception: a committed vote does wait for the disk if any entries are still unsaved. Once a vote is
+    /// saved, openraft assumes that all earlier writes are saved too.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         fault!(wait "store.vote.before", error(e) => return Err(e));
         self.core.update(|head| {

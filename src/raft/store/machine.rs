@@ -14,7 +14,7 @@ use crate::raft::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeCo
 use super::DurableState;
 use super::error::StoreError;
 
-/// The ledger after the entry at `index` of `term`. Both are zero before the first entry.
+/// The ledger, with the `index` and `term` of the last applied entry. Both are zero until an entry is applied.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
     pub ledger: Arc<Ledger>,
@@ -49,8 +49,8 @@ impl LedgerStateMachine {
         Ok(machine)
     }
 
-    /// The ledger as it is now and after each batch of entries. A write is answered after its batch
-    /// is published.
+    /// Returns a receiver for the ledger, which is updated after each batch of entries. A proposal completes only after
+    /// its batch has been published here.
     pub fn applied(&self) -> watch::Receiver<Applied> {
         self.applied.subscribe()
     }
@@ -96,7 +96,7 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(command) => {
-                    // The ledger is copied once per batch, because the published one is shared.
+                    // `make_mut` clones the ledger once per batch, because readers share the last published version.
                     Arc::make_mut(&mut self.ledger).apply(id.index, id.leader_id.term, &command);
                 }
                 EntryPayload::Membership(membership) => {
@@ -111,9 +111,9 @@ impl RaftStateMachine<TypeConfig> for LedgerStateMachine {
             }
             self.last = Some(id);
             if gone {
-                // A member was removed. Take a snapshot, so that after a restart this member knows of the removal
-                // before it learns how much of the log is committed. Otherwise the holder of the removed member's key
-                // could ask for votes in between.
+                // A member was removed. Take a snapshot, so that the removal is known immediately after a restart.
+                // Otherwise anyone with the removed member's key could request votes until this member learns how much
+                // of the log is committed.
                 self.get_snapshot_builder().await.build_snapshot().await?;
             }
             responders.extend(responder);

@@ -13,18 +13,19 @@ use std::path::Path;
 use super::crc::crc32;
 use super::head::FORMAT;
 
-/// There are two slots, written in turn. Both are inside one disk sector, and a torn write leaves the other one intact.
+/// The mark has two slots, both within one disk sector. They are written alternately, so a torn write to one slot
+/// leaves the other intact.
 const SLOT_BYTES: usize = 64;
-/// Precedes the number of the format, in this format and in every later one.
+/// The magic bytes that precede the format version. Every future format must keep this layout.
 const MAGIC: [u8; 4] = *b"vipd";
 const USED_BYTES: usize = 36;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Marked {
     pub incarnation: u64,
-    /// The head's `change` when the last save began.
+    /// The value of `Head::change` when the last save began.
     pub begun: u64,
-    /// The head's `change` up to which data may have been reported as saved.
+    /// The highest value of `Head::change` that this member may have reported as saved.
     pub saved: u64,
 }
 
@@ -93,7 +94,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
-/// The later of the two slots.
+/// Returns the more recently written of the two slots.
 fn later(one: Found, other: Found) -> Found {
     match (one, other) {
         (Found::Newer(format), _) | (_, Found::Newer(format)) => Found::Newer(format),
@@ -126,7 +127,7 @@ impl Mark {
         Ok((Self { file, marked, writes: 0 }, found))
     }
 
-    /// Starts again for another incarnation. Durable on return.
+    /// Resets the mark for a new `incarnation`, and syncs it to disk.
     pub fn reset(&mut self, incarnation: u64) -> io::Result<()> {
         self.marked = Marked { incarnation, begun: 0, saved: 0 };
         self.write()?;
@@ -134,13 +135,13 @@ impl Mark {
         self.file.sync_all()
     }
 
-    /// Notes that a save up to `change` begins.
+    /// Records the start of a save that covers all changes up to number `change`.
     pub fn begin(&mut self, change: u64) -> io::Result<()> {
         self.marked.begun = change;
         self.write()
     }
 
-    /// Notes that this save has succeeded.
+    /// Records that all changes up to number `change` are saved.
     pub fn saved(&mut self, change: u64) -> io::Result<()> {
         self.marked.saved = change;
         self.write()
@@ -159,7 +160,8 @@ impl Mark {
     }
 }
 
-/// The entry point of the fuzz target: two slots as they are, and the first one with a correct checksum.
+/// The entry point of the fuzz target. Decodes `bytes` as two slots, then decodes the first slot again with a corrected
+/// checksum.
 #[cfg(any(test, fuzzing))]
 pub(super) fn fuzz(bytes: &[u8]) {
     let (one, other) = bytes.split_at(bytes.len().min(SLOT_BYTES));
@@ -171,7 +173,7 @@ pub(super) fn fuzz(bytes: &[u8]) {
     }
 }
 
-/// Both slots, as `Mark::write` leaves them.
+/// Returns an example mark file with both slots filled, in the layout that `Mark::write` produces.
 #[cfg(test)]
 pub(super) fn example() -> Vec<u8> {
     let mut slots = Marked { incarnation: 99, begun: 812, saved: 811 }.encode();

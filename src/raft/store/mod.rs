@@ -1,4 +1,4 @@
-//! The durable state of a member: its vote, its log, its snapshot, and who it is.
+//! The durable state of a member: its vote, its log, its snapshot, and its identity.
 //!
 //! ```text
 //!  DIR/lock   held with flock(2) while vipd runs; names the holder
@@ -17,9 +17,9 @@
 //! to it. So a crash leaves at worst unreferenced data, which the next open removes. sled's own batches are not used. A
 //! batch waits for a flush in progress (sled 0.34, `concurrency_control.rs`), so a slow disk would stop the heartbeats.
 //!
-//! If a checksum fails, sled ends its recovery or leaves a gap, without an error. So vipd itself checks that the data
-//! is complete. The head's change counter must have reached the mark, and the entries' links must form an unbroken
-//! chain up to the head. Otherwise the data is refused (FAULTS 14).
+//! If a checksum fails, sled silently stops its recovery early or leaves a gap in the data. So vipd itself checks that
+//! the data is complete. The head's change counter must have reached the mark, and the entries' links must form an
+//! unbroken chain up to the head. Otherwise the data is refused (FAULTS 14).
 
 mod blob;
 mod cells;
@@ -55,11 +55,11 @@ use self::core::Core;
 use self::flush::{Flusher, Saver};
 use self::space::Space;
 
-/// A member's data directory, open. Cheap to clone. Dropping the last clone waits for saves in progress, and releases
-/// the directory.
+/// A handle to a member's open data directory. Cheap to clone. Dropping the last clone waits for saves in progress, and
+/// releases the directory.
 #[derive(Clone)]
 pub struct Store {
-    // Dropped first, so that its thread has released the core when the core is dropped.
+    // Declared first, so that the flusher thread has released its reference to `core` before `core` is dropped.
     flusher: Arc<Flusher>,
     core: Arc<Core>,
 }
@@ -73,7 +73,7 @@ impl Store {
         Self::open_with(dir, cluster, member, on_fatal, |file| Box::new(file))
     }
 
-    /// As [`open`](Self::open), with another way to make sled's file durable.
+    /// Like [`open`](Self::open), but syncs sled's file with the `DiskSync` that `disk` returns.
     pub fn open_with(
         dir: &Path,
         cluster: &Name,

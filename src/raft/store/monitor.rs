@@ -1,5 +1,5 @@
-//! Measures the disk every few seconds, because a group at rest writes nothing. Otherwise the first sign of a sick disk
-//! would be the failover that needs it.
+//! Probes the disk every few seconds. An idle group writes nothing, so a failing disk would otherwise go unnoticed
+//! until a failover needs to write to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::runtime;
 /// The pause between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How often a pending probe is checked. The wait is counted in these checks and not on the clock, so that a frozen
-/// process does not blame its disk when it continues.
+/// The interval at which a pending probe is checked. The waiting time is measured by counting these checks rather than
+/// by reading the clock. That way, a process that was frozen does not mistake the pause for a disk stall.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How many slow syncs in a row make the disk count as slow.
 const RECENT_SYNCS: usize = 3;
 
-/// A save that has waited this long counts as failed. Raft stands still meanwhile, and its queues grow.
+/// A save that has waited this long counts as failed. While a save hangs, Raft makes no progress and its queues grow.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends [`Event::Disk`] after each probe, and each second while one hangs. Returns if the store cannot be probed.
@@ -39,7 +39,7 @@ pub async fn monitor_disk(store: Arc<dyn DurableState>, events: mpsc::Sender<Eve
                 store.give_up(SAVE_TIMEOUT);
             }
             if monitor.disk.pending >= STALLED_SYNC {
-                // If the driver has stopped, the process is about to exit.
+                // Ignore a send error. It means that the driver has stopped, so the process is about to exit.
                 let _ = events.send(Event::Disk(monitor.disk.clone())).await;
             }
         };
@@ -57,7 +57,7 @@ struct Monitor {
     disk: Disk,
     /// The durations of the last syncs, oldest first.
     recent: [Duration; RECENT_SYNCS],
-    /// How long a save has waited together with the pending probe. Both are in one queue.
+    /// How long a save has been waiting during the current probe. Saves and probes share one queue.
     save_pending: Duration,
 }
 

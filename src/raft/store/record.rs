@@ -1,7 +1,8 @@
-//! A stored log entry: its link, the link of the entry before it, and the entry itself.
+//! The stored form of a log entry: its link (a chained checksum), the previous entry's link, and the entry itself.
 //!
-//! The link is a checksum over the index, the link before and the entry. So a changed, missing, misplaced or
-//! resurrected entry breaks the chain somewhere between the purged end and the head.
+//! A link is computed over the entry's index, the previous link and the entry's contents. The links form a chain from
+//! the last purged entry to the head. The chain breaks if an entry is modified, missing or misplaced, or if a deleted
+//! entry reappears.
 
 use prost::Message as _;
 
@@ -12,14 +13,14 @@ use crate::raft::types::Entry;
 use super::crc::crc32;
 use super::error::{Damage, StoreError};
 
-/// The longest record. A command takes half of this at most. A membership of 64 nodes, with the longest names and
-/// addresses, takes nearly as much.
+/// The maximum size of a record. A command takes at most half of this limit. A membership of 64 nodes with the longest
+/// names and addresses takes nearly all of it.
 const MAX_RECORD_BYTES: usize = 64 * 1024;
 
 pub(super) struct Record {
     pub entry: Entry,
     pub link: u32,
-    /// The link of the entry before it.
+    /// The link (chained checksum) of the previous entry.
     pub before: u32,
 }
 
@@ -28,7 +29,7 @@ fn link(index: u64, before: u32, body: &[u8]) -> u32 {
     crc32(crc32(crc, &before.to_le_bytes()), body)
 }
 
-/// Returns the record of `entry`, and its link.
+/// Encodes `entry`, and returns the record and its link (chained checksum). `before` is the previous entry's link.
 pub(super) fn encode(entry: &Entry, before: u32) -> Result<(Vec<u8>, u32), StoreError> {
     let body = entry.to_proto()?.encode_to_vec();
     if body.len() > MAX_RECORD_BYTES {
@@ -39,7 +40,7 @@ pub(super) fn encode(entry: &Entry, before: u32) -> Result<(Vec<u8>, u32), Store
     Ok((sealed(entry.log_id.index, before, &body), link))
 }
 
-/// The record of an encoded entry: its link and the link before it, and then `body`.
+/// Builds a record from three parts: the entry's link, the previous link `before`, and the encoded entry `body`.
 pub(super) fn sealed(index: u64, before: u32, body: &[u8]) -> Vec<u8> {
     let link = link(index, before, body);
     [link.to_le_bytes().as_slice(), &before.to_le_bytes(), body].concat()

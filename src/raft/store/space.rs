@@ -1,11 +1,12 @@
-//! Holds disk space for the store, so that a full disk does not prevent a failover.
+//! Reserves disk space for the store, so that a full disk does not prevent a failover.
 //!
-//! sled cannot continue after a failed write, and whatever has filled the disk takes freed space at once. So the blocks
-//! that sled will write next are allocated to its file in advance (fallocate(2) with `FALLOC_FL_KEEP_SIZE`, which sled
-//! does not notice). These blocks are lost whenever sled shortens its file. If the disk is then full, the store shrinks
-//! the file `reserve` by one segment at a time to make room for new blocks.
+//! sled cannot continue after a failed write, and the program that filled the disk would immediately consume any space
+//! that we free. So the blocks that sled will write next are allocated to its file in advance (fallocate(2) with
+//! `FALLOC_FL_KEEP_SIZE`, which sled does not notice). These blocks are lost whenever sled shortens its file. If the
+//! disk is then full, the store shrinks the file `reserve` by one segment at a time to make room for new blocks.
 //!
-//! Nothing here fails. If the file system does not allocate in advance, the store works for as long as there is room.
+//! Allocation errors are ignored. If the file system does not support preallocation, the store still works as long as
+//! the disk has room.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -18,10 +19,10 @@ use rustix::io::Errno;
 use super::core::SEGMENT_BYTES;
 use super::dir;
 
-/// Space is allocated and released in steps of one of sled's segments.
+/// Space is allocated and released one sled segment at a time.
 const STEP_BYTES: u64 = SEGMENT_BYTES as u64;
 
-/// The space that a save needs past the end of sled's file. It holds a snapshot of a full ledger.
+/// The space that a save needs past the end of sled's file. It is enough for a snapshot of a full ledger.
 const NEEDED_BYTES: u64 = 4 * STEP_BYTES;
 
 /// The space that is preallocated past the end of sled's file while the disk has room.
@@ -32,7 +33,7 @@ const RESERVE_BYTES: u64 = 16 * STEP_BYTES;
 pub(super) struct Space {
     /// sled's file.
     db: File,
-    /// `None` if the disk had no room to create it.
+    /// The reserve file; `None` if the disk was too full to create it.
     reserve: Option<File>,
 }
 
@@ -52,8 +53,8 @@ impl Space {
     /// Allocates the space that the next save needs, from the reserve if the disk is full.
     pub fn prepare_save(&self) {
         let Some(end) = self.missing_up_to(NEEDED_BYTES) else { return };
-        // Allocate step by step, so that the reserve releases only what sled's file takes immediately. A step that is
-        // already allocated needs no space.
+        // Allocate one segment at a time, so that any space released from the reserve goes to sled's file immediately.
+        // Segments that are already allocated use no additional space.
         for start in (0..end).step_by(SEGMENT_BYTES) {
             while matches!(self.allocate(start, STEP_BYTES), Err(Errno::NOSPC | Errno::DQUOT)) {
                 if !self.reserve.as_ref().is_some_and(release_step) {
@@ -63,7 +64,7 @@ impl Space {
         }
     }
 
-    /// Fills the reserve and allocates far ahead, as far as the disk has room.
+    /// Refills the reserve and preallocates `AHEAD_BYTES` past the end of sled's file, as far as free space allows.
     pub fn replenish(&self) {
         if let Some(reserve) = &self.reserve {
             let length = reserve.metadata().map_or(RESERVE_BYTES, |metadata| metadata.len());
@@ -93,8 +94,8 @@ impl Space {
     }
 }
 
-/// Releases a step of the reserve if the disk is full, because sled writes a small file when it opens. Another
-/// program may take the space first. The start then waits for room.
+/// Shrinks the reserve by one segment if the disk is full, because sled writes a small file when it opens. If another
+/// program takes the freed space first, startup waits until the disk has room.
 pub(super) fn prepare_open(dir: &Path) {
     let Ok(reserve) = OpenOptions::new().write(true).open(dir::reserve(dir)) else { return };
     if free_bytes(&reserve).is_some_and(|free| free < STEP_BYTES) {

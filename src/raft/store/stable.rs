@@ -1,4 +1,4 @@
-//! The interface to the data directory, for everything that the group needs beside openraft's log and vote.
+//! The interface to the data directory, for everything that the group needs other than openraft's log and vote.
 
 use std::time::Duration;
 
@@ -22,29 +22,32 @@ pub struct Probe {
     pub free_bytes: Option<u64>,
 }
 
-/// The durable state of a member beside its log and its vote. A value that is set is durable when the future is ready.
+/// A member's durable state, other than its log and its vote. Each setter's future resolves once the value is durable.
 pub trait DurableState: Send + Sync + 'static {
     /// This data directory's random Raft id, never zero.
     fn incarnation(&self) -> Incarnation;
 
-    /// Whether this open created the directory's contents.
+    /// Returns true if the store was newly created rather than loaded from existing data.
     fn is_fresh(&self) -> bool;
 
-    /// Whether no entry was ever appended or applied here.
+    /// Returns true if this store has never appended or applied an entry.
     fn log_is_empty(&self) -> bool;
 
-    /// How many changes of this directory are saved. The number falls only if the directory is replaced by an older
-    /// copy of itself. A store that does not count its changes returns 0, so an older copy of it goes unnoticed.
+    /// Returns the number of changes saved to this directory. The number decreases only if the directory is replaced by
+    /// an older copy of itself. A store that does not count its changes returns 0, so an older copy of it goes
+    /// unnoticed.
     fn saved_changes(&self) -> u64 {
         0
     }
 
-    /// Abandons this directory's data. The next open sets it aside and begins a new incarnation.
+    /// Marks this directory's data as abandoned. When the store is next opened, it moves the data aside and starts a
+    /// new incarnation.
     fn abandon(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Syncs a small write, in one queue with the saves. `None` if this store does not measure its disk, or has failed.
+    /// Measures the disk by syncing a small write, which is queued behind pending saves. Returns `None` if this store
+    /// does not support probing, or has failed.
     fn probe(&self) -> BoxFuture<'_, Option<Probe>> {
         Box::pin(std::future::ready(None))
     }
@@ -54,7 +57,7 @@ pub trait DurableState: Send + Sync + 'static {
         false
     }
 
-    /// Treats the save that has waited this long as failed, which terminates the process.
+    /// Marks the store as failed because a save has hung. This terminates the process.
     fn give_up(&self, _waited: Duration) {}
 
     /// The group that this incarnation belongs to.
@@ -63,10 +66,10 @@ pub trait DurableState: Send + Sync + 'static {
     /// Joins `group`. Fails if the log already has entries of another group.
     fn set_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), StoreError>>;
 
-    /// The record that [`set_forming`](Self::set_forming) has kept.
+    /// Returns the founding record stored by [`set_forming`](Self::set_forming).
     fn forming(&self) -> Option<Vec<u8>>;
 
-    /// Keeps the record of the group's founding, 64 KiB at most. Empty `bytes` remove it.
+    /// Stores the record of the group's founding (at most 64 KiB). Passing an empty slice removes the record.
     fn set_forming<'a>(&'a self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), StoreError>>;
 
     /// The longest lease that this incarnation ever granted, in milliseconds.
@@ -76,7 +79,7 @@ pub trait DurableState: Send + Sync + 'static {
     /// that length is granted.
     fn raise_longest_lease_ms(&self, ms: u64) -> BoxFuture<'_, Result<(), StoreError>>;
 
-    /// Keeps `data` as the current snapshot, unless it is older than the current one.
+    /// Stores `data` as the current snapshot, unless it is older than the current one.
     fn put_snapshot<'a>(
         &'a self,
         meta: &'a SnapshotMeta,

@@ -28,15 +28,15 @@ pub struct Arguments {}
 #[derive(Serialize)]
 struct Page<'a> {
     member: &'a str,
-    /// For a machine with the AWS CLI.
+    /// The commands to run first, on a machine with the AWS CLI.
     aws: Vec<String>,
-    /// For root on the member's host, afterwards.
+    /// The commands to run afterwards, as root on the member's host.
     host: Vec<String>,
 }
 
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let deadline = client.deadline();
-    // `connect` prefers a member that has a majority. If there is one, no rescue is needed.
+    // `connect` prefers a member that has a quorum. If it finds such a member, no rescue is needed.
     let status = client.connect(deadline).await?.own_status(deadline).await?;
     let me = survivor(&status)?;
     let mut page = Page { member: &me.name, aws: Vec::new(), host: Vec::new() };
@@ -53,7 +53,7 @@ pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The member that was asked, if a rescue is needed and it can serve.
+/// Returns the member that reported `status`. Fails if no rescue is needed, or if that member cannot serve the VIP.
 fn survivor(status: &Status) -> Result<&Member, Error> {
     let name = &status.seen_by;
     let refused = |cause: String, next: &str| Err(Error::new(Kind::Refused, cause, next));

@@ -1,4 +1,4 @@
-//! `vipctl status`, and the view that other commands print parts of.
+//! Implements `vipctl status`. Other commands reuse its [`View`] to print parts of the status.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub struct Arguments {
 /// The known status, and why it may be incomplete.
 pub struct View {
     pub status: Status,
-    /// Why this is only one member's view.
+    /// The error that prevented fetching the group's status. If it is set, `status` is only one member's view.
     pub short: Option<Error>,
 }
 
@@ -53,8 +53,8 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     Ok(view.finish(output))
 }
 
-/// The group's view. If the leader does not answer, the view of the member that was reached. A `session` from before is
-/// tried first, and dropped if it fails.
+/// Fetches the group's status. If the leader does not respond, falls back to the local view of the connected member. An
+/// existing `session` is tried first, and dropped if it fails.
 pub async fn look(client: &Client, session: &mut Option<Session>) -> Result<View, Error> {
     if let Some(mut kept) = session.take()
         && let Ok(status) = kept.status(client.short_deadline()).await
@@ -81,8 +81,8 @@ pub async fn look(client: &Client, session: &mut Option<Session>) -> Result<View
 }
 
 impl View {
-    /// Says on standard error why the view is incomplete, and returns the exit code. With JSON only the view is
-    /// printed, so that a program reads one value.
+    /// Returns the exit code. If the view is incomplete, also prints the reason to standard error. JSON output omits
+    /// that message, so that a calling program receives exactly one value.
     pub fn finish(&self, output: Output) -> ExitCode {
         let no_quorum = || {
             let cause = format!("{} has no quorum", self.status.cluster);
@@ -104,10 +104,10 @@ impl View {
     }
 }
 
-/// How many characters of the last move's reason are shown beside problems.
+/// When the status lists problems, the reason for the last move is truncated to this many characters.
 const BRIEF_REASON_MAX: usize = 80;
 
-/// The whole status, for people.
+/// Renders the whole status as human-readable text.
 pub fn page(status: &Status) -> String {
     let (width, problems) = (Width::of_stdout(), status.all_problems());
     let mut page = width.paragraph("", &headline(status, width));
@@ -120,7 +120,7 @@ pub fn page(status: &Status) -> String {
         page.push_str(&route_table(status, &problems));
     }
     if let Some(last) = &status.last_move {
-        // Problems need the room, and `vipctl history` has the whole move.
+        // If there are problems, abbreviate the move to leave room for them. `vipctl history` shows it in full.
         let has_room = status.problems.is_empty();
         let reason = if has_room { last.reason.clone() } else { cut(&last.reason, BRIEF_REASON_MAX) };
         let words = render::move_in_words(&Move { reason, ..last.clone() });
@@ -133,7 +133,7 @@ pub fn page(status: &Status) -> String {
     page
 }
 
-/// A paragraph for each problem, and its remedy below it. No reason and no remedy is repeated.
+/// Renders each problem as a paragraph followed by its remedy. Repeated reasons and remedies are omitted.
 fn problem_lines(problems: &[Problem], width: Width) -> String {
     let mut shown: Vec<(&Problem, String)> = Vec::new();
     for problem in problems {
@@ -168,8 +168,8 @@ fn covers(earlier: &Problem, later: &Problem) -> bool {
         && later.resources.iter().all(|id| earlier.resources.contains(id))
 }
 
-/// The first line of the status. Drops the epoch, the term and then the leader until the line fits, so that the
-/// problems begin in the second line.
+/// Renders the first line of the status. If the line would wrap, the epoch, the term and the leader are dropped in that
+/// order until it fits. This lets the problems start on the second line.
 fn headline(status: &Status, width: Width) -> String {
     let named = |word: &str, name: Option<&str>| match name {
         Some(name) => format!("{} {}", tone(Tone::Dim, word), clean(name)),
@@ -211,7 +211,7 @@ fn headline(status: &Status, width: Width) -> String {
     parts.join("   ")
 }
 
-/// A group's state in its colour.
+/// Returns the group's `state`, coloured by severity.
 pub fn state(state: &str) -> String {
     let colour = match GroupState::of(state) {
         GroupState::Steady => Tone::Good,
@@ -245,7 +245,8 @@ fn member_table(status: &Status, problems: &[Problem], width: Width) -> String {
     table
 }
 
-/// The owner's policy, which is in force. If the members' policies differ, a problem says so.
+/// Renders the owner's policy, because that is the policy in effect. Differences between the members' policies are
+/// reported separately, as a problem.
 fn policy(status: &Status) -> String {
     let owner = status.members.iter().find(|m| Some(&m.name) == status.owner.as_ref());
     let Some((m, failback, min_hold_s)) = owner.and_then(|m| Some((m, m.failback?, m.min_hold_s?))) else {
@@ -269,7 +270,7 @@ fn member_row(status: &Status, m: &Member) -> Vec<String> {
         (true, _) if is_zonal(status) => tone(Tone::Good, "yes"),
         (false, _) if is_zonal(status) => "-".into(),
         (true, true) => tone(Tone::Good, "yes"),
-        // Highlight an address without the claim, or a claim without the address, because neither state should last.
+        // Highlight a non-owner that has the address, and an owner that lacks it. Both states should be temporary.
         (true, false) => tone(Tone::Warn, "yes"),
         (false, true) => tone(Tone::Bad, "no"),
         (false, false) => "-".into(),
@@ -305,7 +306,7 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     if let Some(to) = forwarding(m) {
         notes.push(format!("clients' packets enter here, and are forwarded to {to}"));
     }
-    // A shorter lag is within the error of the measurement.
+    // Ignore a lag below 100 ms, which is within the measurement error.
     if let Some(ms) = m.relay.as_ref().and_then(|relay| relay.route_lag_ms).filter(|ms| *ms >= 100) {
         let lag = Duration::from_millis(ms).as_secs_f64();
         notes.push(format!("after its last move, packets followed the old route for {lag:.1} s"));
@@ -330,7 +331,8 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     notes
 }
 
-/// Every VIP in every route table, and every Elastic IP, for people. Their errors follow, unless `problems` has them.
+/// Renders a table with one row per route and per Elastic IP. Route errors are listed below the table, unless
+/// `problems` already reports them.
 pub fn route_table(status: &Status, problems: &[Problem]) -> String {
     let mut columns = vec![
         Column::left("VIP"),

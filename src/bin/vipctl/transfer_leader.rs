@@ -76,7 +76,7 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// The move that would happen, with what is known about the target's permissions.
+/// The result of a dry run: the move that would happen, and what is known about the target's permissions.
 #[derive(Serialize)]
 struct Would<'a> {
     #[serde(flatten)]

@@ -1,4 +1,5 @@
-//! The options that each command's help shows, and the usage line under an error in the arguments.
+//! Adjusts clap's output: hides irrelevant options from each command's help, and corrects the usage line in argument
+//! errors.
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue};
@@ -7,7 +8,7 @@ use clap::{Arg, Command, CommandFactory as _, FromArgMatches as _};
 
 use crate::Cli;
 
-/// The commands that ask no member, and the global options that only say how to reach one.
+/// The commands that never contact a member. Their help hides the `CONNECTION_OPTIONS`.
 const LOCAL_COMMANDS: [&str; 5] = ["init", "install", "import", "certs", "completion"];
 const CONNECTION_OPTIONS: [&str; 5] = ["endpoints", "ca", "cert", "key", "timeout"];
 
@@ -17,7 +18,8 @@ pub fn parse() -> Result<Cli, clap::Error> {
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))
 }
 
-/// Every command accepts every global option, but its help leaves out those that it ignores.
+/// Builds the argument parser. Every command accepts all global options, but `LOCAL_COMMANDS` ignore the connection
+/// options and hide them from their help.
 fn command() -> Command {
     let root = Cli::command();
     let ignored =
@@ -28,8 +30,8 @@ fn command() -> Command {
     })
 }
 
-/// Gives the error the usage line that `--help` shows. clap's own line lists every option that has a value as if it
-/// were required, even if the value comes from a variable such as VIPCTL_ENDPOINTS.
+/// Replaces the usage line in the error with the line from `--help`. clap's default line shows an option as required
+/// whenever it has a value, even if the value comes from an environment variable such as `VIPCTL_ENDPOINTS`.
 pub fn as_in_help(mut wrong: clap::Error) -> clap::Error {
     if wrong.get(ContextKind::Usage).is_some()
         && let Some(usage) = of_given_command()

@@ -1,4 +1,4 @@
-//! `vipctl status --watch`: reads the status again and again.
+//! `vipctl status --watch`: polls the status.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -27,7 +27,8 @@ enum Screen {
     JsonLines,
 }
 
-/// Shows the status until ^C, or until nobody reads it. Both count as success. A lost endpoint is shown and tried again.
+/// Shows the status until the user presses ^C or the output is closed. Both count as success. If the endpoint becomes
+/// unreachable, shows the error and retries.
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     reader::while_read(watch(client, output)).await
 }
@@ -67,7 +68,7 @@ async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
 #[derive(Default)]
 struct Shown {
     last: Option<Status>,
-    /// The last output, without values that change by themselves. New output is printed only if its key differs.
+    /// The last output, stripped of volatile values such as timers. New output is printed only if this key changes.
     key: String,
 }
 
@@ -77,7 +78,7 @@ impl Shown {
             Screen::Terminal => {
                 let page = self.page(look);
                 if self.key.is_empty() {
-                    // Makes room for the page. The shell's earlier lines scroll away, and none is lost.
+                    // Clear the screen before the first page. The shell's earlier output stays in the scrollback.
                     render::print_bytes(b"\x1b[2J")?;
                     self.key = "drawn".into();
                 }
@@ -98,7 +99,7 @@ impl Shown {
         }
     }
 
-    /// The newest page. If nobody answers, the reason, followed by the last page that is known.
+    /// Renders the status in `look`. If `look` is an error, renders the error followed by the last known status.
     fn page(&mut self, look: Result<View, Error>) -> String {
         match look {
             Ok(View { status, .. }) => {
@@ -127,7 +128,7 @@ fn error_line(error: &Error) -> String {
     format!("{} {}; next: {}\n", tone(Tone::Bad, "error:"), clean(&error.cause), clean(&error.next))
 }
 
-/// A status without the values that change all the time by themselves.
+/// Returns a copy of `status` without its volatile values, such as timers and round-trip times.
 fn lasting(status: &Status) -> Status {
     let mut status = Status { lease_remaining_ms: None, ..status.clone() };
     for member in &mut status.members {

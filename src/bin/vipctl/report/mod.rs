@@ -23,13 +23,14 @@ use self::scrub::Scrubber;
 use crate::error::{Error, Kind};
 use crate::{Global, Output, new_file, render};
 
-/// How long one part may take. `doctor` is the slowest, because it waits for EC2 and for every member.
+/// The timeout for collecting one file of the report. `doctor` is the slowest, because it waits for EC2 and for every
+/// member.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The most that is read of the metrics or the configuration.
+/// The maximum number of bytes to read from the metrics endpoint or the configuration file.
 const READ_MAX_BYTES: u64 = 4 << 20;
 
-/// The commands of vipctl that ask the group, and their files.
+/// The vipctl commands that query the group, as (output file, arguments).
 const QUESTIONS: [(&str, &[&str]); 5] = [
     ("status.txt", &["status"]),
     ("status.json", &["status", "-o", "json"]),
@@ -38,7 +39,7 @@ const QUESTIONS: [(&str, &[&str]); 5] = [
     ("members.json", &["member", "list", "-o", "json"]),
 ];
 
-/// The commands that show this host, and their files.
+/// The commands that collect information about this host, as (output file, command line).
 const COMMANDS: [(&str, &[&str]); 12] = [
     ("version-vipd.txt", &["vipd", "--version"]),
     ("version-haproxy.txt", &["haproxy", "-v"]),
@@ -154,7 +155,7 @@ async fn collect(global: &Global, config: &Path) -> Vec<Part> {
     parts
 }
 
-/// The options with which another vipctl reaches the same member.
+/// Returns the options that a vipctl child process needs to connect to the same member.
 fn connection(global: &Global) -> Vec<OsString> {
     let mut options: Vec<OsString> =
         global.endpoints.iter().map(|url| format!("--endpoint={url}").into()).collect();
@@ -165,8 +166,8 @@ fn connection(global: &Global) -> Vec<OsString> {
     options
 }
 
-/// What a command prints. A non-zero exit code is not an error if there is regular output, because `status` and
-/// `doctor` exit that way for an unhealthy group.
+/// Runs `command` and returns its standard output. A non-zero exit code is ignored if the command printed its normal
+/// output, because `status` and `doctor` exit non-zero when the group is unhealthy.
 async fn output_of(mut command: Command) -> Result<String, String> {
     let program = command.as_std().get_program().display().to_string();
     let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
@@ -208,7 +209,7 @@ async fn metrics(listen: Option<SocketAddr>) -> Result<String, String> {
     Ok(response.split_once("\r\n\r\n").map_or(response.as_str(), |(_, body)| body).to_owned())
 }
 
-/// The parts as a compressed archive, in a directory of this name.
+/// Scrubs `parts` and packs them into a compressed archive whose top-level directory is `name`.
 async fn pack(name: &str, parts: &[Part], scrubber: &Scrubber) -> Result<Vec<u8>, Error> {
     let failed = |why: String| {
         Error::new(

@@ -1,11 +1,12 @@
-//! Removes secrets from the texts of a report. It goes by their form, so it also finds those that it was not told of.
+//! Removes secrets from the files of a report. Secrets are matched by pattern, so their values need not be known in
+//! advance.
 
 const REMOVED: &str = "[removed]";
 
 const EXTERNAL_ID: &str = "assume_role_external_id";
 
-/// Words that mark a name as that of a secret. If such a name is an option, or is followed by `=` or `:`, the rest of
-/// the line is removed. Matching ignores case, and treats `-` as `_`.
+/// Keywords that indicate a secret. If a keyword occurs in the name of an option, or in a name followed by `=` or `:`,
+/// the rest of the line is removed. Matching ignores case, and treats `-` as `_`.
 const LABELS: [&str; 14] = [
     EXTERNAL_ID,
     "externalid",
@@ -23,7 +24,8 @@ const LABELS: [&str; 14] = [
     "token",
 ];
 
-/// A tunnel secret has 32 hexadecimal digits. nft leaves leading zeros out, and no number that matters is this long.
+/// A `0x` number with at least this many digits is treated as a secret. A tunnel secret has 32 hexadecimal digits, but
+/// nft omits leading zeros. The numbers that a report needs are all shorter than this threshold.
 const SECRET_DIGITS_MIN: usize = 17;
 
 /// An access key's secret has 40 characters, and a session token or a line of a PEM file has more.
@@ -62,7 +64,7 @@ impl Scrubber {
     }
 }
 
-/// A configuration without its comments, which may hold anything. The lines keep their numbers.
+/// Strips the comments from `configuration`, because they may contain secrets. Line numbers are preserved.
 pub fn without_comments(configuration: &str) -> String {
     configuration
         .lines()
@@ -90,7 +92,8 @@ fn is_label(name: &str) -> bool {
     LABELS.iter().any(|label| name.contains(&format!("{label}_")))
 }
 
-/// Leaves only the scheme, the host and the port of each URL. An identity in a certificate keeps its path.
+/// Reduces each URL in `line` to its scheme, host and port. A `spiffe://` URL keeps its path, because it is the
+/// identity in a certificate.
 fn without_url_secrets(line: &str) -> String {
     let mut parts = line.split("://");
     let mut scrubbed = parts.next().unwrap_or_default().to_owned();
@@ -98,7 +101,8 @@ fn without_url_secrets(line: &str) -> String {
         let (url, rest) = part.split_at(part.find([' ', '"', '\'', '\\']).unwrap_or(part.len()));
         let url = match url.split_once(['/', '?']) {
             _ if scrubbed.ends_with("spiffe") => url.to_owned(),
-            // The `@` may end a password that has a slash, or be part of the path.
+            // Remove the host too, because the `@` is ambiguous. It may be part of the path, or it may follow a
+            // password that contains a slash.
             Some((_, path)) if path.contains('@') => REMOVED.to_owned(),
             Some((host, path)) if !path.is_empty() => format!("{host}/{REMOVED}"),
             _ => url.to_owned(),
@@ -125,7 +129,8 @@ fn is_token(word: &str) -> bool {
         .any(|part| part.len() >= 16 && (part.starts_with("AKIA") || part.starts_with("ASIA")));
     let is_number = match word.strip_prefix("0x") {
         Some(digits) => digits.len() >= SECRET_DIGITS_MIN,
-        // Older versions of nft print a secret in decimal. AWS's ids have 17 digits, and Raft's up to 20.
+        // Older versions of nft print a secret in decimal. Require more than 20 digits, so that AWS IDs (17 digits) and
+        // Raft IDs (up to 20) stay in the report.
         None => word.len() > 20 && word.bytes().all(|digit| digit.is_ascii_hexdigit()),
     };
     let is_base64 =

@@ -29,7 +29,7 @@ pub fn now() -> Time {
     crate::runtime::simulated::now()
 }
 
-/// The wall clock of the virtual member that calls.
+/// The wall clock of the calling simulated member.
 #[cfg(feature = "sim")]
 pub fn wall() -> WallMs {
     crate::runtime::simulated::Host::with_current(|host| host.wall()).unwrap_or(WallMs(0))

@@ -1,5 +1,5 @@
-//! The daemon with the feature `fault-points` (src/fault.rs). It has its own name, so that the ordinary build stays
-//! beside it.
+//! The daemon, built with the `fault-points` feature (src/fault.rs). The binary has a different name so that it does
+//! not overwrite the normal build.
 
 #[path = "vipd.rs"]
 mod daemon;

@@ -65,7 +65,7 @@ struct Args {
     man: bool,
 }
 
-/// Wrong usage or configuration.
+/// The exit code for a usage or configuration error.
 const USAGE: u8 = 2;
 const FAILURE: u8 = 1;
 
@@ -139,7 +139,7 @@ pub fn main() -> ExitCode {
     code
 }
 
-/// Logs why vipd exits. Does not return if vipd starts over.
+/// Logs the error in `ended`, if any, and returns the exit code. On `StartOver`, re-executes vipd instead.
 fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -165,7 +165,8 @@ fn start_again() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// How members and operators reach this member. The TLS files are read and compared before anything starts.
+/// Builds the transport for connections from members and operators. The TLS files are loaded and validated here, before
+/// anything starts.
 fn transport(config: &Config) -> Result<Transport, LoadError> {
     match Files::of(&config.tls) {
         None => Ok(Transport::Insecure),

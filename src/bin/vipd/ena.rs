@@ -1,4 +1,4 @@
-//! Exports ENA's counters of the connections that the security groups track.
+//! Exports the ENA driver's counters for security group connection tracking.
 //!
 //! An instance can track a limited number of connections. Beyond that limit, EC2 drops the packets of new connections,
 //! including those for Raft and the EC2 API. Forwarding adds entries on two hosts.
@@ -9,10 +9,11 @@ use std::time::Duration;
 use vipd::metrics::{ConntrackAllowance, Metrics};
 use vipd::net::ethtool;
 
-/// Forwarding can fill the connection tracking table within about a minute.
+/// The polling interval. It is short because forwarding can fill the connection tracking table within about a minute.
 const READ_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The interval on a host without the counters. Only a new driver, or the installation of ethtool, can bring them.
+/// The polling interval on a host without the counters. It is long because the counters can appear only after a new
+/// driver or ethtool is installed.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(600);
 
 pub async fn export(metrics: Metrics) {

@@ -1,7 +1,8 @@
-//! Watches the files that vipd starts with.
+//! Watches `vipd.toml` and the TLS files for changes.
 //!
-//! A PKI that renews certificates sends no signal, so changed TLS files are reloaded at once. A changed `vipd.toml` still
-//! waits for a reload. But if the next start would fail, operators have to know before they restart the member.
+//! Changed TLS files are reloaded automatically, because a PKI does not signal vipd when it renews a certificate. A
+//! changed `vipd.toml` takes effect only on an explicit reload. It is still validated here, so that operators learn of
+//! a broken file before they restart the member.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use vipd::tls::Credentials;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The most characters of a problem. It is part of the member's report, which has a size limit.
+/// The maximum length of a problem's description, in characters. The description is sent in the member's report, which
+/// has a size limit.
 const PROBLEM_MAX: usize = 400;
 
 /// Runs until the process exits.

@@ -1,8 +1,8 @@
-//! Removes the addresses that an earlier configuration has left on this host. They would go on answering, without a
-//! failover.
+//! Removes the addresses that an earlier configuration has left on this host. Otherwise the host would keep answering
+//! on addresses that can no longer fail over.
 //!
-//! The kernel does not say who added an address, so the data directory has a line `VIP INTERFACE` for each one that vipd
-//! manages. The package's `prerm` reads that file too.
+//! The kernel does not record who added an address. vipd therefore lists its addresses in a file in the data directory,
+//! one `VIP INTERFACE` line each. The package's `prerm` script reads that file too.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -13,7 +13,8 @@ use vipd::net::Addresses;
 
 const FILE: &str = "addresses";
 
-/// Removes what the file lists and the configuration does not, and updates the file. A failure does not stop vipd.
+/// Removes the addresses that are listed in `FILE` but no longer configured, and updates `FILE`. A failure does not
+/// stop vipd.
 pub async fn remove(config: &Config) {
     let path = config.data_dir.join(FILE);
     let before = tokio::fs::read_to_string(&path).await.unwrap_or_default();
@@ -26,7 +27,7 @@ pub async fn remove(config: &Config) {
             Ok(false) => {}
             Err(error) => {
                 tracing::warn!(%error, "a former VIP stays on this host: ip address del {vip} dev {interface}");
-                // The next start tries again.
+                // Keep the entry in the file, so that vipd retries the removal at its next start.
                 managed.push((vip, interface));
             }
         }

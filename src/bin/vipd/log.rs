@@ -23,15 +23,17 @@ pub enum Format {
     Json,
 }
 
-/// openraft logs each message at INFO, and warns each time about a member that is down. To see those lines, name
-/// `openraft` in the filter. The filter is appended to these defaults, so it takes precedence.
+/// Default directives that quieten noisy dependencies. openraft logs every message at INFO, and warns repeatedly while
+/// a member is down. To see those lines, add `openraft` to the log filter. The filter is appended to these defaults, so
+/// it takes precedence.
 const QUIETER: &str = "openraft=error,sled=warn";
 
 const USUAL: &str = "info";
 
 const ENV: &str = "VIPD_LOG";
 
-/// The filter in use: that of `VIPD_LOG`, else `log.filter`, else the usual one.
+/// A handle for changing the active log filter. The filter comes from `VIPD_LOG` if that is set, otherwise from
+/// `log.filter`, and defaults to `info`.
 pub struct Filter(Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>);
 
 impl Filter {
@@ -55,8 +57,9 @@ fn wanted(configured: Option<&str>) -> Result<EnvFilter, FilterError> {
     Ok(EnvFilter::builder().parse(format!("{QUIETER},{text}"))?)
 }
 
-/// Whether an event may be logged, whatever the filter says. At TRACE the AWS SDK logs its requests to IMDS and the
-/// answers. They contain a token with which any reader could get the role's credentials.
+/// Returns false for the AWS SDK's TRACE events, which must never be logged, regardless of the filter. At that level
+/// the SDK logs its IMDS requests and responses. They contain a token that would let any reader of the log obtain the
+/// role's credentials.
 fn tells_no_secret(of: &Metadata<'_>) -> bool {
     *of.level() < Level::TRACE || !of.target().starts_with("aws_")
 }
@@ -65,7 +68,7 @@ fn tells_no_secret(of: &Metadata<'_>) -> bool {
 struct Lines<W>(W);
 
 impl<W: Write> Write for Lines<W> {
-    /// `tracing_subscriber::fmt` writes an event in one piece, with its newline.
+    /// Relies on `tracing_subscriber::fmt` passing a whole event in each call, including the trailing newline.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let (line, end) = event.split_at(event.len() - usize::from(event.ends_with(b"\n")));
         if line.iter().any(|byte| b"\n\r".contains(byte)) {
@@ -90,7 +93,7 @@ impl<W: Write> Write for Lines<W> {
     }
 }
 
-/// Writes each event in one line to what `to` returns.
+/// Returns a layer that writes each event as a single line. `to` creates the writer.
 fn lines<S, W: Write>(
     to: impl Fn() -> W + 'static,
 ) -> fmt::Layer<S, DefaultFields, fmt::format::Format, impl Fn() -> Lines<W>>
@@ -109,7 +112,7 @@ pub fn stderr_queue() -> io::Result<Queue> {
     })
 }
 
-/// Starts the log of this process.
+/// Initializes logging for this process.
 pub fn start(queue: Queue, format: Format, configured: Option<&str>) -> Result<Filter, FilterError> {
     use io::IsTerminal as _;
     let (filter, handle) = reload::Layer::new(wanted(configured)?);

@@ -38,12 +38,12 @@ use vipd::vpc::{Stamp, notices, own_interface, unmanaged, warm};
 use super::place::{self, InsideTheVpc};
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
 
-/// This member has given up its data directory (`raft/reverted.rs`).
+/// The error that restarts vipd after this member has abandoned its data directory (`raft/reverted.rs`).
 #[derive(Debug, thiserror::Error)]
 #[error("this member starts over with an empty data directory")]
 pub struct StartOver;
 
-/// The time for the runtime to pass on a signal that has already arrived.
+/// How long to wait for tokio to deliver a signal that the process has already received.
 const SIGNAL_DELIVERY: Duration = Duration::from_millis(10);
 
 pub async fn run(
@@ -85,8 +85,8 @@ pub async fn run(
     let found = match stop.unless_stopped(finding).await.transpose() {
         Ok(Some(found)) => found,
         Err(error) if !error.is::<InsideTheVpc>() => return Err(error),
-        // Remove the rules against loops. With a VIP inside the VPC they would keep dropping packets for a real
-        // address.
+        // Remove the blackhole rules that prevent routing loops. If a VIP lies inside the VPC, they would keep dropping
+        // packets for a real address.
         ended => {
             host.loops.lift().await;
             return ended.map(drop);
@@ -159,12 +159,12 @@ async fn open_store(config: &Config, systemd: &Systemd, log_queue: &log::Queue) 
     Ok(store)
 }
 
-/// Why the port of the metrics is not open.
+/// The reason why the metrics port is not open, if any.
 type MetricsProblem = watch::Receiver<Option<String>>;
 
-/// What all phases share.
+/// The state that all phases share.
 struct Daemon {
-    /// The file as it was at the start.
+    /// The configuration as loaded at startup. Reloads do not change it.
     config: Arc<Config>,
     in_force: watch::Sender<InForce>,
     transport: Transport,
@@ -180,13 +180,13 @@ struct Daemon {
     log_queue: log::Queue,
 }
 
-/// The driver's queues, which fill from the first phase on.
+/// The driver's input queues. They accept messages from the first phase on, before the driver runs.
 struct Queues {
     events: mpsc::Receiver<Event>,
     queries: mpsc::Receiver<Query>,
 }
 
-/// What runs on this host before there is a group.
+/// The local components that start before this member has found its group.
 struct Host {
     addresses: Addresses,
     present: watch::Receiver<BTreeSet<Vip>>,
@@ -239,7 +239,8 @@ impl Daemon {
         Ok(listen::monitors(&self.config, self.metrics.clone(), self.readiness.subscribe()).await?)
     }
 
-    /// Starts what needs no group, so that `vipctl doctor` can examine a member that finds none.
+    /// Starts the components that do not depend on the group. This lets `vipctl doctor` examine a member that cannot
+    /// find its group.
     async fn prepare_host(
         &self,
         starting: &Starting<Store>,
@@ -272,7 +273,8 @@ impl Daemon {
         Ok(Host { addresses, present, loops, doctor })
     }
 
-    /// Tells systemd that vipd has started. That does not wait for the group, whose other members may start later.
+    /// Notifies systemd that vipd is ready. vipd does not wait for the group first, because the other members may start
+    /// later.
     async fn report_ready(&self) {
         self.systemd.status("starting: asks IMDS, waits for the other members").await;
         self.systemd.ready().await;
@@ -286,7 +288,7 @@ impl Daemon {
         let cloud = Arc::new(wait::for_imds(&waits, || place::connect(config, self.metrics.clone())).await?);
         // This cannot fail, because nothing else sets `place`.
         let _ = doctor.place.set(Place { cloud: Arc::clone(&cloud), eni: local_host.eni.clone() });
-        // Both run at the same time, so that a slow EC2 keeps no member from voting.
+        // Start Raft and check the VIPs concurrently, so that a slow EC2 does not prevent this member from voting.
         let (group, ()) =
             tokio::try_join!(async { Ok(starting.start().await?) }, place::vips_are_outside(config, &cloud))?;
         let handler = self.handler.clone();
@@ -313,7 +315,8 @@ impl Daemon {
         }
     }
 
-    /// Starts the tasks that read EC2 beside the engine. Returns the routes that they find in other tables.
+    /// Starts the background tasks that poll EC2 independently of the engine. The returned channel reports the VIP
+    /// routes that exist in unmanaged route tables.
     async fn watch_ec2(&self, found: &Found, doctor: Arc<Doctor>) -> watch::Receiver<Vec<UnmanagedRoute>> {
         let (config, cloud, stamp) =
             (|| self.in_force.subscribe(), || Arc::clone(&found.cloud), || self.stamp.subscribe());
@@ -337,7 +340,7 @@ impl Daemon {
         unmanaged_rx
     }
 
-    /// Starts the watch on the configuration and the certificates. Returns what reloads them on request.
+    /// Starts watching the configuration and the certificates. Returns a `Reloader`, which reloads them on SIGHUP.
     fn watch_files(&self, path: PathBuf, log: log::Filter, found: &Found) -> reload::Reloader {
         let credentials = self.transport.credentials().cloned();
         tokio::spawn(files::watch(path.clone(), credentials.clone(), self.in_force.clone()));
@@ -353,7 +356,7 @@ impl Daemon {
         }
     }
 
-    /// Runs the engine until a signal comes. An owner then hands over.
+    /// Runs the engine until a stop signal arrives. If this member is the owner, it hands over before it exits.
     async fn serve(
         self,
         Queues { events, queries }: Queues,
@@ -374,7 +377,8 @@ impl Daemon {
         let (probe_plan, probes) = start_probes(&self.config)?;
         let (stop_tx, stop) = watch::channel(None);
         let (health, interface) = (doctor.health.clone(), addresses.watch_interface());
-        // The doctor's receiver was created at startup, so the driver's clone sees every change of health since then.
+        // `health` is cloned from the doctor's receiver, which was created at startup. The driver therefore also
+        // notices health changes that happened before this point.
         let inputs = Inputs {
             events,
             queries,

@@ -35,7 +35,7 @@ pub async fn who_am_i(config: &Config) -> anyhow::Result<LocalHost> {
     }
     let identity = match imds::identity(None).await {
         Ok(identity) => identity,
-        // Without a zone the member still serves, if only as a substitute.
+        // Continue without a zone. The member can still serve, though only as a substitute for other members.
         Err(_) if eni.is_some() => return Ok(LocalHost { zone: String::new(), zone_id, eni }),
         Err(error) => return Err(error).context("aws.eni is not in the file and IMDS does not tell it"),
     };
@@ -43,7 +43,8 @@ pub async fn who_am_i(config: &Config) -> anyhow::Result<LocalHost> {
     Ok(LocalHost { zone: zone.unwrap_or(identity.zone), zone_id, eni: Some(eni.unwrap_or(identity.eni)) })
 }
 
-/// The id of this member's zone, if the route tables belong to an account that may name the zones differently.
+/// Fetches this member's zone ID from IMDS if `aws.assume_role_arn` is set. In that case the route tables may belong to
+/// another account, which may use different names for the same zones.
 async fn zone_id(config: &Config) -> Option<String> {
     config.aws.assume_role_arn.as_ref().filter(|_| !config.is_witness())?;
     tokio::time::timeout(OPTIONAL_IMDS_WAIT, imds::zone_id(None)).await.ok()?.ok()
@@ -61,12 +62,13 @@ fn outside<'a>(
     Ok(())
 }
 
-/// How long the start waits for the route tables, whatever `aws.attempt_timeout_ms` is. The wait is short because the
-/// engine starts only afterwards. If this member is elected meanwhile, the VIP has no owner.
+/// The timeout for reading the route tables at startup, regardless of `aws.attempt_timeout_ms`. It is short because the
+/// engine starts only after this read. If this member is elected during the read, the VIP has no owner until the engine
+/// starts.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Compares the VIPs with the ranges that the tables route locally. If EC2 does not answer, the doctor and the log
-/// report it later. A witness does not ask EC2.
+/// Fails if a VIP lies inside the VPC, according to the `local` routes of the route tables. If the tables cannot be
+/// read, startup continues, and the doctor and the log report the problem. A witness skips the check.
 pub async fn vips_are_outside(config: &Config, cloud: &Ec2) -> anyhow::Result<()> {
     if config.is_witness() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Keeps the secondary addresses for the Elastic IPs on this host, and tells the engine which they are.
+//! Maintains the secondary private addresses that the Elastic IPs need on this host, and reports them to the engine.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -15,11 +15,13 @@ use vipd::vpc::Stamp;
 use vipd::vpc::ec2::Ec2;
 use vipd::vpc::private_ips::{self, Assigned};
 
-/// How often the interface's addresses are read, and how often while something is wrong. A reload reads them at once.
+/// The interval between reads of the interface's addresses. While there is a problem, `RETRY_PAUSE` applies instead. A
+/// reload triggers an immediate read.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long the start waits for the first result. Without that result, an owner that restarts would give the VIP away.
+/// How long startup waits for the first lookup of the secondary addresses. Without the result, a restarted owner would
+/// give up the VIP.
 const START_WAIT: Duration = Duration::from_secs(2);
 
 pub struct Keeper {
@@ -30,7 +32,7 @@ pub struct Keeper {
     pub events: mpsc::Sender<Event>,
 }
 
-/// The addresses in use, and the watch on them.
+/// The secondary addresses in use, and a channel that reports which of them are present on the host.
 struct Carried {
     ips: Vec<Ipv4Addr>,
     addresses: Addresses,
@@ -50,7 +52,7 @@ impl Keeper {
         loop {
             let config = Arc::clone(&self.config.borrow_and_update().config);
             let stamp = *self.stamp.borrow();
-            // A read that fails changes nothing: the addresses are as they were.
+            // If this read fails, keep the result of the last successful read.
             let read = private_ips::read(&self.cloud, &self.eni, stamp).await;
             if read.is_ok() || assigned.is_err() {
                 assigned = read;
@@ -75,7 +77,8 @@ impl Keeper {
         }
     }
 
-    /// Chooses the addresses, and adds those that the host lacks. They stay when vipd stops, as EC2's association does.
+    /// Selects the secondary addresses to use, and adds any that are missing from the host. The addresses stay when
+    /// vipd stops, just as the Elastic IPs stay associated in EC2.
     async fn carry(
         &self,
         config: &Config,

@@ -17,13 +17,13 @@ use vipd::net::relay_datapath::{Host, KernelRelay, Relay as _, RelayError};
 use vipd::raft::Group;
 use vipd::relay_task::{self, SecretFile, Task};
 
-/// How long vipd waits for the kernel when it exits.
+/// How long vipd waits at exit for the relay to be removed from the kernel.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long after a failure this member's own name is resolved again.
+/// The delay before retrying a failed DNS lookup of this member's own name.
 const RESOLVE_PAUSE: Duration = Duration::from_secs(5);
 
-/// What the driver needs of the relay, and what is left to do at shutdown.
+/// The driver's channels to the relay, and a handle for the cleanup at shutdown.
 pub struct Started {
     pub plan: watch::Sender<RelayPlan>,
     pub view: watch::Receiver<RelayView>,
@@ -52,7 +52,8 @@ pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> anyhow::Result
         haproxy_ports: || haproxy::ports(&Root::new("/")),
     };
     if own.witness || config.relay_limit.is_zero() {
-        // Publish a secret even without a relay. The others enforce theirs only once every member has published one.
+        // Publish a secret even without a relay. The other members start enforcing their secrets only after every
+        // member has published its own.
         group.reports().publish_secret(secret);
         let kernel = rest.kernel.get_or_init(|| KernelRelay::new(host)).clone();
         tokio::spawn(async move { remove(kernel.close()).await });
@@ -69,7 +70,8 @@ pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> anyhow::Result
     Ok(Started { plan, view, rest })
 }
 
-/// Returns this member's secret, and keeps all secrets in the data directory from now on.
+/// Loads the tunnel secrets from the data directory, and starts a task that saves later changes. Returns this member's
+/// own secret.
 fn load_secrets(config: &Config, group: &Group) -> anyhow::Result<Secret> {
     let file = SecretFile::open(&config.data_dir, &config.member).context("drawing the tunnel's secret")?;
     let (own, secrets) = (file.own, &group.reports().secrets);
@@ -78,7 +80,7 @@ fn load_secrets(config: &Config, group: &Group) -> anyhow::Result<Secret> {
     Ok(own)
 }
 
-/// The address of this member's `host:port`, as soon as a name server has it.
+/// Resolves this member's `host:port`, retrying until the lookup succeeds.
 async fn own_address(host: &str, found: &watch::Sender<RelayView>) -> SocketAddr {
     loop {
         if let Some(address) = relay_task::resolve_own(host).await {

@@ -1,8 +1,8 @@
-//! Reads the configuration again on SIGHUP. The reloadable settings are in force once vipd has logged the reload.
+//! Reloads the configuration on SIGHUP. The reloadable settings are in effect once vipd has logged the reload.
 //!
-//! `systemctl reload` returns earlier, when the signal was sent. Only Type=notify-reload waits for more, and systemd
-//! 252 does not have it (docs/decisions/0028). A bad file changes nothing, and `status` reports it until a good one is
-//! read (FAULTS 61).
+//! `systemctl reload` returns as soon as it has sent the signal. Waiting for completion would need
+//! `Type=notify-reload`, which systemd 252 does not support (docs/decisions/0028). An invalid file changes nothing, and
+//! `status` reports the error until a valid file is loaded (FAULTS 61).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use vipd::vpc::ec2::Ec2;
 
 use super::log::Filter;
 
-/// Everything that follows the configuration.
+/// Holds the components that a reload has to update.
 pub struct Reloader {
     pub path: PathBuf,
-    /// The engine and the health checks follow this.
+    /// Publishes the current configuration to the engine and the health checks.
     pub in_force: watch::Sender<InForce>,
     pub cloud: Arc<Ec2>,
     /// `None` without TLS.
@@ -30,7 +30,8 @@ pub struct Reloader {
 }
 
 impl Reloader {
-    /// Runs until the process ends. If `now` is set, it begins with a reload, for a SIGHUP that came during startup.
+    /// Reloads on every SIGHUP until the process exits. If `now` is true, also reloads immediately, to handle a SIGHUP
+    /// that arrived during startup.
     pub async fn run(self, mut hangup: Signal, now: bool, systemd: Systemd) {
         if now {
             self.reload().await;
@@ -59,7 +60,7 @@ impl Reloader {
         self.in_force.send_replace(after);
     }
 
-    /// Reads the file and applies it. Changes nothing before everything that may fail has succeeded.
+    /// Reads and applies the configuration. If it is invalid, or the TLS files fail to load, nothing changes.
     async fn take_over(&self, before: &InForce) -> anyhow::Result<InForce> {
         let newer = read(&self.path).await?;
         let after = before.reload(newer);
@@ -84,7 +85,7 @@ pub async fn too_early(systemd: &Systemd) -> bool {
     true
 }
 
-/// Reads the file on another thread, so that a file system that hangs stops no heartbeat.
+/// Reads the file on another thread, so that a hung file system does not block the heartbeats.
 async fn read(path: &Path) -> anyhow::Result<Config> {
     let path = path.to_path_buf();
     let read = tokio::task::spawn_blocking(move || Config::load(&path));

@@ -1,8 +1,8 @@
-//! Waits for what may be missing for a moment when vipd starts: files on a new host, room on the disk, IMDS on a host
-//! that boots.
+//! Waits for resources that may be briefly unavailable at startup: files on a new host, free disk space, and IMDS
+//! during boot.
 //!
-//! vipd waits for these inside the process. If it ended instead, systemd would give up after a few starts, and the
-//! member would stay down although the cause is gone.
+//! vipd waits instead of exiting, because systemd gives up after a few failed starts. The member would then stay down
+//! even after the resource became available.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use vipd::tls::LoadError;
 use vipd::vpc::ec2::ConnectError;
 use vipd::vpc::imds::ImdsError;
 
-/// How often something is tried again.
+/// The interval between retries.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long vipd waits for a missing file. cloud-init or a secrets agent may write it some seconds after the package
@@ -60,8 +60,9 @@ pub fn may_succeed_later(error: &impl MissingFile) -> bool {
     is_under_systemd() && error.is_missing_file()
 }
 
-/// Waits for the files that `load` reads, if a service manager has started vipd. At a terminal vipd reports the error
-/// at once. `has_waited` says whether an earlier call has waited, in which case a file may still be partly written.
+/// Calls `load`, and retries while its files are missing. If vipd was not started by a service manager, returns the
+/// error immediately instead. `has_waited` is true if an earlier call had to wait, in which case a file may still be
+/// partly written.
 pub fn for_files<T, E: MissingFile>(
     load: impl FnMut() -> Result<T, E>,
     has_waited: &mut bool,
@@ -92,12 +93,12 @@ fn appear<T, E: MissingFile>(
     }
 }
 
-/// Opens the store. Waits while the disk is full, because that may pass, for instance when a log is rotated.
+/// Opens the store, retrying while the disk is full. Space may become free, for instance when a log is rotated.
 pub async fn for_room(
     systemd: &Systemd,
     open: impl Fn() -> Result<Store, StoreError>,
 ) -> Result<Store, StoreError> {
-    // Once it knows that this process is ready, systemd expects the watchdog to be fed.
+    // The task that feeds systemd's watchdog. It is needed as soon as vipd has reported readiness.
     let mut feeds = None;
     loop {
         match open() {
@@ -125,7 +126,8 @@ pub async fn for_room(
     }
 }
 
-/// Asks IMDS until it answers, because it may be late on a host that boots. Any other failure ends the process.
+/// Retries `ask` until IMDS responds, because IMDS may be unavailable during boot. Any other error is returned, and
+/// makes vipd exit.
 pub async fn for_imds<T, F>(waits: &watch::Sender<String>, ask: impl Fn() -> F) -> anyhow::Result<T>
 where
     F: Future<Output = anyhow::Result<T>>,

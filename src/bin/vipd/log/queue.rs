@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use vipd::metrics::Metrics;
 
-/// The most bytes that may wait. That is some thousand lines, and a failover logs about twenty.
+/// The capacity of the queue. It holds a few thousand lines; a failover logs about twenty.
 const QUEUE_MAX_BYTES: usize = 512 * 1024;
 
-/// How long an exit waits for the last lines. A log that works takes them within milliseconds.
+/// How long vipd waits at exit for the queue to drain. A working sink needs only milliseconds.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The lines that wait for the writer. Cheap to clone.
+/// A queue of log lines for the writer thread. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Queue(Arc<Shared>);
 
@@ -52,7 +52,7 @@ impl Queue {
 
     /// Counts dropped lines in `metrics` from now on.
     pub fn count_in(&self, metrics: Metrics) {
-        // A process has one set of metrics.
+        // Ignore a second call, because a process has only one `Metrics`.
         let _ = self.0.metrics.set(metrics);
     }
 
@@ -85,7 +85,7 @@ impl Queue {
             self.0.emptied.notify_all();
             if is_written && state.dropped > 0 {
                 let dropped = std::mem::take(&mut state.dropped);
-                // The call logs a line, which needs the lock.
+                // Release the lock first: `on_resumed` logs a line, and logging takes the same lock.
                 drop(state);
                 on_resumed(dropped);
             }
@@ -112,7 +112,7 @@ impl Queue {
 }
 
 impl Write for Queue {
-    /// Takes one line, or drops it. Never waits for the sink.
+    /// Enqueues `line`, or drops it if the queue is full. Never waits for the sink.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut state = self.state();
         if state.bytes + line.len() > QUEUE_MAX_BYTES {

@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::config::{Config, ConfigError, Document};
 use crate::model::{AllocationId, Name, RouteTableId, Vip};
 
-/// The longest bundle. One with a thousand revoked certificates takes 60 KiB.
+/// The maximum size of a bundle. A bundle with a thousand revoked certificates takes 60 KiB.
 pub const MAX_BYTES: u64 = 1 << 20;
 
 pub const PEER_PORT: u16 = 7400;
@@ -41,8 +41,8 @@ const FORMAT: &str = "1";
 pub struct Bundle {
     pub member: Name,
     pub group: Group,
-    /// The group before the change that this bundle brings. `vipctl install` uses it to detect local edits if the host
-    /// has no record of its last installation.
+    /// The previous version of `group`. `vipctl install` uses it to detect local edits if the host has no record of its
+    /// last installation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<Group>,
     /// The TLS files, in PEM.
@@ -52,7 +52,7 @@ pub struct Bundle {
     pub key: String,
 }
 
-/// What all members' configurations share.
+/// The settings that all members share.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Group {
@@ -70,7 +70,7 @@ pub struct Group {
     /// `None` means [`PEER_PORT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_port: Option<u16>,
-    /// Further keys of `vipd.toml`.
+    /// Additional keys for every member's `vipd.toml`.
     #[serde(default, skip_serializing_if = "Document::is_empty")]
     pub settings: Document,
 }
@@ -81,7 +81,7 @@ pub struct Host {
     pub name: Name,
     pub address: Ipv4Addr,
     pub is_witness: bool,
-    /// Further keys of its entry in `[[members]]`.
+    /// Additional keys for this host's entry in `[[members]]`.
     #[serde(default, skip_serializing_if = "Document::is_empty")]
     pub entry: Document,
     /// Keys that go only into this host's `vipd.toml`.
@@ -143,7 +143,7 @@ impl Group {
         self.hosts.iter().find(|host| host.name == *name)
     }
 
-    /// The configuration of `member`, if vipd would accept it.
+    /// Generates and validates the configuration of `member`. Fails if vipd would reject it.
     pub fn check(&self, member: &Name) -> Result<Config, ConfigError> {
         Config::parse_for_another_host(self.configuration(member, None).as_bytes(), "vipd.toml")
     }
@@ -152,7 +152,7 @@ impl Group {
         self.peer_port.unwrap_or(PEER_PORT)
     }
 
-    /// The text of `member`'s `vipd.toml`. `haproxy_socket` counts only if the group names none.
+    /// Renders `vipd.toml` for `member`. `haproxy_socket` is used only if the group's settings do not specify a socket.
     pub fn configuration(&self, member: &Name, haproxy_socket: Option<&str>) -> String {
         format!("{HEADER}\n{}", self.document(member, haproxy_socket))
     }

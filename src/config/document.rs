@@ -56,7 +56,8 @@ impl Document {
         }
     }
 
-    /// Removes `KEY` or `TABLE.KEY`, and the table if that leaves it empty.
+    /// Removes and returns the value at `path`, which is `KEY` or `TABLE.KEY`. Also removes the table if it becomes
+    /// empty.
     pub fn take(&mut self, path: &str) -> Option<Value> {
         let Some((name, key)) = path.split_once('.') else { return self.0.remove(path) };
         let table = self.0.get_mut(name)?.as_object_mut()?;
@@ -67,7 +68,7 @@ impl Document {
         value
     }
 
-    /// Sets every key of `other`.
+    /// Copies all keys from `other` into this document, overwriting existing values.
     pub fn merge(&mut self, other: &Self) {
         merge(&mut self.0, &other.0);
     }
@@ -133,7 +134,8 @@ fn tables_in(value: &Value) -> Option<Vec<&Map<String, Value>>> {
 }
 
 impl KeyChange {
-    /// The strings that an array has gained and lost. `None` for other values, and if only the order has changed.
+    /// Returns the strings that this change adds to an array, and those that it removes. Returns `None` if the value is
+    /// not an array of strings, or if only the order has changed.
     fn elements(&self) -> Option<(Vec<&Value>, Vec<&Value>)> {
         let (old, new) = (strings(self.old.as_ref())?, strings(self.new.as_ref())?);
         let added: Vec<_> = new.iter().filter(|value| !old.contains(value)).collect();
@@ -141,7 +143,8 @@ impl KeyChange {
         (!added.is_empty() || !removed.is_empty()).then_some((added, removed))
     }
 
-    /// Whether `value` already includes this change. An array may have other changes as well.
+    /// Returns true if `value` already includes this change. For an array, only the added and removed elements are
+    /// checked.
     fn is_part_of(&self, value: Option<&Value>) -> bool {
         let has_elements = self.elements().zip(strings(value)).is_some_and(|((added, removed), all)| {
             added.iter().all(|one| all.contains(one)) && !removed.iter().any(|one| all.contains(one))
@@ -150,7 +153,7 @@ impl KeyChange {
     }
 }
 
-/// The elements of an array of strings. A missing key has none.
+/// Returns the elements of `value` if it is an array of strings. A missing value counts as an empty array.
 fn strings(value: Option<&Value>) -> Option<&[Value]> {
     let Some(value) = value else { return Some(&[]) };
     value.as_array().map(Vec::as_slice).filter(|array| array.iter().all(Value::is_string))
@@ -209,7 +212,8 @@ fn dotted(path: &[&str]) -> String {
     keys.collect::<Vec<_>>().join(".")
 }
 
-/// A value as TOML, on one line. JSON's strings, numbers and booleans are TOML's too.
+/// Formats `value` as TOML on one line. Strings, numbers and booleans are written in JSON syntax, which TOML also
+/// accepts.
 pub fn toml_value(value: &Value) -> String {
     match value {
         Value::Array(values) => format!("[{}]", joined(values)),

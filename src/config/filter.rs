@@ -1,9 +1,9 @@
-//! Reads the log's filter as people write it.
+//! Parses the log filter, and accepts common aliases for the level names.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{ParseError, Targets};
 
-/// Why a text is not a filter for the log.
+/// The error for an invalid log filter.
 #[derive(Debug, thiserror::Error)]
 pub enum FilterError {
     #[error("{0}")]

@@ -11,8 +11,8 @@ use serde::Serialize;
 use super::{Config, Routing, SourceDestCheck};
 use crate::model::EniId;
 
-/// Facts that the configuration may lack. Each `None` becomes a `*`, which allows more than necessary, but never too
-/// little.
+/// The ARN components that may be missing from the configuration. Each `None` becomes a `*`, so the policy still works
+/// but is broader than necessary.
 #[derive(Clone, Debug, Default)]
 pub struct Whereabouts {
     pub region: Option<String>,
@@ -20,16 +20,18 @@ pub struct Whereabouts {
     pub account: Option<String>,
     /// The account that owns the members' ENIs and the Elastic IPs. In a shared VPC, another account owns the tables.
     pub host_account: Option<String>,
-    /// The ENIs of all members, because their hosts may share one role. Empty unless all are known.
+    /// The ENIs of all members, or empty if any ENI is unknown. The policy needs all of them, because the hosts may
+    /// share one role.
     pub enis: Vec<EniId>,
 }
 
 /// The policies of one group.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Policies {
-    /// For the role of the members' instances.
+    /// The policy for the members' instance role.
     pub instance: Policy,
-    /// For the role in `aws.assume_role_arn`. `None` if that key is not set, and the instances' role makes all calls.
+    /// The policy for the role in `aws.assume_role_arn`. `None` if that key is not set, in which case the instance role
+    /// makes all calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routes: Option<Policy>,
 }
@@ -164,8 +166,8 @@ fn statement(sid: &'static str, action: Vec<&'static str>, resource: Vec<String>
     Statement { sid, effect: "Allow", action, resource, condition: None }
 }
 
-/// The partitions, by the beginning of their regions' names (`partitions.json` of AWS's SDKs). The more specific ones
-/// come first.
+/// Maps region name prefixes to AWS partitions (from `partitions.json` in the AWS SDKs). More specific prefixes come
+/// first.
 const PARTITIONS: [(&str, &str); 16] = [
     ("cn-", "aws-cn"),
     ("us-gov-", "aws-us-gov"),
@@ -185,7 +187,8 @@ const PARTITIONS: [(&str, &str); 16] = [
     ("mx-", "aws"),
 ];
 
-/// The partition of a region. IAM refuses a policy with a partition other than its own, and accepts `*` for any.
+/// Returns the partition of `region`, or `*` if it is unknown. IAM rejects a policy that names the wrong partition, but
+/// always accepts `*`.
 fn partition(region: Option<&str>) -> &'static str {
     let known = region.and_then(|region| PARTITIONS.iter().find(|(prefix, _)| region.starts_with(prefix)));
     known.map_or("*", |(_, partition)| partition)

@@ -39,20 +39,21 @@ pub use report::{ConfigError, Mistake};
 /// The longest file that is accepted. A thousand route tables take 30 KiB.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Names this member if one file serves all members. It takes precedence over the file's `member`.
+/// The environment variable that sets this member's name, so that all members can share one file. It takes precedence
+/// over the file's `member`.
 pub const MEMBER_ENV: &str = "VIPD_MEMBER";
 
-/// The most addresses in `health.tcp`, and the most `[health.checks.NAME]`. Each one costs vipd a connection.
+/// The maximum number of entries in `health.tcp`, and likewise in `health.checks`. vipd needs one connection per entry.
 pub const MAX_CHECKS: usize = 16;
 
 /// The user of `vipd-check@.service`. It may report the results of a check that names no other user.
 pub const CHECK_USER: &str = "vipd-check";
 
-/// What the process was started with, in addition to the file.
+/// The settings that come from environment variables.
 struct Environment {
-    /// The value of `VIPD_MEMBER`. An empty one counts as none.
+    /// The value of `VIPD_MEMBER`. An empty value is treated as unset.
     member: Option<String>,
-    /// The directories for the data and for the operators' socket, unless the file names them.
+    /// The default directories for the data (`state`) and for the admin socket (`runtime`).
     state: PathBuf,
     runtime: PathBuf,
 }
@@ -68,8 +69,8 @@ impl Environment {
         let usual = Self::default();
         // Convert lossily, so that a value that is not Unicode is refused later as an invalid name.
         let member = std::env::var_os(MEMBER_ENV).map(|v| v.to_string_lossy().into_owned());
-        // systemd names the directories that it has created for the unit, so each instance of vipd@.service gets its
-        // own. A drop-in may add more directories; the unit's own is the first.
+        // systemd passes the unit's directories in environment variables, so each instance of vipd@.service gets its
+        // own directories. Use the first path of each variable, because a drop-in may append more.
         let folder = |name: &str| {
             let paths = std::env::var_os(name)?;
             std::env::split_paths(&paths).next().filter(|path| path.is_absolute())
@@ -89,8 +90,8 @@ enum Host {
     Another,
 }
 
-/// The configuration of one member. Only [`load`](Config::load) and [`parse`](Config::parse) make one, so every
-/// relation between its values holds.
+/// The validated configuration of one member. It is created only by [`load`](Config::load) and
+/// [`parse`](Config::parse), so its values are consistent with each other.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub cluster: Name,
@@ -108,7 +109,7 @@ pub struct Config {
     pub timing: Timing,
     pub health: HealthConfig,
     pub policy: Policy,
-    /// How long a former owner serves its connections after a planned move; zero: it does not.
+    /// How long a former owner keeps serving its connections after a planned move. Zero disables the relay.
     pub relay_limit: Duration,
     pub tls: Tls,
     pub metrics_listen: Option<SocketAddr>,
@@ -150,7 +151,7 @@ impl Config {
         Self::load_for(path, Host::This)
     }
 
-    /// Like [`load`](Self::load), for a file that is meant for another host, which has the TLS files.
+    /// Like [`load`](Self::load), but does not check the TLS files, because they are on another host.
     ///
     /// # Errors
     /// The same as those of [`load`](Self::load), except for the TLS files.
@@ -181,7 +182,7 @@ impl Config {
         Self::parse_for(text, origin, environment, Host::This)
     }
 
-    /// Like [`parse`](Self::parse), for a text that is meant for another host, which has the TLS files.
+    /// Like [`parse`](Self::parse), but does not check the TLS files, because they are on another host.
     pub fn parse_for_another_host(text: &[u8], origin: &str) -> Result<Self, ConfigError> {
         Self::parse_for(text, origin, Environment::default(), Host::Another)
     }
@@ -200,12 +201,12 @@ impl Config {
 
 #[derive(Clone, Debug)]
 pub struct VipConfig {
-    /// The overlay addresses. There is at least one of these or of `elastic_ips`.
+    /// The overlay addresses. May be empty only if there is at least one Elastic IP.
     pub addresses: Vec<Vip>,
     pub elastic_ips: Vec<AllocationId>,
     pub routing: Routing,
     pub interface: String,
-    /// 0: no kernel lifetime.
+    /// The lifetime of the addresses in the kernel. Zero means unlimited.
     pub lifetime_s: u32,
 }
 
@@ -213,12 +214,13 @@ pub struct VipConfig {
 pub struct AwsConfig {
     pub region: Option<String>,
     pub route_tables: Vec<RouteTableId>,
-    /// `(key, value)` of `key=value`.
+    /// The tag that selects route tables, as `(key, value)`.
     pub route_table_tag: Option<(String, String)>,
     /// `None` means that the table has no zone.
     pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
     pub eni: Option<EniId>,
-    /// One for each Elastic IP, in their order. Empty: the interface's secondary addresses.
+    /// The private address for each Elastic IP, in the order of `vip.elastic_ips`. If the list is empty, vipd picks
+    /// from the interface's secondary addresses.
     pub private_ips: Vec<Ipv4Addr>,
     pub endpoint_url: Option<String>,
     pub assume_role_arn: Option<String>,
@@ -242,12 +244,12 @@ pub enum SourceDestCheck {
     Ignore,
 }
 
-/// Raft's timings and what follows from them.
+/// Raft's timings, and the durations derived from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     pub heartbeat: Duration,
     pub election_min: Duration,
-    /// Also the lease that this member grants.
+    /// The longest election timeout. It is also the duration of the lease that this member grants.
     pub election_max: Duration,
 }
 
@@ -289,8 +291,8 @@ impl Timing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HealthConfig {
     pub haproxy_socket: Option<PathBuf>,
-    /// Whether the check of `haproxy_socket` also reads whether frontends are open and have a server. Otherwise it
-    /// checks only that the process answers.
+    /// If true, the check of `haproxy_socket` also verifies that frontends are open and have a server. If false, it
+    /// verifies only that HAProxy responds.
     pub haproxy_serving: bool,
     pub http: Option<String>,
     /// Each `HOST:PORT` has to accept a connection.
@@ -298,7 +300,8 @@ pub struct HealthConfig {
     pub interval: Duration,
     pub timeout: Duration,
     pub fall: u32,
-    /// Whether the file sets `fall`. Then the HTTP check counts a refused connection like any other failure.
+    /// Whether the file sets `fall` explicitly. If it does, the HTTP and TCP checks count a refused connection like any
+    /// other failure.
     pub is_fall_given: bool,
     pub rise: u32,
     /// Sorted by name.

@@ -138,7 +138,8 @@ pub(super) struct ExternalCheck {
     pub user: Word,
 }
 
-/// A string, or an array of strings. serde's `untagged` would lose the places of the array's elements.
+/// A string, or an array of strings. `Deserialize` is implemented by hand, because serde's `untagged` would lose the
+/// spans of the array's elements.
 pub(super) enum OneOrMany {
     One(String),
     Many(Vec<Spanned<String>>),
@@ -225,8 +226,8 @@ fn line_at(text: &str, offset: usize) -> &str {
     text.get(before..).and_then(|rest| rest.split('\n').next()).unwrap_or_default()
 }
 
-/// Detects what a web page, a word processor or an old Mac has left in a line that is not valid TOML. Many of these
-/// characters are invisible.
+/// Looks for copy-and-paste damage in a `line` that failed to parse: Markdown fences, typographic quotes, Unicode
+/// spaces or classic Mac line endings. Many of these characters are invisible.
 fn pasted(line: &str) -> Option<Reason> {
     let has = |chars: &[char]| line.contains(chars);
     let (what, command) = if line.trim_end_matches('\r').contains('\r') {
@@ -260,7 +261,7 @@ fn shape(message: &str) -> (Reason, &'static str) {
     if let Some((key, expected)) =
         message.strip_prefix("unknown field `").and_then(|rest| rest.split_once("`, expected "))
     {
-        // Every second piece between backticks is a name.
+        // Extract the expected key names, which serde encloses in backticks.
         let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
         let near = known.iter().min_by_key(|k| distance(k, key));
         let near = near.filter(|k| distance(k, key) <= key.len().min(9) / 3);

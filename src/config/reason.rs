@@ -11,7 +11,7 @@ use crate::model::ParseError;
 /// Why a file is refused.
 #[derive(Debug, thiserror::Error, Diagnostic)]
 pub enum Reason {
-    // The text.
+    // Errors in the file's encoding, syntax or structure.
     #[error("the file begins as UTF-16 does, and is damaged")]
     #[diagnostic(help("copy the file again, or save it as UTF-8"))]
     NotUtf16,
@@ -33,7 +33,7 @@ pub enum Reason {
     #[diagnostic(help("give the value the type that docs/CONFIGURATION.md says"))]
     WrongType { message: String },
 
-    // Single values.
+    // Errors in individual values.
     #[error("{key} is missing")]
     #[diagnostic(help("add it, for instance: {example}"))]
     Missing { key: &'static str, example: &'static str },
@@ -101,7 +101,7 @@ pub enum Reason {
     #[diagnostic(help("write for instance \"info\" or \"info,vipd=debug\""))]
     LogFilter { value: String, source: FilterError },
 
-    // The health checks.
+    // Errors in the health checks.
     #[error("{key} = {value:?} is not a host and a port to connect to")]
     #[diagnostic(help(
         "write HOST:PORT, for instance \"127.0.0.1:443\" or \"[::1]:443\"; for a service that listens on all addresses, use 127.0.0.1"
@@ -122,7 +122,7 @@ pub enum Reason {
     #[diagnostic(help("combine several checks in one script, and run it with vipctl check"))]
     TooManyChecks { key: &'static str, max: usize },
 
-    // The group.
+    // Errors in the group's members and their addresses.
     #[error("this member, \"{member}\", is not among [[members]]: {names}")]
     #[diagnostic(help(
         "set member (or VIPD_MEMBER) to one of these names, or add a [[members]] entry on every member"
@@ -141,7 +141,7 @@ pub enum Reason {
     #[diagnostic(help("use the member's own address there, one of its interface's"))]
     OnTheVip { key: &'static str, value: String, vip: String },
 
-    // The cloud.
+    // Errors in the AWS settings.
     #[error("no route tables: neither aws.route_tables nor aws.route_table_tag is given")]
     #[diagnostic(help(
         "list them, route_tables = [\"rtb-0a\", \"rtb-0b\"], or name a tag that they carry, route_table_tag = \"vipd:cluster=edge\""
@@ -181,7 +181,7 @@ pub enum Reason {
     ))]
     PrivateIpCount { private_ips: usize, elastic_ips: usize },
 
-    // The timings.
+    // Errors in the Raft timings.
     #[error("raft.election_ms has {count} numbers, not two")]
     #[diagnostic(help("write [least, most], for instance [100, 200]"))]
     ElectionCount { count: usize },
@@ -199,7 +199,7 @@ pub enum Reason {
     ))]
     LeaseTooShort { heartbeat: u64, lease: u64, drift: f64, margin: f64, left: f64 },
 
-    // TLS.
+    // Errors in the TLS settings.
     #[error("there is no [tls]: the members would neither know each other nor hide what they say")]
     #[diagnostic(help(
         "add [tls] with ca, cert and key; for a trial on a closed network add [tls] with insecure = true"
@@ -236,7 +236,8 @@ fn after(error: &ParseError) -> String {
     next.to_owned()
 }
 
-/// How to write an address that was copied from a `bind` line of haproxy.cfg, with its port.
+/// Returns a hint on how to write `text` as a VIP. `text` may include a port, for example if it was copied from a
+/// `bind` line of haproxy.cfg.
 fn as_vip(text: &str) -> String {
     let bare = text.trim_matches(|c: char| c.is_whitespace() || c == '"' || c == '\'');
     let bare = bare.strip_prefix("ipv4@").or_else(|| bare.strip_prefix("ipv6@")).unwrap_or(bare);

@@ -1,4 +1,4 @@
-//! Decides which settings of a changed file a running member applies.
+//! Decides which changed settings take effect on a reload, and which need a restart.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::{AwsConfig, Config, Member, Tls, VipConfig};
 #[derive(Clone, Debug)]
 pub struct InForce {
     pub config: Arc<Config>,
-    /// Why the newest file was refused. Then `config` is the one from before.
+    /// The error from the last reload, if it failed. In that case `config` is still the previous configuration.
     pub refused: Option<String>,
     /// Keys whose new value takes effect only after a restart. `config` has the old value.
     pub restart: Vec<&'static str>,
@@ -98,8 +98,8 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     (config, restart)
 }
 
-/// Merges `[aws]`. The region, credentials, endpoint and timeouts need a restart, because the pool of warm connections
-/// depends on them. So does the ENI, because existing claims name it as their target.
+/// Merges `[aws]`. Changing the region, credentials, endpoint or timeouts needs a restart, because the pool of warm
+/// connections depends on them. Changing the ENI also needs a restart, because existing claims name it as their target.
 fn merge_aws(old: &AwsConfig, newer: AwsConfig, kept: &mut impl FnMut(&'static str, bool)) -> AwsConfig {
     let AwsConfig {
         region,

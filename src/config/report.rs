@@ -13,8 +13,8 @@ use super::reason::Reason;
 /// Longer lines are not shown. A report has to fit on a screen, and a file may be one line of 1 MiB.
 const MAX_SHOWN_LINE_BYTES: usize = 400;
 
-/// Why there is no [`Config`](super::Config). miette shows it with the lines in question. Its `Display` is one line for
-/// a log, with the first mistake.
+/// An error in loading a [`Config`](super::Config). miette renders it with the offending source lines. `Display` shows
+/// only the first mistake, on one line, for use in logs.
 #[derive(Debug, thiserror::Error, Diagnostic)]
 pub enum ConfigError {
     #[error("{}: cannot be read: {source}", path.display())]
@@ -23,11 +23,11 @@ pub enum ConfigError {
     #[error("{origin}: is longer than {MAX_FILE_BYTES} bytes, which no vipd.toml is")]
     #[diagnostic(help("look whether --config names the right file"))]
     TooLong { origin: String },
-    /// One thing is wrong.
+    /// The file has exactly one mistake.
     #[error(transparent)]
     #[diagnostic(transparent)]
     Mistake(Mistake),
-    /// Several things are wrong, in the order of the file.
+    /// The file has several mistakes, sorted by position.
     #[error("{}", summary(all))]
     Mistakes {
         #[related]
@@ -80,12 +80,12 @@ impl Mistake {
         &self.reason
     }
 
-    /// Line and column, in characters, both from 1.
+    /// Returns the 1-based line and column. Columns are counted in characters.
     pub fn position(&self) -> (usize, usize) {
         (self.line, self.column)
     }
 
-    /// How to correct it.
+    /// Returns advice on how to correct the mistake.
     pub fn next_step(&self) -> &str {
         &self.help
     }
@@ -108,10 +108,10 @@ impl Mistake {
     }
 }
 
-/// Bytes of the text, and what to say about them.
+/// A byte range of the file, and the label to show next to it.
 pub(super) type Place = (Range<usize>, &'static str);
 
-/// The text with its file's name, shared by every mistake in it.
+/// The contents and the name of a file. All mistakes in the file share one copy.
 #[derive(Clone, Debug)]
 pub(super) struct Text(Arc<NamedSource<String>>);
 
@@ -124,7 +124,7 @@ impl Text {
         self.0.name()
     }
 
-    /// Line and column of a byte, in characters, both from 1.
+    /// Converts a byte `offset` to a 1-based line and column. Columns are counted in characters.
     fn position(&self, offset: usize) -> (usize, usize) {
         let before = self.before(offset);
         let line_start = before.rfind('\n').map_or(0, |i| i + 1);
@@ -132,7 +132,7 @@ impl Text {
         (before.matches('\n').count() + 1, column)
     }
 
-    /// The text before a byte, or before the character that contains the byte.
+    /// Returns the text before `offset`, which is rounded down to a character boundary.
     fn before(&self, offset: usize) -> &str {
         self.as_str().get(..self.as_str().floor_char_boundary(offset)).unwrap_or("")
     }

@@ -6,19 +6,19 @@ use std::time::Duration;
 use super::{Config, OnQuorumLoss};
 use crate::model::CANDIDATE_STAGGER;
 
-/// The time in which a wrong route is corrected, apart from one round trip to EC2: R in FENCING.md, F-c.
+/// How long it takes to correct a wrong route, excluding one round trip to EC2. This is R in FENCING.md, F-c.
 const REPAIR_TIME: Duration = Duration::from_secs(2);
 
 enum Line {
     Heading(&'static str),
-    /// A name, a length, and how the length is made up.
+    /// A name, a duration, and a note on how the duration is derived.
     Row(&'static str, String, String),
 }
 use Line::{Heading, Row};
 
 impl Config {
-    /// The derived times as aligned text, one per line, with a final newline. Round trips and fsyncs are counted, not
-    /// estimated, because they depend on the network and the disk.
+    /// Renders the derived durations as aligned text, one per line, with a final newline. For round trips and fsyncs
+    /// only their number is shown, because their duration depends on the network and the disk.
     pub fn timeline(&self) -> String {
         let mut lines = self.raft_lines();
         lines.extend(self.failover_lines());
@@ -144,7 +144,7 @@ fn row(name: &'static str, length: Duration, note: &str) -> Line {
     Row(name, ms(length), note.to_owned())
 }
 
-/// A row without a length of its own.
+/// Returns a row that has a note but no duration.
 fn count(name: &'static str, note: &str) -> Line {
     Row(name, "-".to_owned(), note.to_owned())
 }

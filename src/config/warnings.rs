@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use super::{Config, Routing, region_of_zone};
 
-/// EC2's burst of mutating calls, per account, region and action (EC2 API throttling page).
+/// EC2's burst limit for mutating calls, per account, region and action (see the EC2 API throttling page).
 const EC2_BURST: usize = 50;
 
 impl Config {
-    /// Warnings for an operator who is going to rely on this file, a sentence or two each.
+    /// Returns warnings about risky settings. Each warning is one or two sentences for the operator.
     pub fn warnings(&self) -> Vec<String> {
         let mut all = Vec::new();
         self.warn_of_size(&mut all);
@@ -62,7 +62,7 @@ impl Config {
             *zones.entry(zone).or_default() += 1;
         }
         let majority = self.members.len() / 2 + 1;
-        // With one or two members another warning says this already.
+        // Skip groups of one or two members, which already get a warning about their size.
         let crowded = zones.iter().find(|(_, n)| self.members.len() > 2 && **n >= majority);
         if let Some((zone, n)) = crowded {
             all.push(format!(

@@ -18,8 +18,8 @@ pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig>
     let raw = inner(table);
     let interface = interface(c, raw.map_or(&None, |v| &v.interface));
     let lifetime_s = raw.map_or(&None, |v| &v.lifetime_s);
-    // The kernel counts lifetimes in whole seconds, so with 1 the address could expire before a refresh. Nobody who
-    // wants the address removed needs more than an hour.
+    // The minimum is 2 s, because the kernel counts in whole seconds and a lifetime of 1 s could expire before it is
+    // renewed. The maximum is an hour, which is enough for anyone who wants the address to expire.
     let lifetime_s = match lifetime_s {
         Some(zero) if *zero.get_ref() == 0 => 0,
         value => c.number("vip.lifetime_s", value, 0, 2..=3600),
@@ -48,7 +48,7 @@ pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig>
     Some(VipConfig { addresses, elastic_ips, routing: routing.unwrap_or_default(), interface, lifetime_s })
 }
 
-/// False only for a group with Elastic IPs alone.
+/// Returns true unless the group uses only Elastic IPs.
 pub(super) fn has_overlay(raw: &Raw) -> bool {
     inner(&raw.vip).is_none_or(|vip| is_filled(&vip.addresses) || !is_filled(&vip.elastic_ips))
 }
@@ -57,8 +57,8 @@ fn is_filled(list: &raw::Words) -> bool {
     list.as_ref().is_some_and(|list| !list.get_ref().is_empty())
 }
 
-/// Checks the name of the interface. IFNAMSIZ is 16 with the final zero byte. The kernel refuses slashes, blanks, `.`
-/// and `..` (dev_valid_name).
+/// Checks the name of the interface. The limit is 15 bytes, because `IFNAMSIZ` (16) includes the terminating NUL. The
+/// kernel also rejects slashes, whitespace, and the names `.` and `..` (`dev_valid_name`).
 fn interface(c: &mut Checker, value: &Word) -> String {
     let Some(value) = value else { return "lo".to_owned() };
     let name = value.get_ref();
@@ -125,7 +125,7 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
     ];
     let check = &raw.source_dest_check;
     let check = c.choice("aws.source_dest_check", check, "verify, fix, ignore", &choices);
-    // Below 50 ms no swap would end in time. An attempt of more than a minute would hide a dead endpoint.
+    // With a timeout below 50 ms, every swap would time out. A timeout above a minute would hide a dead endpoint.
     let timeout_ms = c.number("aws.attempt_timeout_ms", &raw.attempt_timeout_ms, 1000, 50..=60_000);
     let reconcile_s = c.number("aws.reconcile_s", &raw.reconcile_s, 10, 1..=3600);
     // EC2 accepts a burst of 50 changes, so more connections would never be used.
@@ -200,7 +200,8 @@ fn table_zones(c: &mut Checker, raw: &raw::Aws) -> BTreeMap<RouteTableId, Option
     zones
 }
 
-/// Splits at the first equals sign. A key may contain colons (`vipd:cluster`), and a value anything.
+/// Parses `KEY=VALUE`, splitting at the first equals sign. The key may contain colons (`vipd:cluster`), and the value
+/// may contain any character.
 fn tag(c: &mut Checker, value: &Spanned<String>) -> Option<(String, String)> {
     // EC2's limits, in characters (EC2 User Guide, "Tag restrictions").
     let fits = |k: &str, v: &str| (1..=128).contains(&k.chars().count()) && v.chars().count() <= 256;

@@ -20,12 +20,12 @@ const TIMEOUT_MS: u64 = 175;
 const EXTERNAL_INTERVAL_MS: u64 = 1000;
 const EXTERNAL_TIMEOUT_MS: u64 = 2000;
 
-/// A day. Scripts that watch a certificate or a disk run seldom.
+/// One day. The limit is high because some scripts, such as certificate or disk checks, rarely need to run.
 const MAX_EXTERNAL_MS: u64 = 86_400_000;
 
-/// `has_socket` tells whether vipd has a socket on which checkers can report.
+/// Checks `[health]`. `has_socket` is true if vipd has a socket on which external checks can report their results.
 pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: bool) -> HealthConfig {
-    // A minute at most. Anything slower would not be a check of HAProxy.
+    // Allow at most a minute. A slower health check would be useless for HAProxy.
     let interval = health.map_or(&None, |h| &h.interval_ms);
     let interval = c.number("health.interval_ms", interval, INTERVAL_MS, 1..=60_000);
     let timeout = health.map_or(&None, |h| &h.timeout_ms);

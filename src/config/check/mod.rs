@@ -24,7 +24,8 @@ mod timing;
 mod tls;
 mod values;
 
-/// A [`Config`], or everything that is wrong. The environment's member takes precedence over the file's `member`.
+/// Validates `raw`, and returns either a [`Config`] or all mistakes found. `VIPD_MEMBER` takes precedence over the
+/// file's `member`.
 pub(super) fn check(
     raw: &Raw,
     text: Text,
@@ -97,7 +98,7 @@ pub(super) fn inner<T>(table: &Table<T>) -> Option<&T> {
     table.as_ref().map(toml::Spanned::get_ref)
 }
 
-/// Refuses a value that occurs twice, and shows both places.
+/// Rejects duplicate values. The error points at both occurrences.
 struct Unique {
     what: &'static str,
     seen: BTreeMap<String, Range<usize>>,
@@ -218,8 +219,8 @@ fn listens(c: &mut Checker, raw: &Raw) -> Listens {
     Listens { peer, admin, metrics }
 }
 
-/// Whether the second bind(2) would fail with EADDRINUSE. It never does for port 0, because the kernel chooses the
-/// port.
+/// Returns true if binding both `a` and `b` would fail with EADDRINUSE. Port 0 never clashes, because the kernel picks
+/// a free port.
 fn clash(a: SocketAddr, b: SocketAddr) -> bool {
     let everywhere = a.ip().is_unspecified() || b.ip().is_unspecified();
     a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || everywhere)
@@ -231,7 +232,7 @@ fn admin_socket(c: &mut Checker, raw: &Raw, runtime: &Path) -> Option<PathBuf> {
         // An empty path means that there is no socket.
         Some(path) if path.get_ref().is_empty() => None,
         Some(path) => {
-            // vipctl's --endpoint and HAProxy write a scheme before the path.
+            // Accept the prefixes `unix:` and `unix@`, which vipctl's `--endpoint` and HAProxy use.
             let plain = values::without_scheme(path.get_ref()).to_owned();
             c.socket_path("admin.socket", &toml::Spanned::new(path.span(), plain))
         }
@@ -287,7 +288,7 @@ fn log_filter(c: &mut Checker, raw: &Raw) -> Option<String> {
     }
 }
 
-/// Refuses a VIP in the keys that must address one particular member. The VIP moves, so on a standby the address would
+/// Rejects a VIP in settings that must refer to one particular member. A connection to the VIP from a standby would
 /// either fail or reach the owner. For example, a standby's health check of the VIP would test the owner's HAProxy.
 fn not_on_a_vip(c: &mut Checker, raw: &Raw, vips: &[Vip]) {
     let mut places = vec![

@@ -1,4 +1,4 @@
-//! Checks `[raft]`: the timings, and the inequalities on which the lease rests.
+//! Checks the timings in `[raft]`, including the constraints between them that the lease depends on.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const BALANCED: Profile = (30, 100, 200);
 /// quarantine after a start.
 const MAX_ELECTION_MS: u64 = 60_000;
 
-/// `None` if one of the inequalities does not hold.
+/// Returns the Raft timings, or `None` if the heartbeat interval, the election timeouts and the lease are inconsistent.
 pub(super) fn timing(c: &mut Checker, raft: Option<&raw::Raft>) -> Option<Timing> {
     let profile = raft.map_or(&None, |r| &r.profile);
     let profile = c.choice("raft.profile", profile, "steady, balanced, fast", &PROFILES);
@@ -60,7 +60,7 @@ pub(super) fn timing(c: &mut Checker, raft: Option<&raw::Raft>) -> Option<Timing
     holds.then_some(timing)
 }
 
-/// The election timeouts of the file, or else those of the profile.
+/// Returns the election timeouts from `raft.election_ms`, or `profile` if that key is not set.
 fn election(c: &mut Checker, raft: Option<&raw::Raft>, profile: (u64, u64)) -> Option<(u64, u64)> {
     let Some(list) = raft.and_then(|r| r.election_ms.as_ref()) else { return Some(profile) };
     let [min, max] = list.get_ref().as_slice() else {

@@ -77,8 +77,8 @@ fn readable(c: &mut Checker, key: &'static str, value: &Word) -> Option<PathBuf>
     Some(path)
 }
 
-/// Says who has too much access to a private key with this mode; 0640 is the most that is allowed. A user who can read
-/// the key can impersonate this member, and a user who can write it can replace it.
+/// Returns a description of the problem if `mode` is too permissive for a private key. Modes up to 0640 are allowed.
+/// Read access lets a user impersonate this member, and write access lets a user replace the key.
 pub fn key_exposure(mode: u32) -> Option<&'static str> {
     if mode & 0o004 != 0 {
         Some("everybody on this host can read it")

@@ -1,4 +1,4 @@
-//! Checks single values. A refused value is reported with its place, its cause and the next step.
+//! Validates individual values. Each error gives the value's location, the cause and a suggested fix.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Range, RangeInclusive};
@@ -12,7 +12,7 @@ use crate::config::reason::Reason;
 use crate::config::report::{Mistake, Place, Text};
 use crate::model::ParseError;
 
-/// `sun_path` has 108 bytes with its final zero byte (unix(7)).
+/// `sun_path` holds 108 bytes, including the terminating NUL (unix(7)).
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 /// Collects the mistakes.
@@ -30,12 +30,13 @@ impl Checker {
         self.mistakes
     }
 
-    /// Notes a mistake at `places`. The first place is that of the wrong value.
+    /// Records a mistake. `places` are the spans to highlight, starting with the invalid value.
     pub fn refuse(&mut self, reason: Reason, places: Vec<Place>) {
         self.mistakes.push(Mistake::new(&self.text, reason, places));
     }
 
-    /// The value. If it is missing, notes a mistake at `within`, the table that lacks it.
+    /// Returns `value`, or records a mistake if it is missing. The mistake points at `within`, the span of the
+    /// enclosing table.
     pub fn required<'a, T>(
         &mut self,
         value: &'a Option<Spanned<T>>,
@@ -64,7 +65,8 @@ impl Checker {
         }
     }
 
-    /// The number, or `default` if it is missing or refused.
+    /// Returns `value` if it is within `range`, and `default` otherwise. An out-of-range value is recorded as a
+    /// mistake.
     pub fn number(
         &mut self,
         key: &'static str,
@@ -119,7 +121,7 @@ impl Checker {
         reachable
     }
 
-    /// Like [`host_port`](Self::host_port), for a service of this host.
+    /// Like [`host_port`](Self::host_port), but the error message is worded for a service on this host.
     pub fn local_host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let reachable = reachable_address(value.get_ref());
         if reachable.is_none() {
@@ -168,7 +170,8 @@ impl Checker {
         self.path(key, &Some(value.clone()))
     }
 
-    /// Accepts HAProxy's runtime socket as `stats socket` names it in haproxy.cfg: a path, with or without `unix@`.
+    /// Parses the path of HAProxy's runtime socket. The prefix `unix@` is optional, as in the `stats socket` line of
+    /// haproxy.cfg.
     pub fn haproxy_socket(&mut self, value: &Spanned<String>) -> Option<PathBuf> {
         let text = value.get_ref();
         let path = without_scheme(text);
@@ -211,10 +214,11 @@ pub(super) fn without_scheme(text: &str) -> &str {
 
 const UNIX_SCHEMES: [&str; 5] = ["unix://", "unix:", "unix@", "uxst@", "stream+unix@"];
 
-/// Why `path` is not a runtime socket that vipd can ask, and what to write instead.
+/// Checks whether `path` is usable as the path of HAProxy's runtime socket. If not, returns the reason and a suggested
+/// fix.
 fn no_haproxy_socket(path: &str) -> Option<(&'static str, String)> {
     let example = "/run/haproxy/admin.sock";
-    // The options that follow the path in haproxy.cfg.
+    // Detect `stats socket` options that were copied from haproxy.cfg along with the path.
     let option =
         |word: &str| ["mode", "level", "user", "group", "uid", "gid", "expose-fd", "process"].contains(&word);
     let mut words = path.split([' ', '\t', ',']).filter(|word| !word.is_empty());
@@ -251,7 +255,8 @@ fn no_haproxy_socket(path: &str) -> Option<(&'static str, String)> {
     ))
 }
 
-/// `text` as a `host:port` that others can reach. `None` if it is not one.
+/// Parses `text` as a `host:port` to connect to. Returns `None` if it is malformed or unusable, such as a wildcard
+/// address.
 pub fn reachable_address(text: &str) -> Option<String> {
     match text.parse::<SocketAddr>() {
         Ok(a) => (!a.ip().is_unspecified() && !a.ip().is_multicast() && a.port() != 0).then(|| a.to_string()),

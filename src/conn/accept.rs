@@ -1,4 +1,4 @@
-//! Connections from the moment they are accepted until it is known who is at the other end.
+//! Accepts connections and identifies their callers.
 //!
 //! ```text
 //!   TCP --accept--> a task each, at most UNKNOWN_MAX --handshake--> Caller --> tonic, or a lifeline
@@ -26,8 +26,9 @@ use crate::log_limit::Refusals;
 use crate::raft::lifeline::Lifelines;
 use crate::tls::{ConnectError, Port, Principal, Role, Transport, Wire};
 
-/// The maximum number of unidentified connections per port. When another one arrives, the oldest is closed. A handshake
-/// takes two round trips, so strangers displace a member only if they open this many connections within that time.
+/// The maximum number of unidentified connections per port. At the limit, each new connection evicts the oldest. To
+/// evict a member's connection, an attacker would have to open this many connections during the member's handshake,
+/// which takes two round trips.
 pub const UNKNOWN_MAX: usize = 256;
 
 /// How long a handshake may take. A lost packet is sent again within one second (RFC 6298).
@@ -83,14 +84,14 @@ pub(crate) async fn accept<F>(
         // Votes are small messages, which Nagle's algorithm would delay.
         let _ = stream.set_nodelay(true);
         unknown.push_back(tokio::spawn(greet(stream, address)).abort_handle());
-        // Each handshake costs a signature on the thread that also sends the heartbeats. If a flood were accepted in
-        // batches, every step of a heartbeat would wait behind a whole batch, and the lease would expire.
+        // Yield after each connection, because each TLS handshake computes a signature on the thread that also sends
+        // the heartbeats. If a flood of connections were accepted in batches, every step of a heartbeat would wait
+        // behind a whole batch, and the lease would expire.
         tokio::task::yield_now().await;
     }
 }
 
-/// Returns the slot if this caller may keep it. A viewer may not take one of those that are kept for
-/// operators.
+/// Returns `slot` if the caller may keep it. Viewers may not use the slots that are reserved for operators.
 fn keep_slot(slot: ConnectionSlot, principal: &Principal) -> Option<ConnectionSlot> {
     match principal.role() {
         Some(Role::Viewer) => Some(slot).filter(ConnectionSlot::leaves_room),
@@ -98,7 +99,7 @@ fn keep_slot(slot: ConnectionSlot, principal: &Principal) -> Option<ConnectionSl
     }
 }
 
-/// Identifies the connections of one port. Cheap to clone.
+/// Authenticates the incoming connections on one port. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Acceptor {
     transport: Transport,
@@ -118,7 +119,7 @@ impl Acceptor {
         Some(Caller { from: Origin::Tcp(from), principal, slot })
     }
 
-    /// Identifies the other end, within the deadline. Without TLS its identity stays unproven.
+    /// Authenticates the caller within `HANDSHAKE_DEADLINE`. Without TLS, the caller's identity is not verified.
     pub(crate) async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<(Wire, Principal)> {
         let handshake = self.transport.accept(self.port, stream);
         match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
@@ -135,8 +136,8 @@ impl Acceptor {
     }
 }
 
-/// Accepts the connections of the peer port. Holds the lifelines, and returns the connections that carry
-/// calls.
+/// Accepts connections on the peer port, and returns a stream of the gRPC connections. Lifelines are kept open by
+/// background tasks instead.
 pub(crate) fn members(
     listener: TcpListener,
     transport: &Transport,
@@ -156,8 +157,8 @@ pub(crate) fn members(
                     let _ = sender.send(Ok(Known::new(wire, caller, age))).await;
                 }
                 Some(Protocol::Lifeline(wire)) => {
-                    // A lifeline counts as unidentified until its greeting is checked. Then it gets a task that
-                    // `accept` never aborts.
+                    // A lifeline counts towards `UNKNOWN_MAX` until its greeting is verified. It then moves to a new
+                    // task, so that `accept` can no longer evict it.
                     let Some(greeted) = lifelines.greet(wire, &principal).await else { return };
                     drop(tokio::spawn(lifelines.hold(greeted)));
                 }

@@ -51,7 +51,7 @@ where
                 if let Some(Caller { principal, from, .. }) = caller {
                     if roles::is_for_operators(allowed) {
                         let method = request.uri().path();
-                        // `None`: too many requests were logged within the last minute.
+                        // `count_order` returns `None` if too many requests were logged within the last minute.
                         match self.1.count_order() {
                             Some(left_out) => {
                                 tracing::info!(who = %principal, %from, method, left_out, "request by an operator");
@@ -61,7 +61,8 @@ where
                             }
                         }
                     }
-                    // The handlers in `raft/` do not know `Caller`. They read the address and the principal.
+                    // Store the address and the principal as separate extensions, because the handlers in `raft/` do
+                    // not use the `Caller` type.
                     if let Origin::Tcp(address) = from {
                         request.extensions_mut().insert(address);
                     }

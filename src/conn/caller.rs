@@ -15,8 +15,9 @@ use super::limiter::ConnectionSlot;
 use crate::max_age::MaxAge;
 use crate::tls::Principal;
 
-/// At this age the other end is asked to close the connection (HTTP/2 GOAWAY). So a caller whose certificate was
-/// revoked or has expired does not stay connected. Members replace their connections earlier (`raft/links.rs`).
+/// When a connection reaches this age, vipd asks the client to close it (HTTP/2 GOAWAY). This prevents a caller from
+/// staying connected with a revoked or expired certificate. Members replace their connections before they reach this
+/// age (`raft/links.rs`).
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
 /// How long requests in flight may continue after `AGE_MAX`. The slowest request waits for a switchover
@@ -26,18 +27,18 @@ const GRACE: Duration = Duration::from_secs(360);
 /// How long a connection may last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Age {
-    /// When the other end is asked to close it.
+    /// The age at which the client is asked to close the connection.
     pub max: Duration,
-    /// How much later it is closed, even with requests in flight.
+    /// How long after `max` the connection is forcibly closed, even with requests in flight.
     pub grace: Duration,
 }
 
 impl Age {
-    /// The limits that vipd serves with.
+    /// The limits that vipd uses in production.
     pub const USUAL: Self = Self { max: AGE_MAX, grace: GRACE };
 }
 
-/// How long the first byte of a connection may take. A client sends HTTP/2's preface at once.
+/// How long to wait for the first byte on a new connection. Clients send the HTTP/2 preface immediately.
 const FIRST_BYTE: Duration = Duration::from_secs(5);
 
 /// The caller of a request. It is stored in the request's extensions.
@@ -103,7 +104,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Known<S> {
         let read = Pin::new(&mut self.stream).poll_read(cx, into);
         if !self.spoken && into.filled().len() > before {
             self.spoken = true;
-            // The limit for the first byte is met. From here on, the maximum age applies.
+            // The first byte arrived in time, so replace the `FIRST_BYTE` timeout with the maximum age.
             let whole = self.age.max + self.age.grace;
             self.stream.lasts(whole);
         }

@@ -40,7 +40,7 @@ pub(crate) async fn detect(mut wire: Wire) -> Option<Protocol> {
 #[derive(Debug)]
 pub(crate) struct Rewound {
     preface: [u8; 24],
-    /// How many bytes of the preface HTTP/2 has read.
+    /// The number of bytes of `preface` that have been replayed so far.
     given: usize,
     wire: Wire,
 }

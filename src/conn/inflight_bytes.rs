@@ -1,8 +1,8 @@
 //! Limits how many bytes of requests a port holds in memory at a time, and how long a request may take to arrive.
 //!
-//! Each message has a limit, but a connection has many streams, and a port has many connections. So the sum is limited
-//! too. A request's bytes count from the moment they are read off the connection until the request has been decoded or
-//! dropped.
+//! A size limit per message is not enough, because a port has many connections, each with many streams. This module
+//! therefore limits the total. A request's bytes count from the moment they are read off the connection until the
+//! request has been decoded or dropped.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) struct InflightLimitLayer {
     others: InflightBytes,
 }
 
-/// The bytes that are being received, and their limit.
+/// A shared counter of in-flight request bytes, and its limit.
 #[derive(Clone, Debug)]
 struct InflightBytes {
     received: Arc<AtomicUsize>,
@@ -82,11 +82,11 @@ impl<S: tower::Service<Request<Body>>> tower::Service<Request<Body>> for Metered
 struct Incoming {
     inner: Body,
     meter: InflightBytes,
-    /// The five bytes that gRPC sends before a message, as far as they have arrived.
+    /// The part of the five-byte gRPC message prefix that has arrived so far.
     head: Vec<u8>,
     /// How many bytes have arrived.
     read: usize,
-    /// How many bytes this request has added to the sum.
+    /// The number of bytes that this request has added to `meter`.
     held: usize,
     deadline: Pin<Box<Sleep>>,
 }
@@ -95,8 +95,8 @@ struct Incoming {
 const HEAD_BYTES: usize = 5;
 
 impl Incoming {
-    /// Adds the received bytes to the sum. If the message announces more than has arrived, its whole length
-    /// counts, because the decoder allocates all of it at once. Returns whether the sum is within the limit.
+    /// Adds `data` to the in-flight total, and returns true if the total is still within the limit. A message counts
+    /// with its full declared length as soon as its prefix arrives, because the decoder allocates that much up front.
     fn count(&mut self, data: &Bytes) -> bool {
         self.read = self.read.saturating_add(data.len());
         let missing = HEAD_BYTES.saturating_sub(self.head.len());
@@ -107,7 +107,7 @@ impl Incoming {
             }
             _ => 0,
         };
-        // The decoder refuses a longer message by its length, and allocates nothing for it.
+        // Ignore a declared length above the maximum. The decoder rejects such a message without allocating memory.
         let announced = if announced > MESSAGE_MAX_BYTES { 0 } else { announced };
         let more = self.read.max(announced).saturating_sub(self.held);
         self.held += more;

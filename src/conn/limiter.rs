@@ -1,5 +1,5 @@
-//! Limits how many connections a listener has, in all and from one address. It only counts. The listener closes a
-//! connection that gets no slot.
+//! Limits the number of connections on a listener, both in total and per source address. This module only counts slots.
+//! The listener is responsible for closing a connection that gets no slot.
 //!
 //! Only identified connections count here. Unidentified ones have a limit of their own (`accept.rs`), so that
 //! unfinished handshakes from a member's address do not keep that member out.
@@ -8,17 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// How many connections one listener holds.
+/// The connection limits of one listener.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
-    /// The most connections in total from addresses that do not belong to members.
+    /// The maximum number of connections from all non-member addresses combined.
     pub others_total: usize,
-    /// The most connections from one address that does not belong to a member.
+    /// The maximum number of connections from one non-member address.
     pub per_other_address: usize,
-    /// The most connections from one member's address. Others cannot take these slots.
+    /// The maximum number of connections from one member's address. Other addresses cannot use these slots.
     pub per_member_address: usize,
-    /// Whether a viewer gets a slot only while at most half of the slots are taken. The rest stay free for operators.
-    /// This applies to `others_total` and to `per_other_address`.
+    /// If true, half of the slots are reserved for operators: viewers are rejected once half are in use. This applies
+    /// to both `others_total` and `per_other_address`.
     pub half_for_operators: bool,
 }
 
@@ -36,12 +36,12 @@ struct Inner {
 struct Counts {
     members: BTreeSet<IpAddr>,
     taken: BTreeMap<IpAddr, usize>,
-    /// Connections whose address was not a member's when they were accepted. They still count here if the
-    /// address becomes a member's.
+    /// The number of connections from non-member addresses. A connection is classified when it is accepted, so it stays
+    /// in this count even if its address later belongs to a member.
     others: usize,
 }
 
-/// Room for one connection, until this is dropped.
+/// A reservation for one connection. Dropping it frees the slot.
 #[derive(Debug)]
 #[must_use = "dropping it frees the slot"]
 pub struct ConnectionSlot {

@@ -26,7 +26,7 @@ pub(crate) const OPERATORS: ConnectionLimits = ConnectionLimits {
     half_for_operators: true,
 };
 
-/// The limits of the unix socket, whose connections all count under one address.
+/// The limits of the unix socket. All its connections are counted as coming from the same address.
 pub(crate) const LOCAL: ConnectionLimits = ConnectionLimits {
     others_total: 64,
     per_other_address: 64,
@@ -34,17 +34,18 @@ pub(crate) const LOCAL: ConnectionLimits = ConnectionLimits {
     half_for_operators: true,
 };
 
-/// How much one port receives at a time.
+/// The limits on concurrent streams and buffered request data for one port.
 #[derive(Debug)]
 pub(crate) struct Bounds {
     /// How many streams one connection may have open. A member uses fewer than ten, unless it is delegating many
     /// operators' requests to the leader. An operator uses one.
     pub streams: u32,
-    /// HTTP/2's flow control: how much may be sent on a stream, and on a connection, before this end has read it.
+    /// The HTTP/2 flow-control windows, per stream and per connection. They limit how much unread data a client may
+    /// have in flight.
     pub stream_window_bytes: u32,
     pub connection_window_bytes: u32,
-    /// Bytes of incomplete requests, from members' addresses and from others. A snapshot of the whole ledger is under
-    /// 1 MiB, and a member sends one at a time.
+    /// The maximum total size of partly received requests, with separate limits for members and for other callers. For
+    /// comparison, a snapshot of the whole ledger is under 1 MiB, and a member sends one snapshot at a time.
     pub members_bytes: usize,
     pub others_bytes: usize,
 }
@@ -68,8 +69,9 @@ pub(crate) const OPERATOR_BOUNDS: Bounds = Bounds {
 /// The longest message on any port (`raft/links.rs`).
 pub(crate) const MESSAGE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
-/// The longest request to gRPC's own services. It contains one or two names. The limit is low because gRPC
-/// reflection copies the whole request into its answer, and then the request's `host` field once more.
+/// The maximum size of a request to the gRPC health and reflection services. These requests contain only one or two
+/// names. The limit is low because a reflection response echoes the whole request, plus a second copy of its `host`
+/// field.
 pub(crate) const NAMES_MAX_BYTES: usize = 4 * 1024;
 
 /// The maximum size of the headers of a request. vipd's own requests have about ten short headers.
@@ -85,15 +87,15 @@ pub(crate) const RESETS_OF_ERRORS_MAX: usize = 32;
 /// The interval of HTTP/2's keepalive pings. A half-open connection is noticed within two intervals.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// How long a request may take to arrive. The longest, of 4 MiB, takes a second on a slow network.
+/// The timeout for receiving a request. The largest request (4 MiB) takes a second on a slow network.
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long the answer to a request may take. The slowest request is a switchover that another member has delegated
 /// (`rpc/admin_handler.rs`, 300 s).
 pub(crate) const REQUEST_DEADLINE: Duration = Duration::from_secs(330);
 
-/// How often the members' names are resolved. A member with a new address counts as a stranger until the next
-/// time.
+/// How often the members' names are resolved. If a member's address changes, the limiter treats it as a non-member
+/// until the next lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a name server may take to answer.

@@ -1,5 +1,5 @@
-//! Which role may call which method. It is checked before any service sees a request. A method that is not in the table
-//! is refused to everybody.
+//! Defines which roles may call each method. Every request is checked against this table before it reaches a service.
+//! Nobody may call a method that is missing from the table.
 
 use crate::tls::{Principal, Role};
 

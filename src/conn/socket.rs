@@ -42,11 +42,11 @@ pub enum SocketError {
 /// group.
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(2);
 
-/// How many such lookups may run at a time, including those that nobody waits for any more. Each one occupies
-/// a thread.
+/// The maximum number of concurrent user lookups, including those that have timed out but are still running. Each
+/// lookup occupies a thread.
 const LOOKUPS_MAX: usize = 4;
 
-/// The group of the packaged units. Its users may connect to the socket, but they are viewers.
+/// The Unix group that the packaged systemd units run as. Its users may connect to the socket, but only as viewers.
 const VIEWERS: &str = "vipd-view";
 
 /// Decides which processes are operators.
@@ -68,8 +68,8 @@ impl SocketAuthenticator {
         Ok(Self { own: (Uid::effective(), own_group), group: group.transpose()?, lookups })
     }
 
-    /// Identifies the process at the other end. Anybody but an operator is a viewer, because the socket's mode admits
-    /// only these two roles.
+    /// Identifies the connecting process. A process that is not an operator gets the viewer role, because the socket's
+    /// permissions let only operators and viewers connect.
     pub async fn principal(&self, peer: &UCred) -> Principal {
         let (uid, gid) = (Uid::from_raw(peer.uid()), Gid::from_raw(peer.gid()));
         let operator = self.is_operator(uid, gid)
@@ -86,7 +86,8 @@ impl SocketAuthenticator {
         uid.is_root() || uid == self.own.0 || [self.own.1, self.group].contains(&Some(gid))
     }
 
-    /// Creates the socket at `path` with mode 0660 for the group. Replaces one that an earlier process left behind.
+    /// Creates the socket at `path` with mode 0660, and assigns it to `group`. Replaces a stale socket from an earlier
+    /// process.
     pub fn listen(&self, path: &Path, group: Option<&str>) -> Result<UnixListener, SocketError> {
         let failed = |source| SocketError::Listen { path: path.to_owned(), source };
         let listener = bind(path)?;
@@ -133,7 +134,7 @@ fn bind(path: &Path) -> Result<UnixListener, SocketError> {
     bound.map_err(failed)
 }
 
-/// Looks up users, with limits on the time and the threads that this takes.
+/// Looks up users, with a timeout and a limit on concurrent lookups.
 #[derive(Debug)]
 pub(crate) struct UserDatabase(Arc<Semaphore>);
 
@@ -144,7 +145,7 @@ impl Default for UserDatabase {
 }
 
 impl UserDatabase {
-    /// Whether `user`, a name or a number, stands for `uid`. False if the database does not answer in time.
+    /// Returns true if `user` (a name or a numeric ID) resolves to `uid`. Returns false if the lookup times out.
     pub(crate) async fn has_uid(&self, user: &str, uid: u32) -> bool {
         if let Ok(number) = user.parse::<u32>() {
             return number == uid;

@@ -1,6 +1,6 @@
-//! Shortens the error messages of a port. gRPC sends them percent-encoded in headers. HTTP/2's flow control does not
-//! apply to headers, and `inflight_bytes.rs` does not count them. Without truncation, an error that quotes the sender's
-//! text would occupy three times that text's length in memory until the sender reads the response.
+//! Truncates the error messages in gRPC responses. gRPC sends these messages percent-encoded in headers, which are not
+//! limited by HTTP/2 flow control or by `inflight_bytes.rs`. An error may quote the client's input, and the encoding
+//! can triple its size. Without truncation, all of it would stay in memory until the client reads the response.
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::MapOk;
@@ -16,7 +16,7 @@ use crate::model::{WORDS_MAX, truncate};
 const MESSAGE: &str = "grpc-message";
 const DETAILS: &str = "grpc-status-details-bin";
 
-/// Shortens the error message of every answer of a port.
+/// A layer that truncates the error message of every response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TruncateErrorsLayer;
 
@@ -28,7 +28,7 @@ impl<S> tower::Layer<S> for TruncateErrorsLayer {
     }
 }
 
-/// A service with short error messages.
+/// Wraps a service and truncates its error messages.
 #[derive(Clone, Debug)]
 pub(crate) struct TruncateErrors<S>(S);
 

@@ -15,19 +15,19 @@ use super::{Effect, Engine, Notice, Now, Permit, Settings, Stage};
 use crate::model::{Epoch, Health, Observed, OnQuorumLoss, Routing, Term, Time, Vip};
 use crate::mutant::{self, Mutant};
 
-/// After this many refusals in a row this member counts as unhealthy, because the routes would send clients to a host
-/// that lacks the address.
+/// A member counts as unhealthy once the kernel has refused to add an address this many times in a row. Otherwise the
+/// routes would send clients to a host that lacks the address.
 const REFUSALS: u32 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Attempt {
     Add,
     Remove,
-    /// Let the kernel remove it at the relay's limit.
+    /// Set a lifetime on the address, so that the kernel removes it when `relay.limit_s` runs out.
     Limit,
 }
 
-/// The VIPs on this member's interface, and what is done about them.
+/// Tracks the VIPs on this member's interface, and the attempts to add or remove them.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     present: BTreeSet<Vip>,
@@ -41,9 +41,10 @@ pub(super) struct Addresses {
     refused: Option<Refused>,
     /// Why the kernel would refuse the IPv6 VIPs.
     blocked: Option<String>,
-    /// Another member owns the VIP, so this one gives up its address.
+    /// Set while this member has to give up its address, normally because another member owns the VIP.
     release: Option<Release>,
-    /// The term in which this process began. An earlier process may have claimed the VIP in any term up to it.
+    /// The first Raft term that this process saw. Before the restart, this member may have claimed the VIP in that term
+    /// or any earlier term.
     first_term: Option<Term>,
 }
 
@@ -53,32 +54,33 @@ struct Trying {
     /// The earliest time for the next attempt.
     again: Time,
     attempt: Attempt,
-    /// How often in a row the kernel has refused.
+    /// The number of consecutive attempts that the kernel has refused.
     refusals: u32,
 }
 
-/// The kernel refuses to add addresses.
+/// Records that the kernel has repeatedly refused to add addresses.
 #[derive(Debug)]
 struct Refused {
     at: Time,
-    /// For how long this member counts as unhealthy.
+    /// How long after `at` this member counts as unhealthy.
     lasts: Duration,
     why: String,
     vips: BTreeSet<Vip>,
 }
 
-/// Another member owns the VIP, so this one gives up its address.
+/// Tracks this member's progress in giving up its address after another member has become the owner.
 #[derive(Debug)]
 pub(super) struct Release {
-    /// The other owner's claim.
+    /// The epoch of the new owner's claim.
     epoch: Option<Epoch>,
-    /// When this member learned of the other owner.
+    /// When this member learned of the new owner.
     since: Time,
-    /// When it learned that no route leads here any more. `None` while one does, or while that is not known.
+    /// When this member learned that no route leads here any more. `None` as long as a route may still lead here.
     unrouted: Option<Time>,
     had_address: bool,
-    /// When this member noticed that somebody else seems to have pointed the routes here. It distrusts the ledger from
-    /// then until the address is gone, whoever claims the VIP meanwhile.
+    /// When this member first suspected that the routes had been pointed here from outside the group. From then on it
+    /// relies on its own reads instead of the ledger. This lasts until the address is removed, even if the owner
+    /// changes.
     distrust: Option<Time>,
 }
 
@@ -93,19 +95,20 @@ impl Release {
 enum Life {
     /// This process has added the address. Its lifetime is unlimited, or is renewed regularly (`vip.lifetime_s`).
     Lasting,
-    /// We have asked the kernel to lift the limit, but do not check the result. So an owner adds the address again once
-    /// it has a permit.
+    /// We have asked the kernel to clear the address's expiry, but we do not check whether that succeeded. To be safe,
+    /// an owner adds the address again once it has a permit.
     Renewed,
     /// The address expires at the relay's limit (`relay.limit_s`).
     Limited,
 }
 
-/// What [`Addresses`] has to know of the rest of the engine.
+/// The engine state that [`Addresses`] needs for its decisions.
 pub(super) struct AddressSituation {
     goal: AddressGoal,
-    /// Routes lead here for an unknown time, so no address may expire.
+    /// True if the addresses must not expire, because routes may lead here indefinitely.
     must_last: bool,
-    /// Whether all addresses have been present under this claim. If one is missing now, something else removed it.
+    /// Whether all addresses were present at some point under this claim. If so, an address that is missing now was
+    /// removed by something other than vipd.
     had_addresses: bool,
     has_interface: bool,
 }
@@ -116,7 +119,7 @@ enum AddressGoal {
     Have(Permit),
     /// All addresses must be present, and are added without a permit.
     HaveZonal,
-    /// Present addresses stay, and none is added.
+    /// Keep the addresses that are present, but do not add any.
     Keep,
     /// As `Keep`, but these addresses are added without a permit, because a route leads to them.
     Restore(BTreeSet<Vip>),
@@ -141,7 +144,7 @@ impl Addresses {
     /// Notes why the kernel would refuse the IPv6 VIPs; `None` if it would accept them.
     pub(super) fn on_blocked(&mut self, why: Option<String>) {
         if why.is_none() && self.blocked.is_some() {
-            // The host was repaired, so an earlier refusal no longer counts, nor does the pause after it.
+            // The host was repaired, so forget the earlier refusals and cancel their retry delays.
             self.refused = None;
             self.attempts.retain(|_, trying| trying.attempt != Attempt::Add || trying.refusals == 0);
         }
@@ -182,7 +185,7 @@ impl Addresses {
             }
         }
         self.life.retain(|vip, _| present.contains(vip));
-        // An address that appeared or disappeared may be tried again at once.
+        // If an address has appeared or disappeared, forget its last attempt, so that the next attempt is not delayed.
         let same = |v: &Vip| present.contains(v) == self.present.contains(v);
         self.attempts.retain(|v, _| same(v));
         self.present = present;
@@ -191,7 +194,7 @@ impl Addresses {
         }
     }
 
-    /// An attempt has ended. `error` is the kernel's reason if it refused.
+    /// Handles the result of an attempt to change `vip`. `error` is the kernel's error message if the attempt failed.
     pub(super) fn on_tried(&mut self, now: Now, vip: Vip, error: Option<String>) {
         let Some(trying) = self.attempts.get_mut(&vip) else { return };
         if error.is_none() {
@@ -224,13 +227,15 @@ impl Addresses {
         }
     }
 
-    /// A timeout counts as a refusal only if the address is missing, because only then do clients get no answer.
+    /// Handles an attempt that timed out. The timeout counts as a refusal only if the address is missing, because
+    /// otherwise clients are still served.
     pub(super) fn on_timed_out(&mut self, now: Now, vip: Vip, error: String) {
         if !self.present.contains(&vip) {
             return self.on_tried(now, vip, Some(error));
         }
         if self.attempts.get(&vip).is_some_and(|trying| trying.attempt == Attempt::Limit) {
-            // The limit may still take effect, so an owner has to add the address again.
+            // The kernel may still apply the lifetime limit. Mark the lifetime as unknown, so that this member adds the
+            // address again if it becomes the owner.
             self.life.remove(&vip);
         }
     }
@@ -244,7 +249,8 @@ impl Addresses {
         out: &mut Vec<Effect>,
     ) {
         match &s.goal {
-            // A renamed interface still has its addresses.
+            // Keep renewing the addresses even though the interface is missing. It may only have been renamed, which
+            // does not remove its addresses.
             AddressGoal::Have(_) | AddressGoal::HaveZonal if !s.has_interface => {
                 self.renew(now, s, settings, out)
             }
@@ -303,7 +309,7 @@ impl Addresses {
     fn add(&mut self, now: Now, settings: &Settings, add: impl Fn(Vip) -> Effect, out: &mut Vec<Effect>) {
         let refresh = self.is_refresh_due(now, settings);
         for vip in settings.vips.clone() {
-            // A present address may have a limit from when this member was a former owner.
+            // Re-add a present address if it may expire. This member may have limited its lifetime as a former owner.
             let must_add = !self.present.contains(&vip) || self.may_be_limited(&vip);
             if (must_add && self.may_try(now, vip)) || refresh {
                 self.begin(now, vip, Attempt::Add);
@@ -312,9 +318,8 @@ impl Addresses {
         }
     }
 
-    /// Adds the missing addresses of `routed`, without a permit. A host that restarts loses the address. Without a
-    /// quorum nobody can move the routes, so clients behind a route that leads here are served by this member or by
-    /// nobody.
+    /// Adds the addresses in `routed` that are missing, for example after a reboot. This needs no permit: without a
+    /// quorum nobody can move the routes, so only this member can serve the clients that are routed here.
     fn restore(&mut self, now: Now, routed: &BTreeSet<Vip>, out: &mut Vec<Effect>) {
         for vip in routed - &self.present {
             if self.may_try(now, vip) {
@@ -349,15 +354,15 @@ impl Addresses {
         due
     }
 
-    /// Whether the kernel may remove the address at the relay's limit. An address of unknown life counts,
-    /// because an earlier process of this member may have set a limit.
+    /// Returns true if `vip` may be set to expire after `relay.limit_s`. This includes an address whose lifetime is
+    /// unknown, because vipd may have limited it before a restart.
     fn may_be_limited(&self, vip: &Vip) -> bool {
         self.life.get(vip) != Some(&Life::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
     }
 
-    /// Adopts the next state of the release. Returns whether this member should read the routes soon. A read is needed
-    /// when the release begins, in case the new owner never reports. One is also needed when a route seems to lead here
-    /// again, because the read that showed the route may have been stale.
+    /// Stores `next` as the state of the release. Returns true if this member should read the routes soon, which
+    /// happens in two cases. When a release begins, a read is needed in case the new owner never reports. When a route
+    /// seems to lead here again, a second read is needed because the first may have been stale.
     pub(super) fn follow_release(&mut self, next: Option<Release>) -> bool {
         let before = std::mem::replace(&mut self.release, next);
         let Some(next) = &self.release else { return false };
@@ -384,21 +389,23 @@ impl Engine {
         self.addresses.refused.as_ref().filter(|refused| self.now.since(refused.at) < refused.lasts)
     }
 
-    /// Why this member cannot answer at every VIP: the kernel refuses an address.
+    /// Returns a description of the problem if the kernel refuses any of the VIPs.
     pub(super) fn address_problem(&self) -> Option<String> {
         let refused = || Some(format!("it cannot set the VIP: {}", self.refused()?.why));
         self.addresses.blocked.clone().or_else(refused)
     }
 
-    /// Why this member serves less than it should, even if its checks pass.
+    /// Returns the reason why this member cannot serve all clients, if any. Such a problem can exist even while the
+    /// health checks pass.
     fn shortfall(&self) -> Option<String> {
         let lacks_private_ips = || self.private_ip_problem().filter(|_| !self.settings.vips.is_empty());
         let problem = self.why_unreachable().or_else(|| self.address_problem());
         problem.or_else(lacks_private_ips).or_else(|| self.proxy_problem())
     }
 
-    /// Whether this member is unhealthy only because the kernel refuses some of the VIPs, because it cannot receive
-    /// the Elastic IPs, or because some of HAProxy's proxies or ports are down. It would serve the other clients.
+    /// Returns true if this member is unhealthy but could still serve some clients. That is the case if its only
+    /// problems are partial: the kernel refuses some VIPs, the member cannot receive the Elastic IPs, or some of
+    /// HAProxy's proxies or ports are down.
     pub fn serves_some(&self) -> bool {
         self.shortfall().is_some()
             && !self.health().is_unhealthy()
@@ -424,7 +431,7 @@ impl Engine {
         self.settings.vips.iter().all(|vip| refused.contains(vip) || self.addresses.present.contains(vip))
     }
 
-    /// How well this member would serve clients: the checks' verdict, unless it has a shortfall.
+    /// Returns the result of the health checks, downgraded to `Unhealthy` if `shortfall` finds a problem.
     pub fn fitness(&self) -> Health {
         match self.shortfall() {
             Some(why) if !self.health().is_unhealthy() => Health::Unhealthy(why),
@@ -432,13 +439,13 @@ impl Engine {
         }
     }
 
-    /// Whether every address is present to stay, and none is being removed. A removal that began before this claim may
-    /// still take effect.
+    /// Returns true if every address is present, and none is set to expire or is being removed. Pending removals matter
+    /// because a removal that began before this claim may still take effect.
     pub(super) fn has_addresses(&self, now: Now) -> bool {
         let is_going = |vip| {
             self.addresses.attempts.get(vip).is_some_and(|t| t.attempt != Attempt::Add && now.time < t.again)
         };
-        // Only the relay sets limits.
+        // Check for lifetime limits only if the relay is enabled, because they are normally set for the relay.
         let relays = !self.settings.relay_limit.is_zero();
         let is_there =
             |vip| self.addresses.present.contains(vip) && !(relays && self.addresses.may_be_limited(vip));
@@ -451,16 +458,16 @@ impl Engine {
         self.settings.refresh_address.is_some() || self.addresses.present.iter().all(is_limited)
     }
 
-    /// Whether zonal routing requires the address on this member, owner or not. It is enough that the local file asks
-    /// for zonal routing: after a restart the ledger may not be known yet, and the address has to be in place before
-    /// the routing changes.
+    /// Returns true if zonal routing requires the address on this member, whether or not it is the owner. This applies
+    /// as soon as the local configuration selects zonal routing, for two reasons. After a restart, the ledger may not
+    /// be known yet. Also, the address has to be in place before the routing changes.
     pub(super) fn has_zonal_address(&self) -> bool {
         let is_wanted = self.settings.tunable.routing == Routing::Zonal && !self.is_stopping();
         let may_serve = !self.settings.tunable.own.witness && self.raft.removed.is_none();
         may_serve && (is_wanted || self.routing() == Routing::Zonal)
     }
 
-    /// Whether this member stops, and no route leads here any more.
+    /// Returns true if this member is shutting down and no route leads here any more.
     pub(super) fn has_left_zone(&self) -> bool {
         let me = &self.settings.me;
         let follows_other = self.ledger.owner() != Some(me) && !self.ledger.is_out_of_sync();
@@ -504,7 +511,7 @@ impl Engine {
         }
     }
 
-    /// The goal if the newest claim is this member's own, but it has no permit.
+    /// Returns the goal for a member that holds the newest claim but has no permit.
     fn goal_without_lease(&self, now: Now) -> AddressGoal {
         if self.settings.tunable.on_quorum_loss == OnQuorumLoss::Hold {
             let has_waited = self.lease_end.is_some_and(|end| now.time.since(end) >= QUORUM_WAIT);
@@ -516,22 +523,24 @@ impl Engine {
         if is_over && no_other_leads { AddressGoal::Remove } else { AddressGoal::Keep }
     }
 
-    /// The VIPs whose routes lead to this member, as long as it has their interface.
+    /// Returns the VIPs whose routes lead to this member. The set is empty while `vip.interface` is missing.
     fn routed_vips(&self) -> BTreeSet<Vip> {
         let observed = self.observed().filter(|_| self.without_interface.is_none());
         let routes = observed.into_iter().flat_map(|observed| &observed.routes);
         routes.filter(|(_, target)| self.is_own(target)).filter_map(|(route, _)| route.vip()).collect()
     }
 
-    /// The next state of the release, or `None` if this member should keep the address. The release tracks whether a
-    /// route still leads here, according to the ledger and local reads. Once none does, the address may be removed.
+    /// Returns the next [`Release`] state, or `None` if this member should keep the address. That state tracks whether
+    /// a route still leads here, according to the ledger and local reads. The address may be removed once no route
+    /// leads here.
     pub(super) fn next_release(&self, now: Time) -> Option<Release> {
         let is_removed = self.raft.removed.is_some();
         let owns = self.ledger.owner().is_none_or(|owner| *owner == self.settings.me);
         if (owns && !is_removed) || self.has_zonal_address() {
             return None;
         }
-        // A newer claim starts a new release: a member that catches up may have owned the VIP in between.
+        // Restart the release whenever the claim changes. If this member is catching up on the log, it may have owned
+        // the VIP between the two claims.
         let epoch = self.ledger.claim.as_ref().map(|claim| claim.epoch);
         let before = self.addresses.release.as_ref().filter(|release| release.epoch == epoch);
         let since = before.map_or(now, |release| release.since);
@@ -543,7 +552,8 @@ impl Engine {
             return Some(Release { epoch, since: now, unrouted: None, had_address, distrust: Some(now) });
         }
         let leads_here = match distrust {
-            // Reads may lag behind the change that pointed the routes here.
+            // For `READ_LAG` after `from`, do not trust a read that shows no route to this member. The read may not yet
+            // reflect the change that pointed the routes here.
             Some(from) => self
                 .leads_here(since)
                 .filter(|leads| *leads || self.routes.observed_from(from + READ_LAG).is_some()),
@@ -561,8 +571,8 @@ impl Engine {
         Some(Release { epoch, since, unrouted, had_address, distrust })
     }
 
-    /// Whether somebody seems to have pointed the routes here without the group, as an operator does when the majority
-    /// is lost. The ledger cannot know of that.
+    /// Returns true if the routes seem to have been pointed here from outside the group, for example by an operator
+    /// after a loss of quorum. The ledger does not record such changes.
     fn seems_rescued(&self, release: &Release) -> bool {
         let is_owner_silent = !self.hears_owner();
         let was_added_by_hand = !release.had_address && is_owner_silent;
@@ -576,17 +586,17 @@ impl Engine {
         self.ledger.owner().and_then(|owner| self.peers.get(owner)).is_some_and(|owner| owner.reachable)
     }
 
-    /// Whether the owner may have assigned a table to this member in a log entry that has not arrived here yet. The
-    /// owner can do so as long as this member asks for zonal routing. To rule it out, we need a report from the owner
-    /// after that time, and must have applied as much of the log as the owner has.
+    /// Returns true if the owner may have assigned a table to this member in a log entry that has not arrived yet. That
+    /// can happen for as long as this member requests zonal routing. To rule it out, we need a report from the owner
+    /// that is newer than `last_zonal`, and we must have applied as much of the log as the owner.
     fn may_have_missed_assignment(&self) -> bool {
         let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner));
         let Some((owner, last_zonal)) = owner.zip(self.addresses.last_zonal) else { return false };
         owner.heard <= last_zonal || owner.applied > self.applied
     }
 
-    /// Whether the ledger proves that every route leads to the owner. After a restart the stored ledger may end before
-    /// this member's own last claim, so a claim that is older than this process's first term proves nothing.
+    /// Returns true if the ledger proves that every route leads to the owner. A claim from before `first_term` is not
+    /// proof, because after a restart the stored ledger may be missing a later claim by this member.
     fn owner_has_every_route(&self) -> bool {
         let terms = self.ledger.claim.as_ref().zip(self.addresses.first_term);
         terms.is_some_and(|(claim, first)| claim.term >= first) && self.ledger.owner_has_every_route()
@@ -597,9 +607,9 @@ impl Engine {
         self.addresses.release.as_ref()?.unrouted
     }
 
-    /// Whether a managed route leads to this member, by a read that began after `since`. `None` if there is no such
-    /// read. The result is also `None` if the read shows no such route but began within `READ_LAG` of this member's
-    /// last swap, because the read may not show that swap yet.
+    /// Returns whether a managed route leads to this member, according to a read that began after `since`. Returns
+    /// `None` if there is no such read. A negative result also becomes `None` if the read began within `READ_LAG` of
+    /// this member's last swap, because the read may not show that swap yet.
     fn leads_here(&self, since: Time) -> Option<bool> {
         let mut routes = self.routes.observed_since(since)?.routes.iter();
         if routes.any(|(route, target)| !route.is_elastic() && self.is_own(target)) {
@@ -613,8 +623,8 @@ impl Engine {
         matches!(target, Observed::Active(Some(eni)) if Some(eni) == self.settings.eni.as_ref())
     }
 
-    /// How long this member has waited for a read that shows whether it may remove its address. `None` if it does not
-    /// wait.
+    /// Returns how long this member has been waiting for a read of the routes that allows it to remove its address.
+    /// Returns `None` if it is not waiting.
     pub(super) fn waiting_to_remove(&self, now: Time) -> Option<Duration> {
         let release = self
             .addresses

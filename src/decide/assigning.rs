@@ -1,5 +1,6 @@
-//! The owner keeps the ledger's assignment up to date (`choice/servers.rs`), and changes the routing when all members ask
-//! for that. Routes change only after the ledger has committed an assignment, never while it is only proposed.
+//! The owner keeps the ledger's assignment up to date (`choice/servers.rs`). It also switches between single and zonal
+//! routing once all members are configured for the new mode. Routes change only after an assignment is committed, never
+//! while it is only proposed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,14 +23,14 @@ const REASON_MAX: usize = 200;
 #[derive(Debug)]
 pub(super) struct Assigner {
     epoch: Epoch,
-    /// When the claim was applied. If this owner has to propose `AllUpgraded` first, the time restarts then.
+    /// When the claim was applied. If this owner has to propose `AllUpgraded` first, `since` is reset at that point.
     since: Time,
     is_first: bool,
-    /// Whether an operator wants the Elastic IPs moved, and EC2 has not accepted the new associations yet.
+    /// True from the time an operator requests a move of the Elastic IPs until EC2 accepts the new associations.
     is_ordered: bool,
     /// The version and the servers of the last adopted assignment. The owner points the routes at these servers.
     followed: (u64, Servers),
-    /// The members as they were at the last review, and when that was.
+    /// The time of the last review of the assignment, and the state of the members at that time.
     reviewed: Option<(Time, PossibleServers)>,
     /// Whether the last review found the ledger's assignment outdated.
     is_outdated: bool,
@@ -72,7 +73,8 @@ impl Assigner {
         (self.is_ordered, self.reviewed) = (true, None);
     }
 
-    /// Forces a new review. Called when a swap or a read ends, because its result may change the assignment.
+    /// Forces the assignment to be recomputed. Called when a swap or a read completes, because the result may change
+    /// the assignment.
     pub(super) fn review_again(&mut self) {
         self.reviewed = None;
     }
@@ -112,7 +114,7 @@ impl Assigner {
     }
 }
 
-/// The resources that change their server, each with the member that loses it.
+/// Returns each resource whose server differs between `before` and `after`, paired with its previous server.
 fn changes<'a>(
     before: &'a Servers,
     after: &'a Servers,
@@ -202,8 +204,9 @@ impl Engine {
         })
     }
 
-    /// The routing changes only when every member that reports asks for it. Otherwise each new leader could switch the
-    /// routing while an operator is still editing the members' configuration files.
+    /// Returns the routing mode for the next assignment. The mode changes only when all reachable members, except
+    /// witnesses, are configured for the new mode. Otherwise each new leader could switch modes while an operator is
+    /// still editing the members' configuration files.
     fn next_routing(&self, facts: &Facts<'_>, assigner: &Assigner) -> Routing {
         let wanted = self.settings.tunable.routing;
         // Wait up to `OWNER_WAIT` for every member to serve and for a read of the routes. Otherwise the first
@@ -265,7 +268,7 @@ impl Engine {
             Some(Observed::Active(Some(eni))) => self.member_behind(eni),
             Some(_) | None => None,
         });
-        // An unassigned Elastic IP starts at the member with which it is associated.
+        // The first server of an unassigned Elastic IP is the member with which it is currently associated.
         let first = if owning.swaps().record(route).has_moved() { Some(&self.settings.me) } else { shown };
         // A read from before our claim is not current, because it may miss the previous owner's last swap.
         let is_current = self.routes.observed_from(owning.since()).is_some() || self.read_error().is_some();
@@ -277,7 +280,8 @@ impl Engine {
         let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
         let is_open = is_current && is_waiting && !owning.assigner().is_ordered;
         let members = self.standings.iter().map(|(name, _)| name);
-        // An Elastic IP that has never left a member needs no call to stay there, so a refusal is no reason to move it.
+        // Do not move an Elastic IP away from its current member just because EC2 refuses that member as a target. If
+        // the Elastic IP has never left, keeping it there needs no API call.
         let stays_at = shown.filter(|_| route.is_elastic() && !owning.swaps().record(route).is_accepted());
         let mut refused = owning.refused().of(self.now, &resource);
         refused.retain(|name| Some(name) != stays_at);
@@ -292,9 +296,9 @@ impl Engine {
         }
     }
 
-    /// Whether an Elastic IP can be assigned under `routing`. Its first assignment waits for a read that shows where it
-    /// is associated. In a new group that asks for zonal routing, the assignment also waits for that routing, because
-    /// spreading the Elastic IPs later would reset connections.
+    /// Returns true if the Elastic IP `route` can be assigned under `routing`. Its first assignment waits for a read
+    /// that shows where it is associated. A new group that is configured for zonal routing also waits until that mode
+    /// is active, because redistributing the Elastic IPs later would reset connections.
     fn can_assign(&self, route: &RouteKey, routing: Routing, owning: &Owning) -> bool {
         let is_early = routing == Routing::Single && self.needs_first_assignment(owning.assigner());
         let is_known = self.ledger.assignment.servers.contains_key(&route.resource());
@@ -320,14 +324,15 @@ impl Engine {
             && has_taker
     }
 
-    /// Whether Elastic IPs are assigned to servers, instead of following the owner. With single routing, every member's
-    /// version has to support that.
+    /// Returns true if Elastic IPs are assigned to servers, and false if they simply follow the owner. With single
+    /// routing, they are assigned only if all members run a version that supports it.
     fn assigns_elastic_ips(&self, routing: Routing) -> bool {
         routing == Routing::Zonal || self.members_without_servers().next().is_none()
     }
 
-    /// The other members that cannot follow an assignment of Elastic IPs with single routing (versions before 0.4). A member
-    /// without a report is assumed to be that old, unless the ledger already has such an assignment.
+    /// Returns the other members that run a version before 0.4. Those versions do not support assigning Elastic IPs
+    /// with single routing. A member that has not reported yet is included, unless the ledger already assigns Elastic
+    /// IPs.
     fn members_without_servers(&self) -> impl Iterator<Item = &Name> {
         let is_in_use = self.ledger.assignment.has_elastic_ips();
         let others =
@@ -363,7 +368,8 @@ impl Engine {
 
 /// Read access for `status` and the driver.
 impl Engine {
-    /// The members that keep zonal routing and Elastic IPs off, because they are not known to have version 0.3.
+    /// Returns the members that are not known to run version 0.3 or later. They prevent the group from enabling zonal
+    /// routing and Elastic IPs.
     pub fn upgrade_waits_for(&self) -> Vec<&Name> {
         let waits = self.needs_upgraded_members() && !self.ledger.all_upgraded;
         self.older_members().filter(|_| waits).collect()

@@ -1,8 +1,8 @@
-//! A wait that doubles with each failure.
+//! Exponential backoff: the delay doubles with each failure.
 
 use std::time::Duration;
 
-/// The first and the longest wait of a series.
+/// The initial and the maximum delay of an exponential backoff.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backoff {
     pub(super) first: Duration,
@@ -10,13 +10,13 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// The wait after this many failures in a row. It is zero without a failure.
+    /// Returns the delay after the given number of consecutive failures, or zero if `failures` is 0.
     pub(super) fn after(self, failures: u32) -> Duration {
         let Some(doublings) = failures.checked_sub(1) else { return Duration::ZERO };
         self.first.saturating_mul(2_u32.saturating_pow(doublings)).min(self.longest)
     }
 
-    /// The wait that follows `wait`.
+    /// Doubles `wait`, up to the maximum delay.
     pub(super) fn next(self, wait: Duration) -> Duration {
         wait.saturating_mul(2).min(self.longest)
     }

@@ -1,17 +1,18 @@
-//! The one rule for each route table and Elastic IP. [`assign`] is a function of its arguments alone.
+//! Decides which member serves each resource (a route table or an Elastic IP). [`assign`] is a pure function.
 //!
 //! A resource's *server* is the member that it is assigned to. The *local* members of a route table are those in its
-//! zone. For an Elastic IP, all members are local with zonal routing, and only the owner with single routing.
+//! zone. For an Elastic IP, the routing mode decides: with zonal routing all members are local, and with single routing
+//! only the owner is local.
 //!
-//! 1. A resource stays with its server except in three cases: the server gives way to a better member
-//!    ([`Standing::gives_way_to`]), AWS will take the server's host away sooner than that of a taker (rule 2), or EC2
-//!    refuses to point the resource at the server.
-//! 2. A resource without a server goes to one of its *takers*: the members with the least [`Obstacle`], then with the best
-//!    standing, without a closed port, with the best [`Outlook`], and without a recent failure. Among them a local one
-//!    comes first, and then the least loaded.
-//! 3. If a move is free, or an operator wants it, the pool is balanced. A local taker that is *settled* (has served for
-//!    long enough) then gets resources from servers that are not local, and from a local server that has at least two
-//!    more resources of the same [`Pool`].
+//! 1. A resource stays with its server except in three cases: the server yields to a better member
+//!    ([`Standing::gives_way_to`]), AWS will take the server's host down sooner than the host of a suitable
+//!    replacement, or EC2 refuses to point the resource at the server.
+//! 2. A resource without a server goes to one of its *takers*, which are the members that rank best for it. The
+//!    criteria are, in order: the mildest [`Obstacle`], the best [`Standing`], no closed port, the best [`Outlook`],
+//!    and no recent failure. Among the takers, local members are preferred, and then the member with the least load.
+//! 3. A [`Pool`] is rebalanced if moving its resources costs nothing, or if an operator wants it. Rebalancing moves
+//!    resources to local takers that are *settled*, meaning that they have served for long enough. A resource moves if
+//!    its server is not local, or if its server has at least two more of the pool's resources than the taker.
 //!
 //! `servers.rs` forms the pools, and accounts for the cost of moving each kind of resource.
 
@@ -22,22 +23,22 @@ use crate::model::{Name, Outlook, Resource};
 
 pub type Servers = BTreeMap<Resource, Name>;
 
-/// A member, as far as the assignment has to know it.
+/// The facts about a member that affect the assignment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PossibleServer {
     pub name: Name,
     pub standing: Standing,
     pub has_closed_port: bool,
     pub outlook: Outlook,
-    /// It has served for long enough to get resources back.
+    /// Whether the member has been serving for long enough to receive resources through rebalancing.
     pub is_settled: bool,
-    /// It has failed, and has not settled since.
+    /// Whether the member has failed and has not yet become settled again (see `is_settled`).
     pub has_just_failed: bool,
-    /// It keeps its resources, whatever its standing is.
+    /// If true, the member keeps its resources even if another member has a better `standing`.
     pub is_held: bool,
 }
 
-/// How good a member is for one resource, compared field by field. The smallest is the best.
+/// A member's rank for one resource. Fields are compared in order, and lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ServerRank {
     obstacle: Obstacle,
@@ -48,15 +49,15 @@ struct ServerRank {
 }
 
 impl PossibleServer {
-    /// A member without HAProxy gets `Obstacle::Doubt`. Obstacles are compared before standings, so it would otherwise
-    /// outrank a serving member that has that obstacle.
+    /// Returns `Obstacle::Doubt` if this member has no HAProxy. Without this penalty it would outrank a serving member
+    /// that has `Doubt`, because `obstacle` is compared before `standing`.
     fn own_obstacle(&self) -> Obstacle {
         if self.standing == Standing::Absent { Obstacle::Doubt } else { Obstacle::None }
     }
 
-    /// Whether this member gives its clients to a member of rank `other`, because AWS will take this member's host
-    /// away. If the other member has just failed, the move waits until it has settled, unless the host has only minutes
-    /// left.
+    /// Returns true if this member should pass its clients to a member of rank `other`, because AWS will take this
+    /// member's host down. If the other member has failed recently, the move waits until that member is settled. The
+    /// wait is skipped if this member's host has only minutes left.
     fn leaves_before(&self, other: ServerRank) -> bool {
         let is_no_worse = other.obstacle == Obstacle::None
             && other.standing <= self.standing.max(Standing::Unknown)
@@ -66,11 +67,11 @@ impl PossibleServer {
     }
 }
 
-/// An objection to assigning a resource to a member. The mildest comes first.
+/// An objection to assigning a resource to a member. Variants are ordered from mildest to most severe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
     None,
-    /// The member is the last choice.
+    /// The member is chosen only as a last resort.
     Doubt,
     /// EC2 has refused to point the resource at the member, so the next member gets its turn.
     Refused,
@@ -83,7 +84,7 @@ pub enum Obstacle {
 pub struct Pool {
     pub resources: Vec<Resource>,
     pub locals: Vec<Name>,
-    /// Whether resources may move although their clients are served (rule 3).
+    /// Whether to rebalance the pool, which may move resources away from working servers (rule 3 in the module docs).
     pub is_balanced: bool,
 }
 
@@ -94,14 +95,15 @@ pub struct Field<'a> {
     pub owner: &'a Name,
 }
 
-/// The next assignment. A resource that is not in `before` has no server so far.
+/// Computes the next assignment from the current assignment, `before`. Resources missing from `before` have no server
+/// yet.
 pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
     let resources = || pools.iter().flat_map(|pool| &pool.resources);
     let known = resources().filter_map(|resource| before.get_key_value(resource));
     let kept = known.filter(|(resource, server)| field.keeps(resource, server));
     let mut servers: Servers = kept.map(|(resource, server)| (resource.clone(), server.clone())).collect();
-    // First place the resources that have a local taker. The rest are placed by each member's total load, which has to
-    // include these first placements.
+    // First assign the resources that go to local members. The remaining resources are distributed by total load, which
+    // has to include these assignments.
     for pool in pools {
         let mut shares = Shares::new(pool, field, &servers);
         shares.place();
@@ -113,7 +115,8 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
     }
     let mut loads = count(servers.values());
     for resource in resources() {
-        // A new resource without a local taker stays with the owner, if the owner is among its takers.
+        // The remaining resources go to non-local members. A new resource stays with the owner if the owner is among
+        // the best-ranked members.
         let is_new = !before.contains_key(resource);
         let place = |taker: &&PossibleServer| {
             (!(is_new && taker.name == *field.owner), !taker.is_settled, loads.get(&taker.name).copied())
@@ -129,7 +132,8 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
 }
 
 impl<'a> Field<'a> {
-    /// The members that may get `resource`, without those that would pass it on at once.
+    /// Like `able`, but skips members that would have to give `resource` up immediately because their host is going
+    /// down.
     fn ranked(&self, resource: &Resource) -> impl Iterator<Item = (ServerRank, &'a PossibleServer)> {
         self.able(resource).filter(move |(_, member)| !self.has_successor(resource, member))
     }
@@ -174,7 +178,8 @@ fn count<'a>(servers: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
     loads
 }
 
-/// The servers and the local takers of one pool's resources, by position, and how many of the resources each member has.
+/// The working state for assigning one pool. `servers` and `takers` are indexed like `pool.resources`, and `takers` has
+/// only local members. `loads` counts each member's resources in this pool.
 struct Shares<'a> {
     pool: &'a Pool,
     servers: Vec<Option<Name>>,
@@ -194,7 +199,7 @@ impl<'a> Shares<'a> {
         Self { pool, loads: count(servers.iter().flatten()), servers, takers: takers.collect() }
     }
 
-    /// Gives each resource without a server to its least loaded taker.
+    /// Assigns each unassigned resource to the least loaded member in its `takers` list.
     fn place(&mut self) {
         for position in 0..self.servers.len() {
             let place =
@@ -208,8 +213,8 @@ impl<'a> Shares<'a> {
         }
     }
 
-    /// Moves resources to their settled takers (rule 3). The loop terminates, because each round brings a resource to a
-    /// local member or narrows the gap between two loads.
+    /// Rebalances the pool (rule 3 in the module docs). The loop terminates, because each move either brings a resource
+    /// to a local member or narrows the gap between two members' loads.
     fn balance(&mut self) {
         while let Some((position, receiver)) = self.next_move() {
             self.give(position, receiver);
@@ -247,8 +252,9 @@ impl<'a> Shares<'a> {
         self.loads.get(member).copied().unwrap_or_default()
     }
 
-    /// Whether `member` is the default server of the resource at `position`; the local members take the positions in
-    /// turn. Ties go to the default server, so a member that recovers gets its old resource back.
+    /// Returns true if `member` is the default server of the resource at `position`. The defaults are distributed
+    /// round-robin among the local members. Ties go to the default server, so a member that recovers gets its old
+    /// resource back.
     fn prefers(&self, position: usize, member: &Name) -> bool {
         let locals = &self.pool.locals;
         position.checked_rem(locals.len()).and_then(|index| locals.get(index)) == Some(member)

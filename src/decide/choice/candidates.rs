@@ -1,7 +1,8 @@
-//! Chooses the next owner: the objections to each member, and the ranking of those that may own the VIP.
+//! Chooses the next owner by filtering out unsuitable members and ranking the rest.
 //!
-//! An owner that hands over, a leader that does not claim, and the followers that campaign after their leader's death
-//! all use this one ranking. If the rankings differed, two members could campaign at the same time and split the votes.
+//! The same ranking applies when an owner hands over, when a leader declines to claim the VIP, and when followers
+//! campaign after their leader has died. With different rankings, two members could campaign at the same time and split
+//! the votes.
 
 use std::cmp::Reverse;
 
@@ -11,10 +12,11 @@ use super::members::MemberState;
 use crate::decide::{Peer, RaftView, Refusal};
 use crate::model::{DiskProblem, Health, Name, Outlook};
 
-/// How many log entries a target may lag. Reports are up to a second old, and a move writes a handful of entries.
+/// The maximum number of log entries by which a handover target may lag. Some lag is normal, because reports are up to
+/// a second old and a move writes a handful of entries.
 pub const LAG_ALLOWED: u64 = 64;
 
-/// The members to which a handover may go.
+/// Selects which members are acceptable as the target of a handover.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TargetFilter {
     /// Members that would serve clients and can change a route.
@@ -26,7 +28,8 @@ pub enum TargetFilter {
     /// Members that would serve clients, even if they seem unable to change a route. EC2 may refuse a member's reads
     /// and still accept its route changes.
     Turn,
-    /// Like `Turn`, but includes unhealthy members. With zonal routing the owner may have nothing to do but call EC2.
+    /// Like `Turn`, but includes unhealthy members. With zonal routing, the owner may be needed only to call EC2, and
+    /// not to serve clients.
     Caller,
     /// The previous owner. The routes lead to it already, so it need not be able to change them.
     Owner(Name),
@@ -36,7 +39,7 @@ pub enum TargetFilter {
     Voter,
 }
 
-/// The ranking of members, compared field by field. The smallest is the best.
+/// A member's rank as a candidate for owner. Fields are compared in order, and lower is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct OwnerRank<'a> {
     grade: Grade,
@@ -51,20 +54,20 @@ struct OwnerRank<'a> {
     name: &'a Name,
 }
 
-/// By how many log entries `peer` lags, if that is too much.
+/// Returns the number of log entries by which `peer` lags, or `None` if the lag is within `LAG_ALLOWED`.
 pub fn too_far_behind(raft: &RaftView, peer: &Peer) -> Option<u64> {
     let lag = raft.last_index.saturating_sub(peer.applied);
     (lag > LAG_ALLOWED).then_some(lag)
 }
 
-/// The choice.
+/// Methods that choose the next owner.
 impl Facts<'_> {
-    /// The best member for `filter`.
+    /// Returns the best-ranked member that passes `filter`.
     pub fn best(&self, filter: &TargetFilter) -> Option<Name> {
         self.best_where(filter, |_| true)
     }
 
-    /// The best member for `filter` that is `wanted`.
+    /// Returns the best-ranked member that passes both `filter` and the predicate `wanted`.
     pub fn best_where(
         &self,
         filter: &TargetFilter,
@@ -73,8 +76,8 @@ impl Facts<'_> {
         self.best_by(filter, |member| wanted(member).then_some(()))
     }
 
-    /// The member that passes `filter` and has the smallest sort key, which `place` computes. The ranking breaks ties.
-    /// A member is skipped if `place` returns `None`.
+    /// Among the members that pass `filter`, returns the member with the smallest sort key. `place` computes the key,
+    /// or returns `None` to skip a member. `OwnerRank` breaks ties.
     pub(super) fn best_by<P: Ord>(
         &self,
         filter: &TargetFilter,
@@ -99,12 +102,13 @@ impl Facts<'_> {
         is_meant && self.refusal_of(member, filter).is_none()
     }
 
-    /// How many other followers ask for votes before this one, now that their leader has died.
+    /// Returns how many other followers should campaign before this member after the leader has died.
     pub fn place_among_followers(&self) -> usize {
         let (me, dead_leader) = (&self.members.local, self.raft.leader_name());
         let is_better = |other: &&MemberState<'_>| {
-            // The leader may die before the followers have reported to each other. Then only priority and name count.
-            // All followers know them from the membership, so all agree on the order.
+            // Without a report from `other`, compare only priority and name. This happens if the leader dies before the
+            // followers have exchanged reports. Both values are part of the Raft membership, so all followers agree on
+            // the order.
             if other.report.is_none()
                 && matches!(self.objections(other).first(), Some(Refusal::Unreachable(_)))
             {
@@ -116,9 +120,9 @@ impl Facts<'_> {
         self.members.others.iter().filter(|other| Some(other.name()) != dead_leader).filter(is_better).count()
     }
 
-    /// Whether `member` asks for votes too. A member that does not reach EC2, or may not change every route table,
-    /// ranks lower. It still campaigns, because somebody has to lead if EC2 refuses all members. A member whose log
-    /// lags campaigns in the usual order too, because it does not know that it lags.
+    /// Returns true if `member` is expected to campaign. A member that cannot reach EC2, or lacks permission for a
+    /// route table, ranks lower. It still campaigns, because somebody has to lead even if EC2 refuses all members. A
+    /// member that is behind on the log also campaigns in the usual order, because it does not know that it is behind.
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
             Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) => true,
@@ -133,8 +137,9 @@ fn rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     OwnerRank { applied: Reverse(applied), is_quarantined: member.is_quarantined(), ..election_rank(member) }
 }
 
-/// The ranking by which followers campaign. It leaves out how much of the log each one has applied. A member's own
-/// log index is current, but the others' are up to a second old, so each member would rank itself first.
+/// Returns the rank that determines the order in which followers campaign. This rank ignores the applied log index.
+/// Otherwise each follower would rank itself first, because its own index is current while the others' reports are up
+/// to a second old.
 fn election_rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     OwnerRank {
         grade: member.capability().grade(),
@@ -148,9 +153,9 @@ fn election_rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     }
 }
 
-/// The objections.
+/// Methods that determine why a member cannot become the owner.
 impl Facts<'_> {
-    /// Why `filter` excludes `name`; `None` if it does not.
+    /// Returns the reason why `filter` excludes the member `name`, if any.
     pub fn refusal(&self, name: &Name, filter: &TargetFilter) -> Option<Refusal> {
         match self.members.get(name) {
             Some(member) => self.refusal_of(member, filter),
@@ -201,12 +206,14 @@ impl Facts<'_> {
         };
         match objection {
             Refusal::Unhealthy(..) => {
-                // A member that serves only some VIPs is acceptable if we do no better, or if the filter is `Turn`.
+                // A member with partial coverage is acceptable if our own coverage is partial or worse, or if the
+                // filter is `Turn`.
                 let is_enough = *filter == Turn || self.own_capability().outcome() >= Coverage::Partial;
                 matches!(filter, Any | Caller) || (member.coverage() == Coverage::Partial && is_enough)
             }
             Refusal::CutOff(..) => needs_no_access,
-            // An operator may name a member with denied tables, provided that EC2 denies us all of those tables too.
+            // An operator may choose a member that lacks permission for some tables, provided that we lack permission
+            // for those tables too.
             Refusal::Denied(..) if matches!(filter, Named(_)) => !self.is_denied_more(member),
             Refusal::Denied(..) => needs_no_access || member.access != Access::NoTable,
             Refusal::Quarantined(_) => matches!(filter, Any | Owner(_)),
@@ -214,7 +221,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Why `name` could not take over at once from an owner that has stopped serving; `None` if it could.
+    /// Returns `None` if the member `name` could take over immediately from an owner that has stopped serving.
+    /// Otherwise returns the reason why it could not.
     pub fn unfit(&self, name: &Name) -> Option<Refusal> {
         let Some(member) = self.members.get(name) else { return Some(Refusal::Unknown(name.clone())) };
         self.objections(member).into_iter().find(|objection| match objection {
@@ -223,12 +231,13 @@ impl Facts<'_> {
         })
     }
 
-    /// Whether `name` can own now or in a moment.
+    /// Returns true if the member `name` can own the VIP, either now or once its quarantine expires.
     pub fn can_own_soon(&self, name: &Name) -> bool {
         self.refusal(name, &TargetFilter::Owner(name.clone())).is_none()
     }
 
-    /// Whether a member will be a target in a moment: it has just started, or still reads the log.
+    /// Returns true if another member will soon be able to take over, and is only waiting to leave quarantine or to
+    /// catch up on the log.
     pub fn expects_candidate(&self) -> bool {
         self.members.others.iter().any(|member| {
             let objections = self.objections(member);
@@ -237,7 +246,7 @@ impl Facts<'_> {
         })
     }
 
-    /// Why no other member is a target, one reason for each.
+    /// Explains why no other member can take over, with one reason per member.
     pub fn why_nobody(&self) -> String {
         let reason = |member| self.objections(member).first().map(ToString::to_string);
         let reasons: Vec<String> = self.members.others.iter().filter_map(reason).collect();
@@ -245,7 +254,7 @@ impl Facts<'_> {
     }
 }
 
-/// The report of `member` if it may own the VIP at all; otherwise why it must not.
+/// Returns the report of `member`, or a `Refusal` if the member may not own the VIP at all.
 fn possible_owner<'a>(member: &'a MemberState<'_>) -> Result<&'a Peer, Refusal> {
     let name = || member.name().clone();
     if member.is_me {
@@ -265,7 +274,7 @@ fn possible_owner<'a>(member: &'a MemberState<'_>) -> Result<&'a Peer, Refusal> 
     }
 }
 
-/// The report of `member` if it could win an election; otherwise why it could not.
+/// Returns the report of `member`, or a `Refusal` if the member could not win an election.
 fn possible_leader<'a>(member: &'a MemberState<'_>) -> Result<&'a Peer, Refusal> {
     let name = || member.name().clone();
     if !member.is_voter {

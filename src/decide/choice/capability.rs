@@ -1,4 +1,4 @@
-//! What a member can do for clients, and the one rule that compares two members.
+//! Describes how well a member can serve clients, and defines the rule for comparing two members.
 //!
 //! The rule: the VIP goes to another member only if that member has a strictly better [`Grade`]. If we have a problem
 //! with EC2, we assume that the other member has it too, because EC2 and its policies usually fail for everybody at
@@ -10,12 +10,12 @@ use crate::decide::Peer;
 use crate::decide::timing::REPORT_DEADLINE;
 use crate::model::Health;
 
-/// How a member answers the clients whose packets reach it. The best comes first.
+/// How well a member serves the clients whose packets reach it. Variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Coverage {
     /// HAProxy is healthy, or no check is configured.
     Full,
-    /// The checks have no verdict. HAProxy probably runs.
+    /// The health checks are inconclusive. HAProxy is probably running.
     Unknown,
     /// HAProxy works, but the kernel refuses some of the VIPs, or more proxies are down than on another member.
     Partial,
@@ -44,13 +44,13 @@ impl Coverage {
     }
 }
 
-/// The route tables that a member can change. The best comes first.
+/// Which route tables a member can change. Variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Access {
     AllTables,
-    /// EC2 denies the member some tables.
+    /// The member lacks permission for some tables.
     SomeTables,
-    /// EC2 denies the member every table, or does not answer it.
+    /// The member has no permission for any table, or cannot reach EC2.
     NoTable,
 }
 
@@ -63,7 +63,7 @@ pub struct Capability {
     pub has_routes: bool,
 }
 
-/// The order of capabilities, compared field by field. The smallest is the best.
+/// The sort key of a [`Capability`]. Fields are compared in order, and lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Grade {
     outcome: Coverage,
@@ -79,7 +79,7 @@ impl Grade {
 }
 
 impl Capability {
-    /// What clients get if this member owns the VIP.
+    /// Returns the coverage that clients would actually get if this member owned the VIP.
     pub fn outcome(self) -> Coverage {
         if self.access == Access::NoTable && !self.has_routes { Coverage::Nothing } else { self.coverage }
     }
@@ -89,7 +89,7 @@ impl Capability {
     }
 }
 
-/// Problems of the local member that are too uncertain to move the VIP.
+/// Marks which of the local member's problems are too uncertain to justify moving the VIP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Doubts {
     /// Do not move the VIP just because our health is `Unknown` or `Absent`. We may still be serving clients.
@@ -98,7 +98,7 @@ pub struct Doubts {
     pub denial: bool,
 }
 
-/// The respect in which another member is better than the local one.
+/// The reason why another member would be a better owner than the local member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advantage {
     Coverage,
@@ -107,7 +107,8 @@ pub enum Advantage {
 }
 
 impl Facts<'_> {
-    /// The rule. Returns how `other` is better than the local member, or `None` if it is not proven to be better.
+    /// Returns the advantage that `other` has over the local member, or `None` if no advantage is proven. This
+    /// implements the rule in the module docs.
     pub(super) fn advantage_of(&self, other: &MemberState<'_>, doubts: Doubts) -> Option<Advantage> {
         let ours = self.own_capability();
         let proven = Capability {
@@ -132,8 +133,8 @@ impl Facts<'_> {
         self.serves_nobody() && other.would_get_packets
     }
 
-    /// The access that we credit `peer` with. We assume that `peer` shares our problem with EC2, unless a call of
-    /// `peer` has succeeded since the problem began.
+    /// Returns the access to the route tables that we can assume for `peer`. If we have a problem with EC2, we assume
+    /// that `peer` has it too, unless `peer` has made a successful call since the problem began.
     fn proven_access(&self, peer: &Peer, doubts: Doubts) -> Access {
         if self.local.ec2_lost_at.is_some_and(|lost| peer.reached <= Some(lost + REPORT_DEADLINE)) {
             return Access::NoTable;
@@ -153,15 +154,16 @@ impl Facts<'_> {
         self.members.local.coverage() == Coverage::Nothing
     }
 
-    /// Whether EC2 denies `other` a table that the local member may change.
+    /// Returns true if `other` lacks permission for a table that the local member may change.
     pub(super) fn is_denied_more(&self, other: &MemberState<'_>) -> bool {
         let mut denied = other.last_report().into_iter().flat_map(|report| report.denied.keys());
         denied.any(|table| !self.local.permissions.is_denied(table))
     }
 }
 
-/// The coverage that we credit the other member with. A member of unknown health counts as better only if we serve
-/// nobody. While our own health is in doubt, nobody's coverage counts as better.
+/// Returns the coverage to assume for the other member in a comparison. A member of unknown health counts as better
+/// only if we serve no clients at all. While our own health is in doubt, no member's coverage counts as better than
+/// ours.
 fn proven_coverage(theirs: Coverage, ours: Coverage, doubts: Doubts) -> Coverage {
     let ours_is_in_doubt = doubts.health && matches!(ours, Coverage::Unknown | Coverage::Absent);
     let theirs_is_in_doubt = theirs == Coverage::Unknown && ours != Coverage::Nothing;

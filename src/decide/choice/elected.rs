@@ -1,4 +1,4 @@
-//! What a new leader does: it claims the VIP, passes the leadership to a better owner, or waits to learn which.
+//! Decides whether a new leader claims the VIP, passes the leadership to a better owner, or waits for more information.
 
 use super::Facts;
 use super::candidates::TargetFilter;
@@ -15,9 +15,9 @@ pub struct Election {
     pub at: Time,
     /// Whether every entry that was committed before the election is applied.
     pub has_applied_log: bool,
-    /// Whether this process has followed no leader, as after a restart of the whole group.
+    /// True if this process has not followed any leader since it started, as happens when the whole group restarts.
     pub is_first_since_start: bool,
-    /// The term of the newest failed handover after which this member gave the leadership back to the owner.
+    /// Set when this member returns the leadership to an owner whose handover failed. Holds the term of that handover.
     pub gave_back: Option<Term>,
     /// Whether configuration, orders and membership allow a claim.
     pub may_claim: bool,
@@ -53,7 +53,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Why this leader does not claim, and which members it prefers as the owner. `None` if it should claim.
+    /// Returns the reason why this leader should not claim the VIP, and a filter for choosing the owner instead.
+    /// Returns `None` if this leader should claim.
     fn reason_not_to_claim(&self, election: &Election) -> Option<(String, TargetFilter)> {
         // In a pause the VIP stays with its owner, even if the owner is unhealthy.
         if self.is_owner() && self.ledger.paused.is_some() && election.may_claim {
@@ -80,8 +81,9 @@ impl Facts<'_> {
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
-        // A leader of unknown health leaves the VIP to a healthy member, unless the previous owner chose it. A denial
-        // by EC2 is taken at face value, because no DryRun can recheck it during a move.
+        // If our own health is unknown, prefer a healthy member, unless the previous owner handed over to us. If EC2
+        // has denied us a permission, assume that the denial still applies, because no DryRun can recheck it during a
+        // move.
         let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
         let to = self.best_where(&filter, |member| !self.is_held_back(member))?;
         Some((self.reason_to_prefer(&to, &filter).text, filter))
@@ -89,15 +91,16 @@ impl Facts<'_> {
 
     fn next_owner(&self, filter: &TargetFilter) -> Option<Name> {
         self.best_by(filter, |member| {
-            // An owner that has handed over to this member wants to be rid of the VIP, so it comes last.
+            // If the owner has just handed over to us, it is trying to give up the VIP. Rank it last among equally
+            // capable members.
             let is_leaving = self.was_chosen() && self.ledger.owner() == Some(member.name());
             (!self.is_held_back(member)).then(|| (member.capability().grade(), is_leaving))
         })
     }
 
-    /// Whether `member` must be skipped as a recent owner. A re-elected owner that serves clients does not hand over to
-    /// a member that lost the VIP within `policy.min_hold_s`. A leader that is not the owner skips nobody: the owner is
-    /// gone, and a failover does not wait.
+    /// Returns true if `member` must be skipped because it lost the VIP less than `policy.min_hold_s` ago. This applies
+    /// only if we are the re-elected owner and still serve clients. If we are not the owner, this is a failover, which
+    /// must not be delayed.
     fn is_held_back(&self, member: &MemberState<'_>) -> bool {
         self.is_owner()
             && self.local.ineligible.is_none()
@@ -105,8 +108,8 @@ impl Facts<'_> {
             && self.hold_left(member.name()).is_some()
     }
 
-    /// The members that may own the VIP if this one may not. A drained owner goes on serving its clients if every other
-    /// HAProxy is dead.
+    /// Returns the filter for choosing the next owner when this member is ineligible. An owner that still serves
+    /// clients accepts only a fit target. For example, a drained owner keeps the VIP if every other HAProxy is dead.
     pub fn others_that_may_own(&self) -> TargetFilter {
         if self.is_owner() && !self.serves_nobody() { TargetFilter::Fit } else { TargetFilter::Any }
     }
@@ -117,8 +120,8 @@ impl Facts<'_> {
         self.ledger.handover.as_ref().is_some_and(is_to_us)
     }
 
-    /// Whether the owner has given this member a turn (`turns.rs`). With a turn, this member claims even if others look
-    /// better, because the owner has weighed what their reports do not show.
+    /// Returns true if the owner has given this member a turn (`turns.rs`). This member then claims the VIP even if
+    /// other members look better, because the owner chose it using information that is not in their reports.
     fn has_turn(&self) -> bool {
         let is_turn = |handover: &Handover| handover.cause() == Cause::Unserved;
         let can_help = !self.serves_nobody() || self.ledger.assignment.is_zonal;
@@ -133,9 +136,9 @@ impl Facts<'_> {
         election.is_first_since_start && self.now.since(election.at) < OWNER_WAIT && is_unknown
     }
 
-    /// Returns the owner if it tried to hand over to another member, but we won the election. Only a failback or an
-    /// operator's request counts. We give the leadership back only once per handover, because the owner may be unable
-    /// to win an election.
+    /// Returns the owner if it tried to hand over to another member, but we won the election instead. Applies only to
+    /// failbacks and to handovers that an operator requested. We return the leadership only once per handover, because
+    /// the owner may be unable to win an election.
     fn owner_of_failed_handover(&self, election: &Election) -> Option<&MemberState<'_>> {
         let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
         let was_optional = matches!(handover.cause(), Cause::Failback | Cause::Operator);
@@ -145,24 +148,25 @@ impl Facts<'_> {
         self.members.get(&handover.from).filter(|owner| is_failed && owner.is_voter)
     }
 
-    /// The owner of a failed handover, if it is alive and no worse than this member. A claim of ours would be a failover,
-    /// and would reset the owner's connections.
+    /// Returns the owner whose handover failed, if it is alive and at least as capable as this member. That owner
+    /// should keep the VIP: if we claimed it, the move would be a failover and would reset the owner's connections.
     fn owner_after_failed_handover(&self, election: &Election) -> Option<Name> {
         let owner = self.owner_of_failed_handover(election)?;
         let is_no_worse = owner.capability().grade() <= self.own_capability().grade();
         (owner.has_answered && is_no_worse && self.can_own_soon(owner.name())).then(|| owner.name().clone())
     }
 
-    /// Whether the owner of a failed handover may still show that it is alive. It does so by acknowledging our first
-    /// append.
+    /// Returns true if a handover has failed, and we are still waiting to learn whether the owner is alive. The owner
+    /// proves that it is alive by acknowledging our first append.
     fn expects_owners_answer(&self, election: &Election) -> bool {
         let may_answer = |owner: &MemberState<'_>| !owner.has_answered && owner.current_report().is_some();
         self.owner_of_failed_handover(election).is_some_and(may_answer)
             && self.now.since(election.at) < self.settings.election_max
     }
 
-    /// Whether this ineligible leader should wait for a healthy member with a slow disk, because no other member is
-    /// fit. A member that has missed a transfer is no target until it acknowledges an append, and its disk delays that.
+    /// Returns true if this leader is ineligible, has no fit target yet, and should wait for a healthy member with a
+    /// slow disk. After missing a transfer, a member must acknowledge an append before it can be chosen again. A slow
+    /// disk delays that acknowledgement.
     fn expects_slow_target(&self, election: &Election) -> bool {
         let is_late = |member: &MemberState<'_>| {
             let Some(DiskProblem::Slow(sync)) = member.disk() else { return false };
@@ -173,8 +177,8 @@ impl Facts<'_> {
             && self.best(&TargetFilter::Fit).is_none()
     }
 
-    /// The previous owner, if it still serves clients, and neither this member nor another fit one would. The previous
-    /// owner need not reach EC2, because the routes already lead to it.
+    /// Returns the previous owner if it still serves clients and no other member, including this one, is fit to take
+    /// over. The previous owner does not need access to EC2, because the routes already lead to it.
     fn owner_serves_alone(&self) -> Option<Name> {
         let nobody_else = (self.serves_nobody() || self.local.ineligible.is_some())
             && self.best(&TargetFilter::Fit).is_none()
@@ -188,7 +192,9 @@ impl Facts<'_> {
         self.members.report_of(owner).is_some_and(|report| report.serves_some || report.answers_clients())
     }
 
-    /// Whether to leave the routes to the previous owner: it still reports that it serves, or its vipd may be back soon.
+    /// Returns true if we cannot serve clients and should leave the routes with the previous owner. That owner must
+    /// have been serving at its last report. If it has stopped reporting, we wait `OWNER_RESTART_WAIT` for its vipd to
+    /// restart.
     fn owner_may_return(&self, election: &Election) -> bool {
         let is_expected = |owner: &Name| {
             let may_restart = self.now.since(election.at) < OWNER_RESTART_WAIT;

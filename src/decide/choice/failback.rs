@@ -1,5 +1,5 @@
-//! The VIP goes back to a member that should have it: with `policy.failback` to the one with the highest priority, and with
-//! single routing to the one that serves the Elastic IPs.
+//! Moves the VIP back to a preferred member. With `policy.failback`, the member with the highest priority is preferred.
+//! With single routing, the member that serves the Elastic IPs is preferred too.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ use crate::ledger::{Cause, Reason};
 use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 
-/// How long a member has to be fit before routes return to it: `policy.min_hold_s`, doubled for each return that has
-/// failed in a row.
+/// Returns how long a member must stay fit before routes move back to it. The wait starts at `policy.min_hold_s` and
+/// doubles with each consecutive failed attempt to move them back.
 pub(super) fn return_wait(min_hold: Duration, failures: u32) -> Duration {
     if mutant::on(Mutant::FailbackBackoff) {
         return min_hold;
@@ -24,7 +24,7 @@ pub(super) fn return_wait(min_hold: Duration, failures: u32) -> Duration {
     backoff.after(failures).max(min_hold)
 }
 
-/// The member to which the VIP is to go back, and since when that member has been fit for it.
+/// The failback target, and the time at which it became fit to take the VIP.
 #[derive(Debug, Default)]
 pub struct FailbackTimer(Option<(Name, Time)>);
 
@@ -44,13 +44,13 @@ impl FailbackTimer {
 
 impl Facts<'_> {
     /// Decides whether to fail back now, later or not at all. The preferred member must have been fit for the whole
-    /// wait. Only time during which the local member owned the VIP counts.
+    /// wait. The timer runs only while the local member owns the VIP.
     pub(super) fn failback(&self, timer: &FailbackTimer) -> Choice {
         let Some((to, reason)) = self.preferred_owner() else { return Choice::Keep };
         let Some(since) = timer.started_for(&to) else { return Choice::Keep };
         let failures = self.past_owners.failed_failbacks(&to);
-        // Single routing promises one active HAProxy, so the first failback to the member with the Elastic IPs does not
-        // wait.
+        // With single routing, only one HAProxy should be active. So if the target already serves the Elastic IPs, make
+        // the first attempt without waiting.
         let is_urgent = failures == 0 && self.has_elastic_ips(&to);
         let wait =
             if is_urgent { Duration::ZERO } else { return_wait(self.settings.tunable.min_hold, failures) };
@@ -68,7 +68,8 @@ impl Facts<'_> {
         self.member_of_higher_priority().or_else(|| self.server_of_elastic_ips())
     }
 
-    /// The member that has kept the Elastic IPs through an election, if nothing is wrong with it or with the routes.
+    /// Returns the member that still serves the Elastic IPs after we became the owner. Returns `None` unless that
+    /// member is fit and all routes are in sync.
     fn server_of_elastic_ips(&self) -> Option<(Name, Reason)> {
         let assignment = &self.ledger.assignment;
         let is_apart =
@@ -83,7 +84,7 @@ impl Facts<'_> {
         Some((to, reason))
     }
 
-    /// The best member with a higher priority than this one, if nothing is wrong with it.
+    /// Returns the best member that has no known problem, if its priority is higher than ours.
     fn member_of_higher_priority(&self) -> Option<(Name, Reason)> {
         if !self.settings.tunable.failback {
             return None;
@@ -99,8 +100,9 @@ impl Facts<'_> {
         })
     }
 
-    /// Whether a failback to `member` would last. A member whose host is going away, or that lacks a permission that we
-    /// have, would hand the VIP straight back. One with a sick disk might lose the election.
+    /// Returns true if `member` is likely to keep the VIP after a failback. It would hand the VIP straight back if its
+    /// host is about to go down, or if it lacks a permission that we have. With a disk problem, it might lose the
+    /// election.
     fn would_keep_the_vip(&self, member: &MemberState<'_>) -> bool {
         member.coverage() == Coverage::Full
             && !self.is_denied_more(member)

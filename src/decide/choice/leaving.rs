@@ -1,13 +1,13 @@
-//! When an owner hands over by itself. There are four rules, in this order:
+//! Decides when an owner hands over automatically. There are four rules, in this order:
 //!
 //! 1. The owner has become ineligible, or another member is better (`capability.rs`).
 //! 2. A route has been stranded for some seconds: it leads to no member that serves, whatever the cause (`turns.rs`).
-//! 3. AWS has announced that the owner's host leaves soon, and another member stays longer.
+//! 3. AWS has announced that the owner's host will go down soon, and another member's host will stay up longer.
 //! 4. The member with the highest priority, or the one that serves the Elastic IPs, is back (`failback.rs`).
 //!
-//! A pause suspends rules 1, 2 and 4, except that rule 2 still finishes a move that is half done. Unless the owner is
-//! ineligible, all rules wait after a health check fails on the owner, to see whether it fails on the other members
-//! too.
+//! A pause suspends rules 1, 2 and 4, except that rule 2 still finishes a half-done move. When a health check fails on
+//! the owner, the owner delays all four rules to see whether the check fails on the other members too. An ineligible
+//! owner does not wait.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::mutant::{self, Mutant};
 
 /// What the owner has observed since it claimed the VIP.
 pub struct Tenure<'a> {
-    /// Empty unless a route is stranded.
+    /// The state of each route. Empty in the steady state, where no route can be stranded.
     pub routes: Vec<RouteState<'a>>,
     pub stranded: &'a StrandedTimers,
     pub failback: &'a FailbackTimer,
@@ -51,7 +51,7 @@ pub struct Waits {
 #[derive(Debug)]
 pub struct HandoverPlan {
     pub to: Name,
-    /// The conditions that the target has to meet until the transfer.
+    /// The conditions that the target must still meet when the transfer is triggered.
     pub filter: TargetFilter,
     pub reason: Reason,
 }
@@ -73,14 +73,15 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether a check has failed on the local member so recently that it may be about to fail on the others too.
+    /// Returns true if a local health check has just failed, and we are waiting to see whether it fails on the other
+    /// members too.
     pub fn waits_for_other_checks(&self) -> bool {
         self.local.may_share_failure && self.local.ineligible.is_none()
     }
 
-    /// Rule 1: the handover to a better member, if any. `policy.min_hold_s` protects served clients from a VIP that
-    /// goes back and forth, so recent owners come last. They are skipped unless this owner serves nobody, must not own
-    /// the VIP, or cannot set it.
+    /// Rule 1: returns the handover to a better member, if there is one. To keep the VIP from flapping, members that
+    /// lost it within `policy.min_hold_s` are normally skipped. They are used as a last resort if this owner serves no
+    /// clients, is ineligible, or cannot add the VIP to its interface.
     fn for_better_member(&self, filter: &TargetFilter) -> Option<HandoverPlan> {
         let cannot_wait =
             self.serves_nobody() || self.local.ineligible.is_some() || self.local.address_problem.is_some();
@@ -120,7 +121,8 @@ impl Facts<'_> {
         !is_needed_here || self.advantage_of(member, *doubts) == Some(Advantage::Coverage)
     }
 
-    /// The members that would be better owners than this one; `None` if no member can be.
+    /// Returns a filter that matches the members that would be better owners. Returns `None` if there is no reason to
+    /// look for a better owner.
     fn better_members(&self, tenure: &Tenure<'_>) -> Option<TargetFilter> {
         if self.local.ineligible.is_some() {
             return Some(TargetFilter::Fit);
@@ -132,7 +134,8 @@ impl Facts<'_> {
         Some(TargetFilter::Better(Doubts { health: true, denial: asks_again || tenure.retries_denied_table }))
     }
 
-    /// Whether this owner got its turn (`turns.rs`) only to point routes at other members, and has not finished.
+    /// Returns true if this owner was given a turn (`turns.rs`) only to make the EC2 calls for other members' routes,
+    /// and some of those routes are still unconfirmed.
     fn is_calling_for_others(&self, tenure: &Tenure<'_>) -> bool {
         let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
         let is_unfinished = !self.ledger.assignment.unconfirmed.is_empty();
@@ -157,7 +160,7 @@ impl Facts<'_> {
         }
     }
 
-    /// The reason that the ledger keeps when this member leaves because it does not answer clients itself.
+    /// Explains why this member is not serving clients. The ledger stores the result as the reason for the handover.
     pub(super) fn why_not_serving(&self) -> Reason {
         let (me, local) = (self.me(), &self.local);
         let reported = self.members.local.last_report().filter(|_| local.address_problem.is_none());
@@ -173,15 +176,15 @@ impl Facts<'_> {
         }
     }
 
-    /// The rest of `policy.min_hold_s` for a member that has lost the VIP within that time.
+    /// Returns how much of `policy.min_hold_s` remains since `name` lost the VIP, or `None` if no time remains.
     pub(super) fn hold_left(&self, name: &Name) -> Option<Duration> {
         let left =
             self.settings.tunable.min_hold.saturating_sub(self.now.since(self.past_owners.lost_at(name)?));
         (!left.is_zero()).then_some(left)
     }
 
-    /// The delayed move to a recent owner that passes `filter`. If several pass, picks the one whose
-    /// `policy.min_hold_s` expires first.
+    /// Returns the move that `policy.min_hold_s` is delaying, if any. If several recent owners match `filter`, the
+    /// target is the one with the shortest remaining wait.
     fn first_after_min_hold(&self, filter: &TargetFilter) -> Option<Waits> {
         let targets = self
             .members

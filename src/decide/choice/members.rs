@@ -1,4 +1,5 @@
-//! The table of members. The local member has a row like any other, with the report that it sends.
+//! The current state of every member. The local member is represented in the same way as the others, using its own
+//! report.
 
 use std::borrow::Cow;
 
@@ -8,7 +9,7 @@ use crate::model::{DiskProblem, HostNotice, Member, Name, Outlook, Time, Vip};
 
 /// What is known of one member now.
 pub struct MemberState<'a> {
-    /// The member as the group's membership describes it.
+    /// The member's entry in the Raft membership.
     pub agreed: &'a Member,
     pub is_me: bool,
     pub is_voter: bool,
@@ -18,21 +19,22 @@ pub struct MemberState<'a> {
     /// Whether that report shows a failure of its HAProxy or its service port.
     pub reports_failure: bool,
     pub access: Access,
-    /// When this leader sent the newest append that the member has acknowledged.
+    /// The send time of the latest append that the member has acknowledged.
     pub acknowledged: Option<Time>,
-    /// Whether the member acknowledges this leader's appends, or has not had time to yet. Assumed to be true if the
-    /// local member does not lead.
+    /// True if the member is acknowledging this leader's appends. Also true during the grace period after an election,
+    /// and whenever the local member is not the leader.
     pub acknowledges: bool,
     /// Whether the member has actually acknowledged an append lately. Unlike `acknowledges`, this is never assumed.
     pub has_answered: bool,
-    /// Whether forwarding would bring the clients' packets to the member if it became the owner, with no call to EC2.
+    /// True if this member, as the owner, would receive the clients' packets through forwarding even without a route
+    /// change.
     pub would_get_packets: bool,
     /// Whether its host passes new connections to another member.
     pub forwards: bool,
     pub can_receive_elastic_ips: bool,
     /// Whether it has reported its secondary addresses.
     pub knows_private_ips: bool,
-    /// The local member's view of it.
+    /// What the local member has observed of this member.
     pub contact: Contact,
 }
 
@@ -46,28 +48,28 @@ impl<'a> MemberState<'a> {
         self.report.as_deref()
     }
 
-    /// Its report, as long as it keeps reporting.
+    /// Returns the member's last report, or `None` if it has stopped reporting.
     pub fn current_report(&self) -> Option<&Peer> {
         self.last_report().filter(|report| report.reachable)
     }
 
-    /// Whether it takes part in the group now: it reports, and acknowledges what this leader sends.
+    /// Returns true if the member is both sending reports and acknowledging this leader's appends.
     pub fn is_present(&self) -> bool {
         self.current_report().is_some() && self.acknowledges
     }
 
-    /// Whether it is present, and neither its role nor a drain keeps clients away from it.
+    /// Returns true if the member is a voter, is present, and is neither a witness nor drained.
     pub fn may_get_clients(&self) -> bool {
         self.is_voter && !self.agreed.witness && !self.is_drained && (self.is_me || self.is_present())
     }
 
-    /// How it answers clients, by its last report.
+    /// Returns how well the member serves clients, according to its last report.
     pub fn coverage(&self) -> Coverage {
         self.last_report().map_or(Coverage::Unknown, Coverage::of)
     }
 
-    /// What the clients of `vip` get from the member now. `vip` is `None` for an Elastic IP, which needs no VIP on the
-    /// interface. A member that does not report may be dead, so we assume that it serves nobody.
+    /// Returns how well the member currently serves the clients of `vip`. Pass `None` for an Elastic IP, which needs no
+    /// VIP on the interface. A member that does not report may be dead, so we assume that it serves nobody.
     pub fn serves(&self, vip: Option<Vip>) -> Coverage {
         let has_address =
             |report: &&Peer| vip.is_none_or(|vip| report.has_addresses && !report.refused.contains(&vip));
@@ -105,7 +107,7 @@ impl<'a> MemberState<'a> {
     }
 }
 
-/// The members of the group by name, learners and witnesses too.
+/// All members of the group, including learners and witnesses.
 pub struct Members<'a> {
     pub local: MemberState<'a>,
     pub others: Vec<MemberState<'a>>,

@@ -10,7 +10,7 @@
 //! | Does a new leader claim the VIP? | [`elected`] |
 //! | Which member serves each table and Elastic IP? | [`assignment`], with the cost of a move in [`servers`] |
 //! | Does a route lead to no member that serves? | [`stranded`] |
-//! | When did each member lose the VIP, and how often did its turns or failbacks fail? | [`past_owners`] |
+//! | When did each member lose the VIP, and how many times did its turns or failbacks fail? | [`past_owners`] |
 //! | Who serves the clients until EC2 has moved a route? | the relay, in `decide/relay_plan/` |
 //!
 //! The *owner* is the leader with a claim. It alone calls EC2. A route leads to the owner, unless it is assigned to a member.
@@ -39,7 +39,7 @@ use crate::ledger::Ledger;
 use crate::model::{Health, Ineligible, Name, Time};
 use crate::mutant::{self, Mutant};
 
-/// All that the choice depends on.
+/// All inputs to the decisions in this module.
 pub struct Facts<'a> {
     pub now: Time,
     pub settings: &'a Settings,
@@ -50,26 +50,26 @@ pub struct Facts<'a> {
     pub local: Local<'a>,
 }
 
-/// What the local member knows of itself beyond its report.
+/// Facts about the local member that are not in its report.
 pub struct Local<'a> {
-    /// Why it must not own the VIP. A drain counts here.
+    /// Why the local member must not own the VIP. Unlike the field in its report, this includes being drained.
     pub ineligible: Option<Ineligible>,
     /// The verdict of the health checks alone.
     pub health: &'a Health,
-    /// Whether its failing check is too new to tell if the other members share the failure.
+    /// True if a local health check has only just failed, so the other members may still report the same failure.
     pub may_share_failure: bool,
     /// Why its kernel refuses a VIP.
     pub address_problem: Option<String>,
-    /// Whether clients' packets reach it without a call to EC2.
+    /// Whether clients' packets already reach the local member, without any route change.
     pub has_routes: bool,
-    /// Since when it has not reached EC2.
+    /// When the local member lost access to EC2.
     pub ec2_lost_at: Option<Time>,
-    /// Whether its newest read of the routes got no answer.
+    /// Whether the latest attempt to read the routes got no response.
     pub do_reads_fail: bool,
     pub permissions: &'a Permissions,
-    /// The tables that it could change if it reached EC2.
+    /// Which tables the local member has permission to change, whether or not it can currently reach EC2.
     pub permitted: Access,
-    /// Whether the policy may have been corrected since EC2 last denied it a table.
+    /// Whether the IAM policy may have been fixed since EC2 last denied the local member permission to change a table.
     pub doubts_denial: bool,
 }
 
@@ -82,7 +82,7 @@ impl Facts<'_> {
         self.ledger.owner() == Some(self.me())
     }
 
-    /// Whether `name` serves an Elastic IP with single routing.
+    /// Returns true if the group uses single routing and `name` serves an Elastic IP.
     fn has_elastic_ips(&self, name: &Name) -> bool {
         !self.ledger.assignment.is_zonal && self.ledger.assignment.has_server(name)
     }

@@ -1,7 +1,7 @@
-//! What this process has seen of earlier owners: when each lost the VIP, and how often each failed to take it.
+//! Tracks when each past owner lost the VIP, and how many of its turns and failbacks have failed.
 //!
-//! Every member keeps this record from the moves in the ledger, so the next owner has it too. A member that restarts
-//! forgets it, so at worst one turn or failback is retried too early.
+//! Every member builds this history from the moves in the ledger, so the next owner has it too. The history is lost on
+//! a restart. At worst, one turn or failback is then retried too early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,22 +11,22 @@ use crate::decide::timing::PROBATION;
 use crate::ledger::{Cause, Ledger, Move};
 use crate::model::{Name, Term, Time};
 
-/// The turns in which a member did not bring the routes to itself.
+/// The turns in which a member failed to take over the routes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FailedTurns {
     pub count: u32,
     pub last: Time,
-    /// Whether the only failure is one handover that did not elect the member. The link to the owner of that time may have
-    /// been the cause, so the member may well succeed under the next owner.
+    /// True if the member has failed only once, by not getting elected in a handover. The cause may have been its link
+    /// to the owner at the time, so a handover from a different owner may well succeed.
     pub is_one_miss: bool,
 }
 
 #[derive(Debug, Default)]
 struct PastOwner {
     lost: Option<Time>,
-    /// Counted since all clients were last served.
+    /// Reset whenever all clients are served.
     failed_turns: FailedTurns,
-    /// Counted since the member last kept the VIP.
+    /// The number of consecutive failed failbacks to this member.
     failed_failbacks: u32,
 }
 
@@ -40,15 +40,15 @@ impl PastOwner {
 #[derive(Debug, Default)]
 pub struct PastOwners {
     records: BTreeMap<Name, PastOwner>,
-    /// When the present owner got the VIP, if it got it by a failback.
+    /// When the current owner took over. `None` unless that move was a failback.
     failback_at: Option<Time>,
     /// When this process learned of the last two moves, the older one first.
     moves_learned: [Option<Time>; 2],
 }
 
 impl PastOwners {
-    /// Notes the claims that `newer` has and `known` lacks. Claims of terms before `term` are left out: a member that
-    /// has just started, or that catches up, does not know when they were made.
+    /// Records the claims that are in `newer` but not in `known`. Ignores claims from terms before `term`, because a
+    /// member that is starting or catching up cannot tell how long ago they were made.
     pub fn on_applied(&mut self, now: Time, term: Term, known: &Ledger, newer: &Ledger) {
         let last_known = known.last_move().map(|moved| moved.epoch);
         for _ in newer.moves.iter().filter(|moved| Some(moved.epoch) > last_known) {
@@ -75,7 +75,7 @@ impl PastOwners {
         }
     }
 
-    /// `had_routes`: whether the member that loses the VIP had brought every route to itself.
+    /// Records a move. `had_routes` is true if the outgoing owner had brought all routes in sync.
     fn on_move(&mut self, now: Time, moved: &Move, had_routes: bool) {
         let Some(from) = &moved.from else { return };
         let cause = moved.cause();
@@ -93,7 +93,8 @@ impl PastOwners {
         self.failback_at = (cause == Some(Cause::Failback)).then_some(now);
     }
 
-    /// All clients are served, so the next outage has a new cause, and every member gets a turn again.
+    /// Resets the failed turns once all clients are served. The next outage will have a new cause, so every member gets
+    /// a fresh chance.
     pub fn on_all_served(&mut self) {
         self.records.values_mut().for_each(|record| record.failed_turns = FailedTurns::default());
     }
@@ -103,8 +104,8 @@ impl PastOwners {
         self.records.retain(|name, _| view.member(name).is_some());
     }
 
-    /// Whether the move before the newest one may have been made within `span`. The ledger's times cannot tell, because
-    /// they come from the wall clocks of different hosts.
+    /// Returns true if the second-to-last move may have happened less than `span` ago. The ledger's timestamps are not
+    /// used, because they come from the wall clocks of different hosts.
     pub fn earlier_move_within(&self, now: Time, span: Duration) -> bool {
         self.moves_learned[0].is_some_and(|learned| now.since(learned) < span)
     }

@@ -9,8 +9,9 @@
 //! 2. No client completes a handshake on that port, and HAProxy is not full.
 //! 3. The port matters. A port without clients, such as a statistics page, does not matter if another port has clients.
 //!
-//! The verdict persists when the observers restart and forget the port. If the fault has followed the clients from
-//! another member, the clients are its cause, and another move would not help.
+//! The verdict persists even if the observers restart and forget the port. A fault may also *follow the clients*: after
+//! a move, the old server recovers and the new one becomes unreachable. In that case the clients are causing the fault,
+//! and another move would not help.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,14 +23,15 @@ use crate::decide::{Peer, PortUse, Ports, ProbeView};
 use crate::model::{Name, OnUnreachable, PortSet, Time};
 use crate::mutant::{self, Mutant};
 
-/// What follows from a service port that the other members no longer reach. The worst comes first.
+/// The verdict on a service port that the other members can no longer reach, ordered from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Closure {
     /// The member counts as unhealthy.
     Unreachable,
     /// The member would count as unhealthy, but `policy.on_unreachable` is `report`.
     Reported,
-    /// The member would count as unhealthy, but the fault has followed the clients here from another member.
+    /// The member would count as unhealthy, but the clients seem to cause the fault: their previous server was
+    /// unreachable too, and recovered after they moved here.
     FollowsClients,
     /// The evidence is too weak for a move. It is not known whether clients are served.
     Unconfirmed,
@@ -41,7 +43,7 @@ impl Closure {
     pub const ALL: [Self; 5] =
         [Self::Unreachable, Self::Reported, Self::FollowsClients, Self::Unconfirmed, Self::Vetoed];
 
-    /// Whether clients may get no answer, so that the member is the last choice.
+    /// Returns true if clients may be unable to connect. The member is then chosen only as a last resort.
     pub fn is_risk(self) -> bool {
         self != Self::Vetoed
     }
@@ -50,7 +52,7 @@ impl Closure {
         Self::ALL.into_iter().find(|closure| closure.word() == word)
     }
 
-    /// The word in reports and in `status`.
+    /// Returns the name of this verdict, as shown in reports and in `status`.
     pub fn word(self) -> &'static str {
         match self {
             Self::Unreachable => "unreachable",
@@ -65,7 +67,7 @@ impl Closure {
 #[derive(Clone, Copy, Debug)]
 struct Suspicion {
     since: Time,
-    /// Since when condition 1 of the module comment has held.
+    /// When the other members' probes confirmed the suspicion (condition 1 in the module comment).
     confirmed: Option<Time>,
     closure: Option<Closure>,
 }
@@ -75,7 +77,8 @@ pub struct Reachability {
     suspected: BTreeMap<u16, Suspicion>,
     /// Whether a member reaches any local port.
     has_open_port: bool,
-    /// The last other member that had clients while it was unreachable, and when.
+    /// The most recent other member to report being unreachable while it had clients, and when we last saw it in that
+    /// state.
     predecessor: Option<(Name, Time)>,
 }
 
@@ -99,7 +102,7 @@ impl Reachability {
         verdicts.min_by_key(|(_, closure)| *closure)
     }
 
-    /// The next state. `is_busy` says whether HAProxy is full.
+    /// Computes the next state. `is_busy` is true if HAProxy is at capacity.
     pub fn next(&self, facts: &Facts<'_>, view: &ProbeView, is_busy: bool) -> Self {
         let loses_clients = |member: &&MemberState<'_>| {
             member.current_report().is_some_and(|report| report.is_unreachable)
@@ -112,7 +115,7 @@ impl Reachability {
         let ports = view.own_ports.iter().filter(|_| is_judged).map(|address| address.port());
         let judge = |port: u16| {
             let mut suspicion = self.next_suspicion(facts, port)?;
-            // While the sockets are being sampled, the earlier verdict stays.
+            // Keep the previous verdict until the sockets have been sampled.
             if let Some(used) = view.used.filter(|_| facts.now.since(suspicion.since) >= UNREACHABLE_LIMIT) {
                 suspicion.closure = Some(self.closure(facts, (port, suspicion), used, is_busy));
             }
@@ -184,7 +187,7 @@ impl Reachability {
 }
 
 impl Facts<'_> {
-    /// How many members fail to reach the local `port` although they reach another member.
+    /// Counts the members that cannot reach `port` on this host, but can reach another member.
     fn sound_observers(&self, port: u16) -> usize {
         let is_sound = |report: &&Peer| {
             let misses =
@@ -209,8 +212,8 @@ impl Facts<'_> {
         })
     }
 
-    /// Whether the probes of `name` show that `port` is open there. If `name` does not have that port, any open port
-    /// counts.
+    /// Returns true if `probed` shows that `port` is open on member `name`. If `name` does not use that port, any open
+    /// port is enough.
     fn is_reached(&self, name: &Name, probed: Ports, port: u16) -> bool {
         let listed = self.members.report_of(name).into_iter().flat_map(|report| &report.service_ports);
         let has_port = probed.closed.contains(port) || listed.map(SocketAddr::port).any(|own| own == port);

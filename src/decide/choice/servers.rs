@@ -22,19 +22,21 @@ use crate::mutant::{self, Mutant};
 /// What the owner knows of one resource.
 #[derive(Debug, Default)]
 pub struct ResourceState {
-    /// The member to which the resource is assigned. For an unassigned Elastic IP, the member at which EC2 shows it.
+    /// The member to which the resource is assigned. If an Elastic IP is unassigned, this is the member that it is
+    /// currently associated with in EC2.
     pub server: Option<Name>,
-    /// The former server, if EC2 has not accepted the move away from it.
+    /// The former server. Set only until EC2 accepts the move to the new server.
     pub still_at: Option<Name>,
-    /// The members that EC2 has lately refused as the resource's target: at least twice in a row, the last time within
-    /// `TARGET_RETRY` (30 s). Only errors that may depend on the target count (`swaps/refusals.rs`). The server of an
-    /// Elastic IP counts too if the address is elsewhere, and vipd cannot even make the call.
+    /// The members that EC2 has rejected as this resource's target at least twice in a row. A member stays in the set
+    /// for `TARGET_RETRY` (30 s) after the last rejection. Errors are counted only if the target may have caused them
+    /// (`swaps/refusals.rs`). The set also includes the assigned server of an Elastic IP if vipd needs to move the
+    /// address there but cannot even make the call.
     pub refused: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
     pub barred: BTreeSet<Name>,
 }
 
-/// The resources that are to have a server.
+/// The resources that need a server.
 #[derive(Debug, Default)]
 pub struct Resources {
     pub states: BTreeMap<Resource, ResourceState>,
@@ -74,8 +76,8 @@ impl Facts<'_> {
         PossibleServers { for_tables, for_elastic_ips }
     }
 
-    /// Whether the clients of a member's Elastic IPs are still served, although its standing may be bad. Only a failed
-    /// health check or a closed service port shows at once that those clients are not served.
+    /// Returns true if `name` should keep its Elastic IPs because it probably still serves their clients, even if its
+    /// standing is bad. The only immediate evidence of an outage is a failed health check or a closed service port.
     pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
         // Another member may know of a failure that we have missed, because our link is down or we have restarted.
@@ -115,8 +117,8 @@ impl Facts<'_> {
             .iter()
             .flat_map(|pool| pool.resources.iter().map(move |table| (table, pool)))
             .collect();
-        // A table that is returning to a member in its own zone stays assigned to that member until EC2 accepts the
-        // move. The former server serves its clients meanwhile.
+        // If a table is moving back to a member in its own zone, keep that assignment until EC2 accepts the move. The
+        // former server serves the table's clients meanwhile.
         let is_returning = |table: &Resource, state: &ResourceState| {
             let is_local = |name: &Name| zones.get(table).is_some_and(|pool| pool.locals.contains(name));
             let at = state.still_at.as_ref().filter(|at| serves(members, at) && !is_local(at));
@@ -138,8 +140,8 @@ impl Facts<'_> {
         assign(&resources.zones, &Field { members, obstacle: &obstacle, owner: self.me() }, &before.collect())
     }
 
-    /// Whether `name` has lost contact with one of `locals` that other members still hear. If so, that zone's clients
-    /// would not reach `name` either.
+    /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
+    /// member, but others can. The clients in that zone would then be unable to reach `name`.
     fn is_cut_off_from(&self, name: &Name, locals: &[Name]) -> bool {
         locals.iter().any(|local| {
             let contact = self.members.contact(name, local);
@@ -195,7 +197,8 @@ impl Facts<'_> {
             states().filter_map(|(address, state)| Some((address.clone(), start(members, state)?.clone())));
         let mut servers = assign(&[pool], &field, &before.collect());
         if is_single {
-            // An owner that fails its own checks is still better than a lost host, because the checks may be wrong.
+            // Fall back to the owner if the server is lost. Do so even if the owner fails its health checks, because
+            // the checks may be wrong.
             for (address, _) in states() {
                 let server =
                     servers.get(address).and_then(|name| members.iter().find(|member| member.name == *name));
@@ -215,8 +218,8 @@ impl Facts<'_> {
     }
 }
 
-/// The member that counts as the resource's current server in the next assignment. If EC2 has not accepted a move yet
-/// and the former server has recovered, this is the former server, which cancels the move.
+/// Returns the server from which the next assignment starts, normally the assigned server. If the former server
+/// recovers before EC2 accepts the move, returns the former server instead. This cancels the move.
 fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a Name> {
     let recovered =
         state.still_at.as_ref().filter(|at| serves(members, at) && !mutant::on(Mutant::CancelMove));

@@ -1,16 +1,16 @@
-//! How fit each member is to serve clients, and for how long it has been so.
+//! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed.
 //!
 //! Every member judges this from the reports. The leader also counts acknowledgements, so it notices the loss of a
 //! follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps its
 //! resources in three cases:
 //!
-//! - **Another member hears it.** Then only a link has failed, so we judge the member by the health that the other
-//!   member reports for it.
-//! - **All members may share its failure.** The members notice a common failure, and the recovery from it, at different
-//!   times. So a member counts as worse than another only after the difference has outlasted that delay
+//! - **Another member can still reach it.** Only a link has failed, so we use the health status that the other member
+//!   passes on.
+//! - **All members may have the same failure.** Members detect a shared failure and its end at different times. So a
+//!   member counts as worse than another only if their health differs for longer than the possible skew
 //!   (`failure_spread`).
-//! - **Only its HAProxy is known to listen.** Its vipd is silent, but a move would take the clients from a service port
-//!   that answers to one that does not.
+//! - **It has the only HAProxy known to be listening.** Its vipd is silent, but its service port still accepts
+//!   connections. A move would send the clients to a port that does not.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +30,7 @@ use crate::mutant::{self, Mutant};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Standing {
     Serving,
-    /// The checks have no verdict. HAProxy probably runs.
+    /// The health checks are inconclusive. HAProxy is probably running.
     Unknown,
     /// The member serves only some of the VIPs or proxies.
     Partial,
@@ -64,8 +64,8 @@ impl Standing {
 enum Presence {
     Present,
     InDoubt,
-    /// Its vipd does not answer the local member, but another member has heard from it since. The flag says whether it
-    /// serves.
+    /// We cannot reach the member's vipd, but another member still can. The flag is true if the member is serving
+    /// clients.
     Heard(bool),
     Lost,
 }
@@ -74,22 +74,23 @@ enum Presence {
 #[derive(Clone, Copy, Debug)]
 pub struct StandingRecord {
     pub standing: Standing,
-    /// When the member got this standing, or was heard again after being lost, whichever is later.
+    /// When the standing last changed. Also reset when a lost member comes back.
     pub since: Time,
-    /// Whether its vipd has been silent for long enough to ask the other members about it.
+    /// True if the member's vipd has been silent for so long that we ask the other members whether they can reach it.
     pub is_missed: bool,
-    /// Whether its check has failed too recently to tell if the other members share the failure.
+    /// True if the member's health check has only just failed, so the other members may still report the same failure.
     pub may_share_failure: bool,
-    /// Set while the member fails a check whose cause may lie outside its host. Holds whether another member passes its
-    /// checks, and when that last changed.
+    /// Set while the member fails a health check for a reason that may be external to its host. The flag is true if
+    /// some other member passes its checks. The time is when the flag last changed.
     failing: Option<(bool, Time)>,
-    /// Since when its vipd has been silent.
+    /// When the member was declared lost because its vipd was silent.
     pub lost_since: Option<Time>,
     /// Whether the member is drained or stopping, whatever its health.
     is_told_to_leave: bool,
-    /// Since when it has served without a failure. A drain is no failure.
+    /// The start of the member's current period of uninterrupted service. A drain does not reset it.
     serving_since: Option<Time>,
-    /// How often in a row it has failed again soon after its return. `None` before its first failure.
+    /// How many times in a row the member has failed soon after getting its resources back. `None` if it has never
+    /// failed.
     relapses: Option<u32>,
 }
 
@@ -106,8 +107,8 @@ impl StandingRecord {
         relapses: None,
     };
 
-    /// Whether a pause keeps the member's routes and new connections with it. As with single routing, a member that is
-    /// silent, drained or stopping loses them in spite of the pause.
+    /// Returns true if the member keeps its routes and new connections while the group is paused. As with single
+    /// routing, a silent, drained or stopping member loses them despite the pause.
     pub fn stays_in_pause(&self) -> bool {
         self.lost_since.is_none() && !self.is_told_to_leave
     }
@@ -116,7 +117,8 @@ impl StandingRecord {
         self.relapses.is_some()
     }
 
-    /// How long the member still has to serve before resources return to it. `None` while it does not serve.
+    /// Returns how much longer the member must stay healthy before it gets its resources back. Returns `None` if it is
+    /// not serving.
     pub fn wait_left(&self, now: Time, min_hold: Duration) -> Option<Duration> {
         Some(self.wait(min_hold).saturating_sub(now.since(self.serving_since?)))
     }
@@ -127,7 +129,7 @@ impl StandingRecord {
 
     fn on_failure(&mut self, now: Time, min_hold: Duration) {
         let Some(served) = self.serving_since.take().map(|since| now.since(since)) else { return };
-        // A failure before the wait has passed leaves `relapses` unchanged, because the resources had not returned yet.
+        // A failure during the wait is not a relapse, because the member had not got its resources back yet.
         let had_returned = served >= self.wait(min_hold);
         let was_stable = served >= self.wait(min_hold) + PROBATION;
         self.relapses = Some(match self.relapses {
@@ -141,7 +143,7 @@ impl StandingRecord {
 #[derive(Debug, Default)]
 pub struct Standings {
     records: BTreeMap<Name, StandingRecord>,
-    /// Since when this leader has had its lease without a gap, and until when it lasts.
+    /// The start and end of this leader's current uninterrupted lease.
     lease: Option<(Time, Time)>,
 }
 
@@ -163,7 +165,7 @@ impl Standings {
         self.iter().any(|(other, record)| other != name && Standing::Leaving.gives_way_to(record.standing))
     }
 
-    /// The next records. `deadline` is the end of this member's lease.
+    /// Computes the updated standings. `deadline` is the end of this member's lease.
     pub fn next(&self, facts: &Facts<'_>, deadline: Option<Time>) -> Self {
         let now = facts.now;
         let since = self.lease.filter(|(_, until)| now < *until).map_or(now, |(since, _)| since);
@@ -177,7 +179,7 @@ impl Standings {
         Self { records: voters.map(next).collect(), lease }
     }
 
-    /// Why `name` should lose its clients, for people; `None` if nothing is known against it.
+    /// Returns a human-readable reason why `name` should lose its clients, or `None` if it has no known problem.
     pub fn why_not_serving(&self, facts: &Facts<'_>, name: &Name) -> Option<String> {
         let Some((record, member)) = self.get(name).zip(facts.members.get(name)) else {
             return Some(Cause::Membership.words(name, ""));
@@ -256,8 +258,8 @@ impl Facts<'_> {
         self.keeps_elastic_ips(silent.name(), record) && !self.members.iter().any(could_serve)
     }
 
-    /// Tracks how long a check has been failing, if the cause may lie outside the host. A member of version 0.3 does
-    /// its own timing, and reports the result.
+    /// Tracks how long a health check has been failing, if the cause may be external to the host. Members running
+    /// version 0.3 track this themselves and report the result.
     fn judge_failure(&self, record: &mut StandingRecord, member: &MemberState<'_>) {
         let Some(report) = member.last_report() else { return };
         let spread = report.failure_spread.filter(|spread| report.health.is_unhealthy() && !spread.is_zero());
@@ -285,7 +287,8 @@ impl Facts<'_> {
         match member.coverage() {
             _ if record.may_share_failure && report.ineligible.is_none() => Standing::InDoubt,
             Coverage::Nothing => Standing::Out,
-            // The doubt is brief: the member either adds the missing address at once, or reports that it is unhealthy.
+            // This state is short-lived: the member either adds the missing address at once, or reports that it is
+            // unhealthy.
             _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
             Coverage::Full => Standing::Serving,
             Coverage::Unknown => Standing::Unknown,
@@ -294,8 +297,9 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether `member` has been silent for long enough to ask the others about it. The leader asks after half of its
-    /// timeout, so that waiting for the responses does not delay a failover.
+    /// Returns true if `member` has been silent for so long that we should ask the others whether they can reach it.
+    /// The leader asks halfway through the member's timeout, so that waiting for the responses does not delay a
+    /// failover.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
         let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
@@ -303,16 +307,16 @@ impl Facts<'_> {
         !member.is_me && (member.current_report().is_none() || is_late)
     }
 
-    /// Whether `member` serves, according to the members that still hear it. One "no" decides. `None` if nobody has
-    /// heard from it since it was missed.
+    /// Returns whether `member` is serving, according to the members that can still reach it. If they disagree, returns
+    /// `Some(false)`. Returns `None` if nobody has heard from `member` since it was reported missing.
     fn heard_by_others(&self, member: &MemberState<'_>) -> Option<bool> {
         let answers = self.members.contacts_with(member.name()).filter_map(|contact| contact.serves);
         answers.min().filter(|_| !mutant::on(Mutant::AskOthers))
     }
 
-    /// How long `member` may go without acknowledging an append. The timeout is longer than a lease, so that the leader
-    /// never blames a follower for its own stall. A stall that long lets the lease expire, and silence counts only
-    /// under a lease.
+    /// Returns how long `member` may go without acknowledging an append. The timeout is longer than a lease, so that a
+    /// stalled leader never declares a healthy follower lost. If the leader stalls for that long, its lease expires,
+    /// and the measurement of the follower's silence starts over.
     fn timeout(&self, member: &MemberState<'_>) -> Duration {
         self.settings.election_max * 5 / 4 + sync_allowance(member.disk())
     }
@@ -327,8 +331,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Judges whether a follower is present, lost or in doubt. Silence counts only while this leader has its lease.
-    /// Otherwise it may be the leader that was frozen or cut off.
+    /// Decides whether a follower is present, lost or in doubt. The follower's silence is measured only while this
+    /// leader holds its lease. Without a lease, the leader itself may have been frozen or partitioned.
     fn presence_of_follower(
         &self,
         record: &StandingRecord,

@@ -1,5 +1,5 @@
-//! What the clients of each route get, as far as the owner can tell. A route is *stranded* if it leads to no member
-//! that serves.
+//! Determines whether the clients of each route are served, as far as the owner can tell. A route is *stranded* if it
+//! does not lead to a serving member.
 
 use super::Facts;
 use super::capability::Coverage;
@@ -9,14 +9,15 @@ use crate::model::{Name, RouteKey, Vip};
 /// What the owner knows of one route.
 pub struct RouteState<'a> {
     pub route: RouteKey,
-    /// The member to which the route is to lead.
+    /// The member that the route should lead to.
     pub server: &'a Name,
     pub target: Target<'a>,
-    /// Whether the route moves with the ownership.
+    /// True if the route has no assigned server, and so should lead to whichever member is the owner.
     pub follows_owner: bool,
     /// Whether EC2 has throttled its last swap.
     pub is_throttled: bool,
-    /// Whether EC2 has accepted a swap that reads do not show. The route may then be right already, and the reads lag.
+    /// True if EC2 has accepted a swap, but reads do not show it yet. The reads may be stale, so the route may already
+    /// be correct.
     pub may_be_right: bool,
     /// Whether the route's VIP is on the local interface.
     pub is_address_here: bool,
@@ -31,7 +32,7 @@ pub enum Target<'a> {
     Member(&'a Name),
     /// No member: another interface, a black hole, or nothing at all.
     Outside,
-    /// One of the members that served the route before. No read has shown the route under this claim.
+    /// The route has not been read since this owner's claim, so it may lead to any of these former servers.
     OneOf(Vec<&'a Name>),
 }
 
@@ -43,20 +44,20 @@ impl RouteState<'_> {
 }
 
 impl Facts<'_> {
-    /// Whether the route leads to nobody who serves.
+    /// Returns true if the route does not lead to a serving member.
     pub(super) fn is_stranded(&self, state: &RouteState<'_>) -> bool {
         let is_left_to_assignment = self.is_with_other_server(state) && !self.lacks_replacement(state.server);
         !is_left_to_assignment && self.coverage_behind(state) >= Coverage::Absent
     }
 
-    /// Whether the route is assigned to another member, and leads there. The assignment decides whether that member
-    /// still serves, and uses more evidence than the member's own report.
+    /// Returns true if the route is assigned to another member and already leads there. Detecting a failure of that
+    /// member is left to the assignment logic, which has more evidence than the member's own report.
     pub(super) fn is_with_other_server(&self, state: &RouteState<'_>) -> bool {
         state.is_at_server() && state.server != self.me()
     }
 
-    /// Whether we reach `server`, but no member that could serve in its place. Only a leader that reaches more members
-    /// can help then (the detour of `turns.rs`).
+    /// Returns true if we can reach `server`, but cannot reach any member that could replace it. The only remedy is to
+    /// hand over to a leader that can reach more members (see `detour` in `turns.rs`).
     fn lacks_replacement(&self, server: &Name) -> bool {
         let could_serve =
             |member: &MemberState<'_>| member.may_get_clients() && member.coverage() < Coverage::Absent;
@@ -68,15 +69,15 @@ impl Facts<'_> {
         match &state.target {
             Target::Member(name) => coverage(name),
             Target::Outside => Coverage::Nothing,
-            // The route may lead to any of them, so the worst counts.
+            // The route may lead to any of these members, so assume the worst coverage among them.
             Target::OneOf(names) => {
                 names.iter().map(|name| coverage(name)).max().unwrap_or(Coverage::Nothing)
             }
         }
     }
 
-    /// The coverage that clients of `vip` get from `name`. The local member knows which of its VIPs are on the
-    /// interface. Another member's report only says whether all are.
+    /// Returns how well `name` serves the clients of `vip`. For the local member, we know exactly which VIPs are on the
+    /// interface. Other members report only whether they have all of their VIPs.
     fn coverage_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Coverage {
         match self.members.get(name) {
             Some(member) if member.is_me && is_address_here => self.coverage_of_checks(),
@@ -85,7 +86,7 @@ impl Facts<'_> {
         }
     }
 
-    /// What clients get from the local member at an address that it has.
+    /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
     pub fn coverage_of_checks(&self) -> Coverage {
         match self.members.local.last_report() {
             Some(report) if report.ineligible.is_none() && !report.is_unreachable => {
@@ -95,7 +96,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether the packets of a stranded route reach a member that serves, because their host passes them on.
+    /// Returns true if the host at the end of a stranded route forwards the packets to a serving member.
     pub(super) fn is_forwarded(&self, state: &RouteState<'_>) -> bool {
         let forwards = |name: &Name| self.members.get(name).is_some_and(|member| member.forwards);
         match &state.target {

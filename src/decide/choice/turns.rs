@@ -2,7 +2,7 @@
 //! looks only at the result, so it also covers causes that no other rule detects.
 //!
 //! The owner usually cannot know whether the other member will do better. So after each failed turn, a member waits
-//! twice as long for its next one, and the VIP comes to rest if nobody can serve.
+//! twice as long for its next one, which stops the VIP from flapping if nobody can serve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,18 +21,19 @@ use crate::mutant::{self, Mutant};
 /// How likely another member is to serve a stranded route. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Prospect {
-    /// The route leads to the member already, or EC2 allows it a table that it denies us.
+    /// The route already leads to the member, or the member has permission to change the table and we do not.
     Proven,
-    /// Nothing is known against it.
+    /// There is no known reason why the member would fail.
     Open,
 }
 
 /// An outage, as the owner sees it.
 struct Outage<'a> {
     stranded: Vec<&'a RouteState<'a>>,
-    /// Whether a turn would move routes whose clients are served, directly or by forwarding.
+    /// True if a turn would also move routes that still work, either directly or through forwarding.
     is_partial: bool,
-    /// Whether the next owner's own coverage does not matter, because no route would lead to it.
+    /// True if the next owner would only make the EC2 calls. No route would lead to it, so it need not be able to serve
+    /// clients.
     only_calls: bool,
 }
 
@@ -42,13 +43,14 @@ impl Outage<'_> {
     }
 }
 
-/// Since when each stranded route has led to nobody who serves.
+/// The time at which each route became stranded.
 #[derive(Debug, Default)]
 pub struct StrandedTimers(BTreeMap<RouteKey, Time>);
 
 impl StrandedTimers {
-    /// Starts a timer for each stranded route that has none, and stops all others. A route that needs a swap has no timer
-    /// while a long move `is_advancing`, because the owner cannot retry a failed swap until it has tried all the others.
+    /// Starts a timer for each newly stranded route, and drops the timers of routes that are no longer stranded.
+    /// `is_advancing` is true while a long move is still making progress. During that time, routes that need a swap get
+    /// no timer, because the owner cannot retry a failed swap until it has tried all the others.
     pub fn follow(&mut self, facts: &Facts<'_>, routes: &[RouteState<'_>], is_advancing: bool) {
         let running = std::mem::take(&mut self.0);
         let stranded = facts.outage(routes).stranded.into_iter();
@@ -80,7 +82,8 @@ impl Facts<'_> {
         if outage.stranded.is_empty() || mutant::on(Mutant::Turns) {
             return None;
         }
-        // A route that is with another server can justify only a detour. A turn would leave it where it is.
+        // Skip routes that already lead to their assigned server on another host, because a turn would not move them.
+        // Only `detour` below can help those routes.
         outage.stranded.retain(|state| !self.is_with_other_server(state));
         if let Some((first, to)) = outage.stranded.first().zip(self.next_in_turn(&outage)) {
             let leads_there = outage.stranded.iter().find(|state| state.target == Target::Member(&to));
@@ -96,8 +99,8 @@ impl Facts<'_> {
         })
     }
 
-    /// The stranded routes that can justify a turn. During a pause, only routes that an unfinished move has left behind
-    /// count. A pause must not freeze a move halfway.
+    /// Collects the stranded routes that can justify a turn. During a pause, this includes only the routes of an
+    /// unfinished move, because a pause must not freeze a move halfway.
     fn outage<'a>(&self, routes: &'a [RouteState<'a>]) -> Outage<'a> {
         let (mut stranded, served): (Vec<_>, Vec<_>) =
             routes.iter().partition(|state| self.is_stranded(state));
@@ -109,8 +112,9 @@ impl Facts<'_> {
         }
         let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
         let is_partial = served.iter().chain(forwarded).any(|state| state.follows_owner);
-        // While a route's packets are forwarded, failing reads or throttled swaps start no turn, because EC2 probably treats
-        // everybody alike. A member that does reach EC2 gets the VIP by `advantage_of`.
+        // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The
+        // other members probably have the same trouble with EC2. If one of them can reach EC2, `advantage_of` selects
+        // it as the better owner.
         stranded
             .retain(|state| !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)));
         Outage { stranded, is_partial, only_calls: self.only_calls(routes) }
@@ -122,7 +126,7 @@ impl Facts<'_> {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
 
-    /// The member with the best prospect, and then with the fewest failed turns.
+    /// Returns the member that is most likely to restore service. Ties go to the member with the fewest failed turns.
     fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
         self.best_by(&outage.filter(), |member| {
             let is_held_back = outage.is_partial && self.hold_left(member.name()).is_some();
@@ -140,11 +144,12 @@ impl Facts<'_> {
         self.now.since(failed.last) >= backoff.after(failed.count) || mutant::on(Mutant::TurnBackoff)
     }
 
-    /// The best prospect of `member` for any stranded route. `None` if it would help no stranded client, or if the
-    /// clients that are still served would be worse off with it.
+    /// Returns how likely `member` is to restore at least one stranded route. Returns `None` if it cannot restore any,
+    /// or if the move would harm the clients that are still served.
     fn prospect(&self, member: &MemberState<'_>, outage: &Outage<'_>) -> Option<Prospect> {
         let (coverage, report) = (member.coverage(), member.last_report()?);
-        // If we can change no route, the stranded clients are worth the risk of a member whose health is unknown.
+        // If we cannot reach EC2, accept even a member of unknown health. Helping the stranded clients is worth that
+        // risk.
         let tolerated = if self.local.ec2_lost_at.is_some() { Coverage::Unknown } else { Coverage::Full };
         if outage.is_partial && coverage > self.members.local.coverage().max(tolerated) {
             return None;
@@ -163,7 +168,7 @@ impl Facts<'_> {
         outage.stranded.iter().filter(would_answer).filter_map(|state| self.prospect_for(member, state)).min()
     }
 
-    /// How likely `member` is to get the packets of this route; `None` if there is no prospect of that.
+    /// Returns how likely `member` is to receive this route's packets after a turn, or `None` if it has no chance.
     fn prospect_for(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> Option<Prospect> {
         let (table, report) = (&state.route.resource(), member.last_report()?);
         if state.follows_owner
@@ -184,16 +189,16 @@ impl Facts<'_> {
         if !self.local.permissions.is_denied(table) {
             return Some(Prospect::Open);
         }
-        // Require proof that EC2 allows the member this table. A policy that denies it to us probably denies it to
-        // everybody.
+        // Require proof that the member has permission to change this table. The IAM policy denies us, so it probably
+        // denies every member.
         if !report.allowed.contains_key(table) || mutant::on(Mutant::LeaveForDeniedTable) {
             return None;
         }
         Some(if report.cut_off.is_none() { Prospect::Proven } else { Prospect::Open })
     }
 
-    /// A voter that hears a healthy member with which we have lost touch. As the leader, that voter can pass the VIP on,
-    /// even if it must not own the VIP itself.
+    /// Looks for an intermediary: a voter that can reach a healthy member that we cannot reach. Once elected, the
+    /// intermediary can hand over to that member, even if the intermediary itself must not own the VIP.
     fn detour(&self, outage: &Outage<'_>) -> Option<Name> {
         let is_beyond_reach = |name: &Name| {
             self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
@@ -208,7 +213,7 @@ impl Facts<'_> {
         self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
     }
 
-    /// The reason that the ledger keeps.
+    /// Explains why the route is stranded. The ledger stores the result as the reason for the turn.
     fn why_stranded(&self, state: &RouteState<'_>, to: &Name) -> Reason {
         let (me, table) = (self.me(), &state.route.resource());
         if state.target == Target::Member(me) {

@@ -8,19 +8,20 @@ use crate::mutant::{self, Mutant};
 
 /// The promises that voters made to the leader of one term.
 ///
-/// A voter that acknowledges an append sent at `s` may grant the time `g`. It then votes for nobody else before `s +
-/// g`, because its own clock starts a moment after `s`. Only 99 % of `g` count, because clocks run at different rates.
+/// When a voter acknowledges an append sent at time `s`, it may promise not to vote for anyone else for a duration `g`.
+/// The promise lasts at least until `s + g`, because the voter starts its timer only after the append arrives. The
+/// leader relies on only 99 % of `g`, to allow for clock drift.
 #[derive(Debug, Default)]
 pub struct Lease {
     term: Term,
     since: Time,
     until: BTreeMap<Incarnation, Time>,
-    /// When the newest append that each member has acknowledged was sent.
+    /// For each member, the send time of the latest append that it has acknowledged.
     acknowledged: BTreeMap<Incarnation, Time>,
 }
 
 impl Lease {
-    /// Starts without a promise, for the leader of `term`, which was elected at `now`.
+    /// Creates a lease with no promises yet, for a leader that was elected in `term` at `now`.
     pub fn begin(term: Term, now: Time) -> Self {
         Self { term, since: now, ..Self::default() }
     }
@@ -30,13 +31,13 @@ impl Lease {
         self.since
     }
 
-    /// When the newest append that `from` acknowledged was sent.
+    /// Returns the send time of the latest append that `from` has acknowledged.
     pub fn acknowledged(&self, from: Incarnation) -> Option<Time> {
         self.acknowledged.get(&from).copied()
     }
 
-    /// `from` acknowledged the append of `term` that was sent at `sent`, and grants the time `granted`. `sent` has to
-    /// be the time of that very append, not of a later one.
+    /// Records that voter `from` has acknowledged an append in `term`, with a promise that lasts for `granted`. `sent`
+    /// must be the send time of that exact append, not of a later one.
     pub fn acknowledge(&mut self, term: Term, from: Incarnation, sent: Time, granted: Duration) {
         if term != self.term {
             return;
@@ -51,14 +52,14 @@ impl Lease {
 
     /// The end of the lease: the first moment at which a majority could be free to elect another leader.
     ///
-    /// In each set of voters, take the quorum whose promises last longest. The lease ends with the first of those
-    /// promises to expire. `me` counts as a promise without end, because a leader with an open permit votes for nobody.
-    /// `None` if no quorum has acknowledged.
+    /// In each set of voters, take the quorum whose promises last longest. The lease ends when the first of those
+    /// promises expires. `me` counts as a promise that never expires, because a leader with an open permit votes for
+    /// nobody. Returns `None` if no quorum has acknowledged.
     pub fn deadline(&self, me: Incarnation, configs: &[BTreeSet<Incarnation>]) -> Option<Time> {
         if mutant::on(Mutant::JointLease) {
             return configs.last().and_then(|voters| self.deadline_in(me, voters));
         }
-        // `None` is less than every time, so there is no lease if one of the sets has no quorum.
+        // `None` sorts before any `Some`, so there is no lease if any voter set lacks a quorum.
         configs.iter().map(|voters| self.deadline_in(me, voters)).min().flatten()
     }
 

@@ -1,4 +1,4 @@
-//! The fence: the permit, and the gate that checks it at the moment when bytes leave (FENCING.md, F-a).
+//! The fence: the permit, and the gate that checks it just before each write to the socket (FENCING.md, F-a).
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -7,8 +7,9 @@ use crate::model::route::Fenced;
 use crate::model::{Epoch, Term, Time};
 use crate::mutant::{self, Mutant};
 
-/// Proof that this member led `term` with a valid lease when the permit was created, and that its claim `epoch` was
-/// applied and the newest. Taking something (a route, the address) needs a permit. Giving it up does not.
+/// Proof that this member may act as the owner. When the permit was created, the member was the leader of `term` with a
+/// valid lease, and its claim `epoch` was the latest one applied. Taking a route or an address requires a permit.
+/// Giving one up does not.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Permit {
     term: Term,
@@ -22,8 +23,8 @@ impl Permit {
         Self { term, epoch, deadline }
     }
 
-    /// For tests of the adapters, which need a permit without a group, and for the simulation's invariants. A release
-    /// build does not contain it, and a test checks that no shipped code calls it.
+    /// Creates a permit without a group, for adapter tests and for the simulation's invariants. This function is not
+    /// compiled into release builds, and a test checks that no shipped code calls it.
     #[cfg(any(test, debug_assertions, feature = "sim"))]
     #[doc(hidden)]
     pub fn for_tests(term: Term, epoch: Epoch, deadline: Time) -> Self {
@@ -44,8 +45,8 @@ impl Permit {
     }
 }
 
-/// Holds the permit that is open now. The engine decides, the driver sets it, and the code that is about to write to a
-/// socket checks it.
+/// Holds the currently open permit. The engine issues the permit, and the driver stores it here. Code that is about to
+/// write to a socket checks the gate first.
 #[derive(Debug)]
 pub struct Gate {
     state: Mutex<State>,
@@ -55,12 +56,12 @@ pub struct Gate {
 #[derive(Debug, Default)]
 struct State {
     open: Option<Permit>,
-    /// The highest term in which this member voted for another. Permits of earlier terms are closed.
+    /// The highest term in which this member voted for another member. Permits from earlier terms are rejected.
     voted: Term,
 }
 
 impl Gate {
-    /// Starts closed. `margin` is the time before each deadline that is not used.
+    /// Creates a closed gate. For safety, the gate treats each permit as expiring early by `margin`.
     pub fn new(margin: Duration) -> Self {
         Self { state: Mutex::default(), margin }
     }
@@ -74,8 +75,8 @@ impl Gate {
         self.state().open = permit;
     }
 
-    /// This member is about to vote for another in `term`. Closes the gate for all earlier terms, before anybody learns
-    /// of the vote.
+    /// Closes the gate for all terms before `term`. Call this when granting a vote to another member in `term`, before
+    /// anyone can learn of the vote.
     pub fn voted(&self, term: Term) {
         let mut state = self.state();
         if !mutant::on(Mutant::VoteShutsGate) {
@@ -89,8 +90,8 @@ impl Gate {
         state.open.filter(|p| p.term >= state.voted)
     }
 
-    /// Whether a byte of a call under `permit` may leave at `now`. The gate must be open for the same term and claim.
-    /// In addition, `now + margin` must be before the end of the lease as it is known now.
+    /// Checks that a request made under `permit` may still write to the socket at `now`. The gate must be open for the
+    /// same term and claim, and the current lease must last beyond `now + margin`.
     pub fn check(&self, permit: &Permit, now: Time) -> Result<(), Fenced> {
         let open = self.current().ok_or(Fenced::Closed)?;
         if (open.term, open.epoch) != (permit.term, permit.epoch) && !mutant::on(Mutant::GateEpoch) {

@@ -1,27 +1,29 @@
-//! The promise that this member made as a voter, and when it may break it (FENCING.md, section 2).
+//! The promise that this member makes as a voter, and the conditions that release it early (FENCING.md, section 2).
 
 use crate::decide::timing::DEAD_LEADER_PERIOD;
 use crate::model::{Term, Time};
 use crate::mutant::{self, Mutant};
 
-/// The promise to the leader of one term. The term identifies the leader. Each append that this member acknowledges
-/// binds its vote: it votes for nobody else for the length of a lease.
+/// A voter's promise to a leader, which is identified by its term. Each time this member acknowledges an append, it
+/// promises not to vote for anyone else for the length of a lease.
 ///
-/// Two events release the vote early. One is a transfer by the leader itself. The other is the death of the leader's
-/// process, if both the candidate *and* the voter have seen it. So a single member that wrongly believes the leader
-/// dead gains no votes.
+/// Two events release the promise early. One is a transfer by the leader itself. The other is the death of the leader's
+/// process, if both the candidate *and* the voter have seen it. So a single member that wrongly believes that the
+/// leader is dead gains no votes.
 #[derive(Debug, Default)]
 pub struct Promise {
-    /// The newest term of which this member acknowledged an append, and the time until which that binds its vote.
+    /// The latest term in which this member acknowledged an append. The resulting promise expires at `until`.
     term: Term,
     until: Time,
     /// The newest term in which this member voted, for itself or for another.
     voted: Term,
-    /// The leader of this term transfers its leadership, so its appends no longer bind.
+    /// The latest term whose leader has started a transfer. Acknowledging that leader's appends no longer creates a
+    /// promise.
     freed: Term,
     /// The term whose leader has died, and when this member noticed.
     ended: Option<(Term, Time)>,
-    /// This member wrongly believed this term's leader dead, and ignores further signs of its death.
+    /// The term whose leader this member mistakenly considered dead. Further signs that this leader has died are
+    /// ignored.
     wrong: Term,
 }
 
@@ -70,8 +72,8 @@ impl Promise {
         true
     }
 
-    /// Whether this member and another one may vote for each other at `now`. `their_end` is the term whose leader the
-    /// other member has seen die; zero if there is none.
+    /// Returns true if the promise allows this member to vote for a peer, or to accept the peer's vote, at `now`. If
+    /// the peer has seen a leader die, `their_end` is that leader's term. Otherwise it is zero.
     pub fn may_vote(&self, now: Time, their_end: Term) -> bool {
         let has_expired = now >= self.until || mutant::on(Mutant::OwnPromise);
         let they_saw_end = their_end == self.term || mutant::on(Mutant::OneSawTheEnd);
@@ -88,7 +90,7 @@ impl Promise {
         self.voted = self.voted.max(term);
     }
 
-    /// Ends the promise to the leader of `term`, which hands its leadership over.
+    /// Releases the promise to the leader of `term`, because that leader is transferring its leadership.
     pub fn release(&mut self, term: Term) {
         self.freed = self.freed.max(term);
         if self.term == term {
@@ -96,7 +98,8 @@ impl Promise {
         }
     }
 
-    /// Notes that the leader of `term` has died. Returns whether this member follows that leader and believes it dead.
+    /// Records that the leader of `term` has died. Returns false and does nothing if this member does not follow that
+    /// leader, or has considered it dead before.
     pub fn see_end(&mut self, term: Term, now: Time) -> bool {
         let follows = term == self.term && self.voted <= term && !self.knows_end_of(term);
         if follows {
@@ -105,15 +108,15 @@ impl Promise {
         follows
     }
 
-    /// Whether this member has already taken the leader of `term` for dead, rightly or wrongly. A lifeline to that
-    /// leader can then show nothing new.
+    /// Returns true if this member has already concluded, rightly or wrongly, that the leader of `term` is dead. A
+    /// lifeline to that leader would then provide no new information.
     pub fn knows_end_of(&self, term: Term) -> bool {
         self.ended.is_some_and(|(ended, _)| ended == term) || term == self.wrong
     }
 
-    /// The term whose leader has just died; zero if there is none. After [`DEAD_LEADER_PERIOD`] the death no longer
-    /// counts. If no new leader was elected by then, this member may be wrong, and the others' leases expire by
-    /// themselves.
+    /// Returns the term whose leader died within the last [`DEAD_LEADER_PERIOD`], or zero if there is none. An older
+    /// death is ignored: if no new leader has been elected by then, this member may be mistaken. If the leader really
+    /// is dead, the other members' promises expire anyway.
     pub fn ended_term(&self, now: Time) -> Term {
         self.ended.filter(|(_, at)| now.since(*at) < DEAD_LEADER_PERIOD).map_or(Term(0), |(term, _)| term)
     }

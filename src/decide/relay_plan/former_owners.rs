@@ -1,4 +1,4 @@
-//! The members that have lost the VIP, and until when each may serve its connections.
+//! Tracks the members that have lost the VIP, and how long each may keep serving its open connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::ledger::{Kind, Ledger};
 use crate::model::{Epoch, Name, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
 
-/// The newest move away from a member.
+/// The most recent move in which a member lost the VIP.
 #[derive(Debug)]
 pub(super) struct FormerOwner {
     pub(super) epoch: Epoch,
@@ -20,7 +20,8 @@ pub(super) struct FormerOwner {
 #[derive(Debug, Default)]
 pub(super) struct FormerOwners {
     members: BTreeMap<Name, FormerOwner>,
-    /// The first term in which this process heard a leader or led. Moves of later terms were made while it ran.
+    /// The first term in which this process was the leader or heard from one. Any move in a later term happened while
+    /// this process was running.
     first_term: Option<Term>,
     was_zonal: bool,
 }
@@ -47,9 +48,9 @@ impl FormerOwners {
         self.first_term.get_or_insert(term);
     }
 
-    /// Updates the former owners from the moves in the ledger. A move is dated by the local clock, because the ledger's
-    /// timestamp comes from another host's wall clock. The timestamp is used only for moves made before this process
-    /// started.
+    /// Updates the former owners from the moves in the ledger. A move is timed from when we apply it locally, because
+    /// the ledger's timestamp comes from another host's wall clock. That timestamp is used only for moves made before
+    /// this process started.
     pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
         let mut in_ledger = BTreeSet::new();
         for Loss { member, epoch, was_planned, earlier } in self.losses(ledger) {
@@ -65,12 +66,13 @@ impl FormerOwners {
             };
             self.members.insert(member.clone(), former);
         }
-        // The ledger keeps only the last 256 moves. Keep a former owner until its limit, even if its move is gone.
+        // The ledger keeps only the last 256 moves. Keep a former owner until its time limit expires, even if its move
+        // has been dropped.
         self.members.retain(|name, former| in_ledger.contains(name) || now.time < former.until);
         self.was_zonal = ledger.assignment.is_zonal;
     }
 
-    /// The losses that the ledger records, newest first.
+    /// Returns each case in the ledger where a member lost its routes, newest first.
     fn losses<'a>(&self, ledger: &'a Ledger) -> Vec<Loss<'a>> {
         let is_earlier = |term: Term| self.first_term.is_none_or(|first| term <= first);
         let mut losses = Vec::new();

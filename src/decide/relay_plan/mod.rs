@@ -4,10 +4,10 @@
 //! - New connections go to the owner, wherever the routes lead.
 //! - A former owner serves the connections that it has, until they end or `relay.limit_s` has passed.
 //!
-//! [`Relay::plan`] computes what the kernels are to do. The owner directs every member's kernel, because a member's
-//! vipd may be dead or frozen. The owner needs a permit for that, because its directions take clients away from other
-//! hosts. Without such an owner, each member directs its own kernel by what it knows. [`zonal`] has the plan for zonal
-//! routing.
+//! [`Relay::plan`] computes the forwarding directions for the kernels. The owner sends directions straight to every
+//! member's kernel, because a member's vipd may be dead or frozen. This requires a permit, because the directions take
+//! clients away from other hosts. If no owner has a permit, each member directs its own kernel from its local state.
+//! [`zonal`] has the plan for zonal routing.
 
 mod former_owners;
 mod predecessors;
@@ -30,29 +30,30 @@ use crate::ledger::Ledger;
 use crate::model::{Epoch, Name, Time};
 use crate::mutant::{self, Mutant};
 
-/// What the relay's task is to do on this member.
+/// The instructions for this member's relay task.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayPlan {
-    /// The directions for the local kernel. The kernel ignores them while an owner directs it.
+    /// The directions for the local kernel. The kernel ignores them while it is receiving directions from an owner.
     pub directions: Directions,
-    /// The claim under which this member directs the kernels. `None` unless it has a permit and can serve.
+    /// The epoch of the claim that authorizes this member to send directions to the kernels. Set only while this member
+    /// has a permit and can serve clients.
     pub claim: Option<Epoch>,
-    /// The directions that this member sends under `claim`, by host, in sending order.
+    /// The directions to send to each host under `claim`, in the order in which they are sent.
     pub directed: Vec<(Name, Directions)>,
-    /// The hosts that this member leaves to their own vipd under `claim`. Without a release, a kernel would keep obeying an
-    /// owner's last directions for some seconds, however outdated they are.
+    /// The hosts whose kernels this owner hands back to their local vipd. Without an explicit release, a kernel would
+    /// keep following the owner's last directions for some seconds, even if they are stale.
     pub released: Vec<Name>,
     pub sockets: Sockets,
-    /// Whether packets may need this host's rules after vipd has stopped.
+    /// True if this host's forwarding rules must stay in place after vipd exits, because packets may still need them.
     pub outlasts_vipd: bool,
 }
 
 impl RelayPlan {
     /// How often `host` probes the other members. An outdated result can harm clients in two cases:
     ///
-    /// - The host searches among several holders. A packet that is sent to a dead holder never reaches the remaining
-    ///   ones.
-    /// - A member is silent. It may return and take connections, which a search would then miss.
+    /// - The host tries several members in turn to find the one that holds a connection. A packet that is sent to a
+    ///   dead member never reaches the remaining ones.
+    /// - A member is silent. If it comes back and accepts connections, the host would not look for them there.
     pub fn probe_interval(&self, host: &Name, view: &RelayView) -> Duration {
         let other_holders = self.directions.holders.iter().filter(|holder| *holder != host).count();
         let asks_several = self.directions.is_searching(host) && other_holders > 1;
@@ -67,39 +68,41 @@ impl RelayPlan {
 /// Where a kernel sends the packets that it cannot serve. A kernel skips any entry that names its own host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directions {
-    /// The member that takes new connections. `None`: each host serves those that enter there.
+    /// The member that takes new connections. If `None`, each host serves the new connections that it receives.
     pub new: Option<Name>,
-    /// The member that takes a new connection if no program listens for it on the host.
+    /// The fallback member for a new connection if nothing is listening on its port on this host.
     pub spare: Option<Name>,
     /// The members that may have open connections.
     pub holders: BTreeSet<Name>,
-    /// The holders that have served this host's clients. They are asked first.
+    /// The members of `holders` that have served this host's clients. They are tried first.
     pub likely: BTreeSet<Name>,
-    /// Whether a move has just brought another member's clients to this host. If not, the host searches for a
-    /// connection only after its kernel has tried to reset it. That costs the connection one retransmission.
+    /// True if a move has just brought another member's clients to this host. If false, the host looks for an unknown
+    /// connection on other members only after its own kernel has tried to reset the connection. The cost is one
+    /// retransmission.
     pub has_moved: bool,
 }
 
 impl Directions {
-    /// Whether `host` looks up the socket of every packet. Otherwise it is at rest.
+    /// Returns true if `host` must check every packet for a local socket, because the packet may belong to another
+    /// member.
     pub fn is_searching(&self, host: &Name) -> bool {
         let is_other = |member: &Name| member != host;
         self.new.iter().any(is_other) || (self.has_moved && self.holders.iter().any(is_other))
     }
 }
 
-/// What to do about this host's sockets of connections to the VIPs.
+/// What to do with the local sockets of client connections to the VIPs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Sockets {
     #[default]
     Ignore,
     Count,
-    /// Close HAProxy's sockets once, because it can no longer serve them. A stale socket would swallow the packets of a client
-    /// that reuses its port.
+    /// Close the sockets once, because HAProxy can no longer serve them. A stale socket would swallow the packets of a
+    /// client that reconnects from the same port.
     Close,
 }
 
-/// What the relay reads of the rest of the engine.
+/// The engine state that the relay needs.
 pub(super) struct Situation<'a> {
     pub(super) now: Time,
     pub(super) me: &'a Name,
@@ -126,38 +129,40 @@ pub(super) struct Relay {
     view: RelayView,
     plan: RelayPlan,
     former_owners: FormerOwners,
-    /// With single routing: the member that is to get the new connections.
+    /// With single routing: the member that should receive new connections.
     taker: Option<Name>,
-    /// With zonal routing: the hosts that pass new connections on, and the member that gets them.
+    /// With zonal routing: maps each host that forwards new connections to the member that receives them.
     substitutes: BTreeMap<Name, Name>,
-    /// The hosts that are to pass new connections on, but whose forwarded handshakes do not complete. The value says
-    /// whether the host serves new connections itself instead.
+    /// The hosts whose forwarding has stalled, meaning that the TCP handshakes they forward do not complete. The value
+    /// is true if the host serves new connections itself instead.
     stalled: BTreeMap<Name, bool>,
     predecessors: Predecessors,
-    /// With zonal routing: since when no route has been assigned to this member.
+    /// With zonal routing: when this member was left without any assigned route.
     unassigned_since: Option<Time>,
-    /// Since when this member has known that the routing is zonal.
+    /// When this member learned that the routing is zonal.
     zonal_since: Option<Time>,
     /// With zonal routing: when each member's vipd was last silent. An entry expires after `DIRECTIONS_LAG`.
     last_silent: BTreeMap<Name, Time>,
-    /// Since when the plan has asked for the connections to be counted.
+    /// When the plan switched to `Sockets::Count`.
     counting_since: Option<Time>,
-    /// Since when HAProxy has been dead or frozen.
+    /// When HAProxy was first seen to be dead or frozen.
     haproxy_lost: Option<Time>,
-    /// When the last client packet entered here after a move, and how late that packet was. The delay counts from the
-    /// moment when this member learned that no route leads here.
+    /// The arrival time and the lag of the last client packet after a move. The lag is measured from when this member
+    /// learned that no route leads here any more.
     route_lag: Option<(Time, Duration)>,
 }
 
-/// The plan.
+/// Computing the plan.
 impl Relay {
     fn plan(&mut self, s: &Situation<'_>) -> RelayPlan {
-        // A new owner directs no kernel until it can serve. Until then the kernels keep their last directions.
+        // A new owner sends no directions until it can serve clients. Until then the kernels keep their last
+        // directions.
         let claim = s.claim.filter(|_| s.serves);
         let wanted = self.directions(s);
         let (own, others) = self.for_each_host(s, |_, _| wanted.clone());
         self.taker = wanted.new;
-        // This host comes first: it has to know the former owners before the routes bring it their packets.
+        // Update this host first. It must know the former owners before the changed routes deliver packets for their
+        // connections.
         let directed = [(s.me.clone(), own.clone())].into_iter().chain(others);
         let has_just_left =
             self.former_owners.get(s.me).is_some_and(|me| s.now.since(me.since) < ROUTE_LAG_MAX);
@@ -167,13 +172,15 @@ impl Relay {
             directed: directed.filter(|_| claim.is_some()).collect(),
             released: Vec::new(),
             sockets: self.sockets(s),
-            // Keep the rules if we know no membership, because clients may still need those of the previous process.
+            // Keep the forwarding rules if the membership is not known yet. Clients may still depend on rules that the
+            // previous vipd process installed.
             outlasts_vipd: s.has_address || has_just_left || self.view.has_traffic || s.raft.nodes.is_empty(),
         }
     }
 
-    /// The directions for this host, and for the others that it can direct. Starts from `wanted`, and drops the holders
-    /// to which the host has no link. If its forwarding has stalled and it can serve, the host keeps new connections.
+    /// Returns the directions for this host and for every other host that it can direct. For each host, starts from
+    /// `wanted` and removes the `holders` that the host cannot reach. A host whose forwarding has stalled serves new
+    /// connections itself, if it can.
     fn for_each_host(
         &mut self,
         s: &Situation<'_>,
@@ -183,8 +190,8 @@ impl Relay {
         let mut directions_for = |host: &Name| {
             let mut directions = wanted(self, host);
             directions.holders.retain(|holder| are_linked(s, host, holder));
-            // A holder that may be dead is asked last, because a packet sent to a dead host never reaches the remaining
-            // holders.
+            // If a member of `holders` may be dead, try it last. A packet sent to a dead host never reaches the
+            // remaining members.
             if directions.holders.iter().any(|holder| self.view.may_be_lost(holder)) {
                 directions.likely.clone_from(&directions.holders);
             }
@@ -204,7 +211,7 @@ impl Relay {
         (own, others)
     }
 
-    /// Whether the handshakes that `host` has forwarded do not complete.
+    /// Returns true if the TCP handshakes that `host` forwards are failing to complete.
     fn is_stalled(&self, me: &Name, host: &Name) -> bool {
         if host == me {
             self.view.is_stalled
@@ -213,7 +220,7 @@ impl Relay {
         }
     }
 
-    /// Whether `host` would answer a new connection itself. For a silent vipd, its last report counts.
+    /// Whether `host` would answer a new connection itself. If the host's vipd is silent, uses its last report.
     fn can_serve(&self, s: &Situation<'_>, host: &Name) -> bool {
         if host == s.me {
             return s.serves;
@@ -222,7 +229,7 @@ impl Relay {
             && s.peers.get(host).is_some_and(Peer::answers_clients)
     }
 
-    /// The other members whose kernels follow directions from here.
+    /// Returns the other members whose kernels this member can send directions to.
     fn directable<'a>(&'a self, s: &'a Situation<'_>) -> impl Iterator<Item = &'a Name> {
         self.view
             .probed
@@ -261,8 +268,9 @@ impl Relay {
         }
     }
 
-    /// Whether a former owner may still have connections. We judge by the address, which a former owner keeps while it
-    /// has connections. Its kernel reports the address in probes even if its vipd is not running.
+    /// Returns true if a former owner may still have open connections. We check whether the VIP is still on its
+    /// interface, because a former owner keeps the VIP while it has connections. Its kernel reports this in probe
+    /// responses even if its vipd is not running.
     fn is_holder(&self, s: &Situation<'_>, name: &Name, former: &FormerOwner) -> bool {
         if s.now >= former.until || s.raft.member(name).is_none() {
             return false;
@@ -314,7 +322,8 @@ impl Relay {
         }
     }
 
-    /// How many connections are open here; `None` if they were not counted since this member lost the VIP.
+    /// Returns the number of open connections on this host, or `None` if the last count is missing or predates this
+    /// member's loss of the VIP.
     pub(super) fn connections(&self, me: &Name) -> Option<usize> {
         let (at, count) = self.view.connections?;
         self.former_owners.get(me).is_none_or(|former| at >= former.since).then_some(count)
@@ -347,9 +356,9 @@ fn cannot_serve(peer: &Peer) -> bool {
     peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
 }
 
-/// Whether the tunnel works from `host` to `other` and back. The report of `host` decides, because its probes take
-/// exactly that path. The report of `other` counts only while the vipd of `host` is silent. The local member knows its
-/// own paths from its own probes.
+/// Returns true if the tunnel works from `host` to `other` and back. Uses the report from `host`, because its probes
+/// take exactly that path. Falls back to the report from `other` if the vipd on `host` is silent. Always returns true
+/// if either end is the local member, whose links are checked by its own probes.
 fn are_linked(s: &Situation<'_>, host: &Name, other: &Name) -> bool {
     let misses = |from: &Name, to: &Name| {
         let report = s.peers.get(from).filter(|peer| peer.reachable).and_then(|peer| peer.relay.as_ref());
@@ -358,7 +367,7 @@ fn are_linked(s: &Situation<'_>, host: &Name, other: &Name) -> bool {
     host == s.me || other == s.me || misses(host, other).or(misses(other, host)) != Some(true)
 }
 
-/// The inputs.
+/// Handling the inputs.
 impl Relay {
     pub(super) fn new(now: Time) -> Self {
         Self { started: now, ..Self::default() }
@@ -406,12 +415,13 @@ impl Relay {
         now.since(self.started) < RELAY_START_WAIT && !self.view.has_started && self.view.problem.is_none()
     }
 
-    /// Until when `member` may serve its connections as a former owner; `None` if that time is over.
+    /// Returns the deadline until which the former owner `member` may serve its open connections, or `None` if it has
+    /// passed.
     pub(super) fn serves_until(&self, now: Time, member: &Name) -> Option<Time> {
         self.former_owners.get(member).map(|former| former.until).filter(|until| now < *until)
     }
 
-    /// Whether this host's kernel asks `member` about packets that have no local socket.
+    /// Returns true if this host's kernel may forward a packet to `member` when the packet matches no local socket.
     pub(super) fn asks(&self, member: &Name) -> bool {
         self.plan.directions.holders.contains(member)
     }
@@ -420,7 +430,7 @@ impl Relay {
         self.substitutes.get(host)
     }
 
-    /// With single routing: the member to which `host` is to pass new connections.
+    /// With single routing, returns the member that `host` should forward new connections to.
     pub(super) fn taker_for(&self, host: &Name) -> Option<&Name> {
         let serves_itself = self.stalled.get(host) == Some(&true);
         self.taker.as_ref().filter(|taker| *taker != host && !serves_itself)

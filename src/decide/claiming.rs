@@ -1,4 +1,5 @@
-//! A leader without a claim of its term. It claims the VIP, or hands the leadership to a better owner.
+//! The stage of a leader that has not yet claimed the VIP in its term. The leader either claims the VIP, or hands the
+//! leadership to a better owner.
 
 use super::choice::elected::{Elected, Election};
 use super::marks::Marks;
@@ -34,7 +35,7 @@ impl Claiming {
         }
     }
 
-    /// When the claim is proposed, or proposed again.
+    /// Returns the earliest time at which the claim may be proposed or retried.
     pub(super) fn claim_at(&self) -> Time {
         self.claim.not_before()
     }
@@ -101,9 +102,9 @@ impl Engine {
         out: &mut Vec<Effect>,
     ) -> Stage {
         if to.as_ref().is_some_and(|to| self.is_quarantined(to)) {
-            // A member in quarantine would refuse the transfer, and after a transfer this leader cannot claim
-            // in this term. So it waits. The quarantine ends within a lease, and a member that falls silent
-            // is no longer a target.
+            // Wait for the target's quarantine to end. The target would refuse a transfer now, and after triggering one
+            // we could no longer claim in this term. The wait is bounded: the quarantine lasts about one lease, and a
+            // target that falls silent is dropped.
             return Stage::Claiming(claiming);
         }
         let target = to.as_ref().and_then(|n| self.raft.incarnation_of(n));
@@ -124,7 +125,8 @@ impl Engine {
         }
     }
 
-    /// Passes a failure on to the current stage. A late failure of an earlier stage matches none of its proposals.
+    /// Notifies the current stage that a proposal has failed. If an earlier stage proposed `command`, the current stage
+    /// does not recognize it and ignores the failure.
     pub(super) fn proposal_failed(&mut self, now: Now, command: &Command) {
         self.orders.proposal_failed(now.time, command);
         match &mut self.stage {

@@ -1,7 +1,8 @@
 //! What this member observes directly about each other member, and shares in its reports.
 //!
-//! - A member that does not hear another one reports it as *missed*. Every other member then asks the missed member for
-//!   a report, and passes on the result. So the leader does not mistake a broken link for a lost member.
+//! - A member that stops hearing from a peer reports that peer as *missed*. Every other member then requests a report
+//!   from the missed peer, and passes on the result. This keeps the leader from mistaking a broken link for a lost
+//!   member.
 //! - Every member probes the service ports of the others. A kernel answers these probes even if its vipd does not run.
 
 use std::collections::BTreeMap;
@@ -15,12 +16,12 @@ use crate::model::{Health, Member, Name, OnUnreachable, PortSet, Time};
 /// One member's view of another one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Contact {
-    /// The observer does not hear the other member's vipd.
+    /// True if the observer has lost contact with the other member's vipd.
     pub is_missed: bool,
-    /// Whether the other member serves clients, according to its own report. `None` unless that report arrived after
-    /// some member began to miss it.
+    /// Whether the other member serves clients, according to its own report. Set only if some member has lost contact
+    /// with it, and the observer has received a report from it since then.
     pub serves: Option<bool>,
-    /// Whether the same report shows a failure of its HAProxy or its service port.
+    /// Whether the report used for `serves` shows a failure of the member's HAProxy or service port.
     pub has_failed: bool,
     pub ports: Ports,
 }
@@ -46,7 +47,7 @@ impl Ports {
 /// The instructions for the probe task.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProbePlan {
-    /// The service ports of each other member, and whether a verdict about that member is urgent.
+    /// The service ports to probe on each other member. The flag is true if the result is needed urgently.
     pub targets: BTreeMap<Name, (Vec<SocketAddr>, bool)>,
     /// Whether HAProxy runs here, so that its ports can be listed.
     pub lists_ports: bool,
@@ -67,10 +68,10 @@ pub struct ProbeView {
     pub used: Option<PortUse>,
 }
 
-/// What this host's sockets show of the clients, since the suspected ports last changed.
+/// The client activity seen on this host's sockets since the set of suspected ports last changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PortUse {
-    /// The ports that have had a connection to a VIP or an Elastic IP, open or just closed.
+    /// The ports with an open or recently closed connection to a VIP or an Elastic IP.
     pub with_clients: PortSet,
     /// The ports on which a client has lately completed a handshake.
     pub with_handshakes: PortSet,
@@ -78,7 +79,7 @@ pub struct PortUse {
 
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
-    /// Since when each member (the second name) has been missed by another one (the first).
+    /// For each `(observer, member)` pair, when we learned that the observer had lost contact with the member.
     missed: BTreeMap<(Name, Name), Time>,
     /// The contacts as they were last announced.
     announced: BTreeMap<Name, Contact>,
@@ -95,7 +96,8 @@ impl Contacts {
         &self.view
     }
 
-    /// Notes who misses whom now. Each pair comes with the time at which this member has learned of it.
+    /// Replaces the set of `(observer, member)` pairs that have lost contact. Each pair comes with the time at which we
+    /// learned of the loss. Known pairs keep their original time.
     pub(super) fn set_missed(&mut self, missed: Vec<((Name, Name), Time)>) {
         let known = std::mem::take(&mut self.missed);
         for (pair, learned) in missed {
@@ -103,7 +105,7 @@ impl Contacts {
         }
     }
 
-    /// The latest time at which a member began to miss `name`.
+    /// Returns when we last learned that some member had lost contact with `name`.
     fn asked_about(&self, name: &Name) -> Option<Time> {
         self.missed.iter().filter(|((_, missed), _)| missed == name).map(|(_, since)| *since).max()
     }
@@ -126,7 +128,8 @@ impl Contacts {
 }
 
 impl Engine {
-    /// Who misses whom, by the standings and by the others' reports.
+    /// Returns the `(observer, member)` pairs that have lost contact, according to our own standings and the other
+    /// members' reports.
     pub(super) fn missed_members(&self) -> Vec<((Name, Name), Time)> {
         let own = self.standings.iter().filter(|(_, record)| record.is_missed);
         let mut all: Vec<_> =
@@ -184,11 +187,11 @@ impl Engine {
         }
     }
 
-    /// Where to probe a server of Elastic IPs that has not reported since this process started. Without probes, that
-    /// server would lose its Elastic IPs whenever all members restart and it comes back last. We assume that its
-    /// HAProxy has the same ports as ours.
+    /// Guesses the addresses to probe for a `member` that serves Elastic IPs but has not reported since this process
+    /// started. We assume that its HAProxy uses the same ports as ours. Without these probes, the member would lose its
+    /// Elastic IPs if it were the last to come back after a restart of the whole group.
     fn presumed_ports(&self, member: &Member) -> Option<Vec<SocketAddr>> {
-        // A witness has no HAProxy, and offers its peer port for probes instead.
+        // A witness cannot guess from its own ports: it has no HAProxy, and lists its peer port instead.
         if self.is_witness(&self.settings.me) || !self.ledger.assignment.may_have_elastic_ip(&member.name) {
             return None;
         }
@@ -207,12 +210,13 @@ impl Engine {
         }
     }
 
-    /// The local service port that no other member reaches any more, and what follows from that.
+    /// Returns the local service port that no other member can reach, if any, with the verdict on that port.
     pub fn closed_port(&self) -> Option<(u16, Closure)> {
         self.reachability.verdict()
     }
 
-    /// Why clients do not reach this member. `None` unless the verdict is that they should move to another member.
+    /// Returns why clients cannot reach this member. Returns `None` unless the verdict is `Unreachable`, which moves
+    /// the clients to another member.
     pub(super) fn why_unreachable(&self) -> Option<String> {
         let (port, _) = self.closed_port().filter(|(_, closure)| *closure == Closure::Unreachable)?;
         Some(format!("no other member can connect to its port {port}"))

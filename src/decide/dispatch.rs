@@ -1,4 +1,4 @@
-//! Passes each event to the parts that it concerns.
+//! Dispatches each event to the parts of the engine that handle it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,7 +41,8 @@ impl Engine {
             Event::Relay(view) => self.relay.on_view(view, out),
             Event::Peer(name, peer) => self.on_peer_report(now, name, peer),
             Event::Ineligible(why) => {
-                // This answer is newer than what a swap or a read said about the interface.
+                // This event comes from a fresh check of the network interface, so it overrides what we inferred from
+                // earlier swaps and reads.
                 self.reach.interface_read();
                 self.eni_problem = why;
             }
@@ -106,7 +107,7 @@ impl Engine {
         }
     }
 
-    /// Begins what is requested, or answers at once why it is refused.
+    /// Starts the requested operation, or responds immediately with a refusal.
     pub(super) fn on_requested(&mut self, now: Now, request: &Request, out: &mut Vec<Effect>) {
         let begun = match &request.what {
             Requested::Transfer { to, mode: TransferMode::DryRun, .. } => {
@@ -129,15 +130,17 @@ impl Engine {
         }
     }
 
-    /// The read in progress may cover other tables than the new settings, so a new one is started.
+    /// Applies reloaded settings. Restarts any read of the routes that is in progress, because the set of tables may
+    /// have changed.
     fn on_configured(&mut self, now: Now, tunable: Tunable) {
         self.settings.tunable = tunable;
         self.routes.restart_read(now.time);
         self.zones.read_again();
     }
 
-    /// Notes the report of another member. If the owner newly reports that it cannot reach EC2, this member reads the
-    /// routes at once. The read tests our own path to EC2, and the owner needs to know which members still have one.
+    /// Stores the report of another member. If the owner newly reports that it cannot reach EC2, this member reads the
+    /// routes at once. The read tests our own connectivity, because the owner needs to know which members can still
+    /// reach EC2.
     fn on_peer_report(&mut self, now: Now, name: Name, mut peer: Peer) {
         let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
         if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
@@ -145,7 +148,8 @@ impl Engine {
         }
         if let Some(before) = self.peers.get(&name) {
             self.permissions.on_peer_report(now.time, before, &peer);
-            // A vipd that has just started may not have listed its ports yet. Keep probing them, in case it exits again.
+            // A vipd that has just started may not have listed its ports yet. Keep probing the ports from its previous
+            // report, in case that vipd exits again.
             if peer.quarantined && peer.service_ports.is_empty() {
                 peer.service_ports.clone_from(&before.service_ports);
             }

@@ -9,7 +9,7 @@ use super::swaps::plan::is_free;
 use crate::model::route::Destination;
 use crate::model::{AllocationId, Name, Observed, Resource, RouteKey};
 
-/// This member's address for each Elastic IP, or why it has too few.
+/// This member's secondary address for each Elastic IP, or an error if it does not have enough addresses.
 #[derive(Debug)]
 pub(super) struct PrivateIps(Result<BTreeMap<AllocationId, Ipv4Addr>, String>);
 
@@ -26,8 +26,8 @@ impl PrivateIps {
 }
 
 impl Engine {
-    /// The Elastic IPs that the group moves. There are none before every member is upgraded, because an older one cannot
-    /// read a log entry that names them.
+    /// Returns the Elastic IPs that the group manages. The list is empty until every member is upgraded, because older
+    /// versions cannot read log entries that contain Elastic IPs.
     pub(super) fn elastic_ips(&self) -> &[AllocationId] {
         if self.ledger.all_upgraded { &self.settings.elastic_ips } else { &[] }
     }
@@ -41,15 +41,17 @@ impl Engine {
         addresses.get(allocation).copied()
     }
 
-    /// Whether this Elastic IP could be associated with `member`. A foreign Elastic IP (one that is not the group's) on
-    /// `member`'s address prevents that. We look for one in our own read, because `member` may be unable to see it.
+    /// Returns true if this Elastic IP could be associated with `member`. The member's secondary address must not be
+    /// occupied by a foreign Elastic IP, meaning one that the group does not manage. We check this against our own read
+    /// of EC2, because `member` may be unable to see the foreign IP.
     pub(super) fn can_receive(&self, route: &RouteKey, member: &Name) -> bool {
         self.destination(route, member)
             .is_some_and(|to| self.observed().is_none_or(|observed| is_free(observed, &to)))
     }
 
-    /// Whether an Elastic IP is not at its `server`, and cannot be brought there. Either a foreign Elastic IP is on the
-    /// server's address, or that address is unknown and the clients cannot wait for the server's next report.
+    /// Returns true if an Elastic IP needs to move to `server` but cannot. This happens if a foreign Elastic IP
+    /// occupies the server's secondary address. It also happens if we do not know that address yet, and the clients
+    /// would have no service until the server reports it.
     pub(super) fn is_undeliverable(&self, route: &RouteKey, server: &Name) -> bool {
         if !route.is_elastic() || self.can_receive(route, server) {
             return false;
@@ -57,7 +59,7 @@ impl Engine {
         let shown = self.observed().and_then(|observed| observed.routes.get(route));
         let is_occupied = self.destination(route, server).is_some();
         let is_elsewhere = match shown {
-            // An unknown interface may be that of a server that has not reported.
+            // An interface that we do not recognize may belong to `server`, if `server` has not reported yet.
             Some(Observed::Active(Some(eni))) => {
                 self.member_behind(eni).map_or(is_occupied, |at| at != server)
             }
@@ -66,7 +68,8 @@ impl Engine {
         is_elsewhere && (is_occupied || !self.is_served_at(shown))
     }
 
-    /// The addresses on which EC2 shows the Elastic IPs of `server`, a member whose interface is not known.
+    /// Infers the secondary addresses of `server` while its interface is unknown. Returns the private IPs that its
+    /// Elastic IPs are associated with in EC2.
     pub(super) fn presumed_private_ips(&self, server: &Name) -> impl Iterator<Item = Ipv4Addr> {
         let all = self.observed().into_iter().flat_map(|observed| &observed.elastic_ips);
         all.filter_map(move |(allocation, ip)| {
@@ -82,7 +85,7 @@ impl Engine {
         routes.all(|route| self.can_receive(&route, member))
     }
 
-    /// Why this member cannot receive every Elastic IP.
+    /// Returns why this member is unable to receive one or more of the Elastic IPs, or `None` if no problem is known.
     pub(super) fn private_ip_problem(&self) -> Option<String> {
         let addresses = match &self.private_ips.0 {
             _ if self.settings.elastic_ips.is_empty() => return None,

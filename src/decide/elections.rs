@@ -1,12 +1,12 @@
-//! When a member must not start an election, because disks are slow.
+//! Delays elections to allow for slow disks.
 //!
 //! The target of a transfer syncs its own vote before it asks for the other votes. The voters wait for that sync.
 //! Otherwise their election timeouts would always expire before the target's request arrives.
 //!
-//! openraft starts its election timeout before it saves a vote. If the save takes longer than the timeout, two
-//! candidates that have split the vote both start again the moment that their saves end, and split it again. A random
-//! pause after the save separates them. The pause also allows for the voter's syncs, because a candidate that starts
-//! again gives up the votes that are still being saved.
+//! openraft starts its election timeout before it saves a vote. If saving takes longer than the timeout, a split vote
+//! repeats itself: both candidates start a new election as soon as their saves finish. A random pause after the save
+//! breaks the tie. The pause also gives the voters time to sync, because a candidate that starts a new election loses
+//! any votes that are still being saved.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) fn transfer_delay(sync: Duration) -> Duration {
     }
 }
 
-/// The elections in which this member has voted since it last knew a leader.
+/// Backoff state for elections. Counts this member's votes since it last knew of a leader.
 #[derive(Debug)]
 pub struct Elections {
     range: Backoff,
@@ -33,7 +33,7 @@ pub struct Elections {
     term: Term,
     votes: u32,
     pause_ends: Option<Time>,
-    /// When the target of the newest transfer has had time to ask for votes.
+    /// Until this time we start no election, so that the target of the latest transfer can request votes first.
     transfer_ends: Time,
 }
 
@@ -45,8 +45,8 @@ impl Elections {
         Self { range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
     }
 
-    /// This member has saved a vote, for itself or for another. `random` picks the pause from a range that doubles with
-    /// each election.
+    /// Starts a pause after this member has saved a vote for any candidate, including itself. `random` picks the length
+    /// of the pause from a range that doubles with each election.
     pub fn on_vote_saved(&mut self, term: Term, now: Time, random: u64) {
         if term <= self.term {
             return;
@@ -57,12 +57,13 @@ impl Elections {
         self.pause_ends = Some(now + self.range.after(self.votes) * share / 1_000);
     }
 
-    /// The leader transfers its leadership to another member, whose syncs take `sync`.
+    /// Delays our next election because the leadership is being transferred to another member. `sync` is how long that
+    /// member's disk takes to sync.
     pub fn on_transfer(&mut self, now: Time, sync: Duration) {
         self.transfer_ends = now + transfer_delay(sync);
     }
 
-    /// This member leads, or has heard a leader.
+    /// Resets the backoff when this member becomes the leader or hears from one.
     pub fn on_leader_known(&mut self) {
         (self.votes, self.pause_ends) = (0, None);
     }

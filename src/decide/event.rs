@@ -25,18 +25,20 @@ pub struct RaftView {
     pub leader: Option<Incarnation>,
     /// The voters: one set, or two during a change that takes two log entries.
     pub configs: Vec<BTreeSet<Incarnation>>,
-    /// Whether this member leads, and has not committed these voters. The next leader might then undo the change.
+    /// True if this member is the leader and has not yet committed the voter sets in `configs`. The next leader could
+    /// still undo the change.
     pub has_uncommitted_voters: bool,
     /// All members, learners too.
     pub nodes: BTreeMap<Incarnation, Member>,
     /// The version of the membership. It only rises.
     pub membership: u64,
-    /// The log entry by which the group removed this member.
+    /// The index of the log entry that removed this member from the group.
     pub removed: Option<u64>,
     pub last_index: u64,
     /// When an append from another member last arrived.
     pub heard: Option<Time>,
-    /// When this member last began to campaign: at its pre-vote, or at its vote after a transfer.
+    /// When this member last started a campaign. A campaign starts with the pre-vote, or with the real vote in the case
+    /// of a transfer.
     pub campaigned: Option<Time>,
 }
 
@@ -56,7 +58,7 @@ impl RaftView {
         self.nodes.iter().find(|(id, m)| m.name == *name && voters.contains(id)).map(|(id, _)| *id)
     }
 
-    /// The description of a member in the membership. If two incarnations have this name, the voter's counts.
+    /// Returns the membership entry for `name`. If two incarnations have this name, prefers the one that is a voter.
     pub fn member(&self, name: &Name) -> Option<&Member> {
         self.member_with_id(name).map(|(_, member)| member)
     }
@@ -67,7 +69,8 @@ impl RaftView {
         voter.or_else(|| self.nodes.keys().find_map(of_name))
     }
 
-    /// All members, by name. A wiped member that comes back has two incarnations for a while, but is one member.
+    /// Returns one entry per member name. A member that rejoins with an empty data directory briefly has two
+    /// incarnations, but is listed only once.
     pub fn members(&self) -> impl Iterator<Item = (Incarnation, &Member)> {
         let names: BTreeSet<&Name> = self.nodes.values().map(|m| &m.name).collect();
         names.into_iter().filter_map(|name| self.member_with_id(name))
@@ -83,7 +86,7 @@ impl RaftView {
         self.is_joint() || self.has_uncommitted_voters
     }
 
-    /// The voters, as they are after the change that is under way.
+    /// Returns the voters. During a membership change, returns the new set.
     pub fn voters(&self) -> BTreeSet<Incarnation> {
         self.configs.last().cloned().unwrap_or_default()
     }
@@ -106,69 +109,72 @@ pub struct Peer {
     pub heard: Time,
     pub health: Health,
     pub applied: u64,
-    /// It has just started and accepts no leadership yet.
+    /// True if the peer has just started and cannot become the leader yet.
     pub quarantined: bool,
-    /// Why it must not own the VIP; `None` if it may.
+    /// Why the peer must not own the VIP; `None` if it is eligible.
     pub ineligible: Option<String>,
     /// Its network interface. Routes point at interfaces, so this id shows which tables the member serves.
     pub eni: Option<EniId>,
-    /// Whether every VIP that its kernel does not refuse is on its interface.
+    /// True if the peer has all VIPs on its interface, not counting any that its kernel rejects.
     pub has_addresses: bool,
-    /// Whether it is unhealthy only for some of the VIPs or proxies. It would serve the other clients.
+    /// True if the peer's failure affects only some VIPs or proxies, so it can still serve the rest.
     pub serves_some: bool,
-    /// How many of its frontends and backends are down; `None` if it does not read them.
+    /// How many of the peer's HAProxy frontends and backends are down; `None` if the peer does not monitor them.
     pub proxies_down: Option<u32>,
-    /// The VIPs that its kernel refuses. Empty unless it can still serve some clients.
+    /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
     pub refused: BTreeSet<Vip>,
-    /// When EC2 last answered it, on this member's clock.
+    /// When the peer last got a response from EC2, converted to the local clock.
     pub reached: Option<Time>,
     /// Why it cannot reach EC2; `None` if it can.
     pub cut_off: Option<String>,
-    /// The resources that it may change, and when EC2 allowed it, on this member's clock.
+    /// The resources that the peer has permission to change, and when EC2 confirmed each permission (on the local
+    /// clock).
     pub allowed: BTreeMap<Resource, Time>,
-    /// The resources that it may not change, and why.
+    /// The resources that the peer lacks permission to change, each with the reason.
     pub denied: BTreeMap<Resource, String>,
-    /// Its incarnation, and how its own file describes it.
+    /// The peer's incarnation, and its member entry from its own configuration file.
     pub says: Option<(Incarnation, Member)>,
     /// The member's relay state; `None` if its relay is switched off, or if its version has no relay.
     pub relay: Option<RelayReport>,
-    /// What is wrong with its disk; `None` if nothing is, or if its version does not say.
+    /// The peer's disk problem; `None` if the disk is healthy or the peer's version does not report disk problems.
     pub disk: Option<DiskProblem>,
-    /// The members that report to it, are healthy, and may own the VIP.
+    /// The members that the peer hears from and considers healthy and eligible to own the VIP.
     pub healthy_peers: BTreeSet<Name>,
-    /// The routing that its file asks for; `None` if its version has neither zonal routing nor Elastic IPs.
+    /// The routing mode in the peer's configuration file; `None` if its version supports neither zonal routing nor
+    /// Elastic IPs.
     pub routing: Option<Routing>,
     pub zone_id: Option<String>,
     /// The address on which it receives each Elastic IP.
     pub private_ips: BTreeMap<AllocationId, Ipv4Addr>,
     /// Its vipd has been told to stop.
     pub is_stopping: bool,
-    /// Its check has failed too recently to tell whether the other members share the failure.
+    /// True if the peer's health check has only just failed, so the other members may still report the same failure.
     pub may_share_failure: bool,
-    /// How much later than this peer the other members may notice the same check failure ([`Checkup::spread`]); `None`
-    /// if its version does not say.
+    /// How long the other members may take to detect a health check failure after this peer has detected it
+    /// ([`Checkup::spread`]). `None` if the peer's version does not report this.
     pub failure_spread: Option<Duration>,
     /// Its whole host is going down.
     pub is_host_stopping: bool,
     pub leads_without_quorum: bool,
-    /// Whether its version can follow an assignment of Elastic IPs with single routing.
+    /// Whether the peer's version supports assigning Elastic IPs under single routing.
     pub assigns_elastic_ips: bool,
     /// Its view of the other members.
     pub contacts: BTreeMap<Name, Contact>,
-    /// Where it can be probed.
+    /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
     /// It is unhealthy because no other member reaches its service port.
     pub is_unreachable: bool,
-    /// No other member reaches one of its service ports, and there is no sign that clients do.
+    /// True if one of the peer's service ports is unreachable from all other members, and there is no sign that clients
+    /// can reach it.
     pub has_closed_port: bool,
     /// AWS's most urgent notice for its host.
     pub notice: Option<HostNotice>,
 }
 
 impl Peer {
-    /// Whether it answers clients, apart from those of a VIP that its kernel refuses.
+    /// Returns true if the peer serves clients. VIPs that its kernel rejects are ignored.
     pub(super) fn answers_clients(&self) -> bool {
-        // EC2 may drop the answers of a member that must not own the VIP.
+        // An ineligible member does not count as serving, because EC2 may drop its responses to clients.
         self.ineligible.is_none() && self.has_addresses && (self.serves_some || !self.health.is_unhealthy())
     }
 }
@@ -180,7 +186,8 @@ pub enum Event {
     /// Only time has passed.
     Tick,
     Raft(RaftView),
-    /// `from` acknowledged the append of `term` that was sent at `sent`, and promises its vote for the time `granted`.
+    /// Voter `from` has acknowledged an append that we sent at time `sent` in `term`. It promises not to vote for
+    /// anyone else for the duration `granted`.
     Acknowledged {
         from: Incarnation,
         term: Term,
@@ -191,19 +198,20 @@ pub enum Event {
         ledger: Arc<Ledger>,
         index: u64,
     },
-    /// The proposal failed, as far as is known. The entry may still appear in the log.
+    /// The proposal appears to have failed, but the entry may still end up in the log.
     ProposalFailed(Command),
     Health(Checkup),
     /// The newest measurement of this member's disk.
     Disk(Disk),
     /// The VIPs that are on the interface.
     Addresses(BTreeSet<Vip>),
-    /// An attempt to add, remove or limit an address has ended. `error` is the kernel's reason if it refused.
+    /// An attempt to add an address, remove it or limit its lifetime has finished. `error` is set if the kernel
+    /// rejected the change.
     AddressTried {
         vip: Vip,
         error: Option<String>,
     },
-    /// The kernel has not answered an attempt to change an address in time. The change may still take effect.
+    /// A request to the kernel to change an address has timed out. The change may still take effect.
     AddressTimedOut {
         vip: Vip,
         error: String,
@@ -217,7 +225,7 @@ pub enum Event {
     Ineligible(Option<String>),
     /// Why the VIP cannot be put on its interface; `None` if it can.
     InterfaceGone(Option<String>),
-    /// This member's secondary addresses, one for each Elastic IP, or why it has too few.
+    /// This member's secondary addresses, one for each Elastic IP, or an error if there are not enough.
     PrivateIps(Result<Vec<Ipv4Addr>, String>),
     /// What the probe task has found.
     Probed(ProbeView),
@@ -241,16 +249,16 @@ pub enum Event {
         swap: Swap,
         result: Result<(), CloudError>,
     },
-    /// This member's lifeline to the leader of `term` has ended, so that process is dead.
+    /// This member's lifeline to the leader of `term` has closed, which means that the leader's process has died.
     LeaderDied {
         term: Term,
     },
     Requested(Request),
-    /// The change of the members that was under way has ended.
+    /// The pending membership change has completed or failed.
     MembersChanged(Result<(), Refusal>),
 }
 
-/// A request of an operator, or of a member that stops. Each one gets an [`Effect::Answer`].
+/// A request from an operator, or from a member that is shutting down. Every request gets an [`Effect::Answer`].
 #[derive(Clone, Debug)]
 pub struct Request {
     pub id: RequestId,
@@ -265,21 +273,22 @@ pub struct Request {
 pub enum Requested {
     /// A switchover.
     Transfer {
-        /// `None`: the best member, healthy ones first.
+        /// The target. If `None`, the best member is chosen, preferring healthy ones.
         to: Option<Name>,
         reason: Reason,
         mode: TransferMode,
         by: RequestedBy,
     },
-    /// An order that the ledger keeps. It stays in force until it is taken back, whoever leads.
+    /// An order to store in the ledger. It stays in force across leader changes until an operator revokes it.
     Order(Directive),
     Members(MemberChange),
-    /// Move the Elastic IPs to where they belong, even if their current servers work.
+    /// Move the Elastic IPs to their preferred servers, even if their current servers are healthy.
     Rebalance,
 }
 
 impl Request {
-    /// The move that this request needs first. Its result answers the request.
+    /// Converts this request into the switchover that it requires. The request id is kept, so the caller receives the
+    /// result of the switchover.
     pub(super) fn as_transfer(&self, reason: Reason) -> Self {
         let what = Requested::Transfer { to: None, reason, mode: TransferMode::Do, by: RequestedBy::Member };
         Self { id: self.id, what, while_paused: self.while_paused, deadline: self.deadline }
@@ -289,15 +298,15 @@ impl Request {
 /// The source of a request for a move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestedBy {
-    /// A person or a script. They get one move a second (FAULTS 67).
+    /// A person or a script. Limited to one move per second (FAULTS 67).
     Operator,
-    /// A member that stops or is drained. Its move does not wait.
+    /// A member that is stopping or drained. Its move is not rate-limited.
     Member,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Directive {
-    /// The member must not own the VIP. If it does, it hands over.
+    /// Forbids the member to own the VIP. If it is the current owner, it hands over.
     Drain(Name),
     Undrain(Name),
     Pause,
@@ -321,12 +330,14 @@ pub enum TransferMode {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RequestId(pub u64);
 
-/// An action for the driver. The order within one list matters: a gate closes before the effects that follow it.
+/// An action for the driver. Effects must be executed in order, so that the gate is closed before any later effect
+/// runs.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
     /// Open the gate for this permit instead of the previous one; `None` closes the gate.
     Gate(Option<Permit>),
-    /// Append an entry to the log. `Event::ProposalFailed` reports a failure; otherwise the ledger shows the entry.
+    /// Append an entry to the log. `Event::ProposalFailed` reports a failure; on success, the entry appears in the
+    /// ledger.
     Propose(Command),
     ReadRoutes,
     /// Read the zones of the subnets that use each route table.
@@ -335,21 +346,22 @@ pub enum Effect {
     /// Ask EC2 whether this member may make the swap, without making it.
     DryRun(Swap),
     AddAddress(Vip, Permit),
-    /// Add the address on the last owner, to which the routes still lead, or on any member with zonal routing. It takes no
-    /// client from anybody, so it needs no permit.
+    /// Add the address without a permit. Used on the last owner while the routes still lead to it, and on any member
+    /// under zonal routing. Neither case takes clients away from another member.
     RestoreAddress(Vip),
     RemoveAddress(Vip),
     /// Renew the kernel lifetime of an address that is present. This takes no client from another member, so it needs
     /// no permit.
     RenewAddress(Vip),
-    /// Give a present address a limited lifetime. The kernel removes it at the end, even if vipd has died. It
-    /// needs no permit.
+    /// Limit the lifetime of an address that is on the interface. The kernel removes the address when the lifetime
+    /// expires, even if vipd has died. No permit is needed.
     LimitAddress(Vip, Duration),
-    /// What the relay's task is to do from now on.
+    /// Give the relay task a new plan.
     Relay(RelayPlan),
-    /// What the probe task is to do from now on.
+    /// Give the probe task a new plan.
     Probe(ProbePlan),
-    /// This member's report has changed without an event, and the other members are waiting for the new report.
+    /// Publish a new report now. This member's view of its peers has changed, and the other members are waiting for the
+    /// update.
     Announce,
     /// Transfer Raft's leadership to this voter.
     Transfer(Incarnation),
@@ -358,30 +370,31 @@ pub enum Effect {
         term: Term,
         until: Time,
     },
-    /// Ask for votes after this delay, because the leader of `term` has ended.
+    /// Ask for votes after this delay, because the leader of `term` has died.
     Campaign {
         term: Term,
         after: Duration,
     },
-    /// Change the membership, one change at a time. `Event::MembersChanged` reports how it ended.
+    /// Change the membership, one change at a time. `Event::MembersChanged` reports the result.
     Change(Change),
     Answer(RequestId, Result<Answer, Refusal>),
     Report(Notice),
-    /// The process may exit. Each step repeats this for as long as it holds.
+    /// The process may exit. Every step emits this effect for as long as exiting is allowed.
     Exit(Exit),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// The move has ended. The ledger has it under this epoch.
+    /// The move has finished, and is recorded in the ledger under this epoch.
     Moved(Epoch),
-    /// The move that a dry run would make.
+    /// The result of a dry run: the move that a real request would make.
     Would { from: Option<Name>, to: Name },
-    /// The ledger has the order, or the membership has changed. No move was needed.
+    /// The order or membership change has been applied. No move was needed.
     Kept,
 }
 
-/// Why a request was refused or failed. The message names the cause, and [`next`](Refusal::next) the next step.
+/// Why a request was refused or failed. The message names the cause, and [`next`](Refusal::next) tells the user what to
+/// do.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     #[error("this member is not the leader")]
@@ -420,7 +433,7 @@ pub enum Refusal {
     Nobody(String),
     #[error("a move to {0} is under way")]
     UnderWay(Name),
-    /// With the milliseconds that are left.
+    /// Holds the number of milliseconds until the next transfer is allowed.
     #[error("at most one transfer a second is allowed: repeat the request in {0} ms")]
     TooSoon(u64),
     #[error("the leader has not claimed the VIP yet")]
@@ -431,10 +444,10 @@ pub enum Refusal {
     Paused,
     #[error("{0} orders are already waiting for the log")]
     TooMany(usize),
-    /// The transfer was not triggered, so the owner stays.
+    /// The handover was cancelled before the transfer was triggered, so the owner is unchanged.
     #[error("the transfer was called off: {0}; {1} stays the owner")]
     CalledOff(&'static str, Name),
-    /// The transfer was triggered, so Raft decides.
+    /// The request timed out. A triggered transfer cannot be cancelled, so the Raft election determines the next owner.
     #[error("the move to {0} did not end in time; the owner is {1}")]
     NotInTime(Name, String),
     #[error("leadership went elsewhere: {0} owns the VIP, not {1}")]
@@ -476,7 +489,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether a precondition was not met. Nothing was changed then.
+    /// Returns true if the request failed a precondition, which means that nothing was changed.
     pub fn is_precondition(&self) -> bool {
         match self {
             Refusal::NotLeader
@@ -602,17 +615,18 @@ impl Refusal {
 /// A notice for the log and the metrics.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Notice {
-    /// The process of `term`'s leader is dead. `place` other members ask for votes before this one.
+    /// The leader of `term` has died. `place` is the number of members that campaign before this one.
     LeaderDied {
         term: Term,
         place: u32,
     },
-    /// A change of the members has ended.
+    /// A membership change has completed or failed.
     MembersChanged {
         change: Change,
         outcome: Result<(), Refusal>,
     },
-    /// This leader has had no lease for some seconds, and pauses its heartbeats so that the others can elect.
+    /// This leader has had no lease for some seconds, and pauses its heartbeats so that the others can elect a new
+    /// leader.
     FallingSilent {
         term: Term,
     },
@@ -635,11 +649,11 @@ pub enum Notice {
     TransferTriggered {
         to: Name,
     },
-    /// A route was wrong outside a move, and is being corrected.
+    /// A route was found to be wrong while no move was in progress, and is being corrected.
     Repair {
         swap: Swap,
     },
-    /// Only an operator can correct the route. `words` says how.
+    /// Only an operator can correct the route. `words` holds the instructions.
     RouteMissing {
         route: RouteKey,
         words: String,
@@ -653,7 +667,7 @@ pub enum Notice {
         resource: Resource,
         why: String,
     },
-    /// Something else changed the route this many times within a minute.
+    /// Something else keeps changing the route. `times` is the number of changes within a minute.
     Contended {
         route: RouteKey,
         times: usize,
@@ -666,7 +680,8 @@ pub enum Notice {
     Released {
         vip: Vip,
     },
-    /// Clients' packets no longer enter at this former owner. The last one came `lag` after EC2 had shown the new routes.
+    /// Client packets have stopped arriving at this former owner. `lag` is how long they kept arriving after EC2 showed
+    /// the new routes.
     TrafficEnded {
         lag: Duration,
     },
@@ -674,7 +689,7 @@ pub enum Notice {
     AddressRestored {
         vip: Vip,
     },
-    /// Something else removed the address from the owner. It is put back.
+    /// Something other than vipd removed the address from the owner's interface. vipd adds it again.
     AddressLost {
         vip: Vip,
     },
@@ -686,9 +701,9 @@ pub enum Notice {
     StopWaits {
         to: Name,
     },
-    /// The handover of a stop has ended.
+    /// The handover that this member began at shutdown has completed or failed.
     StopHandover(Result<(), Refusal>),
-    /// The operators' orders have changed. These are all that are in force.
+    /// The operators' orders have changed. The fields list all orders now in force.
     Orders {
         drained: BTreeSet<Name>,
         paused: bool,

@@ -1,4 +1,4 @@
-//! Collects the facts for the choice (`choice/`) from the engine's parts, and shows the choice to `status`.
+//! Collects the engine state that the decisions in `choice/` need, and exposes their results to `status`.
 
 use std::borrow::Cow;
 
@@ -133,9 +133,9 @@ impl Engine {
         }
     }
 
-    /// Where each route leads. Routes that only an operator can correct are left out: those of a table that does not
-    /// exist, and missing ones without `aws.create_missing`. The list is empty in the usual state, in which no route
-    /// can be stranded (lead to no member that serves).
+    /// Returns where each route leads. Omits a route if only an operator can fix it: either its table does not exist,
+    /// or the route is missing and `aws.create_missing` is off. Returns an empty list in the steady state, where no
+    /// route can be stranded (left without a serving member).
     pub(super) fn route_states(&self, facts: &Facts<'_>, owning: &Owning) -> Vec<RouteState<'_>> {
         let has_addresses = self.settings.vips.iter().all(|vip| self.addresses().contains(vip));
         if owning.swaps().unconfirmed().next().is_none()
@@ -163,9 +163,9 @@ impl Engine {
         !observed.is_absent(route) && (!is_missing(observed, route) || self.settings.tunable.create_missing)
     }
 
-    /// Where `route` leads. We assume that it leads to its assigned server, unless it needs a swap that EC2 has not
-    /// accepted yet, or a read contradicts the accepted swap. In those two cases the newest read under this claim
-    /// decides.
+    /// Returns where `route` leads, which we normally assume to be its assigned server. There are two exceptions: EC2
+    /// has not yet accepted a swap that the route needs, or a read contradicts an accepted swap. In both cases we use
+    /// the latest read made since our claim.
     fn target_of(&self, route: &RouteKey, owning: &Owning) -> Target<'_> {
         if matches!(owning.swaps().record(route).progress(), None | Some(Progress::Accepted)) {
             return Target::Member(self.server_of(route));
@@ -186,11 +186,12 @@ impl Engine {
             return Some(&self.settings.me);
         }
         let behind = self.peers.iter().filter(|(_, peer)| peer.eni.as_ref() == Some(eni));
-        // A replaced host may have left its interface to a member of another name.
+        // Prefer the reachable member. Two members can match if a replacement with a new name has inherited the old
+        // host's interface.
         behind.max_by_key(|(_, peer)| peer.reachable).map(|(name, _)| name)
     }
 
-    /// The members to which `route` may lead as long as no read has shown it.
+    /// Returns the former servers of `route`. Until the route has been read, it may lead to any of them.
     fn earlier_servers(&self, route: &RouteKey) -> impl Iterator<Item = &Name> + use<'_> {
         let (assignment, resource) = (&self.ledger.assignment, route.resource());
         let follows_owner = !assignment.servers.contains_key(&resource);
@@ -211,7 +212,8 @@ impl Engine {
         }
     }
 
-    /// Why no member may own the VIP, so that the last claim stays in force. Only a leader knows.
+    /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if
+    /// this member is not the leader.
     pub fn nobody_may_own(&self) -> Option<String> {
         let mine = self.ineligible().filter(|_| self.raft.role == Role::Leader)?;
         let facts = self.facts();
@@ -219,7 +221,7 @@ impl Engine {
         is_alone.then(|| format!("{}: {mine}; {}", self.settings.me, facts.why_nobody()))
     }
 
-    /// Why `name` could not take over at once from an owner that has stopped serving; `None` if it could.
+    /// Returns why `name` could not take over immediately if the owner stopped serving, or `None` if it could.
     pub fn unfit(&self, name: &Name) -> Option<String> {
         self.facts().unfit(name).map(|why| why.to_string())
     }

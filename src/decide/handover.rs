@@ -1,5 +1,5 @@
-//! Hands the leadership over. The permit closes, and calls in flight end. Then the handover goes into the ledger, and
-//! only then is the transfer triggered (FENCING.md, hole 7).
+//! Hands the leadership over. The owner closes its permit and waits for the EC2 calls in flight to finish. It then
+//! records the handover in the ledger, and only after that triggers the transfer (FENCING.md, hole 7).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub(super) struct HandingOver {
     /// The state with which the owner continues if the handover is called off.
     pub(super) owning: Box<Owning>,
     to: Name,
-    /// The conditions that the target has to meet until the transfer.
+    /// The conditions that the target must still meet when the transfer is triggered.
     filter: TargetFilter,
     reason: Reason,
     since: Time,
@@ -50,20 +50,20 @@ impl HandingOver {
 #[derive(Debug, Default)]
 pub(super) struct Transfers {
     watching: Option<Watching>,
-    /// When this member last began a move that was requested.
+    /// When this member last started a move in response to a request.
     requested: Option<Time>,
-    /// The newest term in which a transfer was triggered. No permit opens again in it.
+    /// The newest term in which a transfer was triggered. No further permit is issued in that term.
     triggered_in: Option<Term>,
-    /// Members that were asked to take over, and have neither led nor acknowledged anything since.
+    /// The transfer targets that have not responded yet, either by becoming the leader or by acknowledging an append.
     asked: BTreeSet<Incarnation>,
     /// How much longer than usual the newest transfer may take, because its target's disk is slow.
     delay: Duration,
-    /// The term of the newest failed handover after which this member gave the leadership back to the owner.
+    /// Set when this member returns the leadership to an owner whose handover failed. Holds the term of that handover.
     pub(super) gave_back: Option<Term>,
 }
 
 impl Transfers {
-    /// Whether somebody waits for a switchover to end.
+    /// Returns true if a request is waiting for a switchover to finish.
     pub(super) fn is_watching(&self) -> bool {
         self.watching.is_some()
     }
@@ -78,7 +78,7 @@ impl Transfers {
         self.asked.contains(&id) && !self.were_triggered_in(term) && !mutant::on(Mutant::AskAgain)
     }
 
-    /// `id` leads, or has acknowledged an append.
+    /// Records that `id` has responded, by becoming the leader or by acknowledging an append.
     pub(super) fn on_answer_of(&mut self, id: Incarnation) {
         self.asked.remove(&id);
     }
@@ -89,7 +89,8 @@ impl Transfers {
     }
 }
 
-/// A request that waits for a switchover to end. It comes from an operator, or from this member as it stops.
+/// A request that is waiting for a switchover to finish. It comes from an operator, or from this member during
+/// shutdown.
 #[derive(Debug)]
 struct Watching {
     id: RequestId,
@@ -99,7 +100,7 @@ struct Watching {
 }
 
 impl Engine {
-    /// Answers what a transfer would do.
+    /// Responds with the move that the request would make, without making it.
     pub(super) fn dry_run_transfer(
         &self,
         now: Now,
@@ -140,8 +141,8 @@ impl Engine {
         Ok(())
     }
 
-    /// The time until operators may move the VIP again. A new owner counts from its own claim, because only the
-    /// previous owner saw the request for the last move.
+    /// The time until operators may move the VIP again. A new owner measures the interval from the time of its own
+    /// claim, because only the previous owner saw the request for the last move.
     fn too_soon(&self, now: Now) -> Duration {
         let claimed = match (&self.stage, &self.ledger.claim) {
             (Stage::Owning(o), Some(claim)) if claim.kind == Kind::Switchover => Some(o.since()),
@@ -151,8 +152,8 @@ impl Engine {
         last.map_or(Duration::ZERO, |at| TRANSFER_INTERVAL.saturating_sub(now.time.since(at)))
     }
 
-    /// The member to which a request would move the VIP, or why it cannot be done. Without a name in `to`, the best
-    /// member is chosen.
+    /// Returns the target of a requested move, or the reason for refusing the move. If `to` is `None`, picks the best
+    /// member.
     pub(super) fn target(
         &self,
         now: Now,
@@ -169,7 +170,7 @@ impl Engine {
         facts.refusal(name, &filter).map_or_else(|| Ok((name.clone(), filter)), Err)
     }
 
-    /// Whether an operator can have something moved now.
+    /// Checks that a requested move or rebalance can start now.
     fn may_move_now(&self, now: Now, while_paused: WhilePaused) -> Result<(), Refusal> {
         if let Some(w) = &self.transfers.watching {
             return Err(Refusal::UnderWay(w.to.clone()));
@@ -211,7 +212,7 @@ impl Engine {
         out: &mut Vec<Effect>,
     ) -> Stage {
         owning.swaps_mut().cancel_all();
-        // Every request body that is polled from here on finds the gate closed.
+        // Close the gate first, so that no EC2 request can send any more of its body.
         self.published = None;
         out.insert(0, Effect::Gate(None));
         out.push(Effect::Report(Notice::HandingOver { to: to.clone(), reason: reason.text.clone() }));
@@ -229,7 +230,7 @@ impl Engine {
         if h.failed {
             return self.call_off(now, *h, "proposal failed", out);
         }
-        // Calls in flight end within their attempt's time (FENCING.md, F-b).
+        // Wait for the calls in flight. Each one finishes within the timeout of a single attempt (FENCING.md, F-b).
         let slowest = if h.owning.swaps().is_associating() { ASSOCIATION_TIMEOUT } else { Duration::ZERO };
         let patience = self.settings.attempt_timeout.max(slowest) + CALL_END_MARGIN;
         let waits = !mutant::on(Mutant::CallsInTheAir);
@@ -272,7 +273,7 @@ impl Engine {
         }
     }
 
-    /// Triggers Raft's transfer. From here on this term opens no permit again, whatever Raft reports.
+    /// Triggers the Raft leadership transfer. No permit is issued for the rest of this term, whatever Raft reports.
     pub(super) fn trigger(&mut self, id: Incarnation, out: &mut Vec<Effect>) {
         self.transfers.triggered_in = Some(self.term());
         self.transfers.asked.insert(id);
@@ -285,7 +286,7 @@ impl Engine {
     }
 
     /// Cancels a handover whose transfer was not triggered. Nothing has changed yet, so the permit opens again. The
-    /// record in the ledger is recalled, so that a later failover is not taken for this switchover.
+    /// handover's record is withdrawn from the ledger, so that a later failover is not mistaken for this switchover.
     fn call_off(&mut self, now: Now, mut h: HandingOver, why: &'static str, out: &mut Vec<Effect>) -> Stage {
         if let Some(w) = self.transfers.watching.take() {
             let refusal = Refusal::CalledOff(why, self.settings.me.clone());
@@ -299,17 +300,17 @@ impl Engine {
         Stage::Owning(h.owning)
     }
 
-    /// The transfer was triggered, and this member still leads. The voters are free from their promises, so another
-    /// member has to take over. If the target fails, the next one is asked.
+    /// Runs while this member is still the leader after triggering a transfer. The transfer released the voters from
+    /// their promises, so another member has to take over. If the target does not take over in time, retries with the
+    /// next candidate.
     pub(super) fn wait_for_next_leader(&mut self, now: Now, since: Time, out: &mut Vec<Effect>) -> Stage {
         if mutant::on(Mutant::SpentTerm) {
             return Stage::Claiming(Claiming::begin(now, &self.raft));
         }
         let facts = self.facts();
         let owner = self.ledger.owner().filter(|o| facts.can_own_soon(o)).cloned();
-        // If the owner in the ledger can own the VIP again, it is asked first, and before the other voters
-        // campaign after their election timeouts. It may have refused the last transfer only because it was
-        // in quarantine.
+        // Prefer the owner recorded in the ledger, if it can own the VIP again. It may have refused the last transfer
+        // only because it was in quarantine. Retry early in that case, before the other voters time out and campaign.
         let patience = match owner {
             Some(_) => self.settings.election_max / 4,
             None => self.settings.election_max * 2,
@@ -317,7 +318,7 @@ impl Engine {
         if now.time.since(since) < patience + self.transfers.delay {
             return Stage::Transferred { since };
         }
-        // A member that was asked already comes last.
+        // Prefer members that we have not tried yet.
         let was_asked =
             |name: &Name| self.raft.incarnation_of(name).is_some_and(|id| self.transfers.asked.contains(&id));
         let unasked = facts.best_where(&TargetFilter::Any, |member| !was_asked(member.name()));

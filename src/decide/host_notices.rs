@@ -1,4 +1,4 @@
-//! AWS's notices for the local host, and which of them counts now.
+//! Tracks AWS's notices for the local host, and selects the most urgent one.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -29,8 +29,8 @@ impl HostNotices {
             Duration::from_millis(time.0.saturating_sub(now.0)) <= relay_limit + SCHEDULED_EVENT_MARGIN
         };
         let judged = self.all.iter().map(|one| HostNotice { is_near: one.time.is_some_and(is_near), ..*one });
-        // A termination wins over a Spot interruption, because a lifecycle hook waits for the termination. Its notice
-        // carries no time, and `Reverse` ranks `None` highest.
+        // Rank a termination above a Spot interruption, because a termination has a lifecycle hook waiting on it. The
+        // key achieves this because a termination notice has no `time`, and `Reverse` ranks `None` highest.
         let worst = judged.max_by_key(|notice| (notice.outlook(), Reverse(notice.time.map(|time| time.0))));
         if worst != self.worst {
             self.worst = worst;

@@ -7,7 +7,8 @@ use super::{Engine, Role};
 use crate::model::Health;
 
 impl Engine {
-    /// Why this member is not in service; `None` if it is. The text is worded to follow `NAME: `.
+    /// Returns why this member is not in service, or `None` if it is in service. The text is meant to be printed after
+    /// the prefix `NAME: `.
     ///
     /// A drained member is in service, because it could take the VIP over as soon as operators let it.
     pub fn not_in_service(&self, hears_quorum: bool, is_quarantined: bool) -> Option<String> {
@@ -33,8 +34,8 @@ impl Engine {
         }
     }
 
-    /// Why this member has not caught up with the log; `None` if it has. The leader's report is the reference, because
-    /// the local log does not show which entries are missing.
+    /// Why this member has not caught up with the log; `None` if it has. The lag is measured against the leader's
+    /// report, because the local log does not show which entries are missing.
     fn lacks_entries(&self) -> Option<String> {
         if self.raft.role == Role::Leader {
             return None;

@@ -1,15 +1,15 @@
-//! The leader's process has died: which follower asks for votes, and when.
+//! Decides which followers campaign, and when, after the leader's process has died.
 //!
-//! The followers learn of it at the same moment, by the end of their lifelines (`raft/lifeline.rs`). If two asked for
-//! votes at the same time, each would vote for itself and nobody would win. So the best candidate asks at once, and
-//! each other one a little later.
+//! All followers detect the death at the same moment, when their lifelines close (`raft/lifeline.rs`). If two
+//! campaigned at the same time, each would vote for itself and nobody would win. So the best candidate campaigns
+//! immediately, and the others follow at staggered intervals.
 
 use super::timing::CANDIDATE_STAGGER;
 use super::{Effect, Engine, Notice, Role};
 use crate::model::Term;
 
 impl Engine {
-    /// Asks for votes after a delay that depends on this member's place among the followers. A member that must not own
+    /// Asks for votes after a delay that depends on this member's rank among the followers. A member that must not own
     /// the VIP, or whose HAProxy is unhealthy, waits for its election timeout instead.
     pub(super) fn on_leader_died(&self, term: Term, out: &mut Vec<Effect>) {
         let follows = term == self.raft.term && self.raft.role == Role::Follower;

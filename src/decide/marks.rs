@@ -19,13 +19,14 @@ pub(super) struct Marks {
 
 impl Marks {
     pub(super) fn begin(lost: Option<Time>, campaign: Option<Time>, led: Time) -> Self {
-        // A campaign that began before the previous leader was last heard, or after this election, belongs to
-        // another election.
+        // Ignore a campaign that belongs to another election. The winning campaign must have started between our last
+        // contact with the previous leader and our election.
         let campaign = campaign.filter(|c| lost.is_none_or(|l| *c >= l) && *c <= led);
         Self { lost, campaign, led, ..Self::default() }
     }
 
-    /// The length of each phase, counted from the end of the one before it, and the sum. A switchover has no detection.
+    /// Returns the duration of each phase, and the total. Each phase starts when the previous one ends. A switchover
+    /// has no detection phase.
     pub(super) fn phases(&self, kind: Kind) -> (Phases, u64) {
         let us = |from: Time, to: Time| u64::try_from(to.since(from).as_micros()).unwrap_or(u64::MAX);
         let lost = self.lost.unwrap_or(self.led);

@@ -1,4 +1,5 @@
-//! The members of the group: what operators ask for, and what a leader corrects by itself (FENCING.md, hole 9).
+//! Membership changes, both those that operators request and those that the leader makes automatically (FENCING.md,
+//! hole 9).
 //!
 //! ```text
 //!   Requested::Members --allowed?--> Effect::Change --Event::MembersChanged--> Effect::Answer
@@ -11,7 +12,8 @@
 //! both sets of voters are in force between them. If the leader crashes in between, the next leader writes the second
 //! entry. So a change is never undone once its first entry is committed.
 //!
-//! A learner alone does not count as a half-done change: it stays in the membership until it is promoted or removed.
+//! A learner that was added but never promoted is not treated as a half-done change. It stays in the membership until
+//! it is promoted or removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,11 +24,11 @@ use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, Request
 use crate::ledger::{Cause, Command};
 use crate::model::{Incarnation, Member, Name, Time};
 
-/// The most incarnations in the membership. A group has a handful of members, and each may be about to be replaced. The
-/// wire format allows 64 (`raft/codec.rs`).
+/// The maximum number of incarnations in the membership. A group has a handful of members, and each may have a
+/// replacement joining. The wire format allows 64 (`raft/codec.rs`).
 pub const MEMBERS_MAX: usize = 32;
 
-/// A change of the members that an operator wants.
+/// A membership change that an operator has requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberChange {
     /// Add a learner. It receives the log and does not vote.
@@ -43,36 +45,37 @@ pub enum MemberChange {
 /// One change of the membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Add `member` as a learner, once it answers at its address and under its name. Give up at `until`.
+    /// Add `member` as a learner, once it responds at its address with the expected name. Give up at `until`.
     Learn {
         member: Member,
         until: Time,
     },
     Promote(Incarnation),
-    /// Remove these incarnations, voters and learners.
+    /// Remove these incarnations, whether they are voters or learners.
     Remove(BTreeSet<Incarnation>),
-    /// As `Learn`. Then the new member becomes a voter, and `old` is removed.
+    /// Add `member` as a learner, as `Learn` does. Then promote it to a voter and remove `old`.
     Replace {
         old: Incarnation,
         member: Member,
         until: Time,
     },
-    /// Change the address of a member that keeps its data directory. Waits until it answers there.
+    /// Change the address of a member that keeps its data directory. Waits until the member responds at the new
+    /// address.
     Relocate {
         id: Incarnation,
         member: Member,
         until: Time,
     },
-    /// Update the membership's description of a member, apart from its name and address.
+    /// Update a member's entry in the membership. Its name and address stay the same.
     Describe(Incarnation, Member),
-    /// Finish a change of the voters that a lost leader left half done, by writing its second entry.
+    /// Write the second log entry of a voter change that a previous leader left half done.
     Finish,
 }
 
-/// The change of the membership that is under way, and the times that decide about the next one.
+/// Tracks the membership change in progress, and when the leader may next start one automatically.
 #[derive(Debug)]
 pub(super) struct Changing {
-    /// The change that is under way, and the request that it answers.
+    /// The change in progress, and the request to answer when it finishes.
     current: Option<(Change, Option<RequestId>)>,
     /// When the membership last changed.
     since: Time,
@@ -104,7 +107,7 @@ impl Changing {
         out.push(Effect::Report(Notice::MembersChanged { change, outcome }));
     }
 
-    /// Whether the leader should check the membership now. If so, the next check is planned.
+    /// Returns true if the leader should check the membership now, and if so schedules the next check.
     pub(super) fn take_check(&mut self, now: Time) -> bool {
         let is_due = self.current.is_none() && now >= self.next;
         if is_due {
@@ -141,7 +144,7 @@ impl Engine {
                 self.owner_first(now, name, request, change)
             }
             MemberChange::Replace { old, new } => match self.replace(old, new, request.deadline)? {
-                // Nobody leaves, so an owner stays the owner.
+                // No handover is needed, because a change of address removes no member.
                 change @ Change::Relocate { .. } => Ok(Next::Change(change)),
                 change => self.owner_first(now, old, request, change),
             },
@@ -171,7 +174,8 @@ impl Engine {
         }
         let silent = || Refusal::Unreachable(name.clone());
         let peer = self.peers.get(name).filter(|p| p.reachable).ok_or_else(silent)?;
-        // A learner that was wiped has two incarnations, and one is gone for good.
+        // Pick the incarnation that responds. A learner whose data directory was wiped has two, and the old one never
+        // returns.
         let of_name = self.raft.nodes.iter().filter(|(_, m)| m.name == *name).map(|(id, _)| *id);
         let id = of_name.into_iter().find(|id| self.answers(*id)).ok_or_else(silent)?;
         if let Some(lag) = too_far_behind(&self.raft, peer) {
@@ -215,14 +219,14 @@ impl Engine {
         }
         let mut left = self.raft.voters();
         if left.remove(&id) {
-            // The new member has to answer before the voters change, so it counts as answering.
+            // Count the new member as responsive, because the voters are not changed until it has responded.
             self.majority_answers(&left, 1, &format!("with {} in the place of {old}", new.name))?;
         }
         Ok(Change::Replace { old: id, member: new.clone(), until })
     }
 
-    /// Whether the running member `id` reports `new`'s address as its own, instead of the one in the
-    /// membership. Any other running member of that name is a different one.
+    /// Returns true if incarnation `id` has changed its address: it now reports the address in `new` instead of the one
+    /// in `agreed`. In any other case, a running member with this name is not the same member as `new`.
     fn has_moved_to(&self, id: Incarnation, agreed: &Member, new: &Member) -> bool {
         let says = if agreed.name == self.settings.me {
             Some((self.settings.my_incarnation, &self.settings.tunable.own))
@@ -237,7 +241,7 @@ impl Engine {
         })
     }
 
-    /// An owner that leaves hands over first. The next leader then makes the change.
+    /// If `leaver` is this member, returns a handover instead of `change`. The next leader then makes the change.
     fn owner_first(
         &self,
         now: Now,
@@ -249,16 +253,16 @@ impl Engine {
             self.target(now, None, request.while_paused)?;
             return Ok(Next::HandOver(request.as_transfer(Cause::Membership.reason(leaver, ""))));
         }
-        // If this leader has no claim of its own, the routes still lead to the previous owner, and nobody can take them
-        // over.
+        // Refuse to remove the previous owner while this leader has not claimed the VIP. The routes still lead to that
+        // owner, and no member can take them over.
         match self.ledger.owner() {
             Some(owner) if owner == leaver => Err(Refusal::Owns(leaver.clone())),
             Some(_) | None => Ok(Next::Change(change)),
         }
     }
 
-    /// Checks that a majority answers now, out of `voters` plus `more` members that are about to join. The joining
-    /// members count as answering.
+    /// Checks that a majority of the future voters is responsive. These are `voters` plus the members about to join.
+    /// `more` is the number of joining members, which are assumed to be responsive.
     fn majority_answers(
         &self,
         voters: &BTreeSet<Incarnation>,
@@ -279,8 +283,8 @@ impl Engine {
         )))
     }
 
-    /// Whether this incarnation answers now. A report of another incarnation of the same name does not count: the other
-    /// incarnation is about to replace `id`, and has no vote.
+    /// Returns true if incarnation `id` is responsive. Ignores reports from another incarnation with the same name,
+    /// because that incarnation is about to replace `id` and has no vote.
     fn answers(&self, id: Incarnation) -> bool {
         let speaks = |p: &Peer| p.reachable && p.says.as_ref().is_none_or(|(speaker, _)| *speaker == id);
         let member = self.raft.nodes.get(&id).filter(|m| !self.has_hung_disk(&m.name));
@@ -288,7 +292,7 @@ impl Engine {
         id == self.settings.my_incarnation || (peer.is_some_and(speaks) && self.has_answered(id))
     }
 
-    /// The change that a leader makes by itself.
+    /// Returns the membership change that the leader should now make automatically, if any.
     pub(super) fn due_change(&self, now: Time) -> Option<Change> {
         if !self.raft.is_joint() {
             return self.outdated_description().map(|(id, member)| Change::Describe(id, member));
@@ -299,14 +303,15 @@ impl Engine {
             .then_some(Change::Finish)
     }
 
-    /// Ends the drain of a member that has left, because another one may join under its name.
+    /// Returns a command to undrain a member that has left the group. Otherwise a new member with the same name would
+    /// inherit the drain.
     pub(super) fn due_undrain(&self) -> Option<Command> {
         let gone = self.ledger.drained.iter().find(|name| self.raft.member(name).is_none())?;
         (!self.raft.is_joint()).then(|| Command::Undrain { member: gone.clone() })
     }
 
-    /// A member whose own file differs from its description in the membership, with the new description. Only a report
-    /// of the incarnation in the membership counts.
+    /// Finds a member whose entry in the membership no longer matches its own configuration file, and returns the
+    /// updated entry. Ignores reports from incarnations that are not in the membership.
     fn outdated_description(&self) -> Option<(Incarnation, Member)> {
         let own = (self.settings.my_incarnation, &self.settings.tunable.own);
         let others = self.peers.values().filter(|p| p.reachable).filter_map(|p| p.says.as_ref());
@@ -319,13 +324,14 @@ impl Engine {
         .next()
     }
 
-    /// Whether this leader will not be a voter after the change that is under way.
+    /// Returns true if this member is the leader, and the current membership change removes it from the voters.
     pub(super) fn is_leaving_group(&self) -> bool {
         let me = self.settings.my_incarnation;
         self.raft.role == Role::Leader && self.raft.configs.last().is_some_and(|voters| !voters.contains(&me))
     }
 
-    /// The next leader, if this one leaves and no other member may own the VIP: any voter that answers.
+    /// If this leader is leaving the group, picks any responsive voter as the next leader. This is the fallback when no
+    /// other member may own the VIP.
     pub(super) fn successor(&self) -> Option<Name> {
         if !self.is_leaving_group() {
             return None;
@@ -338,16 +344,16 @@ impl Engine {
         self.raft.members().find(fits).map(|(_, m)| m.name.clone())
     }
 
-    /// The learners that nobody is promoting, and a lower bound on how long they have waited. An interrupted `vipctl`
-    /// command leaves such a learner, and only an operator can continue (docs/decisions/0024). `None` on a member that
-    /// does not lead.
+    /// Returns the learners that nobody is promoting, and a lower bound on how long they have waited. An interrupted
+    /// `vipctl` command can leave a learner behind, and only an operator can finish the change (docs/decisions/0024).
+    /// Returns `None` if this member is not the leader.
     pub fn lingering(&self, now: Time) -> Option<(Duration, Vec<&Name>)> {
         let busy = self.changing.current.is_some() || self.raft.is_joint();
         let age = now.since(self.changing.since);
         if self.raft.role != Role::Leader || busy || age < LEARNER_GRACE {
             return None;
         }
-        // A voter that was wiped is left out: it comes back by itself.
+        // Omit a voter whose data directory was wiped, because it rejoins automatically.
         let all = self.raft.members().map(|(_, m)| &m.name);
         let learners: Vec<_> = all.filter(|name| !self.raft.is_voter(name)).collect();
         (!learners.is_empty()).then_some((age, learners))

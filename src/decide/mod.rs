@@ -13,9 +13,9 @@
 //! The permit is open in `Owning` only, and only while the promises of a quorum last. In `Transferred` it stays closed
 //! for the rest of the term, whatever happens (FENCING.md, hole 7).
 //!
-//! [`Engine::step`] knows no clock, IO or randomness. The driver carries out its [`Effect`]s.
+//! [`Engine::step`] uses no clock, IO or randomness. The driver carries out its [`Effect`]s.
 //!
-//! The directories are parts that do not know the engine:
+//! The modules in the subdirectories do not depend on the engine:
 //!
 //! | directory | what it decides |
 //! |---|---|
@@ -24,8 +24,8 @@
 //! | `swaps/` | which calls to EC2 an owner makes, and when |
 //! | `relay_plan/` | where the kernels send packets that they cannot serve |
 //!
-//! The files beside them are the engine. Most have a struct with private fields, and `&self` methods of the engine that
-//! answer questions about the whole. Only `step.rs`, `dispatch.rs` and the three stages change the engine.
+//! The files in this directory make up the engine. Most define a struct with private fields, plus read-only `Engine`
+//! methods for queries that span several parts. Only `step.rs`, `dispatch.rs` and the three stages mutate the engine.
 
 mod address;
 mod assigning;
@@ -121,21 +121,21 @@ pub struct Engine {
     settings: Settings,
     /// The time of the newest step.
     now: Time,
-    /// When the passes of a step last ran.
+    /// When `run_passes` was last called.
     passed: Time,
     raft: RaftView,
     past_leaders: PastLeaders,
     ledger: Arc<Ledger>,
     applied: u64,
     checkup: Checkup,
-    /// Since when another member has had fewer proxies down.
+    /// Set while this member has more proxies down than some other member. Holds the time at which that began.
     more_proxies_down: Option<Time>,
     contacts: Contacts,
     reachability: Reachability,
     disk: Disk,
     /// Why EC2 would not deliver the VIP's packets to this member's network interface.
     eni_problem: Option<String>,
-    /// Why the VIP cannot be put on its interface: the host has none of that name.
+    /// The error message if the interface configured for the VIP does not exist on this host.
     without_interface: Option<String>,
     peers: BTreeMap<Name, Peer>,
     addresses: Addresses,
@@ -144,16 +144,16 @@ pub struct Engine {
     permissions: Permissions,
     relay: Relay,
     lease: Lease,
-    /// The end of the newest lease, which may have passed. Without any lease yet, it is the start of this process.
-    /// `on_quorum_loss = "release"` counts from this time, and not from the end of the permit: a member that hands over
-    /// has no permit, but still has its lease.
+    /// When the latest lease expires or expired. Before the first lease, this is the start time of the process. The
+    /// delay of `on_quorum_loss = "release"` is measured from this time. The end of the permit is not used, because
+    /// during a handover a member has no permit but still holds its lease.
     lease_end: Option<Time>,
     stage: Stage,
     transfers: Transfers,
     published: Option<Permit>,
     orders: Orders,
     changing: Changing,
-    /// The epoch of this member's claim, until the end of its move has been reported.
+    /// The epoch of this member's claim. Cleared once `Notice::MoveEnded` has been reported for it.
     moving: Option<Epoch>,
     past_owners: PastOwners,
     silence: Silence,
@@ -169,7 +169,7 @@ pub struct Engine {
 enum Stage {
     /// Another member leads, or none does.
     Idle,
-    /// This member leads and has no claim of this term yet.
+    /// This member is the leader, but has not yet claimed the VIP in this term.
     Claiming(Claiming),
     Owning(Box<Owning>),
     /// The permit is closed, and the transfer is not triggered yet.
@@ -221,7 +221,7 @@ impl Engine {
         }
     }
 
-    /// The latest time at which `step` needs the next event.
+    /// Returns the time by which `step` must be called again.
     pub fn wake(&self, now: Time) -> Time {
         match &self.stage {
             Stage::Claiming(claiming) if claiming.claim_at() > now => {
@@ -231,18 +231,19 @@ impl Engine {
         }
     }
 
-    /// Whether the engine waits for something that no event announces.
+    /// Returns true if the engine has to poll, because it is waiting for a condition that triggers no event.
     fn is_busy(&self) -> bool {
         !self.orders.is_empty()
             || match &self.stage {
                 Stage::Idle => self.transfers.is_watching(),
-                // A leader whose claim is due waits for the owner's report, or for a member that can own the VIP.
+                // In `Claiming`, the leader may be waiting for the owner's report, or for a member that can own the
+                // VIP.
                 Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. } => true,
                 Stage::Owning(owning) => owning.swaps().is_busy() || !self.claim_done(),
             }
     }
 
-    /// The proof that this member may change routes now. `None` in every stage but `Owning`, and outside the lease.
+    /// Returns a permit to change routes, if this member is in the `Owning` stage and its lease is valid.
     fn permit(&self, now: Time) -> Option<Permit> {
         let epoch = match &self.stage {
             Stage::Owning(owning) => owning.epoch(),
@@ -332,7 +333,7 @@ impl Engine {
         self.published
     }
 
-    /// Whether the promises of a quorum to this leader last beyond `now`.
+    /// Returns true if this leader holds unexpired promises from a quorum at `now`.
     pub fn has_lease(&self, now: Time) -> bool {
         self.lease.deadline(self.settings.my_incarnation, &self.raft.configs).is_some_and(|end| now < end)
     }
@@ -371,7 +372,8 @@ impl Engine {
             return Some(Ineligible::UnknownInterface);
         }
         let here = self.eni_problem.clone().or_else(|| self.without_interface.clone());
-        // A member that can still serve overlay addresses only ranks lower (`shortfall`).
+        // A problem with the Elastic IPs makes the member ineligible only if the group has no overlay VIPs. Otherwise
+        // the problem just lowers the member's rank (see `shortfall`).
         let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
         here.or_else(|| self.reach.no_interface().map(str::to_owned))
             .or_else(serves_nothing)

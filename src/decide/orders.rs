@@ -1,18 +1,19 @@
-//! Operators' orders: drain, undrain, pause and resume. The ledger keeps them, so they stay in force across restarts,
-//! whoever leads. The operator is answered when the ledger shows the order.
+//! Operators' orders: drain, undrain, pause and resume. The ledger keeps them, so they stay in force across restarts
+//! and leader changes. The operator gets a response once the order is in the ledger.
 //!
-//! A drained owner hands over only after the ledger has the order. If it handed over first and then died, the
-//! order would be lost, and the VIP could come back to a member that its operator believes drained.
+//! A drained owner hands over only after the ledger has the order. If it handed over first and then died, the order
+//! would be lost, and the VIP could come back to a member that its operator believes to be drained.
 
 use super::proposal::Proposal;
 use super::{Directive, Effect, Engine, Now, Refusal, Request, Role, WhilePaused};
 use crate::ledger::{Cause, Command, Ledger};
 use crate::model::{Name, Time};
 
-/// The most orders that may wait for the log. People give them, and each waits for one round trip.
+/// The maximum number of pending orders. A small limit is enough, because orders are issued by people and take one
+/// round trip to commit.
 const PENDING_MAX: usize = 16;
 
-/// The orders whose operators wait for an answer.
+/// The orders that have not been answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     pending: Vec<Pending>,
@@ -24,7 +25,8 @@ struct Pending {
     directive: Directive,
     command: Command,
     proposal: Proposal,
-    /// The ledger has shown the order. It is never proposed again, because a later order may have ended it.
+    /// True once the order has appeared in the ledger. It must not be proposed again after that, because a later order
+    /// may have revoked it.
     was_in_force: bool,
 }
 
@@ -47,7 +49,7 @@ impl Directive {
         }
     }
 
-    /// The follower that this order has drained, while routes may still lead to it.
+    /// If this order has drained a follower and routes may still lead to that follower, returns its name.
     fn still_serves(&self, ledger: &Ledger, me: &Name) -> Option<&Name> {
         let Directive::Drain(name) = self else { return None };
         let is_drained = name != me && ledger.drained.contains(name);
@@ -70,7 +72,8 @@ impl Orders {
         });
     }
 
-    /// Proposes the orders that the ledger does not show, and refuses those that are late. Returns those that are in force.
+    /// Proposes the pending orders that are not in the ledger yet, and fails any that are past their deadline. Returns
+    /// the orders that have taken effect.
     pub(super) fn follow(
         &mut self,
         now: Time,
@@ -84,7 +87,8 @@ impl Orders {
             let (id, is_late) = (pending.request.id, now >= pending.request.deadline);
             pending.was_in_force |= pending.directive.is_in_force(ledger);
             if role != Role::Leader {
-                // The operator may repeat the order to the next leader. If it is in force by then, it changes nothing.
+                // The operator can safely retry with the next leader, because repeating an order that is already in
+                // force has no effect.
                 out.push(Effect::Answer(id, Err(Refusal::NotLeader)));
             } else if let Some(name) = pending.directive.still_serves(ledger, me) {
                 if is_late {
@@ -152,7 +156,8 @@ impl Engine {
         }
     }
 
-    /// Returns the transfer that an applied order requires. Only a drain of the local owner requires one.
+    /// Returns the switchover to start after `directive` has been applied. A switchover is needed only if this member
+    /// is the owner and has just been drained.
     pub(super) fn transfer_after(
         &self,
         now: Now,
@@ -163,7 +168,7 @@ impl Engine {
         if !matches!(directive, Directive::Drain(name) if name == me) || !self.is_owner() {
             return Ok(None);
         }
-        // Whether the group is paused was checked when the order came in.
+        // Ignore a pause here, because `check_order` already checked for one when the order arrived.
         let while_paused = WhilePaused::Move;
         match self.target(now, None, while_paused) {
             Ok(_) => Ok(Some(Request { while_paused, ..request.as_transfer(Cause::Drain.reason(me, "")) })),

@@ -35,15 +35,15 @@ pub(super) struct Owning {
     assigner: Assigner,
     stranded: StrandedTimers,
     refused: RefusedTargets,
-    /// Proposes to record that the move has ended.
+    /// Retry state for the log entry that records the end of the move.
     moved: Proposal,
-    /// Proposes to record that calls have ended.
+    /// Retry state for the log entry that records finished EC2 calls.
     outcome: Proposal,
-    /// Proposes to recall a handover that was called off.
+    /// Retry state for the log entry that withdraws a cancelled handover.
     recall: Proposal,
-    /// When the last call without a known outcome can no longer take effect.
+    /// After this time, no EC2 call with an unknown outcome can still take effect.
     calm_at: Time,
-    /// The earliest time at which the owner starts a handover by itself.
+    /// The earliest time at which the owner may start an automatic handover.
     leave_at: Time,
     /// How many handovers were called off under this claim.
     call_offs: u32,
@@ -119,8 +119,8 @@ impl Owning {
         &self.failback
     }
 
-    /// Whether a route may still need a correction by this member. Only an operator can correct a table that does not
-    /// exist, or a missing route without `aws.create_missing`.
+    /// Returns true if this member may still have to correct a route. Ignores problems that only an operator can fix: a
+    /// table that does not exist, or a missing route while `aws.create_missing` is off.
     pub(super) fn has_to_correct(&self) -> bool {
         self.has_to_correct
     }
@@ -141,12 +141,13 @@ impl Owning {
         self.assigner.proposal_failed(now.time, command);
     }
 
-    /// Proposes to recall the handover that was announced at `at` in this term.
+    /// Proposes to withdraw a handover of this term from the ledger. `at` is the timestamp that identifies the
+    /// handover.
     pub(super) fn recall(&mut self, now: Now, at: WallMs) -> Effect {
         self.recall.propose(now.time, Command::Recall { term: self.term, at })
     }
 
-    /// A handover was called off, so the next one has to wait.
+    /// Delays the next automatic handover after one has been cancelled.
     pub(super) fn stay_a_while(&mut self, now: Now) {
         self.call_offs = self.call_offs.saturating_add(1);
         self.leave_at = now.time + HANDOVER_RETRY.after(self.call_offs);
@@ -154,8 +155,8 @@ impl Owning {
 }
 
 impl Engine {
-    /// Plans the first swaps of a new claim. Routes that followed another owner are swapped at once, without a read.
-    /// The others are probably right already, and a read decides.
+    /// Plans the first swaps of a new claim. Routes that move with the ownership are swapped immediately if the owner
+    /// has changed. The other routes are probably correct already, so they are read first.
     fn first_swaps(&self, now: Time, kind: Kind) -> Swaps {
         let ledger = &self.ledger;
         let mut swaps = Swaps::new(now, self.past_owners.earlier_move_within(now, MOVE_READ_LAG));
@@ -174,7 +175,7 @@ impl Engine {
                     swaps.enqueue(self.swap_to_server(&route));
                 }
             } else if is_unconfirmed {
-                // Nobody has seen the route right since it moved, so it is swapped even if no read succeeds.
+                // No read has confirmed this route since it last moved, so swap it even if all reads fail.
                 let record = swaps.record_mut(&route);
                 record.needs_swap();
                 record.set_urgent(route.is_elastic());
@@ -194,8 +195,8 @@ impl Engine {
         }
         o.swaps.follow_ledger(&self.ledger.unsettled);
         self.follow_assignment(now.time, &mut o, out);
-        // A handover closes the gate in this step, and the fence would stop swaps of the same step. So the
-        // handover is decided first.
+        // Decide on a handover before sending any swaps. A handover closes the gate immediately, which would block the
+        // swaps sent in the same step.
         let facts = self.facts();
         if let Some(plan) = self.due_handover(&facts, &mut o) {
             return self.begin_handover(now, o, plan, out);
@@ -207,7 +208,7 @@ impl Engine {
         Stage::Owning(o)
     }
 
-    /// Runs the owner's timers, and returns the handover that it begins now, if any.
+    /// Updates the owner's timers, and returns the handover to start now, if any.
     fn due_handover(&self, facts: &Facts<'_>, o: &mut Owning) -> Option<HandoverPlan> {
         let now = facts.now;
         let (routes, is_advancing) = (self.route_states(facts, o), o.swaps.is_advancing(now, STRANDED_LIMIT));
@@ -217,12 +218,12 @@ impl Engine {
         }
         o.failback.follow(facts);
         let Choice::Give(plan) = facts.as_owner(&self.tenure(o, routes)) else { return None };
-        // If the handover is called off, the wait begins again.
+        // Reset the failback timer, so that the wait starts over if the handover is cancelled.
         o.failback = FailbackTimer::default();
         Some(plan)
     }
 
-    /// Starts over with the routes that the ledger has assigned to another member.
+    /// Resets the swap state of each route whose assigned server has changed in the ledger.
     fn follow_assignment(&mut self, now: Time, o: &mut Owning, out: &mut Vec<Effect>) {
         let Some(changed) = o.assigner.follow(now, &self.ledger.assignment, &self.settings.me, out) else {
             return;
@@ -231,8 +232,8 @@ impl Engine {
         for route in self.managed_routes().into_iter().filter(|route| changed.contains(&route.resource())) {
             let destination = self.destination(&route, self.server_of(&route));
             o.swaps.record_mut(&route).on_reassigned(now, destination.as_ref().map(|to| &to.eni));
-            // A route that may be right already waits for a read. That includes the route of a table that was added
-            // after the last read.
+            // If the route may already be correct, wait for a read before swapping it. This also applies if its table
+            // was added after the last read.
             let observed = self.routes.observed_from(o.since).zip(destination);
             let may_be_right = observed.is_some_and(|(observed, to)| {
                 let is_unread = !route.is_elastic() && !observed.routes.contains_key(&route);
@@ -277,8 +278,8 @@ impl Engine {
         o.swaps.on_proposed(now.time, serial, swaps);
     }
 
-    /// Hands out the swaps that an applied intent covers, under a fresh permit and within EC2's budget. The first ones
-    /// wait for the address.
+    /// Emits the swaps whose intent has been applied, with a fresh permit and within EC2's rate limit. The first swaps
+    /// of a claim wait for a limited time until the VIP is on the interface.
     fn swap(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let is_refused = self.address_problem().is_some() && (!self.serves_some() || self.has_other_vips());
         let patience = if is_refused { REFUSED_ADDRESS_WAIT } else { ADDRESS_WAIT };
@@ -290,8 +291,8 @@ impl Engine {
         out.extend(sent.into_iter().map(|swap| Effect::Swap(swap, permit)));
     }
 
-    /// Records in the ledger what has ended: the move, calls, and a handover that was called off. Also records when
-    /// earlier calls can no longer take effect.
+    /// Records progress in the ledger: the end of the move, finished EC2 calls, and any cancelled handover. Once
+    /// earlier calls can no longer take effect, records that too.
     fn record_what_ended(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let Some(claim) = self.ledger.claim.as_ref().filter(|c| c.epoch == o.epoch) else {
             return;
@@ -299,7 +300,8 @@ impl Engine {
         self.record_move(now, claim, o, out);
         self.record_calls(now, claim, o, out);
         self.record_reassigned(now, o, out);
-        // If the ledger shows a handover of this term, this owner has called it off, or its entry was applied late.
+        // Withdraw any handover of this term that is still in the ledger. It is stale: either we cancelled it, or its
+        // entry was applied too late.
         if let Some(h) = self.ledger.handover.as_ref().filter(|h| h.term == o.term)
             && o.recall.is_due(now.time)
         {
@@ -318,8 +320,8 @@ impl Engine {
     fn record_move(&self, now: Now, claim: &Claim, o: &mut Owning, out: &mut Vec<Effect>) {
         let all_right = o.in_sync && !o.swaps.is_busy() && !o.assigner.is_outdated();
         let has_ended = !claim.done && (all_right || now.time.since(o.since) >= MOVE_LIMIT);
-        // The ledger has recorded the end of the move, but not yet that every route is right. Until it does,
-        // the previous owner keeps its address.
+        // If the routes came into sync only after the move was recorded as finished, update the record. The previous
+        // owner keeps its address until the ledger shows that all routes are in sync.
         let is_right_late = claim.done && all_right && self.ledger.is_out_of_sync();
         if (has_ended || is_right_late) && o.moved.is_due(now.time) {
             let (phases, total_us) = o.marks.phases(claim.kind);
@@ -334,7 +336,7 @@ impl Engine {
         }
     }
 
-    /// Records the resources that a read has shown at their new servers. A former server that is stopping waits for
+    /// Records in the ledger which reassignments a read has confirmed. A former server that is shutting down waits for
     /// this record.
     fn record_reassigned(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let unconfirmed = &self.ledger.assignment.unconfirmed;
@@ -398,7 +400,8 @@ impl Engine {
         }
         match outcome {
             Outcome::Done { request_id } => {
-                // More ids would not be kept, and might not fit into the log.
+                // Cap the number of request ids. The ledger would discard the excess, and a long list might not fit
+                // into the log entry.
                 let room = REQUEST_IDS_KEPT.saturating_sub(o.request_ids.len());
                 o.request_ids.extend(request_id.into_iter().take(room));
                 self.permissions.record_allowed(now.time, &resource);
@@ -412,8 +415,9 @@ impl Engine {
                     {
                         self.reach.interface_gone(now.time, &eni, code);
                     }
-                    // An IAM policy also restricts the interface of an association. So if the target is another member,
-                    // the denial may be due to that target, and is not recorded against us.
+                    // Do not record a denial if we tried to associate an Elastic IP with another member. IAM policies
+                    // also restrict the target interface, so the cause may be that member's interface and not our own
+                    // access.
                     CloudError::Unauthorized { .. } if is_for_me || !route.is_elastic() => {
                         self.permissions.record_denied(now.time, &resource, error.to_string());
                     }
@@ -438,7 +442,7 @@ impl Engine {
         }
     }
 
-    /// Says what an operator has to do about a route that vipd cannot correct.
+    /// Returns instructions for the operator to fix a route that vipd cannot correct.
     fn how_to_correct(&self, route: &RouteKey) -> String {
         let (server, destination) = (self.server_of(route), self.destination(route, self.server_of(route)));
         let RouteKey::Overlay { table, vip } = route else {
@@ -463,7 +467,8 @@ impl Engine {
         format!("the route is missing{why}; create it with {command}, or set aws.create_missing = true")
     }
 
-    /// Compares the desired routes with those of the read that began at `asked`, and proposes to change the wrong ones.
+    /// Compares the result of a read with the desired routes, and proposes swaps for the routes that differ. `asked` is
+    /// when the read started.
     pub(super) fn correct_routes(
         &mut self,
         now: Now,
@@ -527,10 +532,10 @@ impl Engine {
         self.repair(now, o, swaps, out);
     }
 
-    /// Whether EC2 has recently accepted the same association, so that the read that calls for `swap` may just be
-    /// stale. We do not repeat the call then, because AWS may bill each association. The exception is a read that shows
-    /// the Elastic IP neither where it was before our call, nor at a member that serves. This means that another call
-    /// has taken effect late, so ours has to be repeated.
+    /// Returns true if `swap` should be skipped because EC2 has recently accepted the same association. The read may
+    /// just be stale, and AWS may bill each repeated association. However, returns false if the Elastic IP has moved to
+    /// a new target that is not a serving member. In that case a delayed call has overwritten ours, so ours must be
+    /// repeated.
     fn may_be_associated(&self, now: Time, swap: &Swap, record: &RouteRecord) -> bool {
         let shown = self.observed().and_then(|observed| observed.routes.get(&swap.route));
         swap.route.is_elastic()
@@ -539,7 +544,8 @@ impl Engine {
             && !mutant::on(Mutant::AssociateAgain)
     }
 
-    /// Whether `shown`, the target of an Elastic IP in a read, is a member that serves.
+    /// Returns true if an Elastic IP is associated with a serving member. `shown` is the association that was read from
+    /// EC2.
     pub(super) fn is_served_at(&self, shown: Option<&Observed>) -> bool {
         let Some(Observed::Active(Some(eni))) = shown else { return false };
         let facts = self.facts();
@@ -547,9 +553,10 @@ impl Engine {
         member.is_some_and(|member| member.acknowledges && member.serves(None) < Coverage::Absent)
     }
 
-    /// Proposes the swaps that a read has called for. A swap of a route that was right before counts as a repair.
+    /// Proposes swaps for the routes that a read found to be wrong. If a route had been correct before, its swap counts
+    /// as a repair.
     fn repair(&mut self, now: Now, o: &mut Owning, mut swaps: Vec<Swap>, out: &mut Vec<Effect>) {
-        // An intent is one log entry. The next read finds the remaining routes.
+        // Limit the swaps so that the intent fits into one log entry. The next read picks up the remaining routes.
         swaps.truncate(ROUTES_MAX);
         for swap in swaps.iter().filter(|s| o.swaps.record(&s.route).was_right()) {
             self.routes.count_repair();

@@ -2,7 +2,8 @@
 //! DryRun a minute. The DryRuns check the tables in rotation, and pause around a move. After a change of the IAM
 //! policy, denied tables are checked sooner.
 //!
-//! An Elastic IP counts as a table here, because EC2 grants the permission for each one too.
+//! In this module, "table" also covers Elastic IPs, because EC2 grants permissions per Elastic IP just as it does per
+//! table.
 //!
 //! A denial lowers a member's rank and does not exclude it (docs/decisions/0025). A member that may change two of three
 //! tables is a better owner than nobody.
@@ -17,7 +18,7 @@ use crate::model::route::{CloudError, Swap};
 use crate::model::{Resource, Time};
 use crate::mutant::{self, Mutant};
 
-/// EC2's last answer about one table.
+/// The latest result from EC2 on whether this member may change one table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Permission {
     pub at: Time,
@@ -26,7 +27,7 @@ pub struct Permission {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Denied {
-    /// When it was first denied.
+    /// When EC2 first denied the permission.
     pub since: Time,
     pub why: String,
 }
@@ -34,12 +35,12 @@ pub struct Denied {
 #[derive(Debug)]
 pub struct Permissions {
     known: BTreeMap<Resource, Permission>,
-    /// When a DryRun last found nothing to change in each table. The table then counts as checked, although EC2 has
+    /// For each table, when a DryRun last failed with `NotFound`. The table then counts as checked, although EC2 has
     /// neither allowed nor denied the change.
     not_found: BTreeMap<Resource, Time>,
-    /// When another member last began to report a denial of each table.
+    /// For each table, when another member last reported a new denial.
     denial_reported: BTreeMap<Resource, Time>,
-    /// When this member last learned that a denial has ended, for itself or for another member.
+    /// When we last learned that some member, possibly this one, had regained a permission.
     policy_corrected: Option<Time>,
     /// When the next DryRun is due.
     next: Time,
@@ -49,8 +50,8 @@ pub struct Permissions {
     last: Option<Time>,
     /// When a move was last seen under way.
     moved: Time,
-    /// Whether the last regular check went to an urgent table: one denied to this member or to the owner. If so, the
-    /// next check goes to the table that was checked longest ago.
+    /// True if the last regular DryRun gave priority to a table that this member or the owner lacks permission to
+    /// change. If so, the next DryRun picks the least recently checked of all tables.
     hurried: bool,
     /// Whether the endpoint ignores the DryRun flag and carries the call out. If so, no further DryRun is sent
     /// (FENCING.md, section 4).
@@ -87,7 +88,7 @@ impl Permissions {
         self.known.insert(table.clone(), Permission { at: now, denied: None });
     }
 
-    /// Notes the denials that have ended or begun since the member's previous report.
+    /// Records which permissions a peer has lost or regained since its previous report.
     pub(super) fn on_peer_report(&mut self, now: Time, before: &Peer, report: &Peer) {
         if before.denied.keys().any(|table| report.allowed.contains_key(table)) {
             self.policy_corrected = Some(now);
@@ -105,7 +106,8 @@ impl Permissions {
         is_news
     }
 
-    /// Notes a check that found nothing to change. A denial of this table stays, as if EC2 had repeated it.
+    /// Records a DryRun that failed with `NotFound`. If the table was already denied, treats the denial as confirmed at
+    /// `now`.
     fn record_not_found(&mut self, now: Time, table: &Resource) {
         self.not_found.insert(table.clone(), now);
         if let Some(right) = self.known.get_mut(table).filter(|right| right.denied.is_some()) {
@@ -118,9 +120,9 @@ impl Permissions {
         self.known.get(table).map(|right| right.at).max(self.not_found.get(table).copied())
     }
 
-    /// Whether a table that EC2 denies to the owner needs an extra DryRun. A table that was never checked needs one at
-    /// once. Otherwise one is due `POLICY_LAG` after the denial was reported. If that check gets no response within a
-    /// minute, the table goes back to the regular rotation.
+    /// Returns true if we should run an extra DryRun on `table`, which the owner lacks permission to change. If we have
+    /// never checked the table, the DryRun is due immediately. Otherwise it is due `POLICY_LAG` after the denial was
+    /// reported. If there is no response within a minute, the table goes back to the regular rotation.
     fn needs_check(&self, now: Time, table: &Resource) -> bool {
         let Some(checked) = self.checked_at(table) else { return !mutant::on(Mutant::CheckInTurn) };
         let Some(reported) = self.denial_reported.get(table) else { return false };
@@ -137,7 +139,8 @@ impl Permissions {
         self.known.get(table).is_some_and(|right| right.denied.is_some())
     }
 
-    /// Whether EC2 has allowed `peer` every table that it denies us, and has done so after the denial.
+    /// Returns true if `peer` has every permission that we lack. EC2 must have confirmed each of these permissions for
+    /// `peer` after it first denied ours.
     pub(super) fn are_granted_to(&self, peer: &Peer) -> bool {
         let is_granted = |(table, denied): (&Resource, &Denied)| {
             peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_DEADLINE)
@@ -145,7 +148,7 @@ impl Permissions {
         self.denials().all(is_granted)
     }
 
-    /// Why this member may not change every route; `None` if it may, as far as is known.
+    /// Describes the permissions that this member lacks, or returns `None` if no denial is known.
     pub(super) fn denial(&self) -> Option<String> {
         let (_, first) = self.denials().next()?;
         let more = self.denials().count() - 1;
@@ -178,7 +181,7 @@ impl Permissions {
                 let table = swap.route.resource();
                 out.push(Effect::Report(Notice::Denied { resource: table, why: error.to_string() }));
             }
-            // There is nothing to change in this table, so EC2 cannot say whether it would allow that.
+            // EC2 did not find the resource to change, so the response does not show whether we have permission.
             Err(CloudError::NotFound { .. }) if !mutant::on(Mutant::NotFoundIsChecked) => {
                 self.record_not_found(now.time, &swap.route.resource())
             }
@@ -187,7 +190,7 @@ impl Permissions {
         }
     }
 
-    /// A move is under way or may begin.
+    /// Postpones DryRuns, because a move is in progress or may be about to start.
     pub(super) fn on_move(&mut self, now: Time) {
         self.moved = now;
     }
@@ -207,13 +210,14 @@ impl Permissions {
 }
 
 impl Engine {
-    /// EC2's last answer about each table.
+    /// Returns the latest known permission for each table.
     pub fn permissions(&self) -> &BTreeMap<Resource, Permission> {
         &self.permissions.known
     }
 
-    /// The denied table to recheck, if the policy may have been corrected since our newest denial. An owner rechecks
-    /// before it hands over. If EC2 denies this table again, the other denials count as confirmed too.
+    /// Returns a denied table to recheck, if the IAM policy may have been fixed since our latest denial. An owner runs
+    /// this check before it hands over. If EC2 denies this table again, we assume that the other denials still apply
+    /// too.
     pub(super) fn doubted_denial(&self) -> Option<&Resource> {
         if self.permissions.ignored {
             return None;
@@ -225,8 +229,8 @@ impl Engine {
         corrected.is_some_and(|at| at > newest.at).then_some(oldest)
     }
 
-    /// When this member last learned that the policy may have been corrected. There are two signs: another member may
-    /// change a table that is denied to us, or any member's denial has ended.
+    /// Returns when we last saw a sign that the IAM policy may have been fixed. There are two such signs: another
+    /// member has a permission that we lack, or any member has regained a permission.
     fn last_sign_of_correction(&self) -> Option<Time> {
         let others = self.peers.values().filter(|peer| peer.reachable);
         let allowed = others.flat_map(|peer| {
@@ -235,8 +239,8 @@ impl Engine {
         allowed.max().max(self.permissions.policy_corrected)
     }
 
-    /// A table that EC2 denies to the owner, and that this member has not checked since. The owner looks for a member
-    /// that may change it.
+    /// Returns a table that we should check because the owner has been denied permission to change it. The owner needs
+    /// our result to find a member that has the permission.
     fn unchecked_denial(&self) -> Option<&Resource> {
         let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner))?;
         let mut unchecked = owner.denied.keys().filter(|table| self.permissions.needs_check(self.now, table));
@@ -249,7 +253,7 @@ impl Engine {
         let claimed = self.ledger.claim.as_ref().is_some_and(|claim| !claim.done);
         let is_changing_owner =
             matches!(self.stage, Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. });
-        // A leader that must not own the VIP, and that finds nobody else, moves nothing.
+        // No move will happen if this leader is ineligible and no other member can own the VIP.
         let will_move = is_changing_owner && self.nobody_may_own().is_none();
         claimed || will_move || self.raft.leader.is_none() || self.ledger.handover.is_some()
     }
@@ -257,7 +261,8 @@ impl Engine {
     /// The DryRun to send now, if it is time for one.
     pub(super) fn due_dry_run(&self, now: Time) -> Option<DryRun> {
         let permissions = &self.permissions;
-        // A DryRun ends within the time of one attempt. If its answer is lost, the next one does not wait for it.
+        // Wait for the DryRun in progress, but not forever, in case its result was lost. A DryRun normally finishes
+        // within `attempt_timeout`.
         let is_waiting =
             permissions.asked.is_some_and(|at| now.since(at) < self.settings.attempt_timeout * 2);
         let is_near_move = now.since(permissions.moved) < DRY_RUN_QUIET_PERIOD;
@@ -277,8 +282,8 @@ impl Engine {
         }
     }
 
-    /// Checks the table that was checked longest ago. Every second time, only tables denied to this member or to the
-    /// owner are considered.
+    /// Returns a DryRun for the least recently checked table. On alternate runs, gives priority to the tables that this
+    /// member or the owner lacks permission to change.
     fn dry_run_in_turn(&self) -> Option<DryRun> {
         let mut routes = self.managed_routes();
         routes.retain(|route| self.swap_to(route, &self.settings.me).is_some());
@@ -286,7 +291,8 @@ impl Engine {
         let urgent = |table: &Resource| {
             self.permissions.is_denied(table) || owners.is_some_and(|peer| peer.denied.contains_key(table))
         };
-        // EC2 grants permissions by table, so one VIP is enough for each. Among equals, the first in the list is taken.
+        // EC2 grants permissions per table, so checking one VIP per table is enough. Ties go to the first route in the
+        // list.
         let oldest = |hurry: bool| {
             let fits = routes.iter().filter(|route| !hurry || urgent(&route.resource()));
             fits.min_by_key(|route| self.permissions.checked_at(&route.resource()))

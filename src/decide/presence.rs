@@ -1,4 +1,5 @@
-//! Whether another member takes part in the group now: it reports, and acknowledges what the leader sends.
+//! Decides whether another member is *present*, meaning that it both sends reports and acknowledges the leader's
+//! appends.
 
 use std::time::Duration;
 
@@ -7,13 +8,13 @@ use super::{Engine, RaftView, Role, Settings};
 use crate::model::{DiskProblem, Incarnation, Name, Time};
 use crate::mutant::{self, Mutant};
 
-/// How long a voter may acknowledge nothing until the leader counts it as absent.
+/// Returns how long a voter may go without acknowledging an append before the leader considers it absent.
 pub fn absent_after(election_max: Duration) -> Duration {
     (election_max * 2).max(ABSENCE_MIN)
 }
 
-/// The extra time for an answer of a member with a slow disk. It acknowledges a new leader or an entry only after a
-/// sync, and may have two more syncs ahead of the one that is awaited.
+/// Returns the extra response time allowed for a member with a slow disk, which is the time of three syncs. The member
+/// must sync before it acknowledges a new leader or an entry, and two earlier syncs may still be queued.
 pub(super) fn sync_allowance(disk: Option<DiskProblem>) -> Duration {
     match disk {
         Some(DiskProblem::Slow(sync)) => sync.min(TOLERATED_SYNC) * 3,
@@ -22,12 +23,12 @@ pub(super) fn sync_allowance(disk: Option<DiskProblem>) -> Duration {
 }
 
 impl Engine {
-    /// Whether `name` takes part in the group now: it reports, and acknowledges what this leader sends.
+    /// Returns true if `name` is both sending reports and acknowledging this leader's appends.
     pub fn is_present(&self, name: &Name) -> bool {
         *name == self.settings.me || (self.is_reachable(name) && self.acknowledges(name))
     }
 
-    /// Whether `name` has reported lately. It may do so and still not hear the leader: see
+    /// Returns true if `name` has reported recently. This does not prove that it receives the leader's appends: see
     /// [`is_present`](Self::is_present).
     pub(super) fn is_reachable(&self, name: &Name) -> bool {
         *name == self.settings.me || self.peers.get(name).is_some_and(|p| p.reachable)
@@ -56,14 +57,14 @@ impl Engine {
         }
         let disk = self.raft.nodes.get(&id).and_then(|member| self.peers.get(&member.name)?.disk);
         let patience = absent_after(self.settings.election_max) + sync_allowance(disk);
-        // A leader that transfers its leadership sends no appends, so nobody acknowledges any.
+        // Suspend the timeout during a transfer, because the leader then sends no appends to acknowledge.
         let is_recent =
             |at: Time| self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term);
         match self.lease.acknowledged(id) {
             Some(sent) => is_recent(sent),
-            // A new leader has no answers yet. So every member gets a grace period, except a previous leader that fell
-            // silent and a member that ignored a transfer. Reports from those two prove nothing: a member may still
-            // send although it hears nobody.
+            // A new leader has no acknowledgements yet, so members get a grace period. There are two exceptions: a
+            // previous leader that fell silent, and a member that ignored a transfer. Their reports are not enough,
+            // because a member may be able to send but not receive.
             None => {
                 let is_doubted = self.past_leaders.fell_silent(id, self.now)
                     || self.transfers.were_ignored_by(id, self.raft.term);
@@ -82,9 +83,10 @@ impl Engine {
 
 /// The quorum, as `status` and the health endpoints show it.
 impl Engine {
-    /// Whether this member is part of a quorum. A leader needs a valid lease. A follower needs to hear a leader that
-    /// does not report the loss of its quorum. `leader_heard` is when the last append arrived. Knowing a leader is not
-    /// enough, because after a start Raft names the leader of the stored vote, which may be dead.
+    /// Returns true if this member is part of a quorum. A leader needs a valid lease. A follower needs a recent append
+    /// from the leader, and that leader must not have reported losing its quorum. `leader_heard` is when the last
+    /// append arrived. Raft's `leader` field alone is not enough: after a restart it comes from the stored vote, and
+    /// may name a dead member.
     pub fn has_quorum(&self, now: Time, leader_heard: Option<Time>) -> bool {
         if self.raft.role == Role::Leader {
             return self.has_lease(now) && !self.depends_on_hung_disk();
@@ -96,14 +98,15 @@ impl Engine {
         hears_leader && !report.is_some_and(|leader| leader.reachable && leader.leads_without_quorum)
     }
 
-    /// Whether this member leads, and has had no lease for a while or cannot commit. A new leader has no lease yet, but
-    /// does not match, because it counts every member as acknowledging at first.
+    /// Returns true if this member is the leader, but either cannot commit or has had no lease for a while. A new
+    /// leader that is waiting for its first lease does not count, because the other members get a grace period to
+    /// respond.
     pub fn leads_without_quorum(&self, now: Time) -> bool {
         let is_unanswered = || !self.has_lease(now) && !self.is_majority(|name| self.acknowledges(name));
         self.raft.role == Role::Leader && (is_unanswered() || self.depends_on_hung_disk())
     }
 
-    /// Whether this leader can commit nothing, because its majority needs a member whose disk hangs.
+    /// Returns true if this leader cannot commit, because it has no majority without a member whose disk is hung.
     fn depends_on_hung_disk(&self) -> bool {
         self.peers.keys().any(|name| self.has_hung_disk(name))
             && !self.is_majority(|name| self.acknowledges(name) && !self.has_hung_disk(name))
@@ -123,14 +126,14 @@ impl Engine {
 pub(super) struct PastLeaders {
     /// The last leader other than this member, and when it was last seen to lead.
     last: Option<(Incarnation, Time)>,
-    /// A leader that fell silent and has acknowledged nothing since, and when that was noticed.
+    /// A former leader that fell silent, and when we noticed. Cleared when that member acknowledges an append.
     silent: Option<(Incarnation, Time)>,
-    /// Whether another member has led while this process ran, or counts as having led.
+    /// True once this process has received an append from another leader, or `stop_restoring` has been called.
     followed: bool,
 }
 
 impl PastLeaders {
-    /// Notes the leader that is replaced, and whether it fell silent.
+    /// Records the previous leader, and whether it fell silent.
     pub(super) fn on_raft_changed(&mut self, before: &RaftView, view: &RaftView, now: Time, own: &Settings) {
         // Only an append proves that another member leads. After a restart, Raft reports the leader that it
         // last voted for, which may be dead.
@@ -142,11 +145,11 @@ impl PastLeaders {
         }
     }
 
-    /// Called when an election begins or ends. If no leader was heard for half an election timeout, records the last
-    /// one as silent. Otherwise keeps the earlier record, for the case that two leaders die in a row.
+    /// Called when an election begins or ends. Marks the last leader as silent if no append has arrived for half an
+    /// election timeout. Otherwise leaves `silent` unchanged, in case two leaders die in a row.
     fn note_silent(&mut self, heard: Option<Time>, now: Time, timeout: Duration) {
         if heard.is_some_and(|heard| now.since(heard) >= timeout / 2) {
-            // An election takes a few timeouts at most.
+            // Consider only a recent leader, because an election takes a few timeouts at most.
             let last = self.last.filter(|(_, until)| now.since(*until) < timeout * 4);
             self.silent = last.map(|(id, _)| (id, now)).or(self.silent);
         }
@@ -157,14 +160,16 @@ impl PastLeaders {
         self.silent.take_if(|(silent, _)| *silent == id);
     }
 
-    /// Whether `id` led, and fell silent so short a time ago that its last report may still count.
+    /// Returns true if `id` is a former leader that fell silent less than `REPORT_TIMEOUT` ago. Its last report may
+    /// then still make it look reachable.
     fn fell_silent(&self, id: Incarnation, now: Time) -> bool {
         let is_known = self.silent.is_some_and(|(silent, at)| silent == id && now.since(at) < REPORT_TIMEOUT);
         is_known && !mutant::on(Mutant::SilentLeader)
     }
 
-    /// Whether this process, as a new leader, gives the VIP back to the owner from before its start. That is so until it
-    /// has heard another leader, or has given the VIP back once.
+    /// Returns true if this member, once elected, should hand over to whichever member owned the VIP before this
+    /// process started. Becomes false after this process has heard from another leader or has passed the leadership on
+    /// once.
     pub(super) fn restores_owner(&self) -> bool {
         !self.followed
     }

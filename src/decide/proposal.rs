@@ -1,4 +1,4 @@
-//! A command that is proposed until the ledger shows it.
+//! Retries a proposed command until it appears in the ledger.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Proposal {
         Effect::Propose(command)
     }
 
-    /// The log refused `command`. A refusal of any but the last proposal is ignored.
+    /// Schedules a retry after `command` was rejected. Does nothing unless `command` is the latest proposal.
     pub(super) fn failed(&mut self, now: Time, command: &Command) {
         if self.newest.take_if(|c| c == command).is_some() {
             self.not_before = now + self.pause;

@@ -1,15 +1,17 @@
-//! Whether this member can change a route at all: EC2 answers it (FAULTS 26), and its network interface exists (FAULTS
-//! 41). If not, it hands over to a member that can. If there is none, the VIP stays.
+//! Tracks whether this member can change routes at all. For that, it must be able to reach EC2 (FAULTS 26), and its
+//! network interface must exist (FAULTS 41). An owner that cannot change routes hands over to a member that can. If no
+//! member can, the owner keeps the VIP.
 
 use super::Engine;
 use super::timing::INTERFACE_GONE_PERIOD;
 use crate::model::route::{CloudError, ObservedRoutes};
 use crate::model::{EniId, Observed, Time};
 
-/// How many reads in a row must fail before EC2 counts as lost. There is no hurry as long as the routes are right.
+/// The number of consecutive failed reads after which EC2 counts as unreachable. Detection need not be fast while the
+/// routes are correct.
 const FAILED_READS: u32 = 3;
 
-/// The state that this member derives from its own calls.
+/// What this member's own EC2 calls have shown about its connectivity and its network interface.
 #[derive(Debug, Default)]
 pub(super) struct Reach {
     /// When EC2 last answered a read.
@@ -37,7 +39,7 @@ impl Reach {
 
     pub(super) fn failed(&mut self, asked: Time, error: &CloudError) {
         if !error.is_own() {
-            // EC2 itself has answered, so this member reaches it.
+            // The error came from EC2 itself, which proves that EC2 is reachable.
             self.lost = None;
             return;
         }
@@ -45,22 +47,23 @@ impl Reach {
         self.lost = Some(Lost { since, reads: reads.saturating_add(1), why: error.to_string() });
     }
 
-    /// Whether reads have failed, but not yet enough of them in a row for EC2 to count as lost.
+    /// Returns true if the latest read failed, but fewer than `FAILED_READS` have failed in a row.
     pub(super) fn is_uncertain(&self) -> bool {
         self.lost.as_ref().is_some_and(|l| l.reads < FAILED_READS)
     }
 
-    /// Since when and why this member cannot reach EC2; `None` if it can.
+    /// Returns the details of the failure if this member cannot reach EC2.
     fn cut_off(&self) -> Option<&Lost> {
         self.lost.as_ref().filter(|l| l.reads >= FAILED_READS)
     }
 
-    /// When this member lost EC2; `None` if it reaches EC2.
+    /// Returns when this member lost access to EC2, or `None` if EC2 is reachable.
     pub(super) fn lost_at(&self) -> Option<Time> {
         self.cut_off().map(|lost| lost.since)
     }
 
-    /// EC2 does not know the interface, or a route to it is a black hole.
+    /// Marks the network interface as gone. Called when EC2 cannot find the interface, or shows a route to it as a
+    /// black hole.
     pub(super) fn interface_gone(&mut self, now: Time, eni: &EniId, why: &str) {
         self.no_interface = Some((now, format!("its network interface {eni} is gone: {why}")));
     }
@@ -77,7 +80,7 @@ impl Reach {
         self.is_led_to
     }
 
-    /// Another member owns the VIP.
+    /// Called when the ledger shows that this member is not the owner.
     pub(super) fn lost_the_vip(&mut self) {
         self.is_led_to = false;
     }

@@ -1,5 +1,5 @@
-//! The HTTP check: one GET over a new connection. It also holds one connection open, as the check of the runtime socket
-//! does. If the server dies, that connection closes within a millisecond.
+//! The HTTP check. Each probe sends one GET over a new connection. Like the runtime socket check, this check also holds
+//! an idle connection open, which closes within a millisecond if the server dies.
 
 use std::error::Error;
 use std::future::pending;
@@ -23,18 +23,18 @@ use tokio::time::{Instant, sleep};
 use super::AGAIN_AFTER;
 use super::judge::Probe;
 
-/// The longest head of an answer. hyper's own limit is 400 KiB.
+/// The maximum size of a response's status line and headers. hyper's default limit is 400 KiB.
 const MAX_HEAD: usize = 16 * 1024;
 
-/// The longest body of an answer. The body is read only to keep its connection usable. If the body is longer, the
-/// connection is dropped instead.
+/// The maximum size of a response body. The body is read only so that the connection can be reused. If the body is
+/// larger, the connection is dropped instead.
 const MAX_BODY: usize = 64 * 1024;
 
-/// The shortest time between two attempts to hold a connection open. A server that closes each connection at once then
-/// costs four more probes a second, and not a whole core.
+/// The minimum interval between attempts to hold a connection open. If the server closes every connection immediately,
+/// this limit prevents a busy loop by allowing only four extra probes a second.
 const HOLD_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The timeout for opening a connection that will be held. The probe has already passed by then.
+/// The connect timeout for the idle connection that is opened after a successful probe.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The address and path for an HTTP check. Made only from an absolute `http://` URL.
@@ -47,7 +47,7 @@ pub struct Target {
     path: Uri,
 }
 
-/// Why a text is not a URL for an HTTP check.
+/// An error from parsing the URL of an HTTP check.
 #[derive(Debug, thiserror::Error)]
 pub enum UrlError {
     #[error("\"{0}\" is not a URL: it looks like http://127.0.0.1:8404/healthz")]
@@ -72,11 +72,11 @@ impl FromStr for Target {
             return Err(UrlError::UserInfo(text.to_owned()));
         }
         let host = authority.host();
-        // hyper's Uri ignores a port that is not a number, and a bare colon.
+        // Reject a non-numeric or empty port, which hyper's `Uri` silently ignores.
         if host.is_empty() || (authority.port_u16().is_none() && authority.as_str() != host) {
             return Err(malformed());
         }
-        // Names are resolved, and an IPv6 address must have no brackets for that.
+        // Strip the brackets from an IPv6 address, because the resolver does not accept them.
         let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
         let path = url.path_and_query().map_or("/", |path| path.as_str());
         Ok(Self {
@@ -102,15 +102,15 @@ pub(super) struct HttpCheck {
     held_at: Option<Instant>,
 }
 
-/// An open connection. It gets a request only while new connections get no answer.
+/// An idle connection that is held open. It is used for a request only when a new connection gets no response.
 enum Held {
-    /// The server keeps it open after an answer.
+    /// A keep-alive connection, which the server has left open after a response.
     Kept { task: JoinHandle<()>, body: Option<Incoming>, sender: SendRequest<Empty<Bytes>> },
-    /// The server closes a connection after each answer, so no request is sent on this one.
+    /// A plain TCP connection, used if the server does not support keep-alive. No request is ever sent on it.
     Bare(TcpStream),
 }
 
-/// The head of an answer, and the connection that carried it.
+/// An HTTP response whose body has not been read yet, and its connection.
 struct Answer {
     response: Response<Incoming>,
     task: JoinHandle<()>,
@@ -150,9 +150,9 @@ impl HttpCheck {
         pending().await
     }
 
-    /// Sends one GET. The timeout covers everything from the first packet to the head of the answer. 200 to 399 passes,
-    /// as in HAProxy's own `option httpchk`. If the answer is late, a request on the held connection shows whether the
-    /// server works and has only reached its connection limit.
+    /// Sends one GET. The timeout covers everything from connecting to receiving the response headers. A status from
+    /// 200 to 399 passes, as in HAProxy's own `option httpchk`. If the response is late, a second GET is sent on the
+    /// held connection. If that GET succeeds, the server is working and may just have reached its connection limit.
     pub(super) async fn probe(&mut self) -> Probe {
         let target = match &self.target {
             Ok(target) => target,
@@ -200,7 +200,8 @@ impl HttpCheck {
         }
     }
 
-    /// Holds the answer's connection open, or a new one, unless one is held already.
+    /// Keeps the connection of `answer` open, or opens a new one if the server does not support keep-alive. Does
+    /// nothing if a connection is already held.
     async fn hold(&mut self, answer: Answer) {
         if self.held.is_some() || self.held_at.is_some_and(|at| at.elapsed() < HOLD_INTERVAL) {
             return;
@@ -227,7 +228,7 @@ impl HttpCheck {
 }
 
 impl Held {
-    /// Sends a GET, and returns the connection if the answer is good.
+    /// Sends a GET, and returns the connection if the response status is 2xx or 3xx.
     async fn ask(self, target: Target) -> Option<Self> {
         let Held::Kept { task, body, mut sender } = self else { return None };
         if let Some(body) = body {
@@ -269,12 +270,13 @@ impl Held {
 }
 
 impl GetError {
-    /// Whether nobody listens, or soon nobody will.
+    /// Returns true if the server may be dead or dying: the connection was refused, or failed before a response
+    /// arrived.
     fn may_be_gone(&self) -> bool {
         self.is_refused() || matches!(self, GetError::Exchange(_))
     }
 
-    /// Whether nobody listens.
+    /// Returns true if the connection was refused.
     fn is_refused(&self) -> bool {
         matches!(self, GetError::Connect(error) if error.kind() == ErrorKind::ConnectionRefused)
     }
@@ -285,7 +287,8 @@ fn is_good(status: StatusCode) -> bool {
 }
 
 /// Sends a GET. Unless `counts_each` is set, retries at once if the connection is refused or closes without a response.
-/// A reload may leave the port closed for a moment, and a dying process accepts connections until its socket is closed.
+/// Neither error is conclusive the first time: a reload may close the port briefly, and a dying process may still
+/// accept a connection that it never answers.
 async fn look(target: &Target, counts_each: bool) -> Result<Answer, GetError> {
     let mut answer = get(target).await;
     for pause in AGAIN_AFTER {
@@ -305,7 +308,7 @@ fn request(target: &Target) -> hyper::http::Result<Request<Empty<Bytes>>> {
         .body(Empty::new())
 }
 
-/// Sends a GET and reads the head of the answer.
+/// Sends a GET and reads the response headers.
 async fn get(target: &Target) -> Result<Answer, GetError> {
     let stream = TcpStream::connect((target.host.as_str(), target.port)).await.map_err(GetError::Connect)?;
     let (mut sender, connection) = http1::Builder::new()

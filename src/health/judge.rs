@@ -9,38 +9,39 @@ use std::time::Duration;
 
 use crate::model::{Health, ProxiesDown, SERVER_SPREAD};
 
-/// The time for another member's verdict to arrive, on a loaded host too.
+/// The time allowed for another member's verdict to arrive, even if its host is under load.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
 
-/// The longest wait for the other members' verdicts. Clients get no answer meanwhile if the failure is not shared.
+/// The maximum time to wait for the other members' verdicts. The wait is capped because it prolongs the outage if only
+/// this member has failed.
 const LONGEST_SPREAD: Duration = Duration::from_secs(5);
 
-/// The reason until the first probe has ended.
+/// The reason that is reported until the first probe completes.
 const NOT_YET: &str = "not checked yet";
 
-/// The result of one probe. The texts are for people, and name the check.
+/// The result of one probe. Each string is a human-readable reason that names the check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Probe {
     Passed,
-    /// A broken answer, or none. `fall` failures in a row are needed for a verdict.
+    /// The response was invalid or missing. The verdict becomes unhealthy after `fall` consecutive failures.
     Failed(String),
-    /// A failure: nobody has answered a new client in time. HAProxy is frozen, or busy.
+    /// A failure: a new connection got no response in time. HAProxy is either frozen or busy.
     TimedOut(String),
     /// A failure: the check ran and gave a negative result. The cause may be one that all members share.
     Rejected(String),
-    /// The response is late because of load, and HAProxy is known to work. The probe counts as passed, but does not
-    /// outweigh an earlier `Rejected`.
+    /// The response is late because of load, and HAProxy is known to work. The probe counts as passed, but cannot clear
+    /// an unhealthy verdict that `Rejected` caused.
     Busy(String),
-    /// Nobody listens, and a second attempt right afterwards found nobody either. If the process was seen alive before,
-    /// it has died. If it never was, it has not started, or the path is wrong.
+    /// Nothing is listening on the socket, even after an immediate retry. If the process was seen alive earlier, it has
+    /// died. Otherwise it has not started yet, or the socket path is wrong.
     Absent(String),
-    /// Like `Absent`, but on a port that should be served. If the process was never seen alive, the probe counts as
-    /// `Failed`.
+    /// A TCP connection was refused. This counts as `Absent` if the process was seen alive earlier, and as `Failed`
+    /// otherwise.
     Refused(String),
-    /// Somebody listens, but did not answer a new connection: the process is frozen, or has no room for one more. The
-    /// verdict is unknown. But the process counts as seen alive, so a later `Absent` proves that it has died.
+    /// A process is listening, but did not respond on a new connection: it is either frozen or at its connection limit.
+    /// The verdict is unknown. The process still counts as seen alive, so a later `Absent` proves that it has died.
     Silent(String),
-    /// Nothing can be said: the socket cannot be read, or is not HAProxy's.
+    /// The probe is inconclusive: the socket cannot be read, or does not belong to HAProxy.
     Mute(String),
 }
 
@@ -52,9 +53,9 @@ pub(super) enum Probe {
 ///       +----------------------- Failed x fall -------------------+
 /// ```
 ///
-/// Refused counts as Absent if the process was ever seen alive, and otherwise as Failed. Mute and Silent leave the
-/// condition unchanged, and so does Absent if the process was never seen alive. These three override the verdict until
-/// the next probe: Mute and Silent with Unknown, Absent with Absent.
+/// `Refused` counts as `Absent` if the process was ever seen alive, and as `Failed` otherwise. `Mute` and `Silent`
+/// leave the state unchanged, but the verdict is `Health::Unknown` until the next probe. If the process was never seen
+/// alive, `Absent` also leaves the state unchanged, and the verdict is `Health::Absent` until the next probe.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Judge {
     rise: u32,
@@ -62,13 +63,14 @@ pub(super) struct Judge {
     condition: Condition,
     /// Counts consecutive probes: successes while the condition is `Down`, and failures while it is not.
     run: u32,
-    /// Whether any probe passed, or found somebody who listens.
+    /// True once a probe has passed or has found a listening process.
     seen_alive: bool,
-    /// Whether `Down` follows from a proven death, and not from wrong or missing answers.
+    /// True if the condition is `Down` because the process is known to have died, rather than because of bad responses
+    /// or timeouts.
     is_dead: bool,
-    /// Whether the newest probe that did not pass was `Rejected`.
+    /// True if the most recent unsuccessful probe was `Rejected`.
     was_rejected: bool,
-    /// The verdict while the newest probe proves nothing.
+    /// Overrides the verdict while the latest probe is inconclusive.
     mute: Option<Health>,
 }
 
@@ -80,7 +82,7 @@ enum Condition {
 }
 
 impl Judge {
-    /// `rise` and `fall` of 0 count as 1.
+    /// A `rise` or `fall` of 0 is treated as 1.
     pub(super) fn new(rise: u32, fall: u32) -> Self {
         Self {
             rise: rise.max(1),
@@ -113,24 +115,26 @@ impl Judge {
                 self.run = 0;
                 self.mute = Some(Health::Unknown(why));
             }
-            // This also resets the count of failures. The process that failed is gone, and was never seen alive.
+            // The process was never seen alive, so its absence is not a failure. Also reset the count of earlier
+            // failures, because the process that caused them is gone.
             Probe::Absent(why) => (self.run, self.mute) = (0, Some(Health::Absent(why))),
             Probe::Mute(why) => (self.run, self.mute) = (0, Some(Health::Unknown(why))),
         }
     }
 
-    /// Makes `probe` the verdict, whatever `rise` and `fall` are.
+    /// Sets the verdict from `probe` alone, bypassing the `rise` and `fall` thresholds.
     pub(super) fn decide(&mut self, probe: &Probe) {
         (self.condition, self.run) = (Condition::Unjudged, 0);
         (0..self.fall).for_each(|_| self.note(probe.clone()));
     }
 
-    /// Keeps the verdict, and counts anew.
+    /// Sets new thresholds and resets the count of consecutive probes. The current verdict is kept.
     pub(super) fn set_limits(&mut self, rise: u32, fall: u32) {
         (self.rise, self.fall, self.run) = (rise.max(1), fall.max(1), 0);
     }
 
-    /// How much later the other members may detect the newest failure, assuming that each probes once per `interval`.
+    /// Returns how much longer the other members may need to detect the latest failure, if each probes once per
+    /// `interval`.
     pub(super) fn spread(&self, interval: Duration) -> Duration {
         if self.was_rejected { (interval + REPORT_DELAY).min(LONGEST_SPREAD) } else { Duration::ZERO }
     }
@@ -144,7 +148,7 @@ impl Judge {
         }
     }
 
-    /// Whether the verdict is unhealthy because of a proven death.
+    /// Returns true if the verdict is unhealthy because the process is known to have died.
     pub(super) fn is_dead(&self) -> bool {
         self.is_dead && self.mute.is_none() && matches!(self.condition, Condition::Down(_))
     }
@@ -193,17 +197,18 @@ impl Judge {
     }
 }
 
-/// The verdict of one check, and how much it counts.
+/// The verdict of one check, and whether it is weak or strong evidence.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Verdict {
     pub health: Health,
-    /// Whether the verdict proves little: the runtime socket has not answered, or a TCP check has passed, for which the
-    /// kernel alone suffices. A weak failure is ignored if another check passes with a strong verdict.
+    /// True if the verdict is only weak evidence. An unresponsive runtime socket is a weak failure. A successful TCP
+    /// check is a weak pass, because the kernel accepts connections even for a frozen process. A weak failure is
+    /// ignored if another check passes with a strong verdict.
     pub is_weak: bool,
 }
 
 impl Verdict {
-    /// Why this check has no useful result. `None` if it passes, and before its first probe.
+    /// Returns the reason why this check is not passing. Returns `None` if it passes or has not run yet.
     pub(super) fn doubt(&self) -> Option<&str> {
         match &self.health {
             Health::Unhealthy(why) | Health::Unknown(why) if why != NOT_YET => Some(why),
@@ -213,7 +218,8 @@ impl Verdict {
     }
 }
 
-/// Combines all checks: unhealthy if one says so, else healthy if one says so, else absent or unknown.
+/// Combines the verdicts of all checks. The result is unhealthy if any check is unhealthy. Otherwise it is healthy if
+/// any check is healthy. Failing that, it is absent or unknown.
 pub(super) fn combine(verdicts: &[Verdict]) -> Health {
     let mut sick = Vec::new();
     let mut unknown = Vec::new();
@@ -241,8 +247,9 @@ pub(super) fn combine(verdicts: &[Verdict]) -> Health {
     }
 }
 
-/// Combines the spreads of the failing checks. A spread is how much later the other members may detect the same
-/// failure. The shortest counts, because one failure that is certainly local justifies an immediate handover.
+/// Combines the spreads of the failing checks. A *spread* is the extra time that other members may need to detect the
+/// same failure. The shortest spread is used, because a single failure that can only be local justifies an immediate
+/// handover.
 pub(super) fn combine_spreads(
     failing: impl Iterator<Item = Duration>,
     proxies: Option<&ProxiesDown>,

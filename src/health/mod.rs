@@ -12,10 +12,10 @@
 //!   proxies::read -------------------Reading--+
 //! ```
 //!
-//! A check makes one probe, once, with a deadline. Its judge counts the results and gives the verdict, without a clock
-//! or IO. Each check runs by itself, so one that hangs does not delay the other. A probe that times out while HAProxy
-//! is busy counts as passed, because after a failover the same clients would overload the next HAProxy. [`external`]
-//! adds the checks that run outside vipd.
+//! A check performs single probes, each with a deadline. The check's `Judge` counts the results and produces the
+//! verdict, without a clock or IO. Each check runs in its own task, so a hung check does not delay the others. A probe
+//! that times out while HAProxy is busy counts as passed, because after a failover the same clients would overload the
+//! next HAProxy. [`external`] adds the checks that run outside vipd.
 
 mod board;
 pub mod external;
@@ -46,9 +46,9 @@ use self::tcp::TcpCheck;
 use crate::config::{HealthConfig, InForce};
 use crate::model::Checkup;
 
-/// Starts the checks that `config` names, inside a tokio runtime. They end when the last receiver is dropped. Without
-/// any check the result stays `NotChecked`. Otherwise it is `Unknown` until the first verdict. A
-/// reason names the check that it comes from.
+/// Starts the checks in `config`. Must be called inside a tokio runtime. The checks stop when the last receiver is
+/// dropped. If no check is configured, the result stays `NotChecked`. Otherwise it is `Unknown` until the first
+/// verdict. Each failure reason names the check that produced it.
 pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let mut checks = Vec::new();
     if let Some(path) = &config.haproxy_socket {
@@ -89,8 +89,8 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     rx
 }
 
-/// Like [`spawn`], but follows the newest configuration. New checks take over with their first verdict, after 5 s at
-/// most. Until then the old verdict stays, so that a reload by itself moves nothing.
+/// Like [`spawn`], but restarts the checks when their configuration changes. The old verdict is kept until the new
+/// checks produce their first one, or for at most 5 s, so that a reload alone does not move the VIP.
 pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> {
     let mut wanted = config.borrow_and_update().config.health.clone();
     let mut verdicts = spawn(&wanted);
@@ -122,25 +122,26 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
 /// How long a reload waits for the first verdict of new checks: ten times the usual `interval + timeout x fall`.
 const FIRST_VERDICT_WAIT: Duration = Duration::from_secs(5);
 
-/// The pauses between the attempts to connect. A reload leaves a moment in which nobody listens. There are only three
-/// attempts within 7 ms, because each millisecond prolongs the clients' outage. HAProxy usually binds again before it
-/// stops the old process, so one attempt is mostly enough.
+/// The delays between connection attempts. Retries are needed because nothing may be listening for a moment while
+/// HAProxy reloads. There are only three attempts within 7 ms, because every millisecond prolongs the outage if HAProxy
+/// has died. The first attempt usually succeeds, because the new process normally binds before the old one stops.
 const AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(5)];
 
-/// A closed connection triggers an early probe. This is the shortest pause between two early probes, so that a server
-/// that closes after each answer costs 50 probes a second, and not a whole core. The first early probe after a quiet
-/// time is not delayed.
+/// The minimum interval between early probes, which are triggered when the held connection closes. If the server closes
+/// the connection after every response, this limit prevents a busy loop by allowing only 50 probes a second. The first
+/// early probe after a quiet period is not delayed.
 const STIR_GAP: Duration = Duration::from_millis(20);
 
-/// How long HAProxy may be too busy to answer on its runtime socket while it answers clients. If one of its threads hangs
-/// for some seconds, its own watchdog terminates it.
+/// How long an unresponsive runtime socket is tolerated while HAProxy still responds to clients. If a thread hangs for
+/// several seconds, HAProxy's own watchdog terminates the process.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 
 /// How often HAProxy's frontends and backends are read, and the shortest pause between two readings.
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 const READING_GAP: Duration = Duration::from_millis(100);
 
-/// The failure of an HAProxy that looks full to the HTTP check, while its runtime socket shows no load.
+/// The failure reason if the HTTP check suggests that HAProxy is at its connection limit, but the runtime socket shows
+/// no load.
 const NO_NEW_CONNECTIONS: &str = "http check: new connections get no answer although HAProxy is not full, as when a \
                                   firewall or a full conntrack table drops them";
 
@@ -174,7 +175,7 @@ impl Check {
         let is_weak = match self {
             Check::Socket(_) => !judge.is_dead() && failing < BUSY_MAX,
             Check::Http(_) => false,
-            // The kernel accepts connections for a frozen process too.
+            // A pass is weak evidence, because the kernel accepts connections even for a frozen process.
             Check::Tcp(_) => !health.is_unhealthy(),
         };
         Verdict { health, is_weak }
@@ -188,7 +189,7 @@ struct Runner {
     interval: Duration,
     timeout: Duration,
     board: Board,
-    /// The check's place on the board.
+    /// The index of this check's entry in `board`.
     place: usize,
     reading_due: Arc<Notify>,
 }
@@ -211,8 +212,8 @@ impl Runner {
             if let Check::Socket(socket) = &self.check {
                 self.board.show_checked_process(socket.process());
             }
-            // While failures are being counted, the next probe starts one timeout after the last. So the verdict is known
-            // within interval + timeout x fall (FAULTS 80).
+            // While counting failures towards `fall`, start the probes at most `timeout` apart. This yields a verdict
+            // within `interval + timeout x fall` (FAULTS 80).
             let pause = if self.judge.is_falling() { self.interval.min(self.timeout) } else { self.interval };
             tokio::select! {
                 () = sleep_until(started + pause) => {}
@@ -224,7 +225,8 @@ impl Runner {
         }
     }
 
-    /// One probe. HAProxy's load is read while the answer is late, so that the reading does not delay the verdict.
+    /// Runs one probe. If half the timeout passes without a response, HAProxy's load is read concurrently, so that the
+    /// verdict does not have to wait for that reading.
     async fn probe(&mut self) -> Probe {
         let mut probing = pin!(self.check.probe());
         let probe = tokio::select! {
@@ -242,8 +244,8 @@ impl Runner {
             (Probe::TimedOut(_) | Probe::Busy(_), Some(Load::Full(why) | Load::Throttled(why))) => {
                 Probe::Busy(why)
             }
-            // HAProxy is idle, so load does not explain why open connections work and new ones do not. A full conntrack
-            // table has that effect.
+            // Open connections work and new ones do not, yet HAProxy is idle. The cause cannot be load, so count this
+            // as a failure. A full conntrack table has these symptoms.
             (Probe::Busy(_), None) if self.board.was_idle_within(self.timeout + READING_GAP) => {
                 Probe::Rejected(NO_NEW_CONNECTIONS.to_owned())
             }

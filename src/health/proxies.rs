@@ -10,16 +10,17 @@ use tokio::net::UnixStream;
 
 use crate::model::ProxiesDown;
 
-/// Both commands need only the level `user`. The filter leaves out the servers (management guide, section 9.3).
+/// Both commands need only the `user` privilege level. The arguments of `show stat` select frontends and backends, but
+/// not servers (management guide, section 9.3).
 const COMMANDS: &[u8] = b"show info; show stat -1 3 -1\n";
 
 const SERVERS_COMMAND: &[u8] = b"show stat -1 4 -1\n";
 
-/// For how many seconds after HAProxy's start its servers are read too. They are not read for longer, because the
+/// The state of individual backend servers is read only for this many seconds after HAProxy starts, because the
 /// response may be large.
 pub(super) const FIRST_CHECKS_S: u64 = 120;
 
-/// The longest answer: more than ten thousand proxies.
+/// The maximum size of a response, which is enough for more than ten thousand proxies.
 const MAX_ANSWER: u64 = 4 << 20;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,7 +32,7 @@ const REACHED_PERCENT: u64 = 95;
 /// An HAProxy that is idle for less than this percentage of its time may be too busy to accept connections.
 const IDLE_PERCENT: u64 = 10;
 
-/// How many proxies a reason names, and how many characters of each name.
+/// The maximum number of proxies listed in a reason, and the maximum length of each name.
 const NAMED_MAX: usize = 3;
 const NAME_MAX: usize = 48;
 
@@ -42,7 +43,7 @@ pub(super) struct Reading {
     pub is_idle: bool,
     /// `None` while a server has not had its first check.
     pub down: Option<ProxiesDown>,
-    /// The process that listens at the socket's path, which is the newest one.
+    /// The PID of the process that listens on the socket. After a reload, this is the newest HAProxy process.
     pub process: Option<u32>,
 }
 
@@ -51,16 +52,16 @@ pub(super) struct Reading {
 pub(super) enum Load {
     /// HAProxy or a frontend has reached its `maxconn`.
     Full(String),
-    /// A rate limit or a backend's queue delays clients. Some set-ups do that all day.
+    /// A rate limit or a backend's queue delays clients. In some deployments this is normal.
     Throttled(String),
 }
 
-/// `None` if no working HAProxy answers in time. The check of the socket reports that.
+/// Returns `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
 pub(super) async fn read(path: &Path) -> Option<Reading> {
     let answer = ask(path, COMMANDS).await?;
     let mut reading = parse(&answer)?;
-    // A new process reports its servers as UP until it has checked them. Discard its count until then, or this member
-    // would look better than the others.
+    // A new process reports its servers as UP until it has checked them. Until then, discard the number of proxies that
+    // are down, or this member would look healthier than the others.
     if Info(&answer).number("Uptime_sec") < FIRST_CHECKS_S {
         let servers = ask(path, SERVERS_COMMAND).await;
         if servers.is_none_or(|servers| has_unchecked_server(&servers)) {
@@ -159,7 +160,7 @@ impl Info<'_> {
         u32::try_from(self.number("Pid")).ok().filter(|pid| *pid > 0 && self.number("Nbproc") <= 1)
     }
 
-    /// 0 if this version of HAProxy has no such line.
+    /// Returns the value of the field `name`, or 0 if this version of HAProxy does not report it.
     fn number(&self, name: &str) -> u64 {
         let value = self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
         value.and_then(|value| value.parse().ok()).unwrap_or_default()
@@ -181,7 +182,7 @@ impl Usage {
     }
 }
 
-/// A frontend or a backend. A `listen` section is one of each.
+/// A frontend or a backend. A `listen` section appears as both a frontend and a backend.
 struct Proxy<'a> {
     name: &'a str,
     is_frontend: bool,

@@ -1,5 +1,5 @@
-//! Checks HAProxy by its runtime socket. The connection is held open: its end shows within a millisecond that HAProxy
-//! died.
+//! Checks HAProxy through its runtime socket. The connection is held open between probes. If HAProxy dies, the
+//! connection closes, so vipd notices within a millisecond.
 
 use std::future::pending;
 use std::io::{self, ErrorKind};
@@ -15,17 +15,18 @@ use super::judge::Probe;
 use super::proxies::Info;
 
 /// Sent first on each connection. `prompt` keeps it open after an answer, and `set timeout cli` keeps HAProxy from
-/// closing it after 10 idle seconds (HAProxy's management guide, section 9.3). A day is longer than any interval.
+/// closing it after 10 idle seconds (HAProxy's management guide, section 9.3). The new timeout of one day exceeds any
+/// probe interval.
 const GREETING: &[u8] = b"prompt; set timeout cli 1d\n";
 
 /// The command that each probe sends. It needs only the lowest privilege level (`user`), and goes through HAProxy's own
 /// event loop. The answer says whether the process is an old one that is stopping.
 const QUESTION: &[u8] = b"show info\n";
 
-/// The longest answer. HAProxy 2.6 sends about 3 KiB, a twentieth of this.
+/// The maximum size of a response. HAProxy 2.6 sends about 3 KiB, a twentieth of this limit.
 const MAX_ANSWER: usize = 64 * 1024;
 
-/// How many bytes may arrive unasked between two probes. A prompt has a few.
+/// The maximum number of unsolicited bytes between two probes. HAProxy's prompt takes only a few bytes.
 const MAX_UNASKED: usize = 4 * 1024;
 
 pub(super) struct RuntimeSocket {
@@ -36,7 +37,7 @@ pub(super) struct RuntimeSocket {
 
 struct Held {
     stream: UnixStream,
-    /// The part of the awaited answer that has arrived.
+    /// The bytes of the pending response that have been received so far.
     heard: Vec<u8>,
     /// Whether HAProxy has ever answered on this connection, which proves that it has accepted the connection.
     is_served: bool,
@@ -51,7 +52,7 @@ struct Held {
 enum Exchange {
     /// The process serves clients.
     Serves,
-    /// The process is an old one after a reload. It ends once its connections have ended.
+    /// The process has been replaced by a reload, and will exit once its connections have closed.
     Stopping,
     Closed,
     Master,
@@ -73,7 +74,7 @@ impl RuntimeSocket {
         Self { path, timeout, held: None }
     }
 
-    /// The process at the other end of the held connection, if it has answered the newest probe and is not stopping.
+    /// Returns the PID of the connected HAProxy. Returns `None` if it has not answered the latest probe or is stopping.
     pub(super) fn process(&self) -> Option<u32> {
         self.held.as_ref().filter(|held| !held.asked)?.process
     }
@@ -99,7 +100,7 @@ impl RuntimeSocket {
         }
     }
 
-    /// One probe, within the timeout.
+    /// Runs one probe, limited by the timeout.
     pub(super) async fn probe(&mut self) -> Probe {
         match timeout(self.timeout, self.look()).await {
             Ok(probe) => probe,
@@ -114,7 +115,7 @@ impl RuntimeSocket {
                 Exchange::Serves => return Probe::Passed,
                 Exchange::Master => return self.master(),
                 Exchange::NotHaproxy => return self.not_haproxy(),
-                // The connection must be closed, because it would keep an old process from ending.
+                // Close the connection, because it would prevent an old HAProxy process from exiting.
                 Exchange::Stopping | Exchange::Closed => self.held = None,
             }
         }
@@ -243,7 +244,7 @@ impl Held {
     }
 }
 
-/// How the answer to `show info` begins, and what may precede it.
+/// The prefix of a response to `show info`, and the prompt characters that may precede it.
 const NAME: &str = "Name: ";
 const PROMPT: [char; 4] = ['\r', '\n', '>', ' '];
 

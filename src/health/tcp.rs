@@ -1,6 +1,6 @@
 //! The TCP check: one connection, on which nothing is sent.
 //!
-//! The kernel accepts connections for a frozen process too. So this check shows that a port is open, and no more.
+//! This check proves only that a port is open, because the kernel accepts connections even for a frozen process.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;

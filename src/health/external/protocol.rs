@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
-/// The longest message. The longest real one is a refusal that lists the names of all checks, in 1.2 KiB.
+/// The maximum size of a message. The largest legitimate message, a refusal that lists all check names, takes 1.2 KiB.
 const LINE_MAX_BYTES: usize = 4096;
 
-/// The longest reason of a failure. It is shown in one line of `status`, and stored with a move.
+/// The maximum length of a failure reason. The reason is shown on one line of `status` and stored in the move history.
 const REASON_MAX_CHARS: usize = 200;
 
 /// The checker's first message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// `None` stands for the only check that is configured.
+    /// The name of the check. May be `None` if only one check is configured.
     pub name: Option<String>,
 }
 
@@ -45,7 +45,8 @@ pub enum Request {
 /// Why vipd does not accept a checker.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Whether the name is wrong. Otherwise the check exists, but this checker may not report for it.
+    /// True if the checker did not name a configured check. False if the check exists, but this checker is not allowed
+    /// to report results for it.
     pub is_wrong_name: bool,
     pub cause: String,
     pub next: String,
@@ -60,7 +61,8 @@ pub enum Outcome {
     TimedOut { reason: String },
 }
 
-/// The beginning of `text`, on one line and without characters that control a terminal or the direction of text.
+/// Truncates `text` and makes it safe to print on one line. Control characters and invisible formatting characters,
+/// such as bidirectional overrides, are replaced with spaces.
 pub fn printable(text: &str) -> String {
     let is_hidden = |c: char| {
         c.is_control()
@@ -73,7 +75,7 @@ pub fn printable(text: &str) -> String {
 #[derive(Debug)]
 pub struct Connection {
     stream: BufReader<UnixStream>,
-    /// The part of the next message that has arrived.
+    /// The bytes of the next message that have been received so far.
     line: Vec<u8>,
 }
 
@@ -88,7 +90,7 @@ impl Connection {
         self.stream.write_all(&line).await
     }
 
-    /// Waits for the next message. The end of the connection is an error. Cancel-safe.
+    /// Waits for the next message. Returns an error if the connection closes. Cancel-safe.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let room = LINE_MAX_BYTES.saturating_sub(self.line.len());
         (&mut self.stream).take(room as u64).read_until(b'\n', &mut self.line).await?;

@@ -1,5 +1,5 @@
-//! Which member serves each route table and Elastic IP. Whatever is not assigned follows the owner, as all tables do
-//! with single routing.
+//! Which member serves each route table and Elastic IP. The owner serves every resource that is not explicitly
+//! assigned. With single routing, that includes all route tables.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,14 +18,16 @@ pub struct Assignment {
     /// The log index of the newest change; 0 before the first one.
     pub version: u64,
     pub is_zonal: bool,
-    /// The tables that have one zone. The ledger keeps them, so that a failover needs no read.
+    /// The zone of each route table that belongs to exactly one zone. The ledger stores the zones so that a failover
+    /// does not have to read them from EC2.
     pub zones: BTreeMap<RouteTableId, Name>,
     pub servers: BTreeMap<Resource, Name>,
-    /// The reassigned resources that no read has confirmed yet, each with the members to which it may still lead.
+    /// The resources whose reassignment has not been confirmed by a read-back yet. Each maps to its previous servers,
+    /// which it may still point to.
     pub unconfirmed: BTreeMap<Resource, BTreeSet<Name>>,
-    /// When zonal routing ended, if the newest change ended it.
+    /// The term and time at which zonal routing was turned off. Set only if the latest change turned it off.
     pub ended: Option<(Term, WallMs)>,
-    /// The oldest comes first.
+    /// Past reassignments, oldest first.
     pub history: VecDeque<Reassignment>,
 }
 
@@ -71,7 +73,8 @@ impl Assignment {
         self.servers.iter().any(|(resource, server)| server == name && matches!(resource, Resource::Table(_)))
     }
 
-    /// Whether any resource may lead to `name`: it is assigned to `name`, or its move away from `name` is unconfirmed.
+    /// Returns true if any resource may point to the member `name`. That includes resources that were taken from
+    /// `name`, until their reassignment is confirmed.
     pub fn may_lead_to(&self, name: &Name) -> bool {
         self.possible_resources(name).next().is_some()
     }
@@ -122,7 +125,8 @@ impl Assignment {
                 moved.entry((from, to)).or_default().push(resource.clone());
             }
         }
-        // With single routing, a change during a move of the ownership is part of that move, which has its own record.
+        // With single routing, do not record a reassignment that happens during a move. It is part of the move, which
+        // has its own history entry.
         if !was_zonal && !self.is_zonal && !claim.done {
             return;
         }

@@ -1,6 +1,7 @@
-//! Why the VIP moves on purpose. The ledger keeps a [`Cause`] for decisions and metrics, and a sentence for people.
+//! The reasons for planned moves. The ledger stores each reason twice: as a [`Cause`] for decisions and metrics, and as
+//! a human-readable sentence.
 //!
-//! Versions before 0.3 keep only the sentence, and read the cause from it. So the wording of the sentences is fixed.
+//! Do not reword the sentences: versions before 0.3 store only the sentence, and parse the cause from it.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -19,17 +20,18 @@ pub enum Cause {
     Failback,
     /// The owner cannot reach EC2.
     Ec2,
-    /// The owner must not own the VIP, because of its interface or its source/dest check, or because it is a witness.
+    /// The owner has become ineligible: it is a witness, or there is a problem with its interface or its source/dest
+    /// check.
     Ineligible,
-    /// EC2 does not allow the owner to change every route.
+    /// EC2 denies the owner permission to change some or all of the routes.
     Permission,
-    /// For some seconds, routes have not led to a serving member, and the owner could not repair them.
+    /// Some routes have not pointed to a serving member for several seconds, and the owner could not repair them.
     Unserved,
     /// The owner is leaving the group.
     Membership,
     /// An operator asked for it.
     Operator,
-    /// AWS has announced that the owner's host leaves.
+    /// AWS has announced that it will interrupt or terminate the owner's instance.
     Notice,
 }
 
@@ -41,13 +43,13 @@ pub struct Reason {
 }
 
 impl Reason {
-    /// The reason of `vipctl transfer-leader`.
+    /// Returns the reason that is recorded for `vipctl transfer-leader`.
     pub fn asked() -> Self {
         Self { cause: Cause::Operator, text: ASKED.to_owned() }
     }
 
-    /// The reason for a move away from an ineligible owner. A drain or a removal is recorded as such, even if the move
-    /// had to wait for a target.
+    /// The reason for a move away from an ineligible owner. A drained or departing owner gets the specific cause
+    /// `Drain` or `Membership`, even if the move was delayed until another member could take over.
     pub fn ineligible(owner: &Name, why: &Ineligible) -> Self {
         let cause = match why {
             Ineligible::Drained => Cause::Drain,
@@ -97,7 +99,7 @@ impl Cause {
         Reason { cause: self, text: self.words(owner, why) }
     }
 
-    /// The sentence of that reason.
+    /// Returns the human-readable sentence for this cause.
     pub fn words(self, owner: &Name, why: &str) -> String {
         match self {
             Cause::Health => format!("HAProxy on {owner} is unhealthy: {why}"),
@@ -114,7 +116,8 @@ impl Cause {
         }
     }
 
-    /// Reads the cause from a sentence, for records that have no cause. An unknown sentence counts as an operator's.
+    /// Parses the cause from `sentence`, for records without a stored cause. An unrecognized sentence yields
+    /// `Cause::Operator`.
     fn of_sentence(owner: &Name, sentence: &str) -> Self {
         let exact = [
             Cause::Stop.reason(owner, ""),
@@ -140,7 +143,8 @@ impl Cause {
     }
 }
 
-/// Reads a stored cause. An unknown cause comes from a newer version. It counts as absent, so the record stays readable.
+/// Deserializes a stored cause. An unknown cause, written by a newer version, becomes `None` so that the rest of the
+/// record can still be read.
 pub(super) fn known_cause<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Cause>, D::Error> {
     let Some(name) = Option::<String>::deserialize(from)? else { return Ok(None) };
     Ok(Cause::deserialize(serde::de::value::StrDeserializer::<D::Error>::new(&name)).ok())
@@ -153,7 +157,7 @@ impl Handover {
 }
 
 impl Move {
-    /// `None` if the move was no switchover.
+    /// Returns the cause of a switchover, or `None` for any other kind of move.
     pub fn cause(&self) -> Option<Cause> {
         let from = self.from.as_ref().filter(|_| self.kind == Kind::Switchover)?;
         Some(self.stored_cause.unwrap_or_else(|| Cause::of_sentence(from, &self.reason)))
@@ -173,7 +177,8 @@ pub fn label(moved: &Move) -> &'static str {
 const FIRST: &str = "first-start";
 const LOST: &str = "leader-lost";
 
-/// Every kind of move that is counted, with its [`label`]. A renewal moves nothing.
+/// Returns every pair of move kind and [`label`] that the metrics count. Renewals are excluded, because they do not
+/// move the VIP.
 pub fn counted() -> Vec<(&'static str, &'static str)> {
     let switchovers = Cause::ALL.map(|cause| (Kind::Switchover.label(), cause.label()));
     [(Kind::First.label(), FIRST), (Kind::Failover.label(), LOST)].into_iter().chain(switchovers).collect()

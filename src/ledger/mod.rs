@@ -36,7 +36,7 @@ mod tests;
 /// How many past moves are kept. At one move a night they cover months, and a snapshot stays under 200 KiB.
 pub const MOVES_KEPT: usize = 256;
 
-/// The longest reason and the most request ids that are kept of one move.
+/// The limits on what is stored for each move: the length of the reason, and the number of request ids.
 const REASON_CHARS: usize = 300;
 pub const REQUEST_IDS_KEPT: usize = 64;
 
@@ -55,21 +55,21 @@ pub enum Command {
         at: WallMs,
         routes: Vec<RouteKey>,
     },
-    /// The owner under `epoch` is about to change `routes`. The serials of one epoch rise from 1. The claim's own
+    /// The owner under `epoch` is about to change `routes`. Within an epoch, `serial` counts up from 1. The claim's own
     /// intent has serial 0.
     Intent {
         epoch: Epoch,
         serial: u64,
         routes: Vec<RouteKey>,
     },
-    /// Every call of the intents up to `serial` has ended. For the routes in `settled` the outcome is known.
+    /// All EC2 calls for the intents up to `serial` have finished. `settled` lists the routes whose outcome is known.
     Outcome {
         epoch: Epoch,
         serial: u64,
         settled: Vec<RouteKey>,
     },
-    /// The move that `epoch` began has ended. If some routes are not in sync yet, a second `Moved` follows once they
-    /// are.
+    /// The move that started with the claim `epoch` has finished. If some routes are not in sync yet, a second `Moved`
+    /// follows once they are.
     Moved {
         epoch: Epoch,
         phases: Phases,
@@ -83,12 +83,12 @@ pub enum Command {
         to: Name,
         term: Term,
         reason: String,
-        /// Absent in entries of versions before 0.3.
+        /// `None` in entries written by versions before 0.3.
         #[serde(default, deserialize_with = "known_cause", skip_serializing_if = "Option::is_none")]
         cause: Option<Cause>,
         at: WallMs,
     },
-    /// The handover that the leader of `term` announced at `at` was called off.
+    /// Cancels the `Handover` that has the same `term` and `at`.
     Recall {
         term: Term,
         at: WallMs,
@@ -110,7 +110,8 @@ pub enum Command {
     },
     Resume,
     AllUpgraded,
-    /// Replaces the assignment of `version`. Without a layout, the routing is single.
+    /// Replaces the current assignment, provided that its version is still `version`. A `layout` of `None` means single
+    /// routing.
     Assign {
         epoch: Epoch,
         version: u64,
@@ -122,7 +123,7 @@ pub enum Command {
         /// For each member that loses a resource, the reason.
         reasons: BTreeMap<Name, String>,
     },
-    /// A read shows that these resources lead where the assignment of `version` says.
+    /// A read-back has confirmed that `resources` point to their assigned servers. `version` identifies the assignment.
     Confirm {
         version: u64,
         resources: Vec<Resource>,
@@ -169,7 +170,7 @@ pub struct Ledger {
     /// newest claim are listed.
     #[serde(with = "pairs")]
     pub unsettled: BTreeMap<RouteKey, u64>,
-    /// Whether an earlier claim left calls whose outcome is not known.
+    /// True if an EC2 call made under an earlier claim still has an unknown outcome.
     pub stray: bool,
     /// Past moves, oldest first, at most [`MOVES_KEPT`].
     pub moves: VecDeque<Move>,
@@ -179,14 +180,15 @@ pub struct Ledger {
     /// When operators paused the group.
     #[serde(default)]
     pub paused: Option<WallMs>,
-    /// The names of the members, by the newest membership.
+    /// The names of the members in the latest Raft membership.
     #[serde(rename = "seated", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub members: BTreeSet<Name>,
     /// The names of removed members, the newest last, at most [`REMOVED_KEPT`]. A sender with one of these names is
     /// refused, even if a configuration file still lists it. Snapshots of older versions lack this field.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<Name>,
-    /// Whether every member can follow zonal routing and Elastic IPs. It is set only in groups that use one of them.
+    /// True if every member runs a version that supports zonal routing and Elastic IPs. Set only in groups that use one
+    /// of these features.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_upgraded: bool,
     #[serde(default, skip_serializing_if = "Assignment::is_unused")]
@@ -203,9 +205,9 @@ pub struct Claim {
     /// The member of the previous claim.
     pub previous: Option<Name>,
     pub kind: Kind,
-    /// The newest intent under this claim.
+    /// The serial number of the latest intent under this claim.
     pub serial: u64,
-    /// Whether the move (or the first read) that this claim began has ended.
+    /// True once this claim's move has finished. If there was nothing to move, true after the first read of the routes.
     pub done: bool,
 }
 
@@ -215,7 +217,7 @@ pub struct Handover {
     pub to: Name,
     pub term: Term,
     pub reason: String,
-    /// Absent in records of versions before 0.3. Use [`Self::cause`].
+    /// `None` in records written by versions before 0.3. Call [`Self::cause`] instead of reading this field.
     #[serde(
         rename = "cause",
         default,
@@ -226,7 +228,7 @@ pub struct Handover {
     pub at: WallMs,
 }
 
-/// The kind of a change of the owner.
+/// The type of an ownership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -251,7 +253,8 @@ impl Kind {
     }
 }
 
-/// The length of each phase in microseconds, counted from the end of the one before it. The sum is the total.
+/// The duration of each phase of a move, in microseconds. Each phase starts when the previous one ends, so the phases
+/// add up to the duration of the move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Phases {
     pub detect: Option<u64>,
@@ -271,7 +274,7 @@ pub struct Move {
     pub term: Term,
     pub epoch: Epoch,
     pub reason: String,
-    /// Absent in records of versions before 0.3. Use [`Self::cause`].
+    /// `None` in records written by versions before 0.3. Call [`Self::cause`] instead of reading this field.
     #[serde(
         rename = "cause",
         default,
@@ -281,7 +284,7 @@ pub struct Move {
     pub stored_cause: Option<Cause>,
     pub at: WallMs,
     pub total_us: Option<u64>,
-    /// Every route table showed the new target when the move ended.
+    /// True once a read-back has confirmed every route. This may happen after the move has finished.
     pub in_sync: bool,
     pub phases: Phases,
     pub request_ids: Vec<String>,
@@ -300,8 +303,8 @@ impl Ledger {
         gone
     }
 
-    /// Whether the newest move still lacks a read that confirms every route. A renewal moves nothing, so the move
-    /// before it still counts.
+    /// Returns true if no read-back has confirmed all routes since the latest move. A renewed claim is not a move, so
+    /// it does not reset this state.
     pub fn is_out_of_sync(&self) -> bool {
         self.claim.is_some() && self.moves.back().is_some_and(|m| !m.in_sync)
     }
@@ -315,12 +318,12 @@ impl Ledger {
         self.claim.as_ref().map(|c| &c.member)
     }
 
-    /// The member to which the routes of `resource` are to lead.
+    /// Returns the member that `resource` should point to: its assigned server, or else the owner.
     pub fn server_of(&self, resource: &Resource) -> Option<&Name> {
         self.assignment.servers.get(resource).or(self.owner())
     }
 
-    /// Whether the owner has read back that every route leads to it.
+    /// Returns true if a read-back has confirmed that every route points to the owner.
     pub fn owner_has_every_route(&self) -> bool {
         !self.is_out_of_sync() && !self.assignment.is_zonal && self.assignment.unconfirmed.is_empty()
     }
@@ -330,8 +333,8 @@ impl Ledger {
         self.moves.iter().rev().find(|moved| moved.in_sync).map(|moved| &moved.to)
     }
 
-    /// The members to which a route may lead: the last owner that had every route, and all owners since. Empty if no
-    /// owner has had them all.
+    /// Returns the members that a route may still point to: the last owner whose routes were all confirmed, and every
+    /// later owner. Empty if no recorded move was fully confirmed.
     pub fn possibly_routed(&self) -> impl Iterator<Item = &Name> {
         let last = self.moves.iter().rposition(|moved| moved.in_sync).unwrap_or(self.moves.len());
         self.moves.iter().skip(last).map(|moved| &moved.to)
@@ -341,16 +344,17 @@ impl Ledger {
         self.moves.back()
     }
 
-    /// Applies the entry at `index` of `term`. A stale command, for example one made under an older claim, changes
-    /// nothing. Whether a command is stale depends on the ledger alone.
+    /// Applies `command`, whose log entry has the given `index` and `term`. A stale command, for example one made under
+    /// an older claim, changes nothing. Whether a command is stale depends on the ledger alone.
     pub fn apply(&mut self, index: u64, term: u64, command: &Command) {
         match command {
             Command::Claim { member, term: claimed, at, routes } => {
-                // Ignore a claim that reached the log after its term had ended. An entry has the term of the leader
-                // that appended it (Raft paper, section 5.4.2), so the two terms differ in that case. Also ignore a
-                // repeated claim, which a slow log can cause. The epoch stays that of the first entry.
+                // Ignore a claim that reached the log after its term had ended. In that case `claimed` differs from
+                // `term`, which is the term of the leader that appended the entry (Raft paper, section 5.4.2). Also
+                // ignore a duplicate claim, which can occur when commits are slow, so that the epoch does not change.
                 let again = self.claim.as_ref().is_some_and(|c| c.member == *member && c.term == *claimed);
-                // Ignore a drained member's claim. A new leader may propose one before it has applied its own drain.
+                // Ignore a drained member's claim. A new leader may propose a claim before it has applied the log entry
+                // that drains it.
                 let drained = self.drained.contains(member) && !mutant::on(Mutant::DrainedClaim);
                 if claimed.0 == term && !again && !drained {
                     self.claim(Epoch(index), member, *claimed, *at, routes);
@@ -411,7 +415,7 @@ impl Ledger {
             Command::Undrain { member } => {
                 self.drained.remove(member);
             }
-            // A second pause keeps the time of the first.
+            // If the group is already paused, keep the original timestamp.
             Command::Pause { at } => {
                 self.paused.get_or_insert(*at);
             }

@@ -1,5 +1,5 @@
-//! The types of the domain. Every value from outside is parsed into one of these, so the rest of the program cannot
-//! hold an invalid one. The words are in docs/GLOSSARY.md.
+//! The domain types. All external input is parsed into these types, so the rest of the program never holds an invalid
+//! value. docs/GLOSSARY.md defines the terms.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,18 +29,18 @@ pub use port_set::{PORTS_MAX, PortSet};
 pub use route_key::{Resource, RouteKey};
 pub use secret::Secret;
 
-/// How long each candidate in an election waits after the previous, better one. The better candidate can win in that
-/// time, which covers two round trips within a region and an fsync. The engine applies the delay, and `vipd --check`
-/// prints it.
+/// The delay between the campaigns of successive candidates, which start in order of preference. It covers two round
+/// trips within a region and an fsync, so a candidate can win before the next one starts. The engine applies the delay,
+/// and `vipd --check` prints it.
 pub const CANDIDATE_STAGGER: Duration = Duration::from_millis(8);
 
-/// A point on `CLOCK_BOOTTIME`, which goes on while the machine is suspended (clock_gettime(2)). Only `clock.rs` reads
-/// it from the kernel. Points of two machines, or of two boots, cannot be compared.
+/// An instant on `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (clock_gettime(2)). Only
+/// `clock.rs` reads this clock. Instants from different machines or different boots cannot be compared.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Time(Duration);
 
 impl Time {
-    /// Later than every other point.
+    /// The latest possible instant.
     pub const MAX: Time = Time(Duration::MAX);
 
     pub const fn from_nanos(nanos: u64) -> Self {
@@ -60,7 +60,7 @@ impl Time {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// The point that lies `d` earlier.
+    /// Subtracts `d`, saturating at zero.
     pub fn before(self, d: Duration) -> Time {
         Time(self.0.saturating_sub(d))
     }
@@ -73,8 +73,8 @@ impl std::ops::Add<Duration> for Time {
     }
 }
 
-/// Milliseconds since 1970 on the wall clock, for people to read. vipd itself uses them to tell two handovers of one term
-/// apart, and for the relay's limit after a restart.
+/// A wall-clock timestamp in milliseconds since 1970, mainly for display. vipd also uses it to distinguish two
+/// handovers in the same term. After a restart, the relay uses it to work out how long ago a former owner lost the VIP.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct WallMs(pub u64);
@@ -133,16 +133,16 @@ macro_rules! shown {
 }
 shown!(Term "{}", Epoch "{}", Incarnation "{:016x}", GroupId "{:032x}");
 
-/// The maximum length of a text from outside, in characters. That is enough for two lists of five members. A longer
-/// text is either forged or too long to be useful.
+/// The maximum length of an untrusted string, in characters. It leaves room for a message that contains two lists of
+/// five member names. A longer text is either forged or too long to be useful.
 pub const WORDS_MAX: usize = 400;
 
-/// The beginning of a text from outside, for an error, an answer or the log.
+/// Truncates untrusted text to [`WORDS_MAX`] characters, for use in an error, a response or the log.
 pub fn truncate(text: &str) -> String {
     cut(text, WORDS_MAX)
 }
 
-/// The beginning of `text`, with `max` characters at most.
+/// Truncates `text` to `max` characters, and appends "..." if anything was cut off.
 pub fn cut(text: &str, max: usize) -> String {
     match text.char_indices().nth(max) {
         Some((end, _)) => format!("{}...", text.get(..end).unwrap_or_default()),
@@ -150,7 +150,7 @@ pub fn cut(text: &str, max: usize) -> String {
     }
 }
 
-/// Why a text is not a valid name, id or address. The message contains the beginning of the text.
+/// An error from parsing a name, id or address. The message quotes the input, truncated if necessary.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ParseError {
     #[error("\"{0}\" is not a name: use 1 to 63 of a-z, 0-9 and -, a letter or digit first")]
@@ -181,7 +181,8 @@ fn is_id(text: &str, prefix: &str) -> bool {
     })
 }
 
-/// Declares a checked text. Its clones share the bytes, because each step of the engine clones many names and ids.
+/// Declares a validated string type. Clones share one allocation, because each step of the engine clones many names and
+/// ids.
 macro_rules! text_type {
     ($(#[$doc:meta])* $name:ident, $check:expr, $error:ident) => {
         $(#[$doc])*
@@ -325,10 +326,10 @@ impl FromStr for Vip {
     }
 }
 
-/// One route, as a read showed it.
+/// The state of one route, as read from EC2.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Observed {
-    /// EC2 calls the entry active. `None` if its target is not a network interface.
+    /// EC2 reports the route as active. Holds `None` if the target is not a network interface.
     Active(Option<EniId>),
     /// The entry exists, but its target is gone.
     Blackhole(Option<EniId>),
@@ -336,19 +337,20 @@ pub enum Observed {
     Missing,
 }
 
-/// All managed routes, as one read showed them.
+/// The state of all managed routes, from a single read of EC2.
 pub type RouteMap = BTreeMap<RouteKey, Observed>;
 
 /// The result of HAProxy's checks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Health {
     Healthy,
-    /// With the reason, for people.
+    /// Holds a human-readable reason.
     Unhealthy(String),
-    /// Not known (yet), with the reason. It never causes an owner to hand over.
+    /// The health is unknown, for the given reason. This state never causes an owner to hand over.
     Unknown(String),
-    /// Nobody has listened on HAProxy's socket since vipd started. Either HAProxy has not started, or the path is wrong.
-    /// Users see it as unknown. An owner hands over to a member that is known to be healthy.
+    /// Nobody has listened on HAProxy's socket since vipd started. Either HAProxy has not started, or the path is
+    /// wrong. This state is shown to users as unknown. An owner in this state hands over if another member is known to
+    /// be healthy.
     Absent(String),
     /// No check is configured, so the member always counts as healthy.
     #[default]
@@ -377,7 +379,7 @@ pub enum Routing {
 }
 
 impl Routing {
-    /// As the configuration file spells it.
+    /// Returns the value as it is written in the configuration file.
     pub fn word(self) -> &'static str {
         match self {
             Self::Single => "single",
@@ -393,25 +395,25 @@ impl Routing {
 /// How an owner without a quorum treats its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnQuorumLoss {
-    /// It makes no calls and removes nothing.
+    /// The owner keeps the address and makes no EC2 calls.
     Hold,
-    /// It removes the address one election timeout after the lease has ended. The routes stay.
+    /// The owner removes the address one election timeout after its lease expires. The routes are left unchanged.
     Release,
 }
 
-/// What follows if no other member reaches a member's service port.
+/// What to do when a member's service port is unreachable from all other members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnUnreachable {
     /// The member counts as unhealthy, and loses its clients.
     Move,
-    /// `status` and the metrics say it.
+    /// The problem is only reported, in `status` and in the metrics.
     Report,
     /// Nothing is probed.
     Off,
 }
 
 impl fmt::Display for OnQuorumLoss {
-    /// As the configuration file spells it.
+    /// Formats the value as it is written in the configuration file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Hold => "hold",

@@ -1,26 +1,27 @@
-//! All that the health checks have found.
+//! The combined results of the health checks.
 
 use std::time::Duration;
 
 use super::Health;
 
-/// How far apart the members may notice that a server is down, or up again. HAProxy checks a server every two seconds by
-/// default, and vipd reads the result once a second.
+/// The maximum lag between members in detecting that a backend server has gone down or recovered. HAProxy checks a
+/// server every two seconds by default, and vipd reads the result once a second.
 pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 
 /// The verdict of the health checks, and what else is known about HAProxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Checkup {
     pub health: Health,
-    /// A check of HAProxy itself does not pass. External checks do not count.
+    /// True if one of the built-in HAProxy checks is not passing. External checks do not affect this field.
     pub blames_haproxy: bool,
-    /// How much later the other members may find the same failure, if its cause is shared. Zero for a dead or frozen
-    /// HAProxy, which is a problem of one host.
+    /// The extra time that other members may need to detect the same failure, if it affects them too. Zero for a dead
+    /// or frozen HAProxy, because that failure is local to one host.
     pub spread: Duration,
     /// The HAProxy limit that keeps new clients waiting. A busy HAProxy counts as healthy, because a move would only
     /// put the same load on another member.
     pub busy: Option<String>,
-    /// A rate limit or a backend's queue delays clients. Some set-ups do that all day, so it is no problem by itself.
+    /// A rate limit or a backend's queue delays clients. This is normal in some deployments, so it is not treated as a
+    /// problem.
     pub is_throttled: bool,
     /// `None` if HAProxy's frontends and backends were not read.
     pub proxies_down: Option<ProxiesDown>,
@@ -34,8 +35,8 @@ impl Checkup {
         self.busy.is_some() || self.is_throttled
     }
 
-    /// Whether HAProxy can no longer serve its open connections. A check that merely gives a negative result does not
-    /// imply that.
+    /// Returns true if HAProxy can no longer serve its open connections. A negative check result, such as an HTTP error
+    /// status, is not enough to conclude that.
     pub fn is_haproxy_lost(&self) -> bool {
         self.health.is_unhealthy() && self.spread.is_zero()
     }
@@ -45,9 +46,9 @@ impl Checkup {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProxiesDown {
     pub count: u32,
-    /// Whether every frontend is down, or every backend that has servers.
+    /// True if all frontends are down or all backends are down. Backends configured without servers are ignored.
     pub is_total: bool,
-    /// Names the first of them. Empty if there is none.
+    /// Describes the first few proxies that are down. Empty if none is down.
     pub why: String,
 }
 

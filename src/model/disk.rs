@@ -3,19 +3,20 @@
 use std::fmt;
 use std::time::Duration;
 
-/// A sync of this length counts as slow. It delays every election, because a voter syncs its vote before it responds.
+/// An fsync that takes at least this long counts as slow. A slow fsync delays every election, because a voter syncs its
+/// vote before it responds.
 pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 
-/// A sync that has not ended after this time counts as hung.
+/// An fsync that has not completed after this time counts as hung.
 pub const STALLED_SYNC: Duration = Duration::from_secs(2);
 
 /// A disk with less free space counts as full, because any growing log file could use up the rest within moments.
 pub const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
 
-/// What a member has measured of its disk. The default is a disk without a problem.
+/// A member's measurements of its disk. The default value describes a healthy disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Disk {
-    /// How long syncs take. It is the shortest of the last few, so that a single slow one does not count.
+    /// The fsync latency. This is the minimum of the last few measurements, so that a single slow fsync is ignored.
     pub sync: Duration,
     /// How long the pending sync has waited; zero if there is none.
     pub pending: Duration,
@@ -23,19 +24,19 @@ pub struct Disk {
     pub free_bytes: Option<u64>,
 }
 
-/// Why a disk endangers the next failover.
+/// A disk problem that could delay or prevent the next failover.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskProblem {
     /// Every sync takes at least this long.
     Slow(Duration),
     /// Only this many bytes are free.
     Full(u64),
-    /// A sync has not ended for this long. The member can neither vote nor store a log entry.
+    /// An fsync has been pending for this long. The member can neither vote nor store a log entry.
     Stalled(Duration),
 }
 
 impl Disk {
-    /// The worst problem of this disk.
+    /// Returns the disk's most severe problem, if it has any.
     pub fn problem(&self) -> Option<DiskProblem> {
         if self.pending >= STALLED_SYNC {
             return Some(DiskProblem::Stalled(self.pending));

@@ -1,4 +1,4 @@
-//! AWS's notices that a host is going to leave.
+//! Notices from AWS that an instance is going to be interrupted or terminated.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ impl NoticeKind {
     pub const ALL: [Self; 4] =
         [Self::RebalanceRecommendation, Self::ScheduledEvent, Self::SpotInterruption, Self::Termination];
 
-    /// The word in reports, in the JSON and in metrics.
+    /// Returns the name used in reports, JSON output and metrics.
     pub fn word(self) -> &'static str {
         match self {
             Self::RebalanceRecommendation => "rebalance-recommendation",
@@ -33,22 +33,22 @@ impl NoticeKind {
     }
 }
 
-/// How soon a host leaves, ordered from best to worst. Clients move only to a member with a better outlook, so notices
-/// cause no flapping.
+/// How soon a host is expected to go down, ordered from best to worst. A notice moves clients only to a member with a
+/// strictly better outlook, which prevents flapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Outlook {
     #[default]
     Stays,
-    /// The member is the last choice, but keeps its clients.
+    /// The member keeps its current clients, but is the last choice as the target of a move.
     Warned,
-    /// The window of a scheduled event is near.
+    /// A scheduled event is about to begin.
     Due,
-    /// The host has a few minutes at most.
+    /// The host will go down within a few minutes.
     Imminent,
 }
 
 impl Outlook {
-    /// Whether the member gives its clients away.
+    /// Returns true if the member should hand its clients over to another member.
     pub fn is_leaving(self) -> bool {
         self >= Self::Due
     }
@@ -57,9 +57,10 @@ impl Outlook {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HostNotice {
     pub kind: NoticeKind,
-    /// The earliest time at which the host leaves, if AWS names one.
+    /// The earliest time at which the host may go down, if AWS specifies one.
     pub time: Option<WallMs>,
-    /// Whether that time is near. The member with the notice decides that, so no other member's clock matters.
+    /// True if `time` is coming up soon. The member that received the notice sets this flag by its own clock, so the
+    /// other members' clocks do not matter.
     pub is_near: bool,
 }
 

@@ -3,14 +3,14 @@
 
 use super::Name;
 
-/// The priority of a member whose file sets none.
+/// The default priority, used if a member's configuration does not set one.
 pub const USUAL_PRIORITY: u32 = 100;
 
-/// One member, as the membership or as its own file describes it.
+/// One member, as described by the Raft membership or by the member's own configuration file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
     pub name: Name,
-    /// `host:port`, as the others reach it.
+    /// The `host:port` that the other members connect to.
     pub peer: String,
     pub admin: Option<String>,
     pub zone: Option<String>,
@@ -19,8 +19,8 @@ pub struct Member {
 }
 
 impl Member {
-    /// Returns this member, updated from `other` with the settings that may change at a restart. The peer address is
-    /// not updated. Otherwise another host could take the place of a running member.
+    /// Returns a copy of this member, updated from `other`. Only settings that can change across a restart are updated.
+    /// The peer address is never updated, because that would let another host replace a running member.
     pub fn described_as(&self, other: &Member) -> Member {
         Member {
             admin: other.admin.clone(),

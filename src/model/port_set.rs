@@ -25,7 +25,7 @@ impl PortSet {
     }
 }
 
-/// Keeps the lowest ports.
+/// If there are more than [`PORTS_MAX`] ports, only the lowest are kept.
 impl FromIterator<u16> for PortSet {
     fn from_iter<T: IntoIterator<Item = u16>>(ports: T) -> Self {
         let mut sorted = BTreeSet::from_iter(ports).into_iter();

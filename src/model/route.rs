@@ -1,4 +1,4 @@
-//! The types by which the engine and the cloud adapter speak about routes.
+//! The route types that the engine and the cloud adapter share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -9,12 +9,13 @@ use super::{AllocationId, EniId, Epoch, Name, Observed, RouteKey, RouteMap, Rout
 mod denial;
 pub use denial::{NEEDS_LOGIN, split_advice};
 
-/// The most routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim lists all the routes
-/// that it will change, and has to fit into one log entry of 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The longest
-/// route takes 92 bytes: an IPv6 VIP in a table whose id has 17 digits.
+/// The maximum number of routes (route tables times VIPs, plus Elastic IPs) that one group manages. A claim lists all
+/// the routes that it will change, and has to fit into one log entry of 32 KiB (`raft::codec::MAX_COMMAND_BYTES`). The
+/// longest route takes 92 bytes: an IPv6 VIP in a table whose id has 17 digits.
 pub const ROUTES_MAX: usize = 350;
 
-/// The most Elastic IPs of one group. Each needs a secondary address on every member, and a large interface has 15.
+/// The maximum number of Elastic IPs in a group. Each one needs a secondary private address on every member, and a
+/// large network interface supports 15 addresses.
 pub const ELASTIC_IPS_MAX: usize = 16;
 
 /// The time limit for one read of all route tables. The adapter fails a read that takes longer, so the engine waits
@@ -29,33 +30,34 @@ pub struct Stamp {
     pub epoch: Epoch,
 }
 
-/// How long `AssociateAddress` may take, unless `aws.attempt_timeout_ms` is longer. Users of AWS report up to 3.4 s, and a
-/// call that is given up has to be repeated, which AWS may bill.
+/// The timeout for `AssociateAddress`, unless `aws.attempt_timeout_ms` is longer. AWS users report that the call takes
+/// up to 3.4 s. A call that times out has to be retried, and AWS may charge for the retry.
 pub const ASSOCIATION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The result of one read of the route tables and the Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObservedRoutes {
-    /// Every VIP in every table that was found, and each of the group's Elastic IPs that exists.
+    /// The state of each VIP's route in each table that was found, and of each existing Elastic IP of the group.
     pub routes: RouteMap,
-    /// The tables in the order in which they are swapped: listed ones, then those found by tag.
+    /// The route tables in update order: first those listed in the configuration, then those found by tag.
     pub tables: Vec<RouteTableId>,
-    /// The tables that are listed but do not exist.
+    /// The tables that are listed in the configuration but do not exist.
     pub absent: BTreeSet<RouteTableId>,
     /// Routes that are only advertised into their table, each with its source, such as
     /// `vgw-0a1b, a virtual private gateway`. They count as missing, because EC2 replaces only routes that CreateRoute
     /// made. A created route takes precedence over an advertised one.
     pub advertised: BTreeMap<RouteKey, String>,
-    /// All Elastic IPs of the region, also those that are not the group's. Empty if the group has none.
+    /// All Elastic IPs in the region, including those that the group does not manage. Empty if the group manages none.
     pub elastic_ips: BTreeMap<AllocationId, ElasticIp>,
     /// The group's Elastic IPs. Empty if they have never been read.
     pub own_elastic_ips: Vec<AllocationId>,
-    /// Why this read lacks the Elastic IPs, although it has the tables. `elastic_ips` may then be from an earlier read.
+    /// The error, if the route tables could be read but the Elastic IPs could not. In that case `elastic_ips` may hold
+    /// data from an earlier read.
     pub elastic_ip_error: Option<String>,
 }
 
 impl ObservedRoutes {
-    /// Adds the Elastic IPs that were read, and a route for each one that is the group's `own`.
+    /// Stores `all` as the region's Elastic IPs, and adds a route for each one that is listed in `own`.
     pub fn set_elastic_ips(&mut self, own: &[AllocationId], all: BTreeMap<AllocationId, ElasticIp>) {
         for (allocation, ip) in all.iter().filter(|(allocation, _)| own.contains(allocation)) {
             let target = ip.association.as_ref().map(|to| Observed::Active(Some(to.eni.clone())));
@@ -75,7 +77,7 @@ impl ObservedRoutes {
         }
     }
 
-    /// Why this read says nothing about `route`.
+    /// Returns the error that prevented `route` from being read, if any.
     pub fn error_of(&self, route: &RouteKey) -> Option<&str> {
         self.elastic_ip_error.as_deref().filter(|_| route.is_elastic())
     }
@@ -103,7 +105,8 @@ impl ObservedRoutes {
         }
     }
 
-    /// The Elastic IP on `destination`, if it is not one of the group's. An association would displace it.
+    /// Returns the Elastic IP that is associated with `destination`, unless the group manages it. Associating one of
+    /// the group's Elastic IPs with `destination` would displace this foreign one.
     pub fn foreign_ip_on(&self, destination: &Destination) -> Option<&AllocationId> {
         let (allocation, _) =
             self.elastic_ips.iter().find(|(_, ip)| ip.association.as_ref() == Some(destination))?;
@@ -117,11 +120,11 @@ pub struct ElasticIp {
     pub association: Option<Destination>,
 }
 
-/// The place on a member to which a route leads.
+/// The target of a route: a member's network interface and, for an Elastic IP, a private address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Destination {
     pub eni: EniId,
-    /// The address that receives an Elastic IP; `None` for an overlay address.
+    /// The private address that the Elastic IP is associated with; `None` for an overlay address.
     pub private_ip: Option<Ipv4Addr>,
 }
 
@@ -140,8 +143,9 @@ pub struct UnmanagedRoute {
 }
 
 impl UnmanagedRoute {
-    /// Whether the clients that use this route lose the VIP when it moves. `members` are the members' interfaces. A
-    /// route for a wider range, such as the default route, counts only if it targets one of them.
+    /// Returns true if a move would cut off the clients that use this route. `members` holds the ids of the members'
+    /// network interfaces. A route for a wider range, such as the default route, counts only if it targets one of those
+    /// interfaces.
     pub fn concerns(&self, members: &[&str]) -> bool {
         self.destination == self.vip.to_string() || members.contains(&self.target.as_str())
     }
@@ -176,7 +180,8 @@ impl Verb {
     }
 }
 
-/// The command that creates a missing route (FAULTS 40). With `aws.create_missing` vipd creates it itself.
+/// Returns the AWS CLI command that creates a missing route (FAULTS 40). If `aws.create_missing` is set, vipd creates
+/// the route automatically.
 pub fn create_command(table: &str, destination: &str, eni: &str) -> String {
     let flag =
         if destination.contains(':') { "destination-ipv6-cidr-block" } else { "destination-cidr-block" };
@@ -185,16 +190,16 @@ pub fn create_command(table: &str, destination: &str, eni: &str) -> String {
     )
 }
 
-/// How an attempt ended. Only a later read shows what EC2 did in the end.
+/// The outcome of one attempt to change a route. Only a later read-back shows the route's final state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// EC2 made the change.
     Done { request_id: Option<String> },
     /// Nothing was changed: either EC2 refused, or no byte of the request was sent or ever will be.
     Refused(CloudError),
-    /// The fence stopped the call. No byte of the request left.
+    /// The fence blocked the call before any part of the request was sent.
     Fenced(Fenced),
-    /// There was no answer, or none that can be read. EC2 may still make the change.
+    /// The response was missing or could not be parsed. EC2 may still make the change.
     Unknown(CloudError),
 }
 
@@ -229,7 +234,7 @@ pub enum CloudError {
     Unreachable { action: &'static str, endpoint: String, message: String },
     #[error("{action}: no answer within {ms} ms; if EC2 is slow here, raise aws.attempt_timeout_ms")]
     Timeout { action: &'static str, ms: u64 },
-    /// The limit is for all pages of a read together.
+    /// Reading the route tables timed out. The timeout covers all pages of the response together.
     #[error(
         "{action}: the route tables could not be read within {seconds} s, so no route is checked; remove the tag from tables that vipd need not manage, or find out why EC2 answers slowly"
     )]
@@ -240,7 +245,8 @@ pub enum CloudError {
     Dropped { action: &'static str },
     #[error("{action}: the answer cannot be read: {message}")]
     Garbled { action: &'static str, message: String },
-    /// EC2 answers every DryRun with an error. An endpoint that reports success has made the change.
+    /// The endpoint reported success for a `DryRun` request, which means that it really made the change. EC2 itself
+    /// always responds to a dry run with an error.
     #[error("the endpoint ignores DryRun: it carried {action} out; vipd asks it for no DryRun again")]
     DryRunIgnored { action: &'static str },
     #[error("{action}: {code}: {message}")]
@@ -259,8 +265,8 @@ impl CloudError {
         is_missing || self.says_route_exists()
     }
 
-    /// Whether the cause is this member, its path to EC2 or its permissions, so that another member may do better. Every
-    /// other error is an answer of EC2 itself.
+    /// Returns true if the error is specific to this member (its host, its path to EC2 or its permissions), so another
+    /// member might succeed. All other errors originate in EC2 itself.
     pub fn is_own(&self) -> bool {
         match self {
             CloudError::Unauthorized { .. }
@@ -295,7 +301,8 @@ impl CloudError {
     }
 }
 
-/// EC2's budget for one action, in each account and region (Amazon EC2 Developer Guide, "Request throttling").
+/// Describes EC2's rate limit for `action`, which applies per account and region (Amazon EC2 Developer Guide, "Request
+/// throttling").
 fn budget(action: &str) -> &'static str {
     match action {
         "ModifyNetworkInterfaceAttribute" => "100 at once and then 5 a second",
@@ -305,7 +312,7 @@ fn budget(action: &str) -> &'static str {
     }
 }
 
-/// Why the gate stopped a call. Its label is in `vipd_fenced_calls_total`.
+/// Why the gate stopped a call. The reason appears as a label of `vipd_fenced_calls_total`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Fenced {
     #[error("this member holds no open permit")]

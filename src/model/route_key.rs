@@ -1,4 +1,4 @@
-//! The things in EC2 that lead clients to a member.
+//! Identifiers for the EC2 resources that direct traffic to a member: routes and Elastic IPs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AllocationId, ParseError, RouteTableId, Vip};
 
-/// A route, which a swap points at a member. The association of an Elastic IP counts as a route too.
+/// Identifies a route that vipd can point at a member. The association of an Elastic IP counts as a route too.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum RouteKey {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// 128 random bits. Each member has its own, and tells it to the others in its reports.
+/// 128 random bits. Each member has its own secret, and sends it to the other members in its reports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret([u8; 16]);
 

@@ -1,7 +1,8 @@
-//! Chooses the advice for a denied call from the reason and the caller in AWS's error message.
+//! Chooses the advice to show when AWS denies a call. The advice depends on the reason and the caller named in the
+//! error message.
 //!
-//! An Allow in the role's policy helps only if the reason is that no identity-based policy allows the call. The
-//! sentences that are recognized are those of the IAM User Guide, "Troubleshoot access denied error messages".
+//! Adding an Allow to the role's policy helps only if AWS reports that "no identity-based policy allows" the call. The
+//! phrases that this module matches come from the IAM User Guide, "Troubleshoot access denied error messages".
 
 /// Splits an EC2 error message into its cause and the advice at its end. This works on text because the members'
 /// reports carry errors only as text.
@@ -9,11 +10,11 @@ pub fn split_advice(text: &str) -> (&str, Option<&str>) {
     text.rsplit_once(SEPARATOR).map_or((text, None), |(cause, advice)| (cause, Some(advice)))
 }
 
-/// The phrase that marks an error about credentials that need an interactive login. A phrase is used because the SDK
-/// passes a credential provider's error on only as text.
+/// An error message contains this phrase if the credentials need an interactive login. The error has to be recognized
+/// by its text, because the SDK exposes a credential provider's error only as a string.
 pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 
-/// Separates the advice from the text before it. Within the advice, the same separator precedes the command.
+/// Separates the cause from the advice in an error message. The message is split at the last occurrence.
 const SEPARATOR: &str = "; ";
 
 /// Advice after a denied call.
@@ -58,7 +59,7 @@ pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
     )
 }
 
-/// The problem with the credentials, and advice.
+/// Returns a description of the credentials problem in `message`, and advice on how to fix it.
 pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
     let none = "no usable AWS credentials";
     if ["RequestExpired", "ExpiredToken"].iter().any(|code| message.contains(code)) {

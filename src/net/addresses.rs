@@ -13,7 +13,7 @@ use super::{Interface, NetError, watcher};
 use crate::decide::Permit;
 use crate::model::Vip;
 
-/// The overlay addresses on one interface: a handle, cheap to clone.
+/// A handle to the overlay addresses on one interface. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Addresses(Arc<Inner>);
 
@@ -27,17 +27,17 @@ struct Inner {
     last_index: AtomicU32,
 }
 
-/// The result of one listing.
+/// The result of listing the interface's addresses.
 pub(super) struct Seen {
     pub(super) vips: BTreeSet<Vip>,
-    /// VIPs without a lifetime although `lifetime_s` asks for one. The kernel would keep them for ever.
+    /// The VIPs that have no lifetime even though `lifetime_s` is set. The kernel would never expire them.
     pub(super) without_lifetime: BTreeSet<Vip>,
 }
 
 impl Addresses {
-    /// Reads which of `vips` are on `interface`, and keeps watching. The receiver always shows the newest reading, and
-    /// follows a change within milliseconds, until its last clone is dropped. If `lifetime_s` > 0, the kernel itself
-    /// removes an address that is not renewed within that many seconds, up to a second late.
+    /// Watches which of `vips` are assigned to `interface`. The returned receiver reflects each change within
+    /// milliseconds. Watching stops when the last receiver is dropped. If `lifetime_s` > 0, the kernel removes any
+    /// address that is not renewed within that many seconds. The removal may be up to a second late.
     ///
     /// Fails if the interface is missing or netlink does not work. Reading needs no CAP_NET_ADMIN;
     /// [`may_configure`](super::may_configure) checks for that capability.
@@ -64,7 +64,8 @@ impl Addresses {
         Ok((addresses, rx))
     }
 
-    /// Removes `vip` from an interface that need not be the configured one. Returns whether the address was there.
+    /// Removes `vip` from `interface`, which may differ from the configured interface. Returns whether the address was
+    /// there.
     pub async fn remove_from(interface: &str, vip: Vip) -> Result<bool, NetError> {
         ask(|handle| async move {
             let index = match find_interface(&handle, interface).await {
@@ -120,8 +121,8 @@ impl Addresses {
         self.0.present.send_if_modified(|before| std::mem::replace(before, now) != now);
     }
 
-    /// The interface that has the addresses: the one of that name, or else the one that had the name last. `None` if
-    /// there never was one.
+    /// Returns the index of the configured interface. If no interface has that name now, returns the last known index,
+    /// because the interface may have been renamed. Returns `None` if the interface was never found.
     async fn locate(&self, handle: &Handle) -> Result<Option<u32>, NetError> {
         match find_interface(handle, &self.0.interface).await {
             Ok(index) => {
@@ -140,7 +141,8 @@ impl Addresses {
 }
 
 impl Interface for Addresses {
-    /// Adopts an address that exists, and restarts its lifetime. One attempt, within a second.
+    /// If the address already exists, adopts it and resets its lifetime. Makes a single attempt, with a one-second
+    /// timeout.
     async fn add(&self, vip: Vip, _permit: &Permit) -> Result<(), NetError> {
         self.restore(vip).await
     }
@@ -154,8 +156,8 @@ impl Interface for Addresses {
         .await
     }
 
-    /// Lists the address first, because the kernel has no request that only renews: the same request would add a
-    /// missing address. If somebody deletes it between the two requests, it comes back once.
+    /// Checks first that the address exists, because the netlink request that renews an address also adds a missing
+    /// one. If the address is deleted between the check and the renewal, this call adds it back.
     async fn renew(&self, vip: Vip) -> Result<(), NetError> {
         ask(|handle| async move {
             let Some(index) = self.locate(&handle).await? else {
@@ -172,7 +174,7 @@ impl Interface for Addresses {
         .await
     }
 
-    /// Lists the address first, for the same reason as [`renew`](Interface::renew).
+    /// Checks first that the address exists, for the same reason as [`renew`](Interface::renew).
     async fn limit(&self, vip: Vip, lifetime: Duration) -> Result<(), NetError> {
         let lifetime_s = u32::try_from(lifetime.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         ask(|handle| async move {
@@ -192,8 +194,8 @@ impl Interface for Addresses {
         .await
     }
 
-    /// Removes the address with any prefix length, also from an interface that was renamed. One attempt, within a
-    /// second.
+    /// Removes the address regardless of its prefix length, even if the interface was renamed. Makes a single attempt,
+    /// with a one-second timeout.
     async fn remove(&self, vip: Vip) -> Result<(), NetError> {
         ask(|handle| async move {
             let Some(index) = self.locate(&handle).await? else {

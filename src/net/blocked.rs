@@ -11,7 +11,7 @@ use crate::model::Vip;
 /// How often the kernel's setting is read. It is one small file in /proc, which hardly ever changes while vipd runs.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports why the kernel would refuse the IPv6 VIPs, whenever that changes.
+/// Watches whether the kernel would refuse the IPv6 VIPs, and sends an event with the reason on every change.
 pub async fn watch_ipv6(interface: String, vips: Vec<Vip>, events: mpsc::Sender<Event>) {
     let mut reported = None;
     loop {

@@ -6,7 +6,7 @@ use super::NetError;
 const CAP_NET_ADMIN: u32 = 12;
 
 /// Ok if this process may set addresses: its effective capabilities include CAP_NET_ADMIN (capabilities(7), `CapEff` of
-/// /proc/self/status). It is called at the start, because a missing capability would otherwise go unnoticed until the
+/// /proc/self/status). vipd checks this at startup, because a missing capability would otherwise go unnoticed until the
 /// first failover.
 pub fn may_configure() -> Result<(), NetError> {
     let status = std::fs::read_to_string("/proc/self/status").map_err(NetError::Capabilities)?;

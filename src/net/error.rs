@@ -14,7 +14,7 @@ const ENODEV: i32 = 19;
 const ERANGE: i32 = 34;
 const EADDRNOTAVAIL: i32 = 99;
 
-/// Why a request to the kernel failed. Each text says the next step.
+/// Why a request to the kernel failed. Each message tells the operator what to do next.
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
     #[error(
@@ -56,7 +56,7 @@ pub enum NetError {
     Capabilities(#[source] io::Error),
 }
 
-/// The request that an error answers. The same error number has different meanings.
+/// The kind of request that failed. The meaning of an errno depends on the request.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Asked<'a> {
     FindInterface(&'a str),
@@ -85,7 +85,7 @@ impl Asked<'_> {
         }
     }
 
-    /// The meaning of `error` as the answer to this request.
+    /// Converts the netlink `error` that this request returned into a `NetError`.
     pub(super) fn failed(self, error: rtnetlink::Error) -> NetError {
         let rtnetlink::Error::NetlinkError(refusal) = error else {
             return match error {
@@ -100,11 +100,11 @@ impl Asked<'_> {
     fn refused(self, errno: i32) -> NetError {
         match (errno, self) {
             (EPERM, _) => NetError::NotPermitted,
-            // ERANGE: the name is longer than any interface's (IFNAMSIZ).
+            // ERANGE means that the name exceeds the maximum length of an interface name (IFNAMSIZ).
             (ENODEV | ERANGE, Asked::FindInterface(name)) | (ENODEV, Asked::Add(_, name)) => {
                 NetError::NoInterface(name.to_owned())
             }
-            // The kernel answers this while disable_ipv6 is set (addrconf_add_dev in net/ipv6/addrconf.c).
+            // The kernel returns EACCES while disable_ipv6 is set (addrconf_add_dev in net/ipv6/addrconf.c).
             (EACCES, Asked::Add(vip, name)) if vip.ip().is_ipv6() => {
                 NetError::Ipv6Off { vip, interface: name.to_owned() }
             }
@@ -113,12 +113,12 @@ impl Asked<'_> {
     }
 }
 
-/// Whether the address or rule to remove, or its interface, no longer exists. Then nothing is left to do.
+/// Returns true if a removal failed only because the address, rule or interface is already gone.
 pub(super) fn is_absent(error: &rtnetlink::Error) -> bool {
     is_one_of(error, &[EADDRNOTAVAIL, ENODEV, ENOENT])
 }
 
-/// Whether what is to be added already exists.
+/// Returns true if an add request failed because the entry already exists.
 pub(super) fn is_there(error: &rtnetlink::Error) -> bool {
     is_one_of(error, &[EEXIST])
 }

@@ -12,14 +12,14 @@ use tokio::process::Command;
 
 use super::loops::outside_interfaces;
 
-/// A read takes a few milliseconds. ENA's driver asks the card, and waits up to 3 s for its response.
+/// A read normally takes a few milliseconds, but the ENA driver may wait up to 3 s for the network card to respond.
 const ETHTOOL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A driver's statistics, by name.
 pub type Statistics = BTreeMap<String, u64>;
 
-/// Reads the statistics of each interface on which packets from the VPC may arrive. An interface whose driver has none is
-/// left out. The error is of the kind `NotFound` if ethtool is not installed.
+/// Reads the statistics of each interface on which packets from the VPC may arrive. Interfaces without driver
+/// statistics are skipped. Fails with `NotFound` if ethtool is not installed.
 pub async fn statistics() -> io::Result<BTreeMap<String, Statistics>> {
     let mut all = BTreeMap::new();
     for interface in outside_interfaces().await.map_err(io::Error::other)? {

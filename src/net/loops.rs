@@ -1,8 +1,8 @@
-//! Keeps packets from circling between this host and the VPC.
+//! Prevents routing loops between this host and the VPC.
 //!
-//! If `ip_forward` is on and the VIP is not on this host, a packet for it that still arrives is sent back to the VPC.
-//! The VPC's route sends it here again, until its TTL expires. So each outside interface has a rule `ip rule iif DEV to
-//! VIP blackhole`, directly behind the rule that looks up the local table:
+//! A packet for the VIP may arrive while this host does not have the address. If `ip_forward` is on, the host sends the
+//! packet back to the VPC, which routes it here again, until its TTL expires. To prevent that, each external interface
+//! gets the rule `ip rule iif DEV to VIP blackhole`, directly after the rule that looks up the local table:
 //!
 //! ```text
 //!   0:  from all lookup local                        the VIP is here: the packet is accepted
@@ -10,7 +10,7 @@
 //!   32766:  from all lookup main
 //! ```
 //!
-//! The rules are always set, so no step of a move depends on them (docs/decisions/0027).
+//! The rules stay installed at all times, so a move never has to wait for them (docs/decisions/0027).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,18 +28,19 @@ use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_
 use super::watcher::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 use crate::model::Vip;
 
-/// Marks vipd's rules, as `proto` in `ip rule`, so that vipd adopts those that a killed vipd left. iproute2's rt_protos
-/// does not use this number.
+/// The protocol number that marks vipd's rules (`proto` in `ip rule`). It lets vipd recognize and adopt the rules left
+/// behind by a killed process. The number is unassigned in iproute2's `rt_protos`.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(77);
 
 /// RT_TABLE_LOCAL (linux/rtnetlink.h).
 const LOCAL: u32 = 255;
 
-/// Messages about interfaces that appear or disappear, and about rules that somebody changes.
+/// The netlink multicast groups that report changes to interfaces and routing rules.
 const GROUPS: [MulticastGroup; 3] =
     [MulticastGroup::Link, MulticastGroup::Ipv4Rule, MulticastGroup::Ipv6Rule];
 
-/// Keeps the rules until `lift` is called. If this is dropped, the rules stay, as after a kill.
+/// Maintains the blackhole rules until `lift` is called. Dropping the guard leaves the rules in the kernel, just as
+/// killing vipd would.
 #[derive(Debug)]
 pub struct LoopGuard {
     rules: watch::Receiver<Vec<(Vip, String)>>,
@@ -48,8 +49,8 @@ pub struct LoopGuard {
 }
 
 impl LoopGuard {
-    /// Sets the rules for `vips` and keeps them, as interfaces appear and disappear. Needs a tokio runtime. If the
-    /// kernel refuses, it logs that and keeps trying, because nothing else depends on the rules.
+    /// Installs the rules for `vips`, and updates them as interfaces appear and disappear. Needs a tokio runtime.
+    /// Kernel errors are only logged and retried, because nothing else depends on the rules.
     pub fn set(vips: Vec<Vip>) -> Self {
         let (lift, lifted) = oneshot::channel();
         let (in_place, rules) = watch::channel(Vec::new());
@@ -72,22 +73,22 @@ impl LoopGuard {
         self.rules.clone()
     }
 
-    /// Removes the rules, within a second.
+    /// Removes the rules, with a one-second timeout.
     pub async fn lift(self) {
-        // This fails if the task has ended by itself.
+        // Sending fails only if the task has already exited.
         let _ = self.lift.send(());
         let _ = self.task.await;
     }
 }
 
-/// Returns when `lift` is called. Never returns if the guard was dropped without it.
+/// Returns when `lift` is called. Never returns if the guard is dropped instead.
 async fn told(lifted: oneshot::Receiver<()>) {
     if lifted.await.is_err() {
         std::future::pending().await
     }
 }
 
-/// One rule against loops.
+/// A blackhole rule for one VIP on one interface.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Rule {
     pub(super) vip: Vip,
@@ -95,12 +96,12 @@ pub(super) struct Rule {
     pub(super) priority: u32,
 }
 
-/// An interface, as far as it matters here.
+/// The attributes of a network interface that this module needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Link {
     pub(super) index: u32,
     pub(super) name: String,
-    /// Created by software: a bridge, a veth, a tunnel. An ENI is not.
+    /// True for a software device such as a bridge, veth or tunnel. False for an ENI.
     pub(super) is_virtual: bool,
 }
 
@@ -129,7 +130,8 @@ impl Rules {
                     RETRY_PAUSE
                 }
             };
-            // A change before the monitor is open is not lost: the rules are compared again once it is.
+            // The loop checks the rules again right after subscribing, so it cannot miss a change made before the
+            // subscription.
             match &mut monitor {
                 None => match subscribe(&GROUPS) {
                     Ok(new) => monitor = Some(new),
@@ -201,7 +203,8 @@ impl Rules {
         vips.flat_map(on).collect()
     }
 
-    /// The rules that this or an earlier vipd has set for these VIPs. Another vipd on this host has other VIPs.
+    /// Returns the rules in `found` that vipd installed for `self.vips`, in this run or an earlier one. Rules for other
+    /// VIPs are skipped, because they may belong to another vipd on this host.
     fn mine(&self, found: Vec<RuleMessage>) -> Vec<(Rule, RuleMessage)> {
         found.into_iter().filter_map(|m| Some((self.of_vipd(&m)?, m))).collect()
     }
@@ -245,8 +248,8 @@ impl Family {
     }
 }
 
-/// The interfaces on which packets from the VPC may arrive: real devices, and virtual ones with a gateway behind them.
-/// Interfaces to this host's own containers are left out, because containers may reach the VIP as the host itself may.
+/// Returns the interfaces on which packets from the VPC may arrive: physical devices, and virtual devices that lead to
+/// a gateway. Interfaces to local containers are excluded, so that containers can reach the VIP just as the host can.
 fn outside(links: Vec<Link>, gateways: &BTreeSet<u32>) -> impl Iterator<Item = String> {
     let inside = |l: &Link| l.name == "lo" || (l.is_virtual && !gateways.contains(&l.index));
     links.into_iter().filter(move |l| !inside(l)).map(|l| l.name)
@@ -263,7 +266,7 @@ pub(super) async fn outside_interfaces() -> Result<Vec<String>, NetError> {
     .await
 }
 
-/// The interface of the main table's default route with the lowest metric.
+/// Returns the interface of the default route in the main table. If there are several, the lowest metric wins.
 fn default_interface(routes: &[RouteMessage]) -> Option<u32> {
     let is_default = |route: &&RouteMessage| {
         route.header.destination_prefix_length == 0 && route.header.table == RouteHeader::RT_TABLE_MAIN
@@ -282,7 +285,7 @@ fn default_interface(routes: &[RouteMessage]) -> Option<u32> {
     routes.iter().filter(is_default).filter_map(metric_and_interface).min().map(|(_, interface)| interface)
 }
 
-/// The interfaces by which some route of any table reaches a gateway.
+/// Returns the output interfaces of all routes that have a gateway, in any routing table.
 fn gateways(routes: &[RouteMessage]) -> BTreeSet<u32> {
     let mut found = BTreeSet::new();
     for route in routes {
@@ -301,9 +304,9 @@ fn gateways(routes: &[RouteMessage]) -> BTreeSet<u32> {
     found
 }
 
-/// The priority directly behind the last rule that looks up the local table for all packets. That rule has priority 0
-/// unless somebody moved it. A blackhole rule ahead of the local lookup would drop packets that the VIP's owner has to
-/// accept. `None` if no rule does that lookup.
+/// Returns the priority for the blackhole rules: directly after the last `from all lookup local` rule. That rule has
+/// priority 0 unless somebody moved it. A blackhole rule ahead of the local lookup would drop packets that the VIP's
+/// owner has to accept. Returns `None` if there is no local lookup rule.
 fn behind_local(rules: &[RuleMessage]) -> Option<u32> {
     let for_all = |m: &&RuleMessage| {
         let narrows = |a: &RuleAttribute| {

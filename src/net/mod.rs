@@ -7,8 +7,8 @@
 //!                             ^------a monitor socket-------------'
 //! ```
 //!
-//! A message of the monitor socket only says that something has changed. The addresses are then listed again. So a lost
-//! message (netlink(7), ENOBUFS) is just another reason to list them.
+//! A message on the monitor socket is used only as a signal to list the addresses again. A lost message (netlink(7),
+//! ENOBUFS) is therefore harmless: the error triggers the same listing.
 
 mod addresses;
 mod blocked;
@@ -37,16 +37,17 @@ pub trait Interface: Clone + Send + Sync + 'static {
     /// Adds the address, or adopts it if it exists. Taking an address needs a permit.
     fn add(&self, vip: Vip, permit: &Permit) -> impl Future<Output = Result<(), NetError>> + Send;
 
-    /// Adds the address without a permit, on the last owner's host after a restart. The routes lead there already.
+    /// Adds the address back after the most recent owner has restarted. No permit is needed, because the routes already
+    /// point to this host.
     fn restore(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;
 
-    /// Renews the kernel lifetime of an address. Ok if the address does not exist. This takes no client from another
-    /// member, so it needs no permit.
+    /// Renews the kernel lifetime of an address. Ok if the address does not exist. No permit is needed, because
+    /// renewing cannot take clients away from another member.
     fn renew(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;
 
-    /// Makes the kernel remove an address after `lifetime`, rounded up to seconds, or earlier if its own lifetime ends
-    /// earlier. Ok if the address does not exist. This only shortens a lifetime, so it needs no permit.
-    /// [`add`](Self::add) sets the usual lifetime again.
+    /// Caps the remaining lifetime of the address at `lifetime`, rounded up to whole seconds. Succeeds if the address
+    /// does not exist. No permit is needed, because this can only shorten the lifetime. [`add`](Self::add) restores the
+    /// normal lifetime.
     fn limit(&self, vip: Vip, lifetime: Duration) -> impl Future<Output = Result<(), NetError>> + Send;
 
     /// Removes the address. Ok if it does not exist.

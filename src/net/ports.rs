@@ -14,7 +14,7 @@ use tokio::net::TcpSocket;
 use super::{sock_diag, survey};
 use crate::model::{PORTS_MAX, Vip};
 
-/// A port is probed at one address of each IP version.
+/// Each port is probed on at most two addresses: one IPv4 and one IPv6.
 pub const ADDRESSES_MAX: usize = 2 * PORTS_MAX;
 
 /// The first 32 bits of the IPv6 addresses of EC2's own services, such as the instance metadata.
@@ -22,27 +22,28 @@ const EC2_SERVICES: [u16; 2] = [0xfd00, 0xec2];
 
 /// The interface to the kernel. [`KernelProber`] implements it.
 pub trait Prober: Send + Sync + 'static {
-    /// Where the other members can probe this one. Empty if no service port listens on one of the host's own addresses
-    /// (a VIP does not count).
+    /// Returns the socket addresses at which other members can probe this member. Empty if no service port is open on
+    /// any of the host's own addresses (a VIP does not count).
     fn own_ports(&self, private_ips: Vec<IpAddr>) -> impl Future<Output = Vec<SocketAddr>> + Send;
 
-    /// Whether the port answers a SYN. The caller limits the time.
+    /// Returns true if the port accepts a SYN. The caller must apply a timeout.
     fn is_open(&self, address: SocketAddr) -> impl Future<Output = bool> + Send;
 
-    /// The clients of the VIPs and of `private_ips`; `None` if the kernel does not list them.
+    /// Returns the clients that are connected to the VIPs or to `private_ips`, or `None` if the sockets cannot be
+    /// listed.
     fn clients(&self, private_ips: Vec<IpAddr>) -> impl Future<Output = Option<Clients>> + Send;
 }
 
-/// The remote ends of the connections that have completed their handshake, by local port. Connections that have just closed
-/// count too.
+/// The remote ends of the connections that have completed their handshake, grouped by local port. Connections that have
+/// just closed count too.
 pub type Clients = BTreeMap<u16, BTreeSet<SocketAddr>>;
 
 pub struct KernelProber {
     pub vips: Vec<Vip>,
     /// The address of this member's peer port.
     pub peer: SocketAddr,
-    /// Reads the ports in HAProxy's `bind` lines. A witness has none, and offers its peer port instead: a probe of that
-    /// port shows that the probing member can open connections at all.
+    /// Reads the ports in HAProxy's `bind` lines. `None` on a witness, which is probed on its peer port instead. By
+    /// reaching the witness, a member proves that its own outgoing connections work.
     pub haproxy_ports: Option<fn() -> Vec<RangeInclusive<u16>>>,
 }
 
@@ -53,7 +54,8 @@ impl Prober for KernelProber {
             None => vec![self.peer.port()..=self.peer.port()],
         };
         let Ok(network) = survey::network().await else { return Vec::new() };
-        // Clients of an Elastic IP arrive at a secondary address, so those come first.
+        // Prefer the addresses in `private_ips`, because traffic for an Elastic IP arrives at these secondary
+        // addresses.
         let mut served: Vec<IpAddr> =
             self.vips.iter().map(|vip| vip.ip()).chain(private_ips.clone()).collect();
         if self.haproxy_ports.is_none() {
@@ -109,7 +111,7 @@ fn clients(served: &[IpAddr]) -> io::Result<Clients> {
     Ok(found)
 }
 
-/// Whether another host in a VPC can have the address.
+/// Returns true if `ip` is an ordinary unicast address that could belong to another host in a VPC.
 fn is_of_a_host(ip: &IpAddr) -> bool {
     let is_special = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),

@@ -1,5 +1,5 @@
-//! Connections that reach HAProxy through NAT, by a redirected port or into a container. No socket of this host has
-//! their addresses, so only connection tracking knows them.
+//! Counts the connections that reach HAProxy through NAT, for example through a port redirect or into a container. They
+//! match no socket on this host, so they are visible only in the conntrack table.
 
 use std::io;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::path::Path;
 use super::netfilter::{self, NFPROTO_UNSPEC, address, value};
 use crate::model::Vip;
 
-/// Numbers of linux/netfilter/nfnetlink_conntrack.h. The message type has the subsystem's ID in its high byte.
+/// Constants from linux/netfilter/nfnetlink_conntrack.h. The message type has the subsystem's ID in its high byte.
 const IPCTNL_MSG_CT_GET: u16 = 1 << 8 | 1;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_STATUS: u16 = 3;
@@ -18,7 +18,7 @@ const CTA_IP_V6_DST: u16 = 4;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
 
-/// Numbers of linux/netfilter/nf_conntrack_common.h and nf_conntrack_tcp.h.
+/// Constants from linux/netfilter/nf_conntrack_common.h and nf_conntrack_tcp.h.
 const IPS_DST_NAT: u32 = 1 << 5;
 const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
 
@@ -26,7 +26,8 @@ const TCP_CONNTRACK_TIME_WAIT: u8 = 7;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Nat {
     Absent,
-    /// There is a NAT chain, but no tracked connection yet. A `ct` rule of ours would switch connection tracking on.
+    /// There is a NAT chain, but no tracked connection yet. vipd avoids `ct` rules in this state, because they would
+    /// turn connection tracking on.
     Unused,
     InUse,
 }
@@ -40,7 +41,7 @@ pub(super) async fn nat() -> io::Result<Nat> {
     Ok(if is_tracking() { Nat::InUse } else { Nat::Unused })
 }
 
-/// Whether the host tracks connections anyway, as every stateful firewall does.
+/// Returns true if connection tracking is already active on this host, for example because of a stateful firewall.
 pub(super) fn is_tracking() -> bool {
     std::fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count")
         .is_ok_and(|count| count.trim() != "0")

@@ -1,11 +1,11 @@
 //! The VXLAN device, which carries packets between the members by UDP.
 //!
-//! To send, the rules name a member's *gateway*: an address that exists only as a route and a neighbour entry on this
-//! device. The entry has the member's MAC address, which is derived from the member's name. The device sends frames for
-//! that MAC address to the member's host.
+//! To send a packet to a member, the rules route it to that member's *gateway*. The gateway is a dummy address that
+//! exists only as a route and a neighbour entry on this device. The neighbour entry holds the member's MAC address,
+//! which is derived from the member's name. The device sends frames for that MAC address to the member's host.
 //!
-//! The device itself has a random MAC address, which the [`rules`](super::rules) write into the members' frames. So
-//! without the rules nothing gets in.
+//! The device accepts only frames addressed to its own random MAC address. The [`rules`](super::rules) write that
+//! address into the frames that come from members. If the rules are missing, the device therefore accepts nothing.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -25,16 +25,17 @@ use super::{Family, Peer, RelayError};
 use crate::model::Name;
 use crate::net::request::{ask, find_interface, list_routes};
 
-/// The number of the virtual network (VNI). Groups differ by their ports.
+/// The VXLAN network identifier (VNI). All groups use the same VNI, and are distinguished by their UDP ports.
 pub(super) const NETWORK: u32 = 77;
 
-/// The device's alias (`ip link` shows it) is this and the cluster's name.
+/// The prefix of the device's alias, as shown by `ip link`. The cluster name is appended to it.
 const ALIAS: &str = "vipd of cluster ";
 
-/// The device accepts packets of any size. If one does not fit the path, the kernel fragments the tunnel's packet.
+/// Large enough for any packet. If an encapsulated packet exceeds the path MTU, the kernel fragments the outer packet.
 const DEVICE_MTU: u32 = 65_000;
 
-/// The bit of RTAX_MTU (linux/rtnetlink.h) in a route's locks. The tunnel cannot lower a locked MTU.
+/// The flag that locks a route's MTU (bit `RTAX_MTU`, linux/rtnetlink.h). Locking prevents the tunnel from lowering the
+/// MTU.
 const MTU_LOCK: u32 = 1 << 2;
 
 /// VXLAN and UDP headers, and the inner Ethernet header.
@@ -43,7 +44,7 @@ const IPV4: u32 = 20;
 const IPV6: u32 = 40;
 const TCP: u32 = 20;
 
-/// Every IPv6 host takes packets of this size, and IPv4 hosts do too in practice (RFC 8200, section 5).
+/// The minimum MTU of IPv6 (RFC 8200, section 5). In practice, IPv4 hosts also accept packets of this size.
 const SMALLEST_MTU: u32 = 1280;
 
 /// The largest TCP segments that fit through the tunnel in one packet.
@@ -53,18 +54,20 @@ pub(super) struct Segments {
     pub(super) v6: u32,
 }
 
-/// A MAC address. Those made here are unicast and locally administered.
+/// A MAC address. The addresses that this module generates are unicast and locally administered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Mac(pub(super) [u8; 6]);
 
 impl Mac {
-    /// A member's address, from the hash of its name. It is the same on each member and in each version.
+    /// Derives a member's MAC address from a hash of its name. All members and all vipd versions compute the same
+    /// address.
     pub(super) fn of(member: &Name) -> Self {
         let [a, b, c, d, e, f, ..] = hash(member.as_str()).to_be_bytes();
         Self([(a & 0xfc) | 0x02, b, c, d, e, f])
     }
 
-    /// An address that can replace this one in a packet without a change of the packet's checksum.
+    /// Builds a MAC address from four random bytes. The result has the same checksum as `self`, so it can replace
+    /// `self` in a packet without invalidating the packet's checksum.
     fn replacement(self, [a, b, c, d]: [u8; 4]) -> Self {
         let random = [(a & 0xfc) | 0x02, b, c, d];
         let [e, f] = sum(&[&self.0[..], &random.map(|byte| !byte)].concat()).to_be_bytes();
@@ -96,8 +99,8 @@ pub(super) fn name(port: u16) -> String {
     format!("vipd{port}")
 }
 
-/// A member's gateway. It follows from the name, so that it does not change when other members come or go. It is in a range
-/// that no network uses: 240.0.0.0/5 (RFC 1112) or 100::/64 (RFC 6666).
+/// Returns the gateway address for `member`. The address is derived from the name, so it does not change when other
+/// members join or leave. It is in a range that no network uses: 240.0.0.0/5 (RFC 1112) or 100::/64 (RFC 6666).
 pub(super) fn gateway(port: u16, family: Family, member: &Name) -> IpAddr {
     let [a, b, c, d, ..] = hash(&format!("{member}:{port}")).to_le_bytes();
     match family {
@@ -115,7 +118,7 @@ fn hash(text: &str) -> u64 {
     text.bytes().fold(0xcbf2_9ce4_8422_2325, mix)
 }
 
-/// The device as the kernel has it.
+/// The state of the VXLAN device, as read from the kernel.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Device {
     pub(super) index: u32,
@@ -124,7 +127,7 @@ pub(super) struct Device {
     pub(super) mac: Mac,
     source: Option<IpAddr>,
     is_up: bool,
-    /// How many routes lead to it.
+    /// The number of routes through this device.
     routes: usize,
 }
 
@@ -170,7 +173,8 @@ fn read_source(info: &LinkInfo) -> Option<IpAddr> {
     })
 }
 
-/// Adopts the device of an earlier process, which may be forwarding, or creates a new one.
+/// Reuses the device left by an earlier vipd process, because it may still be forwarding packets. Creates a new device
+/// if no suitable one exists.
 pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device, RelayError> {
     let (port, source, member) = (own.address.port(), source(own), Mac::of(&own.name));
     let fits = |device: &Device| {
@@ -200,8 +204,8 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
     find(port).await?.ok_or_else(|| crate::net::NetError::NoInterface(name(port)).into())
 }
 
-/// Settings that give the device no address, and make it drop IPv4 packets in broadcast frames. Such frames would get
-/// in without being admitted by the rules.
+/// Returns link settings that disable address generation, and drop IPv4 packets that arrive in broadcast frames.
+/// Broadcast frames would otherwise bypass the admission rules.
 fn quiet() -> LinkAttribute {
     let mut inet = InetDevConf::default();
     inet.drop_unicast_in_l2_multicast = 1;
@@ -212,7 +216,7 @@ fn quiet() -> LinkAttribute {
 }
 
 impl Device {
-    /// Sets the device up, with a gateway of each of these IP versions for each other member.
+    /// Brings the device up, and adds a gateway for each member in `others` and each IP version in `families`.
     pub(super) async fn connect(
         &self,
         others: &BTreeSet<Peer>,
@@ -252,7 +256,7 @@ async fn add_gateway(handle: &Handle, index: u32, gateway: IpAddr, mac: Mac) -> 
     handle.route().add(route).replace().execute().await
 }
 
-/// Ok if the device is not there.
+/// Removes the device. Succeeds if it does not exist.
 pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     let name = name(port);
     match ask(|handle| async move { find_interface(&handle, &name).await }).await {
@@ -267,7 +271,7 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
     }
 }
 
-/// Sends the requests of `work`, and explains a refusal.
+/// Runs the netlink requests in `work`, and converts any failure into a `RelayError`.
 pub(super) async fn request<T, F>(what: &'static str, work: impl FnOnce(Handle) -> F) -> Result<T, RelayError>
 where
     F: Future<Output = Result<T, rtnetlink::Error>>,

@@ -1,17 +1,17 @@
-//! Why the relay does not work. Each text says what follows from it and the next step.
+//! The relay's errors. Each message states the consequence and what to do next.
 
 use std::io;
 
 use crate::model::Name;
 use crate::net::NetError;
 
-/// Numbers of errno(3).
+/// Error numbers from errno(3).
 const EPERM: i32 = 1;
 const ENOENT: i32 = 2;
 const EOPNOTSUPP: i32 = 95;
 const EADDRINUSE: i32 = 98;
 
-/// Why a request to the relay did not do its work.
+/// Why a relay operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
     #[error("the program nft is missing, so a planned move resets connections: install the package nftables")]
@@ -57,7 +57,7 @@ pub enum RelayError {
 }
 
 impl RelayError {
-    /// What `error` means as the answer to a request about the VXLAN device.
+    /// Converts an error from a netlink request for the VXLAN device.
     pub(super) fn of_device(what: &'static str, error: rtnetlink::Error) -> Self {
         match error {
             // The kernel sends errno negated (netlink(7), NLMSG_ERROR).
@@ -82,7 +82,7 @@ impl RelayError {
         }
     }
 
-    /// What `error` means as the answer to a request for connections.
+    /// Converts an error from listing the open connections.
     pub(super) fn of_sockets(error: io::Error) -> Self {
         match error.raw_os_error() {
             Some(ENOENT) => RelayError::NoModule("tcp_diag"),

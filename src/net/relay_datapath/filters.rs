@@ -1,5 +1,5 @@
-//! The relay's two traffic filters (tc-u32(8)). They are not part of the nftables ruleset, so nobody saves or flushes them
-//! with it.
+//! The relay's two traffic filters (tc-u32(8)). They are not part of the nftables ruleset, so saving or flushing the
+//! ruleset does not affect them.
 
 use std::net::IpAddr;
 
@@ -21,15 +21,16 @@ use crate::net::request::{ask, find_interface, list_links};
 /// ETH_P_ALL (linux/if_ether.h), in network byte order.
 const EVERY_PROTOCOL: u16 = 3_u16.to_be();
 
-/// The places for filters in the queueing discipline `clsact`.
+/// The two hooks of the `clsact` queueing discipline that filters attach to.
 const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: TcHandle::MIN_INGRESS };
 const EGRESS: TcHandle = TcHandle { major: 0xffff, minor: TcHandle::MIN_EGRESS };
 
-/// The fourth word of the TCP header in the kernel's reset of an unknown connection: no options, only RST, window 0.
+/// Matches the reset that the kernel sends for an unknown connection. The value is the fourth 32-bit word of the TCP
+/// header: no options, only the RST flag, and a window of 0.
 const UNAPPROVED_RESET: u32 = 0x5004_0000;
 
-/// Makes the members' frames arrive on `interface`. The firewall, the reverse path filter and HAProxy's `bind` then treat
-/// a forwarded packet like any other.
+/// Redirects frames from the tunnel so that they appear to arrive on `interface`. The firewall, the reverse path filter
+/// and HAProxy's `bind` then treat a forwarded packet like any other.
 pub(super) async fn deliver_on(interface: &str, device: &Device) -> Result<(), RelayError> {
     let target = ask(|handle| async move { find_interface(&handle, interface).await }).await?;
     // Offsets count from the IP header, and are multiples of four.
@@ -42,17 +43,18 @@ pub(super) async fn deliver_on(interface: &str, device: &Device) -> Result<(), R
     replace(device.index, INGRESS, device.port, vec![filter]).await
 }
 
-/// Discards the resets from a VIP that the rules have not approved. After `nft flush ruleset` the kernel would reset
-/// every forwarded connection that sends a packet before the rules are back. The filter redirects the resets to the
-/// VXLAN device, which drops them because it knows no member with their MAC address.
+/// Installs a filter that discards outgoing resets from a VIP unless the nftables rules have approved them. Without the
+/// filter, `nft flush ruleset` would make the kernel reset active forwarded connections until the rules are restored.
+/// The filter redirects the resets to the VXLAN device, which drops them because their destination MAC address belongs
+/// to no member.
 pub(super) async fn guard_resets(interface: &str, device: &Device, vips: &[Vip]) -> Result<(), RelayError> {
     let index = ask(|handle| async move { find_interface(&handle, interface).await }).await?;
     let of_vip = |vip: &Vip| filter(reset_from(vip.ip()), TcMirrorActionType::EgressRedir, device.index);
     replace(index, EGRESS, device.port, vips.iter().map(of_vip).collect()).await
 }
 
-/// Removes the filters of [`guard_resets`] from every interface, and their `clsact` if it has no other filter. On the
-/// interfaces in `guarded`, an empty `clsact` is removed even if the filters are already gone.
+/// Removes the filters of [`guard_resets`] from every interface. Also removes the `clsact` qdisc if that leaves it
+/// empty. On the interfaces in `guarded`, an empty `clsact` is removed even if the filters are already gone.
 pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), RelayError> {
     for link in ask(|handle| async move { list_links(&handle).await }).await? {
         request("removing the relay's traffic filter", async |handle| {
@@ -63,7 +65,7 @@ pub(super) async fn remove_guards(port: u16, guarded: &[String]) -> Result<(), R
             let others: Vec<_> =
                 filters().ingress().execute().chain(filters().egress().execute()).try_collect().await?;
             if others.is_empty() {
-                // There may be none.
+                // Ignore errors, because the qdisc may not exist.
                 let _ = send(&handle, RouteNetlinkMessage::DelQueueDiscipline(clsact(link.index)), 0).await;
             }
             Ok(())
@@ -98,8 +100,8 @@ fn reset_from(vip: IpAddr) -> Vec<TcU32Key> {
     }
 }
 
-/// Replaces the relay's filters in one place of an interface. Their priority is the peer port, which distinguishes them
-/// from other filters.
+/// Replaces the relay's filters on an interface's ingress or egress hook (`place`). The filters use the peer port
+/// number as their priority, which distinguishes them from other filters.
 async fn replace(
     index: u32,
     place: TcHandle,
@@ -108,7 +110,7 @@ async fn replace(
 ) -> Result<(), RelayError> {
     let replaced = request("adding the relay's traffic filter", async |handle| {
         send(&handle, RouteNetlinkMessage::NewQueueDiscipline(clsact(index)), NLM_F_CREATE).await?;
-        // There may be none.
+        // Ignore errors, because there may be no old filters to delete.
         let _ = delete(&handle, index, place, port).await;
         for attributes in filters {
             let mut message = filter_message(index, place, port);

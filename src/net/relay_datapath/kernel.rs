@@ -20,7 +20,8 @@ use crate::model::Name;
 /// How long a round of probes waits for answers. An answer that arrives later is picked up by the next round.
 const ANSWER_WAIT: Duration = Duration::from_millis(20);
 
-/// The relay of this host: a handle, cheap to clone. If it is dropped, everything stays in the kernel, as after a kill.
+/// A handle to this host's relay. Cheap to clone. Dropping it leaves all relay state in the kernel, just as killing
+/// vipd would.
 #[derive(Clone, Debug)]
 pub struct KernelRelay {
     host: Host,
@@ -47,7 +48,7 @@ impl KernelRelay {
 /// Removes all relay state from this host's kernel, for every cluster and port.
 pub async fn remove_all() -> Result<(), RelayError> {
     let devices = device::all().await?;
-    // Without nftables there are no tables.
+    // Treat an error as an empty list, because a kernel without nftables has no tables to remove.
     let tables = netfilter::tables().await.unwrap_or_default();
     let of_tables = tables.iter().filter_map(|table| rules::port(&table.name));
     let ports: BTreeSet<u16> = devices.iter().map(|device| device.port).chain(of_tables).collect();
@@ -67,8 +68,8 @@ impl Relay for KernelRelay {
         if let Some(other) = others.iter().find(|other| Family::of(other.address.ip()) != family) {
             return Err(RelayError::OtherFamily(other.name.clone()));
         }
-        // Check that connections can be counted, as a former owner must do. Only a missing kernel module is a permanent
-        // failure.
+        // Check early that this host can count its connections, because it must do so after it loses the VIP. Fail only
+        // if a kernel module is missing, since other errors may be transient.
         if self.messenger().is_none()
             && let Err(error @ RelayError::NoModule(_)) = self.count_connections().await
         {
@@ -77,9 +78,9 @@ impl Relay for KernelRelay {
         let messenger = Messenger::new(&self.host, &others).map(Arc::new);
         let messenger =
             messenger.map_err(|source| RelayError::Io { what: "opening a UDP socket", source })?;
-        // If a member has a new secret, use it before loading the rules, because that member already drops probes that
-        // carry the old one. Loading the rules may take so long that the member would count as lost, and its
-        // connections would be reset.
+        // Switch to the members' new secrets before loading the rules. A member that has changed its secret already
+        // drops probes that carry the old one. If those probes kept failing during a slow load of the rules, the member
+        // would count as lost and its connections would be reset.
         if self.messenger().is_some_and(|before| before.others().eq(messenger.others())) {
             self.set_messenger(Some(Arc::clone(&messenger)));
         }
@@ -157,7 +158,8 @@ impl Tables<'_> {
     fn probes(&self, messenger: &Messenger) -> io::Result<Probes> {
         let mut answers: BTreeMap<Name, _> = messenger.others().map(|name| (name.clone(), None)).collect();
         for family in [Family::V4, Family::V6] {
-            // A host may have the VIP of only one IP version, so the newest answer of each version counts.
+            // Merge each member's latest IPv4 answer with its latest IPv6 answer, because a host may hold the VIP of
+            // only one IP version.
             let mut elements = self.netlink.elements(family, self.name, HEARD)?;
             elements.sort_by_key(|(_, left)| *left);
             let read = |(key, left): &(Vec<u8>, Duration)| {
@@ -179,7 +181,8 @@ impl Tables<'_> {
         Ok(self.time_left(switch)?.is_some())
     }
 
-    /// How long a switch stays on. If the IPv4 and IPv6 tables differ, the longer time counts.
+    /// Returns the time until `switch` expires, or `None` if it is off. If the IPv4 and IPv6 tables differ, returns the
+    /// longer time.
     fn time_left(&self, switch: &str) -> io::Result<Option<Duration>> {
         let mut elements = self.netlink.elements(Family::V4, self.name, switch)?;
         elements.extend(self.netlink.elements(Family::V6, self.name, switch)?);

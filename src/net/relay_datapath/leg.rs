@@ -4,13 +4,14 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// The value is the TTL on arrival. It is high because NAT may still route the packet to a container.
+/// Each discriminant is the packet's TTL on arrival. The values are high because NAT may still have to route the packet
+/// to a container.
 ///
-/// `dup` decrements the TTL. So a packet that is sent on unchanged arrives on the next lower leg: an `Ask` as its `Back`, and
-/// a `Probe` as its `Answer`.
+/// nftables' `dup` statement decrements the TTL. Unless a rule sets the TTL, a forwarded packet therefore arrives with
+/// the next lower value: `AskNew` becomes `BackFromNew`, `Probe` becomes `Answer`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leg {
-    /// The two legs of the search of version 0.3.
+    /// This leg and the next are used by the search protocol of version 0.3.
     OlderFirst = 202,
     OlderSearch = 201,
     /// The receiver keeps the packet, whether or not it has the connection.
@@ -21,14 +22,15 @@ pub(super) enum Leg {
     BackFromLikely = 196,
     AskHolder = 195,
     BackFromHolder = 194,
-    /// From vipd to its own kernel, which passes the probe on as it would a client's packet.
+    /// A probe that vipd sends to its own kernel, which then forwards it like a client's packet.
     OwnProbe = 193,
     Probe = 192,
     Answer = 191,
 }
 
 impl Leg {
-    /// The TTLs of all legs, also after the kernel has routed the packet once more.
+    /// The range of TTLs that the legs use. It extends one below the lowest leg, because routing may decrement the TTL
+    /// once more.
     pub(super) const TTLS: RangeInclusive<u8> = Self::Answer as u8 - 1..=Self::OlderFirst as u8;
 
     pub(super) const fn ttl_before_dup(self) -> u8 {

@@ -1,5 +1,6 @@
-//! Messages from vipd to a member's kernel. The [`rules`](super::rules) process them, so they work while that member's vipd is
-//! dead or frozen. A message is a packet for a VIP, travels through the tunnel, and carries the receiver's [`Secret`].
+//! Messages from vipd to a member's kernel. The [`rules`](super::rules) process them, so they work even while that
+//! member's vipd is dead or frozen. A message is a packet for a VIP, travels through the tunnel, and carries the
+//! receiver's [`Secret`].
 //!
 //! - *Directions* are UDP. The source MAC address says which member they are about, and the source port encodes that
 //!   member's roles.
@@ -22,10 +23,10 @@ use crate::model::{Name, Secret};
 pub(super) const PROBE: u16 = 1;
 const PROBED_PORT: u16 = 9;
 
-/// The source port of an answer is this plus the bits of its findings.
+/// The base source port of an answer to a probe. The responder adds its [`Finding`] bits to this value.
 pub(super) const FIRST_ANSWER: u16 = 2;
 
-/// What a kernel tells of its host: the fields of [`HostState`].
+/// The flags that a kernel reports when it answers a probe. They correspond to the fields of [`HostState`].
 #[derive(Clone, Copy)]
 pub(super) enum Finding {
     Address = 1,
@@ -37,15 +38,15 @@ impl Finding {
     pub(super) const ALL: [Self; 3] = [Self::Address, Self::Traffic, Self::Stall];
 }
 
-/// The bits in the source port of directions. A switch whose bit is clear is turned off. Version 0.3 ignores `NO_HOLDERS`,
-/// `AT_REST` and `HOLDS`, and takes `LIKELY` for its only kind of holder.
+/// The flags that a directions message carries in its source port. A cleared bit turns the corresponding switch off.
+/// Version 0.3 ignores `NO_HOLDERS`, `AT_REST` and `HOLDS`. It has only one kind of holder, which `LIKELY` marks.
 pub(super) const NO_HOLDERS: u16 = 0x200;
 pub(super) const DIRECTIONS: u16 = 0x100;
 pub(super) const AT_REST: u16 = 0x80;
 pub(super) const HOLDS: u16 = 0x40;
-/// Another member takes new connections. The switch `new` of the member that this message is about stays unchanged
-/// until the `NEW` message about the other member turns it off. So a new connection finds a target even if that message
-/// is lost or late.
+/// Set in a message about member A when another member, B, takes new connections. The receiver leaves A's `new` switch
+/// unchanged, and turns it off only when the `NEW` message about B arrives. New connections therefore still have a
+/// target if the message about B is lost or late.
 pub(super) const NEW_ELSEWHERE: u16 = 0x20;
 pub(super) const SPARE: u16 = 0x10;
 pub(super) const BY_OWNER: u16 = 0x8;
@@ -55,7 +56,8 @@ const LIKELY: u16 = 0x2;
 const LAST: u16 = 0x1;
 pub(super) const ANY_LIKELY: u16 = NEW | LIKELY | LAST;
 
-/// The source port of the message that ends the owner's precedence. It is about no member.
+/// The source port of the message that ends the owner's precedence. Unlike directions, this message does not refer to a
+/// particular member.
 pub(super) const RELEASE: u16 = 0x400;
 
 /// IP protocol numbers.
@@ -65,11 +67,12 @@ const UDP: u8 = 17;
 const IPV4_HEADER: u16 = 20;
 const UDP_HEADER: u16 = 8;
 
-/// The rest of a TCP header after the ports: sequence numbers, five words of header, PSH and ACK, a window, no checksum.
+/// The rest of a TCP header after the ports: sequence numbers, a header length of five words, PSH and ACK, a window, no
+/// checksum.
 const TCP_HEADER_REST: [u8; 16] = [0, 0, 0, 1, 0, 0, 0, 1, 0x50, 0x18, 0xff, 0xff, 0, 0, 0, 0];
 
-/// Sends the messages of one member. A message that cannot be sent counts as lost in transit. No message reaches a socket,
-/// so none has a UDP or TCP checksum.
+/// Sends the messages of one member. A message that cannot be sent counts as lost in transit. The UDP and TCP checksums
+/// are omitted, because the messages are never delivered to a socket.
 #[derive(Debug)]
 pub(super) struct Messenger {
     socket: UdpSocket,
@@ -92,14 +95,15 @@ impl Messenger {
         Ok(Self { socket, own, secret: *secret, others: others.clone(), vips })
     }
 
-    /// Sends one message about each member except `host`. The member that takes new connections comes first.
+    /// Sends `directions` to `host`, as one message about each of the other members. The first message is about the
+    /// member that takes new connections.
     pub(super) fn direct(&self, host: &Name, directions: &Directions, sender: u16) {
         let members = || self.others.iter().chain([&self.own]);
         let Some(host) = members().find(|member| member.name == *host) else { return };
         let mut subjects: Vec<&Peer> = members().filter(|member| member.name != host.name).collect();
         let takes_new = |member: &Peer| directions.new.as_ref() == Some(&member.name);
         subjects.sort_by_key(|subject| !takes_new(subject));
-        // The search of version 0.3 is never at rest, and has one kind of holder.
+        // Version 0.3 does not support `AT_REST`, and does not distinguish likely holders from other holders.
         let is_older = |member: &Peer| member.secret.is_none();
         let holds = |member: &Peer| directions.holders.contains(&member.name);
         let has_older = is_older(host) || subjects.iter().any(|subject| is_older(subject) && holds(subject));
@@ -122,7 +126,7 @@ impl Messenger {
         }
     }
 
-    /// Skips a member of version 0.3, which does not know this message.
+    /// Sends a release message to `host`, unless it runs version 0.3, which does not support that message.
     pub(super) fn release(&self, host: &Name) {
         let mut members = self.others.iter().chain([&self.own]);
         let Some(host) = members.find(|member| member.name == *host && member.secret.is_some()) else {
@@ -153,7 +157,7 @@ impl Messenger {
         self.others.iter().map(|other| &other.name)
     }
 
-    /// The member that has sent an answer, and its host's state.
+    /// Decodes the answer to a probe into the sender's name and the state of its host.
     pub(super) fn read_answer(&self, sender: Mac, port: u16) -> Option<(&Name, HostState)> {
         let name = self.others().find(|name| Mac::of(name) == sender)?;
         let bits = port.checked_sub(FIRST_ANSWER)?;

@@ -1,5 +1,6 @@
-//! The kernel's side of the relay. The route decides where a packet enters, and the group decides who serves it. A host
-//! passes on what it cannot serve, and the member with the socket answers the client directly.
+//! The kernel side of the relay. The route table determines which host receives a packet, and the group decides which
+//! member serves it. A host forwards the packets that it cannot serve, and the member that has the socket responds
+//! directly to the client.
 //!
 //! ```text
 //!   client --> route table --> any member --- has the socket ------------------> HAProxy here
@@ -7,8 +8,8 @@
 //!                                  '--------- anything else -------- tunnel <--> each member that may have the socket
 //! ```
 //!
-//! [`rules`] sorts the packets, [`device`] carries them, and [`message`]s set the switches in the rules. Nothing here decides
-//! which switches are on.
+//! [`rules`] classifies the packets, [`device`] carries them, and [`message`]s set the switches in the rules. Nothing
+//! here decides which switches are on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -36,32 +37,33 @@ mod upkeep;
 pub use error::RelayError;
 pub use kernel::{KernelRelay, remove_all};
 
-/// How long a kernel passes new connections on without new directions. After that the host serves them itself, as it
-/// must when vipd has stopped everywhere.
+/// How long a kernel keeps forwarding new connections after it last received directions. The host then serves new
+/// connections itself, which is necessary if vipd has stopped on all members.
 pub const NEW_TARGET_LIFETIME: Duration = Duration::from_secs(5);
 
-/// How long a kernel passes on the packets of open connections without new directions. That covers a restart of vipd.
+/// How long a kernel keeps forwarding established connections after it last received directions. This is long enough
+/// for vipd to restart.
 pub const HOLDER_LIFETIME: Duration = Duration::from_secs(15);
 
-/// How long after the owner's directions a kernel ignores those of its own vipd, which may know less.
-/// [`Relay::release`] ends this time early.
+/// After a kernel receives directions from the owner, it ignores directions from its local vipd for this long, because
+/// the local vipd may have older information. [`Relay::release`] ends this period early.
 pub const OWNER_PRECEDENCE: Duration = Duration::from_millis(2_500);
 
-/// How long a kernel remembers that a client's packet has entered at its host.
+/// How long a kernel remembers that it has received a packet directly from a client.
 pub const TRAFFIC_LIFETIME: Duration = Duration::from_secs(3);
 
 /// How long a kernel keeps the answer to a probe.
 pub const ANSWER_LIFETIME: Duration = Duration::from_secs(3);
 
-/// How long SYNs may be forwarded without a completed handshake. That is longer than a client's round trip, and ends before
-/// the client repeats its SYN.
+/// How long to wait for a forwarded handshake to complete before forwarding can count as stalled. This is longer than a
+/// client's round trip, but shorter than its SYN retransmission timeout.
 pub const HANDSHAKE_GRACE: Duration = Duration::from_millis(500);
 
 /// How long a kernel remembers that forwarded handshakes did not complete. Forwarding is tried again afterwards, and
 /// each failed attempt delays some clients by a second.
 pub const STALL_LIFETIME: Duration = Duration::from_secs(60);
 
-/// This member's host, as far as the relay has to know it.
+/// The relay's settings for this host.
 #[derive(Clone, Debug)]
 pub struct Host {
     pub cluster: Name,
@@ -70,7 +72,8 @@ pub struct Host {
     pub address: SocketAddr,
     pub secret: Secret,
     pub vips: Vec<Vip>,
-    /// `vip.interface`. Forwarded packets arrive on it if it leads outside, and otherwise on that of the default route.
+    /// The value of `vip.interface`. Forwarded packets are delivered on this interface if it faces the VPC. Otherwise
+    /// they are delivered on the interface of the default route.
     pub interface: String,
     /// Reads the ports on which HAProxy accepts clients; `None` if they are not known. It may block.
     pub haproxy_ports: fn() -> Option<Vec<RangeInclusive<u16>>>,
@@ -82,7 +85,7 @@ impl Host {
     }
 }
 
-/// Another member, as far as the relay has to know it.
+/// The information that the relay needs about another member.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Peer {
     pub name: Name,
@@ -97,39 +100,41 @@ pub struct Peer {
 pub struct Probes {
     /// Each member that was probed, with the age of its newest answer. `None` if it has not answered for some seconds.
     pub answers: BTreeMap<Name, Option<(Duration, HostState)>>,
-    /// How long ago a client's packet last entered at this host. `None` after [`TRAFFIC_LIFETIME`].
+    /// The time since this host last received a packet directly from a client. `None` if that was more than
+    /// [`TRAFFIC_LIFETIME`] ago.
     pub traffic_age: Option<Duration>,
-    /// As in [`HostState`], for this host.
+    /// True if the connections that this host forwards are not completing their handshakes (see [`HostState`]).
     pub is_stalled: bool,
 }
 
 /// The interface to the kernel's forwarding. [`KernelRelay`] implements it. No request blocks a thread of the runtime.
 pub trait Relay: Clone + Send + Sync + 'static {
-    /// Sets up the tunnel and the rules for exactly these other members, and from then on restores what other programs
-    /// delete. The directions of an earlier process stay in force.
+    /// Sets up the tunnel and the rules for exactly the members in `others`. From then on, the relay restores any part
+    /// that another program deletes. Directions left by an earlier vipd process stay in effect.
     fn prepare(&self, others: BTreeSet<Peer>) -> impl Future<Output = Result<(), RelayError>> + Send;
 
-    /// Returns when the rules were installed or reloaded. Their directions may then be missing or outdated.
+    /// Waits until the rules are installed or reloaded. After that, the kernel's directions may be missing or outdated.
     fn reloaded(&self) -> impl Future<Output = ()> + Send;
 
-    /// Directs this host's kernel, unless the owner has done so within [`OWNER_PRECEDENCE`].
+    /// Sends `directions` to this host's kernel. The kernel ignores them if it has received directions from the owner
+    /// within the last [`OWNER_PRECEDENCE`].
     fn suggest(&self, directions: &Directions);
 
-    /// Directs `host`'s kernel, whether or not its vipd runs. That takes clients from the host, so it needs a
-    /// permit. The message may get lost.
+    /// Sends `directions` to the kernel of `host`, which applies them even if vipd is not running there. A permit is
+    /// required, because directions can take clients away from that host. Delivery is not guaranteed.
     fn direct(&self, host: &Name, directions: &Directions, permit: &Permit);
 
-    /// Ends the owner's precedence on `host`, so that its kernel follows its own vipd again. It needs a permit, or a deposed
-    /// owner could undo its successor's precedence. The message may get lost.
+    /// Tells the kernel of `host` to accept directions from its local vipd again. A permit is required, so that a
+    /// deposed owner cannot cancel the precedence of the new owner's directions. Delivery is not guaranteed.
     fn release(&self, host: &Name, permit: &Permit);
 
-    /// Probes each other member through the tunnel. The member's kernel answers, with or without vipd.
+    /// Probes all other members through the tunnel. A member's kernel answers even if vipd is not running there.
     fn probe(&self) -> impl Future<Output = Result<Probes, RelayError>> + Send;
 
     /// How many connections to the VIPs this host has, including half-open and half-closed ones.
     fn count_connections(&self) -> impl Future<Output = Result<usize, RelayError>> + Send;
 
-    /// Closes HAProxy's connections to the VIPs, if `is_wanted` still holds once they are listed.
+    /// Lists HAProxy's connections to the VIPs, and then closes them if `is_wanted` still returns true.
     fn close_connections(
         &self,
         is_wanted: impl Fn() -> bool + Send + 'static,
@@ -139,7 +144,7 @@ pub trait Relay: Clone + Send + Sync + 'static {
     fn close(&self) -> impl Future<Output = Result<(), RelayError>> + Send;
 }
 
-/// An IP version. Each one has its own table, because nftables can pass a packet on only from a table of the family
+/// An IP version. Each one has its own table, because nftables can forward a packet only from a table of the family
 /// `ip` or `ip6`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Family {
@@ -160,7 +165,7 @@ impl Family {
     }
 }
 
-/// Does `work` in a thread of its own.
+/// Runs `work` on tokio's blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RelayError> + Send + 'static,
 ) -> Result<T, RelayError> {

@@ -9,10 +9,10 @@ use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, SocketAddr, 
 
 use super::Family;
 
-/// Numbers of linux/netfilter/nfnetlink.h.
+/// Constants from linux/netfilter/nfnetlink.h.
 const NFNLGRP_NFTABLES: u32 = 7;
 
-/// Numbers of linux/netfilter/nf_tables.h. A message type has the subsystem's ID in its high byte.
+/// Constants from linux/netfilter/nf_tables.h. A message type has the subsystem's ID in its high byte.
 const NFT_MSG_GETTABLE: u16 = 10 << 8 | 1;
 const NFT_MSG_GETCHAIN: u16 = 10 << 8 | 4;
 const NFT_MSG_GETRULE: u16 = 10 << 8 | 7;
@@ -28,29 +28,30 @@ const NFTA_SET_ELEM_KEY: u16 = 1;
 const NFTA_SET_ELEM_EXPIRATION: u16 = 5;
 const NFTA_DATA_VALUE: u16 = 1;
 
-/// Numbers of linux/netfilter.h.
+/// Constants from linux/netfilter.h.
 pub(super) const NFPROTO_UNSPEC: u8 = 0;
 const NFPROTO_IPV4: u8 = 2;
 const NFPROTO_IPV6: u8 = 10;
 
-/// The families in which any version of vipd has tables, with nftables' words for them.
+/// The number and nftables keyword of each address family in which this or an older vipd creates tables.
 const TABLE_FAMILIES: [(u8, &str); 4] =
     [(1, "inet"), (NFPROTO_IPV4, "ip"), (5, "netdev"), (NFPROTO_IPV6, "ip6")];
 
-/// Numbers of linux/netlink.h.
+/// Constants from linux/netlink.h.
 const NLM_F_REQUEST: u16 = 1;
 const NLM_F_DUMP: u16 = 0x300;
 const NLMSG_MIN_TYPE: u16 = 0x10;
 const NLA_F_NESTED: u16 = 0x8000;
 
-/// nlmsghdr and nfgenmsg.
+/// The sizes of `nlmsghdr` and `nfgenmsg`, in bytes.
 const HEADER: usize = 16;
 const FAMILY: usize = 4;
 
-/// The most messages that one sweep discards. It is more than a full socket buffer holds (rmem_default 212992 bytes).
+/// The maximum number of messages that one call to `sweep` discards. This is enough to empty a full socket buffer
+/// (`rmem_default` is 212992 bytes).
 const SWEEP: usize = 1024;
 
-/// A table of this host.
+/// An nftables table on this host.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Table {
     family: (u8, &'static str),
@@ -62,7 +63,7 @@ impl Table {
         self.family.0 == number(family)
     }
 
-    /// The line of a script that deletes the table.
+    /// Returns the nft command that deletes this table.
     pub(super) fn deletion(&self) -> String {
         format!("delete table {} {}\n", self.family.1, self.name)
     }
@@ -91,7 +92,8 @@ pub(super) async fn tables() -> io::Result<BTreeSet<Table>> {
     .await
 }
 
-/// The rules of the tables of this name, as the kernel encodes them. Any change of a rule changes the result.
+/// Returns the raw netlink encoding of the rules in all tables named `table`. The result changes whenever a rule
+/// changes.
 pub(super) async fn rules(table: &str) -> io::Result<Vec<u8>> {
     let name = text_attribute(NFTA_RULE_TABLE, table);
     ask(move |netlink| {
@@ -112,8 +114,8 @@ pub(super) async fn has_nat_chain() -> io::Result<bool> {
     .await
 }
 
-/// Runs `read` on a thread of its own. Closing the socket waits for nftables' commit lock (`nft_rcv_nl_event`), and on a
-/// busy host that can take longer than a lease.
+/// Opens a netlink socket and runs `read` on a blocking thread. The thread is needed because closing the socket waits
+/// for nftables' commit lock (`nft_rcv_nl_event`). On a busy host, that wait can outlast the leader's lease.
 pub(super) async fn ask<T: Send + 'static>(
     read: impl FnOnce(&Netlink) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -130,7 +132,7 @@ pub(super) async fn ask<T: Send + 'static>(
 pub(super) struct Netlink(Socket);
 
 impl Netlink {
-    /// The key and the remaining lifetime of each element of a set. A set that does not exist has none.
+    /// The key and the remaining lifetime of each element of a set. The result is empty if the set does not exist.
     pub(super) fn elements(
         &self,
         family: Family,
@@ -152,8 +154,8 @@ impl Netlink {
         Ok(elements)
     }
 
-    /// Sends the request `what`, and passes the attributes of each answer on. The kernel prepares each part of a dump
-    /// while the one before is read, so no read has to wait.
+    /// Sends the dump request `what`, and calls `each` with the attributes of every response message. Reads never have
+    /// to wait, because the kernel prepares the next part of a dump during the previous read.
     pub(super) fn dump(
         &self,
         what: u16,
@@ -185,7 +187,7 @@ impl Netlink {
     }
 }
 
-/// The value at the end of a path of nested attributes.
+/// Follows `path` through nested netlink attributes, and returns the innermost value.
 pub(super) fn value<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> {
     path.iter().try_fold(attributes, |attributes, kind| values(attributes, *kind).next())
 }
@@ -202,7 +204,7 @@ fn values(mut attributes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(next).filter(move |(found, _)| *found == kind).map(|(_, value)| value)
 }
 
-/// An attribute with a text that ends in a zero byte, padded to four bytes.
+/// Encodes `text` as a NUL-terminated netlink attribute, padded to a multiple of four bytes.
 fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
     let length = (4 + text.len() + 1) as u16;
     let mut attribute = [&length.to_ne_bytes(), &kind.to_ne_bytes(), text.as_bytes(), &[0]].concat();

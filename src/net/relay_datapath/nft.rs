@@ -10,14 +10,14 @@ use tokio::process::Command;
 
 use super::RelayError;
 
-/// A script takes a few milliseconds, or 0.2 s if it empties a large set; other programs that change rules at the same
-/// time delay it.
+/// A script normally takes a few milliseconds, or 0.2 s if it flushes a large set. It can take longer while other
+/// programs are changing rules.
 const NFT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Carries out `script`: all of it, or nothing.
+/// Runs `script` as one atomic transaction.
 ///
-/// The process has vipd's real-time priority, since the packaged unit lets nobody lower it. So a script has to be
-/// short.
+/// Keep scripts short, because `nft` inherits vipd's real-time priority. The packaged systemd unit does not allow
+/// lowering that priority.
 pub(super) async fn run(script: String) -> Result<(), RelayError> {
     let io = |source| RelayError::Io { what: "running nft", source };
     let mut child = Command::new("nft")
@@ -31,7 +31,7 @@ pub(super) async fn run(script: String) -> Result<(), RelayError> {
         .map_err(|e| if e.kind() == io::ErrorKind::NotFound { RelayError::NoNft } else { io(e) })?;
     let stdin = child.stdin.take();
     let feed = async move {
-        // If nft exits early, its message says more than the broken pipe.
+        // Ignore write errors. If nft exits early, its own error message is more useful than "broken pipe".
         if let Some(mut stdin) = stdin {
             let _ = stdin.write_all(script.as_bytes()).await;
         }
@@ -59,7 +59,7 @@ async fn version() -> String {
     }
 }
 
-/// What nft's message means.
+/// Converts nft's error output into a `RelayError`.
 fn refusal(message: &str) -> RelayError {
     let has = |words| message.contains(words);
     if has("Operation not permitted") {

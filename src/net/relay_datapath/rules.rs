@@ -1,4 +1,4 @@
-//! The text of the nftables rules. They change only with the members and the host's interfaces.
+//! Generates the nftables rules. The rules change only when the members or the host's interfaces change.
 //!
 //! | file | its chains |
 //! |---|---|
@@ -11,8 +11,9 @@
 //!
 //! [`sets`](super::sets) describes the state that the rules keep.
 //!
-//! The rules refer to interfaces only by `iifname` and `oifname`, which need not exist. So a saved ruleset loads at boot.
-//! No text comes from a user: members' names are letters, digits and hyphens, and [`quotable`] filters the interfaces.
+//! The rules match interfaces only by name (`iifname`, `oifname`), so a saved ruleset loads at boot even if the
+//! interfaces do not exist yet. User input cannot inject rules: member names contain only letters, digits and hyphens,
+//! and interface names are checked by [`quotable`].
 
 mod messages;
 mod older;
@@ -30,21 +31,21 @@ use super::sets::{self, ENTERED, SEARCHING, turn_on};
 use super::{Family, Peer, message};
 use crate::model::{Secret, Vip};
 
-/// Before the host's `raw` rules (-300), which therefore cannot drop a message.
+/// A hook priority that runs before the host's `raw` rules (-300), so that they cannot drop vipd's messages.
 const BEFORE_FIREWALL: i32 = -350;
 
-/// After connection tracking (-200), and before NAT (-100).
+/// A hook priority that runs after connection tracking (-200) and before NAT (-100).
 const AFTER_TRACKING: i32 = -190;
 
-/// After NAT (100) has given a response the VIP as its source again.
+/// A hook priority that runs after NAT (100), which restores the VIP as the source address of a response.
 const AFTER_NAT: i32 = 300;
 
-/// Fields of the tunnelled Ethernet frame, in bits from the outer UDP header.
+/// Fields of the tunnelled Ethernet frame. The offsets are in bits from the start of the outer UDP header.
 const INNER_DESTINATION: &str = "@th,128,48";
 const INNER_SOURCE: &str = "@th,176,48";
 const INNER_TYPE: &str = "@th,224,16";
 
-/// What the rules are made from.
+/// The inputs from which the rules are generated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Rules {
     pub(super) own: Peer,
@@ -53,28 +54,29 @@ pub(super) struct Rules {
     pub(super) others: BTreeSet<Peer>,
     /// The interfaces on which packets from the VPC arrive.
     pub(super) outside: Vec<String>,
-    /// The one of them on which forwarded packets are delivered.
+    /// The interface in `outside` on which forwarded packets are delivered.
     pub(super) entry: Option<String>,
     /// The device's MAC address, which marks the packets that came through the tunnel.
     pub(super) mac: Mac,
     pub(super) segments: Segments,
-    /// Whether the host translates destination addresses, so that `socket` misses some of its connections.
+    /// True if the host uses destination NAT. nftables' `socket` expression does not find translated connections.
     pub(super) has_nat: bool,
-    /// Whether the host tracks connections, so that its firewall may drop the packets of unknown ones.
+    /// True if the host tracks connections. Its firewall may then drop packets that belong to no known connection.
     pub(super) is_tracking: bool,
 }
 
-/// Whether nftables can name the interface. The kernel allows quotes in a name, and nobody uses them.
+/// Returns true if the name `interface` can safely be quoted in an nftables script. The kernel also allows names that
+/// contain quotes, but they do not occur in practice.
 pub(super) fn quotable(interface: &str) -> bool {
     interface.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c))
 }
 
-/// The name of the tables.
+/// Returns the name of the relay's nftables tables for the peer port `port`.
 pub(super) fn table(port: u16) -> String {
     format!("vipd_{port}")
 }
 
-/// The port of a table of this name; `None` if it is not the relay's.
+/// Parses the peer port from a table name. Returns `None` if the table does not belong to the relay.
 pub(super) fn port(table: &str) -> Option<u16> {
     table.strip_prefix("vipd_")?.parse().ok()
 }
@@ -90,8 +92,8 @@ impl Rules {
         self.families().into_iter().map(|family| Table::new(self, family).script()).collect()
     }
 
-    /// Adds a rule that no packet reaches. Its mere presence makes the kernel reassemble fragments before the hooks, without
-    /// tracking connections. That matters because only a packet's first fragment has the ports.
+    /// Adds a rule that no packet reaches. Its mere presence makes the kernel reassemble fragments before the hooks,
+    /// without tracking connections. That matters because only a packet's first fragment contains the ports.
     pub(super) fn reassembly_script(&self) -> String {
         let name = table(self.own.address.port());
         let rule = chain("reassembly", "meta l4proto tcp tproxy to :1\n");
@@ -100,22 +102,24 @@ impl Rules {
     }
 }
 
-/// The table of one IP version, with the phrases that its rules share.
+/// Generates the table for one IP version, and holds the nftables expressions that its rules share.
 struct Table<'a> {
     rules: &'a Rules,
     family: Family,
     port: u16,
-    /// nftables' words for the protocol, the TTL, the ICMP error "too big", and a fragment other than the first.
+    /// The next four fields hold the nftables syntax for the IP protocol, the TTL, the ICMP "too big" error, and
+    /// non-initial fragments.
     ip: &'static str,
     ttl: &'static str,
     too_big: &'static str,
     later_fragment: &'static str,
-    /// Matches TCP without extension headers, in less time than the `meta l4proto tcp` that nftables would add.
+    /// Matches TCP packets without extension headers. This is faster than `meta l4proto tcp`, which nftables would
+    /// otherwise add implicitly.
     is_tcp: &'static str,
     /// The VIPs as a set; `None` if only the tunnel uses this IP version.
     vips: Option<String>,
     outside: String,
-    /// The key of a connection in a client's packet.
+    /// The expression that extracts the connection's addresses and ports from a client's packet, for use as a set key.
     flow: String,
 }
 
@@ -130,7 +134,7 @@ impl<'a> Table<'a> {
         let vips: Vec<IpAddr> =
             rules.vips.iter().map(|vip| vip.ip()).filter(|ip| Family::of(*ip) == family).collect();
         let port = rules.own.address.port();
-        // A set cannot be empty.
+        // nftables rejects an empty set, so use the VXLAN device as a placeholder.
         let outside = if rules.outside.is_empty() { &[device::name(port)][..] } else { &rules.outside };
         Self {
             rules,
@@ -161,8 +165,9 @@ impl<'a> Table<'a> {
         )
     }
 
-    /// Every packet of the host passes these rules. At rest, a client's packets pass only the first two rules of each hook,
-    /// unless the host uses NAT or a member has version 0.3.
+    /// Returns the base chains, which every packet on this host traverses. While the host is not searching, client
+    /// traffic is accepted within the first two rules of each chain. More rules are evaluated if the host uses NAT or a
+    /// member runs version 0.3.
     fn hooks(&self) -> String {
         let Self { ip, ttl, is_tcp, port, .. } = self;
         let (mac, lowest_leg) = (self.rules.mac, Leg::TTLS.start());
@@ -204,14 +209,15 @@ impl<'a> Table<'a> {
             + &hook("leaving", "postrouting", AFTER_NAT, &leaving)
     }
 
-    /// Accepts a client's packet if nothing is searched for. These rules are shortcuts: the other chains would reach the same
-    /// verdict in more steps. Packets from the tunnel never match, because their TTL is that of a leg.
+    /// Returns the fast-path rules, which accept a client's packet when no search is needed. The other chains would
+    /// reach the same verdict in more steps. Packets from the tunnel never match, because their TTL is in `Leg::TTLS`.
     fn at_rest(&self, vips: &str) -> String {
         let Self { ip, ttl, is_tcp, outside, flow, .. } = self;
         let is_from_client = format!("{ip} daddr {vips} {ttl} < {} {is_tcp}", Leg::TTLS.start());
         let stays = format!("meta protocol != @{SEARCHING} {flow} != @elsewhere");
         let mut rules = format!("{is_from_client} tcp flags & syn == 0 {stays} accept\n");
-        // With NAT no socket has the packet's address. With a member of version 0.3 every handshake has to be noted.
+        // SYNs cannot take the fast path with NAT, because no socket matches their destination address. They also
+        // cannot take it while a member runs version 0.3, because every handshake must then be recorded in `young`.
         if !self.rules.has_nat && !self.has_older() {
             rules += &format!(
                 "{is_from_client} tcp flags & (syn | ack) == syn {stays} iifname {outside} \
@@ -245,8 +251,9 @@ impl<'a> Table<'a> {
     fn admission(&self, members: &str) -> String {
         let Self { ip, rules, .. } = self;
         let mut text = String::new();
-        // Accept tunnel packets only at the peer address. The device listens on every address of the host, but the
-        // sending hosts block other users' packets only if they go to a peer address.
+        // Accept tunnel packets only at the peer address, although the device listens on all addresses. Each member
+        // stops its unprivileged users from sending tunnel packets, but that filter covers only packets sent to a peer
+        // address.
         let own = device::source(&rules.own);
         if !own.is_unspecified() {
             text += &format!("{ip} daddr != {own} fib daddr type local drop\n");
@@ -266,7 +273,8 @@ impl<'a> Table<'a> {
         )
     }
 
-    /// The chains that send a packet into the tunnel: to one member, or to the member that its source MAC address names.
+    /// Returns the chains that send a packet into the tunnel. There is one `to-NAME` chain for each member. The
+    /// `to_sender` chain selects the member by the packet's source MAC address.
     fn exits(&self) -> String {
         let exit = |name: &str, other: &Peer| {
             chain(&format!("to-{name}"), &format!("dup to {}\ndrop\n", self.gateway(other)))
@@ -276,12 +284,13 @@ impl<'a> Table<'a> {
         self.each_member(exit) + &chain("to_sender", &(back + "drop\n"))
     }
 
-    /// The end of a rule that sends the packet to a member.
+    /// Returns the final statements of a rule, which send the packet to the member `name`.
     fn send(&self, name: &str, leg: Leg) -> String {
         format!("{} set {} goto to-{name}\n", self.ttl, leg.ttl_before_dup())
     }
 
-    /// Rules that send the packet to the member that takes new connections. They do nothing if this host takes them.
+    /// Rules that send the packet to the member that takes new connections. No rule matches if that member is this
+    /// host.
     fn send_to_new(&self, leg: Leg) -> String {
         self.each_member(|name, _| format!("meta protocol @new-{name} {}", self.send(name, leg)))
     }
@@ -290,7 +299,7 @@ impl<'a> Table<'a> {
         device::gateway(self.port, self.family, &other.name)
     }
 
-    /// Joins a text for each other member, in the order of the names.
+    /// Calls `text` for each of the other members in name order, and concatenates the results.
     fn each_member(&self, text: impl Fn(&str, &Peer) -> String) -> String {
         self.rules.others.iter().map(|other| text(other.name.as_str(), other)).collect()
     }

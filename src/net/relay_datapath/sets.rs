@@ -1,4 +1,5 @@
-//! The state that the rules keep. Every element expires, so a host that nobody directs ends up serving by itself.
+//! The nftables sets in which the rules keep their state. Every element expires, so a host that stops receiving
+//! directions eventually serves all traffic itself.
 //!
 //! A *switch* is a set with one possible element, and is on while it has that element. Other sets hold connections.
 
@@ -10,14 +11,14 @@ use super::{
     STALL_LIFETIME, TRAFFIC_LIFETIME,
 };
 
-/// On while the host searches the other members for every packet that has no local socket. The set has the same name as
-/// in version 0.3, so the switch stays on through an upgrade.
+/// While this switch is on, every packet without a local socket starts a search among the other members. The set has
+/// the same name as in version 0.3, so the switch stays on through an upgrade.
 pub(super) const SEARCHING: &str = "active";
 
-/// On while the host searches only for the packets of individual connections, those in the set `elsewhere`.
+/// On while the host searches only for the connections that are listed in the set `elsewhere`.
 pub(super) const FOLLOWING: &str = "following";
 
-/// On while clients' packets enter at this host.
+/// On while this host receives packets directly from clients.
 pub(super) const ENTERED: &str = "entered";
 
 /// On if the handshakes of forwarded connections do not complete.
@@ -26,7 +27,7 @@ pub(super) const STALLED: &str = "stalled";
 /// The answers to this member's probes.
 pub(super) const HEARD: &str = "heard";
 
-/// How long a handshake usually takes at most.
+/// An upper bound on the duration of a normal TCP handshake.
 const HANDSHAKE_LIFETIME: Duration = Duration::from_secs(5);
 
 /// How long the kernel keeps a handshake that waits for room in an accept queue.
@@ -35,22 +36,25 @@ pub(super) const QUEUED_LIFETIME: Duration = Duration::from_secs(64);
 /// How long the kernel accepts a SYN cookie.
 const COOKIE_LIFETIME: Duration = Duration::from_secs(120);
 
-/// How long after its last packet a connection is known to be another member's. Many protocols send a heartbeat each minute.
+/// How long an idle connection stays in the set `elsewhere`. This is more than a minute, because many protocols send a
+/// heartbeat once a minute.
 const ELSEWHERE_LIFETIME: Duration = Duration::from_secs(75);
 
 /// How long a connection stays in `elsewhere` after a suppressed reset. The client's next packet may be a keepalive,
 /// which comes minutes later.
 pub(super) const RETRY_LIFETIME: Duration = Duration::from_secs(300);
 
-/// How long a connection may be reset after its search has ended here. Also how long newly loaded rules suppress
-/// resets, because they have no directions yet.
+/// How long resets are allowed for a connection after its search has ended on this host. Newly loaded rules suppress
+/// all resets of unknown connections for the same duration, because they have not received directions yet.
 const RESET_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The most connections in a set. A full set takes about 100 MB of kernel memory, and causes no resets. But a host
-/// whose HAProxy binds the VIP needs room in `elsewhere` to pass another member's connection on.
+/// The maximum number of connections in a set. A full set takes about 100 MB of kernel memory, and causes no resets.
+/// However, if HAProxy binds to the VIP, the host can forward another member's connection only if it fits into
+/// `elsewhere`.
 const FLOWS_MAX: usize = 1 << 20;
 
-/// The size of the other sets. They have a few elements, but a deleted one counts until the kernel has collected it.
+/// The capacity of the sets that do not hold connections. They have only a few live elements, but deleted elements take
+/// up space until the kernel garbage-collects them.
 const SMALL_SET_SIZE: usize = 4096;
 
 pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
@@ -58,14 +62,15 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
     let flow = format!("{address} . inet_service . {address} . inet_service");
     let flows = |name: &str, lifetime| set(name, &flow, lifetime, FLOWS_MAX);
     let mut sets = vec![
-        // Unfinished handshakes that this host has accepted during a search, or from the tunnel. Each gets `QUEUED_LIFETIME`.
-        // The set is declared as in version 0.3, so an upgrade keeps it.
+        // Unfinished handshakes that this host accepted while searching, or received through the tunnel. The rules
+        // override the default timeout with `QUEUED_LIFETIME`. The declaration matches that of version 0.3, so that the
+        // set survives an upgrade.
         flows("young", HANDSHAKE_LIFETIME),
-        // Handshakes that this host has answered with a SYN cookie, and so without a socket.
+        // Handshakes that this host has answered with a SYN cookie. They have no socket yet.
         flows("cookies", COOKIE_LIFETIME),
         // Handshakes that this host has forwarded.
         flows("offered", HANDSHAKE_LIFETIME),
-        // Connections that are probably another member's, whatever this host's sockets suggest.
+        // Connections that probably belong to another member, even if a local socket matches them.
         flows("elsewhere", ELSEWHERE_LIFETIME),
         // Connections whose search has just ended here.
         flows("unclaimed", RESET_LIFETIME),
@@ -73,19 +78,20 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
         switch(SEARCHING, HOLDER_LIFETIME),
         switch(FOLLOWING, ELSEWHERE_LIFETIME),
         switch(ENTERED, TRAFFIC_LIFETIME),
-        // A packet that matches no local connection may belong to another member's connection.
+        // On while other members may have connections, so a packet without a local socket must not cause an immediate
+        // reset.
         switch("unsure", HOLDER_LIFETIME),
-        // The owner directs this kernel.
+        // On while the owner's directions take precedence over those of the local vipd.
         switch("directed", OWNER_PRECEDENCE),
-        // The rules are new.
+        // On for a short time after the rules are loaded.
         switch("settling", RESET_LIFETIME),
-        // A forwarded handshake is open, and none has completed since. While `patient` is on, it is too early to call
-        // that a stall.
+        // `waiting` turns on when a SYN is forwarded, and off when any forwarded handshake completes. `patient` is on
+        // during the grace period, in which the wait does not count as a stall yet.
         switch("waiting", HANDSHAKE_LIFETIME),
         switch("patient", HANDSHAKE_GRACE),
         switch(STALLED, STALL_LIFETIME),
     ];
-    // One switch for each field of `Directions`.
+    // Each of the other members gets one switch for each role that `Directions` can give it.
     for Peer { name, .. } in others {
         sets.push(switch(&format!("new-{name}"), NEW_TARGET_LIFETIME));
         sets.extend(

@@ -8,7 +8,7 @@ use super::super::message::{self, Finding};
 use super::super::sets::{ENTERED, HEARD, SEARCHING, STALLED, turn_off, turn_on};
 use super::{Table, chain};
 
-/// Where the secrets are, in bits from the UDP or TCP header.
+/// The positions of the secrets in a message. The offsets are in bits from the start of the UDP or TCP header.
 const SECRET_IN_DIRECTIONS: &str = "@th,64,128";
 const SECRET_OF_RECEIVER: &str = "@th,160,128";
 const SECRET_OF_PROBER: &str = "@th,288,128";
@@ -43,8 +43,8 @@ impl Table<'_> {
         chain("directions", &directions) + &self.each_member(|name, _| self.about(name))
     }
 
-    /// Sets the switches of one member. `new` comes last, because a forwarded connection needs the other switches to be
-    /// on already.
+    /// Returns the chain that sets the switches for the member `name`. The `new` switch is set last, because the other
+    /// switches must be on before any new connection is forwarded.
     fn about(&self, name: &str) -> String {
         let (likely, at_rest) = (message::ANY_LIKELY, message::AT_REST);
         let holds = likely | message::HOLDS;
@@ -68,8 +68,8 @@ impl Table<'_> {
         chain(&format!("about-{name}"), &rules)
     }
 
-    /// The chains that forward and answer probes, and record the answers. vipd gives its own probe the source MAC
-    /// address of the member that is to get it.
+    /// The chains that forward and answer probes, and record the answers. vipd puts the target member's MAC address in
+    /// the source field of a probe, so that `to_sender` forwards the probe to that member.
     fn probes(&self) -> String {
         let ttl = self.ttl;
         let (is_own, is_for_me) = (self.has_secret(SECRET_OF_PROBER), self.has_secret(SECRET_OF_RECEIVER));
@@ -85,16 +85,16 @@ impl Table<'_> {
         chain("probe", &probe) + &chain("answer", &(self.findings("tcp", &Finding::ALL) + "goto to_sender\n"))
     }
 
-    /// Encodes the findings that are true of this host in the source port. Each combination has a rule, and the last
-    /// one that matches wins.
+    /// Returns the rules that encode this host's state in the source port of an answer. There is one rule for each
+    /// combination of `findings`, and the last matching rule wins.
     pub(super) fn findings(&self, protocol: &str, findings: &[Finding]) -> String {
         let condition = |finding: &Finding| match finding {
             Finding::Address => "fib daddr type local ".to_owned(),
             Finding::Traffic => format!("meta protocol @{ENTERED} "),
             Finding::Stall => format!("meta protocol @{STALLED} "),
         };
-        // Answer for one of this member's own VIPs. While a VIP is being added or removed, the probe may be addressed
-        // to a VIP that this member does not have.
+        // Rewrite the destination to a VIP from this member's own configuration. While a VIP is being added or removed,
+        // the probe may be addressed to a VIP that is not configured here.
         let own_vip = self.rules.vips.iter().map(|vip| vip.ip()).find(|vip| Family::of(*vip) == self.family);
         let mut rules = own_vip.map_or(String::new(), |vip| format!("{} daddr set {vip}\n", self.ip));
         for bits in 0..1 << findings.len() {
@@ -105,7 +105,7 @@ impl Table<'_> {
         rules
     }
 
-    /// The condition that a field of the packet has this host's secret.
+    /// Returns an expression that matches if the packet's `field` equals this host's secret.
     fn has_secret(&self, field: &str) -> String {
         format!("{field} 0x{} ", self.rules.secret.to_hex())
     }

@@ -1,8 +1,8 @@
-//! The bridge to version 0.3, for a rolling upgrade.
+//! Compatibility with version 0.3 during a rolling upgrade.
 //!
-//! That version sends no packet back. A packet travels on from holder to holder in the order of their names, and the
-//! last one keeps it. So while a member of version 0.3 may have connections, every host searches in that way. The
-//! messages of version 0.3 have no secret, and its probes are UDP.
+//! Version 0.3 never returns a packet to its sender. Instead, each holder forwards the packet to the next holder in
+//! name order, and the last one keeps it. All hosts use this older search as long as a member running 0.3 may have
+//! connections. In addition, version 0.3 sends its messages without a secret, and its probes over UDP.
 
 use super::super::device::Mac;
 use super::super::leg::Leg;
@@ -15,7 +15,7 @@ impl Table<'_> {
         self.rules.others.iter().any(|other| other.secret.is_none())
     }
 
-    /// The rules that start the older search if it may have to visit an older member.
+    /// Returns the rules that fall back to the 0.3 search if a member running that version may have the connection.
     pub(super) fn defer_to_older(&self) -> String {
         self.each_member(|name, other| match other.secret {
             Some(_) => String::new(),
@@ -25,8 +25,8 @@ impl Table<'_> {
         })
     }
 
-    /// The chains of version 0.3's search. They are always installed, because another member may learn later than this
-    /// one that all are upgraded.
+    /// The chains of version 0.3's search. They are always installed, because another member may keep using that search
+    /// until it learns that the upgrade is complete.
     pub(super) fn older_chains(&self) -> String {
         let Self { ttl, too_big, .. } = self;
         let holders = |are_later: bool| {

@@ -1,5 +1,6 @@
-//! Where a new connection goes. The host at which its SYN enters serves it, unless the directions name another member or no
-//! program listens for it. A host never passes on a SYN from the tunnel.
+//! The rules that decide which member serves a new connection. By default, the host that receives the SYN serves it.
+//! The host forwards the SYN if the directions name another member, or if nothing is listening locally. A SYN that
+//! arrived through the tunnel is never forwarded again.
 
 use super::super::leg::Leg;
 use super::super::sets::{ENTERED, QUEUED_LIFETIME, SEARCHING, STALLED, turn_off, turn_on};
@@ -9,8 +10,9 @@ impl Table<'_> {
     pub(super) fn opening(&self) -> String {
         let Self { outside, flow, .. } = self;
         let mac = self.rules.mac;
-        // An entry in `young` keeps the remaining packets of the handshake on this host. A host that is not searching
-        // needs no entry, unless a member runs version 0.3: that member may ask at any time, and asks only once.
+        // Adding a connection to the set `young` keeps the rest of its handshake on this host. Normally that is needed
+        // only while the host is searching. It is always needed if a member runs version 0.3, because that member may
+        // start a search at any time, and its search visits this host only once.
         let is_needed = if self.has_older() { String::new() } else { format!("meta protocol @{SEARCHING} ") };
         let note = format!("update @young {{ {flow} timeout {}s }}", QUEUED_LIFETIME.as_secs());
         let opening = format!(
@@ -19,7 +21,8 @@ impl Table<'_> {
              {is_needed}delete @offered {{ {flow} }} {note} accept\n\
              ether daddr {mac} {note}\n"
         );
-        // With NAT no socket has the packet's address, so only vipd can tell that HAProxy is gone.
+        // Skip the listener check with NAT, because no socket ever matches the packet's destination. In that case only
+        // vipd can detect that HAProxy is gone.
         let unanswered = if self.rules.has_nat { "" } else { "goto no_listener\n" };
         let enters =
             format!("{}\nmeta protocol @{SEARCHING} jump forward_new\n{unanswered}", turn_on(ENTERED));
@@ -33,8 +36,9 @@ impl Table<'_> {
     fn forward_new(&self) -> String {
         let flow = &self.flow;
         let offers = self.each_member(|name, _| format!("meta protocol @new-{name} jump offer\n"));
-        // `socket transparent <= 1` matches any socket. A listener on the VIP, or an old socket with the same ports, would
-        // also match the rest of the connection, so the connection is noted as another member's.
+        // If the forwarded SYN matches a listener bound to the VIP, or an old socket with the same ports, add the
+        // connection to `elsewhere`. Otherwise its later packets would match that socket too, and be mistaken for local
+        // ones. `socket transparent <= 1` matches any socket.
         let mut offer = format!(
             "delete @young {{ {flow} }}\n\
              socket wildcard 1 goto watch\n\
@@ -60,11 +64,12 @@ impl Table<'_> {
     }
 
     /// The chains that detect stalled forwarding. Probes do not prove that the other member's responses reach the
-    /// clients. Only the client's next packet after its SYN proves that, and that packet enters here too. So forwarding
-    /// has stalled if SYNs keep coming, and no such packet follows any of them.
+    /// clients. The only proof is the client's ACK, which arrives at this host just as its SYN did. Forwarding
+    /// therefore counts as stalled if SYNs keep arriving and none is followed by an ACK.
     ///
-    /// A repeated SYN does not count, so that one connection cannot stop the forwarding of all others. Only ports with a listener
-    /// on this host are watched, because a refused connection sends no further packet either.
+    /// Retransmitted SYNs are ignored, so that a single connection cannot stop the forwarding of all others. Only ports
+    /// with a listener on this host are watched, because a refused connection also produces no ACK and would look like
+    /// a stall.
     fn watch_handshakes(&self) -> String {
         let flow = &self.flow;
         let (patient, waiting) = (turn_on("patient"), turn_on("waiting"));

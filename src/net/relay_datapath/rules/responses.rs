@@ -1,8 +1,8 @@
 //! The rules for outgoing packets whose source is a VIP.
 //!
-//! The kernel resets a connection that it does not know. If another member may have that connection, the rules suppress the
-//! reset and note the connection. The client's retransmission is then [searched for](super::search), and only the end of that
-//! search allows a reset.
+//! The kernel responds with a reset to a packet of an unknown connection. If another member may have that connection,
+//! the rules suppress the reset and add the connection to the set `elsewhere`. The client's retransmission then starts
+//! a [search](super::search). A reset is allowed only after that search has failed.
 
 use super::super::Family;
 use super::super::device::Segments;
@@ -13,8 +13,8 @@ impl Table<'_> {
     pub(super) fn responses(&self, vips: &str) -> String {
         let ip = self.ip;
         let flow = format!("{ip} daddr . tcp dport . {ip} saddr . tcp sport");
-        // Only a bare RST is suppressed: when a program aborts a connection, its reset also has the ACK flag. Setting
-        // the window to 1 marks a reset as approved, so that it passes `filters::guard_resets`.
+        // Suppress only resets without the ACK flag. A program that aborts a connection sends RST with ACK, which must
+        // get through. Setting the window to 1 marks a reset as approved, so that it passes `filters::guard_resets`.
         let response = format!(
             "tcp flags & (syn | ack) == (syn | ack) goto handshake\n\
              tcp flags != rst accept\n\
@@ -23,7 +23,8 @@ impl Table<'_> {
              meta protocol @{SEARCHING} jump suppress\n\
              tcp window set 1\n"
         );
-        // If `elsewhere` is full, its update fails, and the last rule turns on the search for every packet.
+        // If the set `elsewhere` is full, the `update` rule fails. The last rule then turns on `SEARCHING`, which
+        // enables the search for all connections.
         let suppress = format!(
             "{ip} daddr {vips} return\n\
              {flow} @unclaimed return\n\
@@ -55,7 +56,8 @@ impl Table<'_> {
     fn handshake(&self, flow: &str) -> String {
         let Segments { v4, v6 } = self.rules.segments;
         let segment = if self.family == Family::V4 { v4 } else { v6 };
-        // A container's SYN-ACK has no socket on this host either, and must not be mistaken for a SYN cookie.
+        // Skip NAT connections. A container's SYN-ACK has no socket on this host, so it would be mistaken for a SYN
+        // cookie.
         let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };
         let rules = format!(
             "tcp option maxseg size set {segment}\n\

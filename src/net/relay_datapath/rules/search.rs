@@ -1,13 +1,17 @@
 //! How a packet finds the member that has its socket.
 //!
-//! The host at which the packet enters leads the search. It asks one member after the other, and an asked member either keeps
-//! the packet or sends it back. So the other members' directions play no part, and none of them resets the connection.
+//! The host that receives the packet from the client leads the search. It *asks* the members one at a time by
+//! forwarding the packet to them. Each member either keeps the packet or sends it back. The search therefore does not
+//! depend on the other members' directions, and asking a member never resets the connection. A *holder* is a member
+//! that may have open connections.
 //!
-//! 1. The member that takes new connections, and then the likely holders, keep the packet if they have the connection.
+//! 1. The member that takes new connections is asked first, followed by the likely holders. Each keeps the packet if it
+//!    has the connection.
 //! 2. Each holder is asked, and keeps the packet if it has the connection or a [trace](Table::keep_trace) of it.
-//! 3. The packet ends where a new connection would go. That kernel completes the handshake, or resets the connection.
+//! 3. If nobody keeps the packet, it goes to the member that takes new connections. That member's kernel either
+//!    completes the handshake or resets the connection.
 //!
-//! Each step leads to a later [`Leg`] or to a member whose name sorts later, so a packet cannot loop.
+//! A packet cannot loop, because each hop advances either to a later [`Leg`] or to a later member in name order.
 //!
 //! A host is *at rest* while its switch `SEARCHING` is off. It then starts to search for a connection only after its
 //! kernel has tried to [reset](super::responses) that connection.
@@ -22,10 +26,10 @@ impl Table<'_> {
         [self.sort(vips), self.lead(), self.answer_others(), self.keep_own(), self.copy_error()].concat()
     }
 
-    /// Decides whether a packet for a VIP is searched for.
+    /// Returns the chains that classify a packet for a VIP, and decide whether to search for its connection.
     fn sort(&self, vips: &str) -> String {
         let Self { ip, ttl, too_big, later_fragment, outside, flow, .. } = self;
-        // The first rule matches only on a kernel that does not reassemble.
+        // The first rule handles IP fragments, so it matches only if the kernel has not reassembled them.
         let vip = format!(
             "{later_fragment} goto datagram\n\
              tcp flags & (syn | ack) == syn goto opening\n\
@@ -37,8 +41,8 @@ impl Table<'_> {
             self.rules.mac,
             turn_on(FOLLOWING),
         );
-        // The second rule is for a local program that is connected to a former owner. Packets from the VIP itself and from
-        // containers stay, because another member could not answer them.
+        // The second rule is for a local program that is connected to a former owner. Packets whose source is the VIP
+        // or a container are not forwarded, because another member could not respond to them.
         let enters = format!(
             "iifname {outside} {} goto search\n\
              iifname \"lo\" {ip} saddr != {vips} goto search\n\
@@ -70,7 +74,7 @@ impl Table<'_> {
             + &chain("from_tunnel", &from_tunnel)
     }
 
-    /// The steps of the host at which the packet has entered.
+    /// Returns the chains that lead a search. They run on the host that received the packet from the client.
     fn lead(&self) -> String {
         let flow = &self.flow;
         let search = format!(
@@ -78,12 +82,13 @@ impl Table<'_> {
             self.defer_to_older(),
             self.send_to_new(Leg::AskNew)
         );
-        // The entry in `elsewhere` outlasts the general search, so a connection that is in use never needs a reset to
-        // be found.
+        // Record the connection in `elsewhere`, so that its packets are still forwarded after `SEARCHING` turns off.
+        // Otherwise an active connection would have to be rediscovered through a suppressed reset.
         let note = format!("update @elsewhere {{ {flow} }}\n");
         let (likely, next_likely) = self.round("likely", Leg::AskLikely);
         let (holders, next_holder) = self.round("holds", Leg::AskHolder);
-        // An earlier packet may have completed the handshake meanwhile.
+        // Check for a local socket again, because an earlier packet may have completed the handshake during this
+        // search.
         let end = format!(
             "socket wildcard 0 fib daddr type local goto stay\njump stay_if_trace\n{}goto stay\n",
             self.send_to_new(Leg::Last)
@@ -104,11 +109,12 @@ impl Table<'_> {
         .concat()
     }
 
-    /// Returns two lists of rules for one round of the search. One asks the first member whose `switch` is on. The
-    /// other handles a packet that a member has sent back, and asks the next member whose `switch` is on.
+    /// Returns two lists of rules for one round of the search. The first list sends the packet to the first member
+    /// whose `switch` is on. The second list handles a returned packet, and sends it to the next such member.
     ///
-    /// The first round skips the member that takes new connections, which has just been asked. The second round skips nobody,
-    /// because a move may have given that role to another member while the packet was on its way.
+    /// The `AskLikely` round skips the member that takes new connections, because that member has just been asked. The
+    /// `AskHolder` round skips nobody, because a move during the search may have changed which member takes new
+    /// connections.
     fn round(&self, switch: &str, leg: Leg) -> (String, String) {
         let (mut first, mut next, mut earlier) = (String::new(), String::new(), Vec::new());
         for other in &self.rules.others {
@@ -125,8 +131,8 @@ impl Table<'_> {
         (first, next)
     }
 
-    /// The steps of a host that is asked about a packet. If the host keeps the packet by mistake, the switch `unsure`
-    /// suppresses the resulting reset.
+    /// Returns the chains that handle a packet from another member's search. If this host keeps the packet by mistake,
+    /// the `unsure` switch suppresses the resulting reset.
     fn answer_others(&self) -> String {
         let Self { ttl, flow, .. } = self;
         let asked = format!(
@@ -137,11 +143,12 @@ impl Table<'_> {
         chain("asked", &asked) + &chain("keep_trace", &self.keep_trace("accept"))
     }
 
-    /// Keeps a packet of a connection that this host has.
+    /// Returns the chain that accepts a packet if its connection is on this host.
     ///
-    /// `socket wildcard 0` also matches a listener that is bound to the VIP. The kernel then tries to reset the
-    /// connection, and the suppressed reset adds the connection to `elsewhere`. A FIN or RST is kept even if the host
-    /// has only a trace of its connection. Otherwise every connection would end with a search.
+    /// `socket wildcard 0` also matches a listener that is bound to the VIP, so another member's packet may be accepted
+    /// by mistake. The kernel then sends a reset, and the rule that suppresses it adds the connection to `elsewhere`. A
+    /// FIN or RST is accepted even if the host has only a [trace](Table::keep_trace) of its connection. Otherwise
+    /// closing any connection would trigger a search.
     fn keep_own(&self) -> String {
         let flow = &self.flow;
         let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };
@@ -154,11 +161,13 @@ impl Table<'_> {
         chain("keep_own", &rules)
     }
 
-    /// Gives the verdict if this host has a *trace* of the connection: an unfinished handshake, or a socket in TIME-WAIT.
+    /// Returns rules that apply `verdict` if this host has a *trace* of the connection: an unfinished handshake, or a
+    /// socket in TIME-WAIT.
     ///
-    /// nftables cannot tell these two apart, and the client may have reused the port of a closed connection for one on another
-    /// member. So a trace counts only after the likely holders were asked. `socket transparent` matches every socket, and
-    /// `socket wildcard` only listeners and open connections.
+    /// nftables cannot tell these two states apart. A socket in TIME-WAIT can be misleading, because the client may
+    /// have reused its port for a new connection to another member. A trace is therefore considered only after the
+    /// likely holders have been asked. `socket transparent` matches every socket, while `socket wildcard` matches only
+    /// listeners and open connections.
     fn keep_trace(&self, verdict: &str) -> String {
         format!(
             "fib daddr type != local return\n\
@@ -169,7 +178,8 @@ impl Table<'_> {
         )
     }
 
-    /// Every holder gets a copy of the ICMP error "too big", because any of them may have its connection.
+    /// Copies an ICMP "too big" error to every member that may have open connections, because any of them could have
+    /// the affected one.
     fn copy_error(&self) -> String {
         let copies = self.each_member(|name, other| {
             let (ttl, leg, gateway) = (self.ttl, Leg::Last.ttl_before_dup(), self.gateway(other));

@@ -1,4 +1,4 @@
-//! vipd keeps an overlay IP on a healthy HAProxy. `docs/ARCHITECTURE.md` has the map.
+//! vipd keeps an overlay IP on a healthy HAProxy. See `docs/ARCHITECTURE.md` for an overview of the modules.
 
 #[macro_use]
 pub mod fault;

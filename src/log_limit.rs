@@ -1,4 +1,4 @@
-//! Limits how many refused requests and operators' orders are logged, so that no caller can fill the disk.
+//! Rate-limits the logging of refused requests and operator commands, so that no caller can fill the disk.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -8,13 +8,13 @@ use std::time::Duration;
 use crate::clock;
 use crate::model::Time;
 
-/// How many refusals are logged within a [`WINDOW`]. Ten show what is tried, and by whom.
+/// How many refusals are logged within a [`WINDOW`]. Ten lines are enough to show who is attempting what.
 const REFUSALS_MAX: u32 = 10;
-/// How many orders are logged within a [`WINDOW`]. This is enough for orders that people give by hand or by a script.
+/// How many operator commands are logged within a [`WINDOW`]. This is enough for both manual and scripted use.
 const ORDERS_MAX: u32 = 60;
 const WINDOW: Duration = Duration::from_secs(60);
 
-/// The refusals and orders of one port.
+/// The log rate limits of one listening port: one for refused requests and one for operator commands.
 #[derive(Default, Debug)]
 pub struct Refusals {
     refused: Mutex<Window>,
@@ -25,7 +25,7 @@ pub struct Refusals {
 struct Window {
     since: Time,
     count: u32,
-    /// How many were left out since the last line.
+    /// The number of events suppressed since the last logged one.
     left_out: u64,
 }
 
@@ -40,14 +40,16 @@ impl Refusals {
         }
     }
 
-    /// Counts an order, and says how to log it. `None` means at level debug only. `Some(n)` means as a normal line,
-    /// where `n` is the number of orders suppressed since the last line, if any.
+    /// Counts an operator command against the rate limit. Returns `None` if the limit is exceeded, in which case the
+    /// caller should log at debug level only. Otherwise returns `Some(n)`, where `n` is the number of commands
+    /// suppressed since the last logged one, if any.
     pub fn count_order(&self) -> Option<Option<NonZeroU64>> {
         left_out(&self.orders, ORDERS_MAX, clock::now()).map(NonZeroU64::new)
     }
 }
 
-/// How many events were left out before this one. `None` if this one is left out too.
+/// Counts an event, and returns `None` if it must be suppressed. Otherwise returns the number of events suppressed
+/// since the last logged one.
 fn left_out(window: &Mutex<Window>, most: u32, now: Time) -> Option<u64> {
     let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
     if now.since(window.since) >= WINDOW {

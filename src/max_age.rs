@@ -1,7 +1,7 @@
-//! A connection that this end closes at a certain age, whatever the other end does.
+//! A connection that is closed when it reaches a maximum age, regardless of what the peer does.
 //!
 //! A member limits the age of the connections that it has opened (`raft/links.rs`), and also of those that it has
-//! accepted (`conn/caller.rs`). The other end may have changed since the handshake. Without a limit, a peer whose
+//! accepted (`conn/caller.rs`). The peer is authenticated only during the handshake. Without a limit, a peer whose
 //! certificate was revoked would keep its connection.
 
 use std::future::Future as _;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// A connection with a maximum age. Beyond it, every operation fails, also one that is already waiting.
+/// A connection with a maximum age. Once it has expired, all operations fail, including pending ones.
 #[derive(Debug)]
 pub struct MaxAge<W> {
     wire: W,
@@ -25,13 +25,14 @@ impl<W> MaxAge<W> {
         Self { wire, until: Box::pin(tokio::time::sleep(age)) }
     }
 
-    /// Sets how long the connection lasts from now on.
+    /// Resets the timer so that the connection expires `age` from now.
     pub fn lasts(&mut self, age: Duration) {
         self.until.set(tokio::time::sleep(age));
     }
 
     /// Fails once the connection is too old. Every operation calls this, not only reads: if the other end accepts no
-    /// data, HTTP/2 waits for ever to write and never reads. The same task reads and writes, so one timer wakes it.
+    /// data, HTTP/2 waits for ever to write and never reads. One timer is enough, because the same task does both the
+    /// reading and the writing.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.until.as_mut().poll(cx).is_ready() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }

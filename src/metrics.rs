@@ -29,12 +29,12 @@ const REFUSALS: [&str; 5] = ["unauthorized", "credentials", "clock", "not-found"
 /// The phases of a move, in their order.
 const PHASES: [&str; 6] = ["detect", "elect", "claim", "address", "route", "verify"];
 
-/// Two metrics have the same name, or Prometheus could not read one.
+/// A metric is invalid, or has the same name as another.
 #[derive(Debug, thiserror::Error)]
 #[error("a metric cannot be registered: {0}")]
 pub struct MetricsError(#[from] prometheus::Error);
 
-/// What ENA's driver reports for one interface about the connections that the security groups track.
+/// The ENA driver's statistics on security group connection tracking, for one interface.
 pub struct ConntrackAllowance {
     pub interface: String,
     /// How many packets EC2 has dropped because the table was full.
@@ -43,7 +43,7 @@ pub struct ConntrackAllowance {
     pub available: Option<u64>,
 }
 
-/// The values of one gauge at one moment. A gauge without samples is absent.
+/// The values of one gauge at one moment. A gauge without samples is not exported.
 pub struct Gauge {
     pub name: &'static str,
     pub help: &'static str,
@@ -51,7 +51,7 @@ pub struct Gauge {
     pub samples: Vec<Sample>,
 }
 
-/// The value of each label, and the gauge's value for them.
+/// The label values of one time series, and its current value.
 pub type Sample = (Vec<String>, f64);
 
 /// All metrics. Cheap to clone.
@@ -155,8 +155,8 @@ impl Metrics {
         })
     }
 
-    /// Creates the counters at 0. Prometheus's `increase()` would miss the first event of a counter that only appears
-    /// with that event.
+    /// Initializes the counters to 0. Otherwise a counter would first appear with the value 1, and Prometheus's
+    /// `increase()` would miss that first event.
     pub fn start_at_zero(&self, moves: &[(&str, &str)], fences: &[&str]) {
         for (kind, reason) in moves {
             self.moves.with_label_values(&[*kind, *reason]);
@@ -183,7 +183,8 @@ impl Metrics {
         self.gauges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces all of ENA's counters, so that no stale value hides a full table.
+    /// Replaces all ENA metrics. The old values are cleared, because a stale value could hide a full connection
+    /// tracking table.
     pub fn conntrack_allowances(&self, allowances: &[ConntrackAllowance]) {
         self.conntrack_available.reset();
         self.conntrack_exceeded.reset();
@@ -218,7 +219,7 @@ impl Metrics {
         self.phases.with_label_values(&[phase]).observe(took.as_secs_f64());
     }
 
-    /// All metrics, as Prometheus reads them.
+    /// Renders all metrics in the Prometheus text format.
     pub fn text(&self) -> Result<String, MetricsError> {
         let shown = Registry::new();
         for Gauge { name, help, labels, samples } in self.gauges().values() {

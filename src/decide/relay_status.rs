@@ -1,4 +1,4 @@
-//! What operators, the other members and the rest of the engine learn of the relay.
+//! Exposes the relay's state to operators, to the other members and to the rest of the engine.
 
 use std::time::Duration;
 
@@ -7,23 +7,23 @@ use super::{Engine, RelayReport};
 use crate::model::{Name, Routing, Time};
 use crate::mutant::{self, Mutant};
 
-/// One member's part in the relay, as this member sees it.
+/// The relay state of one member, as seen by the local member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayStatus {
-    /// How many connections it still serves as a former owner, and when those that are left are reset. With zonal
-    /// routing they are never reset.
+    /// The number of connections that the member still serves as a former owner, and the deadline at which any that
+    /// remain are reset. With zonal routing there is no deadline.
     pub remaining: Option<(u64, Option<Time>)>,
-    /// Whether clients' packets enter at its host.
+    /// Whether client packets arrive at the member's host.
     pub has_traffic: bool,
-    /// The member to which its host passes new connections.
+    /// Where the member's host forwards new connections.
     pub forwards_to: Option<Name>,
-    /// Whether its host is directed to forward new connections, but their handshakes do not complete.
+    /// True if the member's host is supposed to forward new connections, but their handshakes do not complete.
     pub is_stalled: bool,
 }
 
 impl Engine {
-    /// Why a planned move of the VIP from this member to `to` would reset the open connections; `None` if it keeps
-    /// them.
+    /// Returns the reason why a planned move from this member to `to` would reset the open connections, or `None` if
+    /// they would survive.
     pub fn resets_connections(&self, to: &Name) -> Option<String> {
         let (me, view) = (&self.settings.me, self.relay.view());
         if self.settings.vips.is_empty() {
@@ -62,7 +62,7 @@ impl Engine {
         }
     }
 
-    /// What this member tells the others; `None` if the relay is switched off here.
+    /// Returns the relay state to report to the other members, or `None` if the relay is disabled on this member.
     pub fn relay_report(&self, now: Time) -> Option<RelayReport> {
         let open = self.remaining(now, &self.settings.me).map_or(0, |(connections, _)| connections);
         let view = self.relay.view();
@@ -82,7 +82,7 @@ impl Engine {
         self.relay.view().has_started && self.relay.view().problem.is_none()
     }
 
-    /// With zonal routing: whether this member has counted its connections since its last route went to another member.
+    /// Returns true if the routing is zonal and this member has counted its connections since losing its last route.
     pub fn has_counted_connections(&self) -> bool {
         self.routing() == Routing::Zonal && self.relay.zonal_connections().is_some()
     }
@@ -101,8 +101,8 @@ impl Engine {
         }
     }
 
-    /// How long packets still entered here after EC2 had shown the last move away from this member. `None` before the
-    /// first such move with traffic.
+    /// Returns how long packets kept arriving here after EC2 showed that the routes had moved away. The value is from
+    /// the last time that this member lost its routes while it had traffic, and is `None` if that has never happened.
     pub fn route_lag(&self) -> Option<Duration> {
         self.relay.route_lag()
     }
@@ -119,7 +119,8 @@ impl Engine {
             (self.relay.connections(name)? as u64, self.relays_until(now)?)
         } else {
             let (until, peer) = (self.relay.serves_until(now, name)?, self.peers.get(name)?);
-            // Use a silent member's last count as long as packets are still forwarded to its host.
+            // If the member has stopped reporting, keep using its last connection count for as long as packets are
+            // forwarded to its host.
             let is_visited = self.relay.asks(name);
             (peer.relay.as_ref().filter(|_| peer.reachable || is_visited)?.open, until)
         };
@@ -127,19 +128,21 @@ impl Engine {
     }
 }
 
-/// What the rest of the engine has to know.
+/// Relay queries for the rest of the engine.
 impl Engine {
-    /// Whether a planned move to this member has to wait, because the member could not forward yet.
+    /// Returns true if the relay is still starting and cannot forward yet. Planned moves to this member must wait
+    /// meanwhile.
     pub fn is_relay_starting(&self, now: Time) -> bool {
         !self.settings.relay_limit.is_zero() && self.relay.is_starting(now)
     }
 
-    /// Until when this member, a former owner, serves the connections that it has; `None` if it has none to serve.
+    /// Returns the deadline until which this member serves its remaining connections as a former owner, or `None` if it
+    /// has none to serve.
     pub(super) fn relays_until(&self, now: Time) -> Option<Time> {
         let (me, relay) = (&self.settings.me, &self.relay);
         let owner = self.ledger.owner().filter(|owner| *owner != me)?;
         let until = relay.serves_until(now, me)?;
-        // The owner may not have reported yet, if this member has just started.
+        // If the owner has not reported yet, assume that its relay works. This member may have only just started.
         let owner_takes_part = self.peers.get(owner).is_none_or(|peer| {
             let is_able = peer.relay.as_ref().is_some_and(|report| report.problem.is_none());
             let is_cut_off =
@@ -171,8 +174,8 @@ impl Engine {
         is_unrouted && is_counted && self.relays_until(now).is_some() && self.has_limited_addresses()
     }
 
-    /// Whether `name` would get the clients' packets as the owner without any call to EC2, because the host to which the
-    /// routes lead would forward them.
+    /// Returns true if forwarding alone would deliver client packets to `name` if it became the owner. No EC2 call
+    /// would be needed, because the host that the routes point at can forward to `name`.
     pub(super) fn would_get_packets(&self, name: &Name) -> bool {
         let is_linked = |name: &Name| *name == self.settings.me || self.relay.reaches(&self.peers, name);
         let entry = self.ledger.last_routed();
@@ -183,9 +186,9 @@ impl Engine {
             && !mutant::on(Mutant::HandOverWithoutEc2)
     }
 
-    /// The member to which `host` passes new connections, as far as this member knows. A host whose vipd is silent
-    /// counts as forwarding only while a leader directs its kernel. With single routing, that leader has to be the
-    /// target.
+    /// Returns the member to which `host` forwards new connections, as far as we know. If vipd on `host` is silent, we
+    /// assume that the host forwards only while a leader sends directions to its kernel. With single routing, that
+    /// leader must also be the forwarding target.
     pub fn forwarding_target(&self, host: &Name) -> Option<&Name> {
         if self.routing() == Routing::Zonal {
             return self.relay.substitute_for(host);

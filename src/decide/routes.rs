@@ -1,4 +1,4 @@
-//! The managed routes, as this member last saw them, and when it reads them again (FENCING.md, F-c).
+//! Keeps this member's latest view of the managed routes, and schedules the next read (FENCING.md, F-c).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,8 @@ use crate::mutant::{self, Mutant};
 pub(super) struct Routes {
     /// The newest successful read, and when it began.
     observed: Option<(Time, ObservedRoutes)>,
-    /// When this member learned of the newest claim, or that its move has reached every table.
+    /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
+    /// move.
     moved: Time,
     /// When this member's last swap ended. Initially this is the start of the process, because the previous process may
     /// have swapped just before.
@@ -29,7 +30,7 @@ pub(super) struct Routes {
     /// When the next read is due.
     next: Time,
     read_error: Option<String>,
-    /// Why the last swap of each route failed, until the route is right again.
+    /// The error from each route's last failed swap. It is cleared once the route is correct again.
     errors: BTreeMap<RouteKey, String>,
     contended: BTreeMap<RouteKey, usize>,
     repairs: u64,
@@ -50,8 +51,7 @@ impl Routes {
         }
     }
 
-    /// Makes the next read due at `at`, if it is not due earlier. A read that is already in progress can satisfy the
-    /// request.
+    /// Schedules the next read for no later than `at`. A read that is already in progress can satisfy the request.
     pub(super) fn read_by(&mut self, at: Time) {
         self.next = self.next.min(at);
     }
@@ -62,7 +62,7 @@ impl Routes {
         self.next = now;
     }
 
-    /// Ignores the answer of a read in progress, and makes another one due.
+    /// Abandons any read in progress, so that its response is ignored, and schedules a new read for `now`.
     pub(super) fn restart_read(&mut self, now: Time) {
         (self.asked, self.next) = (None, now);
     }
@@ -77,15 +77,15 @@ impl Routes {
         self.observed.as_ref().filter(|(asked, _)| *asked >= from).map(|(_, observed)| observed)
     }
 
-    /// Notes whether the ledger says that routes have moved, which outdates the reads so far.
+    /// Marks all earlier reads as outdated if the ledger shows that routes moved between `before` and `after`.
     pub(super) fn on_applied(&mut self, now: Time, before: &Ledger, after: &Ledger) {
         let progress = |ledger: &Ledger| (ledger.claim.as_ref().map(|c| c.epoch), ledger.is_in_sync());
         let assigned = |ledger: &Ledger| (ledger.assignment.version, ledger.assignment.unconfirmed.len());
         if progress(before) != progress(after) || assigned(before) != assigned(after) {
             self.moved = now;
         }
-        // Treat a reassignment like a swap of our own. The owner may have pointed a route here, and reads lag behind
-        // that swap just as long.
+        // Treat a reassignment like a swap of our own. The owner may have pointed a route at this member, and the
+        // owner's swaps take just as long as ours to appear in reads.
         if assigned(before) != assigned(after) {
             self.swapped = now;
         }
@@ -98,12 +98,12 @@ impl Routes {
         self.swapped = now;
     }
 
-    /// The time from which reads certainly show this member's own swaps.
+    /// Returns the time after which reads are sure to reflect this member's own swaps.
     pub(super) fn own_swaps_show_from(&self) -> Time {
         self.swapped + READ_LAG
     }
 
-    /// Notes why a route is not right. Returns whether it had no error before.
+    /// Records an error for `route`. Returns true if the route had no error before.
     pub(super) fn set_error(&mut self, route: RouteKey, why: String) -> bool {
         self.errors.insert(route, why).is_none()
     }
@@ -120,8 +120,8 @@ impl Routes {
         self.repairs += 1;
     }
 
-    /// Starts a read if one is due. The adapter ends every read by its deadline, with an error if necessary. If its answer
-    /// is lost, the next read does not wait for it.
+    /// Starts a read if one is due. The adapter completes every read by its deadline, with an error if necessary. If
+    /// that result gets lost, the next read starts anyway after `READ_TIMEOUT`.
     pub(super) fn read_if_due(&mut self, now: Time, out: &mut Vec<Effect>) {
         if now >= self.next && self.asked.is_none_or(|at| now.since(at) >= READ_TIMEOUT) {
             (self.asked, self.next) = (Some(now), now);
@@ -129,7 +129,8 @@ impl Routes {
         }
     }
 
-    /// Ends the read that began at `asked`. Returns whether its answer is still wanted.
+    /// Marks the read that began at `asked` as finished. Returns false if that read has been abandoned, in which case
+    /// its response must be ignored.
     pub(super) fn end_read(&mut self, asked: Time) -> bool {
         self.asked.take_if(|at| *at == asked).is_some()
     }
@@ -145,7 +146,8 @@ impl Routes {
         self.read_error = Some(error.to_string());
     }
 
-    /// Makes the next read due `interval` after the one that began at `asked`, unless one was requested since.
+    /// Schedules the next read for `asked + interval`, where `asked` is the start of the last read. Does nothing if
+    /// another read has been requested in the meantime.
     pub(super) fn plan_next_read(&mut self, asked: Time, interval: Duration) {
         if self.next <= asked {
             self.next = asked + interval;
@@ -174,12 +176,12 @@ impl Engine {
         self.routes.read_error.as_deref()
     }
 
-    /// Why the newest read failed, or lacks this route.
+    /// Returns the error if the latest read failed, either entirely or just for `route`.
     pub fn read_error_of(&self, route: &RouteKey) -> Option<&str> {
         self.read_error().or_else(|| self.observed()?.error_of(route))
     }
 
-    /// Why the last swap of this route failed; `None` once the route was right again.
+    /// Returns the error from the last failed swap of `route`, or `None` once the route is correct again.
     pub fn route_error(&self, route: &RouteKey) -> Option<&str> {
         self.routes.errors.get(route).map(String::as_str)
     }
@@ -215,8 +217,8 @@ impl Engine {
     /// Every managed route, in the order in which they are swapped.
     pub(super) fn managed_routes(&self) -> Vec<RouteKey> {
         let (tables, elastic_ips) = (self.managed_tables(), self.elastic_ips());
-        // Tables found by tag may bring the total above `ROUTES_MAX`. Reads find the routes that are cut off here, and
-        // later intents cover them.
+        // Truncate the list, because tables found by tag may bring the total above `ROUTES_MAX`. The omitted routes
+        // still show up in reads, and are swapped under later intents.
         let overlay = plan::routes(&tables, &self.settings.vips, &[]).take(ROUTES_MAX - elastic_ips.len());
         overlay.chain(plan::routes(&[], &[], elastic_ips)).collect()
     }
@@ -227,7 +229,7 @@ impl Engine {
         resources
     }
 
-    /// The member to which this owner points `route`.
+    /// Returns the member that `route` should point at: its assigned server, or else this member, the owner.
     pub(super) fn server_of(&self, route: &RouteKey) -> &Name {
         self.ledger.assignment.servers.get(&route.resource()).unwrap_or(&self.settings.me)
     }
@@ -245,7 +247,7 @@ impl Engine {
         if *member == self.settings.me { &self.settings.eni } else { &self.peers.get(member)?.eni }.as_ref()
     }
 
-    /// The interfaces of all members that may serve, if each one is known.
+    /// Returns the interfaces of all members except witnesses, or `None` if any of them is unknown.
     pub fn serving_interfaces(&self) -> Option<Vec<EniId>> {
         let serving = self.raft.members().filter(|(_, member)| !member.witness);
         serving.map(|(_, member)| self.interface_of(&member.name).cloned()).collect()
@@ -261,7 +263,7 @@ impl Engine {
         )
     }
 
-    /// What each managed route needs, by this read.
+    /// Returns the action that each managed route needs, according to `observed`.
     pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
         let is_decided = |route: &RouteKey| match &self.stage {
             Stage::Owning(o) => {
@@ -269,7 +271,8 @@ impl Engine {
             }
             _ => false,
         };
-        // Tables beyond the limit get no server, so they must not wait for one.
+        // Tables beyond `ROUTES_MAX` are never assigned a server. So new tables wait for their assignment only if all
+        // routes fit within that limit.
         let all_fit =
             observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
         let destination = |route: &RouteKey| {
@@ -285,7 +288,7 @@ impl Engine {
         )
     }
 
-    /// How long after a read the next one is due (FENCING.md, F-c).
+    /// Returns the current interval between reads of the routes (FENCING.md, F-c).
     pub(super) fn read_interval(&self, now: Now) -> Duration {
         let Stage::Owning(o) = &self.stage else {
             let may_lag = now.time < self.routes.own_swaps_show_from() + FAST_READ_INTERVAL;

@@ -17,7 +17,7 @@ pub struct Settings {
     pub zone_id: Option<String>,
     /// The network interface that the routes point at while this member owns the VIP. A witness may have none.
     pub eni: Option<EniId>,
-    /// The last part of a lease, which is not used.
+    /// The safety margin at the end of a lease, during which the lease is not used.
     pub margin: Duration,
     pub election_max: Duration,
     pub attempt_timeout: Duration,
@@ -31,14 +31,14 @@ pub struct Settings {
 /// The settings that a reload may change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tunable {
-    /// This member as its own file describes it. Decisions use the description in the membership, which the
-    /// leader updates from the file.
+    /// This member's description from the local configuration file. The leader copies it into the Raft membership, and
+    /// decisions are based on that copy.
     pub own: Member,
-    /// The routing that this member's file asks for. The ledger has the one that is in force.
+    /// The routing mode in the local configuration file. The mode that is actually in effect is stored in the ledger.
     pub routing: Routing,
     /// `aws.table_zones`. `None` means that the table has no zone.
     pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
-    /// The tables listed in the file. Each read adds those found by tag.
+    /// The route tables listed in the configuration file. Tagged tables are discovered separately, on each read.
     pub tables: Vec<RouteTableId>,
     pub create_missing: bool,
     pub reconcile: Duration,

@@ -1,8 +1,9 @@
-//! A failure that all members share moves nothing.
+//! Prevents a move if all members have the same failure.
 //!
-//! A backend without servers, or a check that answers "no", often has a cause outside the host. The members notice such
-//! a cause at different times, and notice its end at different times. So the local member counts as worse than another
-//! one only after the difference has lasted longer than the possible delay between members (the *spread*).
+//! When a backend has no servers or a health check gets a negative response, the cause is often outside the host. The
+//! members do not all notice the failure, or the recovery, at the same moment. The longest possible delay between them
+//! is called the *spread*. The local member counts as less healthy than another member only after the difference has
+//! lasted longer than the spread.
 
 use super::{Engine, Peer};
 use crate::model::{SERVER_SPREAD, Time};
@@ -12,12 +13,14 @@ impl Engine {
         self.has_more_proxies_down().then(|| self.more_proxies_down.unwrap_or(now))
     }
 
-    /// Whether this member's failing check is too new to tell if the other members share it (`choice/standing.rs`).
+    /// Returns true if this member's health check failed so recently that the other members may not have noticed the
+    /// same failure yet (`choice/standing.rs`).
     pub fn may_share_failure(&self) -> bool {
         self.standings.get(&self.settings.me).is_some_and(|record| record.may_share_failure)
     }
 
-    /// The proxies that are down here, if another member has had fewer of them down for long enough.
+    /// Describes the proxies that are down on this member. Returns `None` until this member has had more proxies down
+    /// than some other member for `SERVER_SPREAD`.
     pub(super) fn proxy_problem(&self) -> Option<String> {
         let since = self.more_proxies_down?;
         let down = self.checkup.proxies_down.as_ref()?;
@@ -29,16 +32,16 @@ impl Engine {
         ours > 0 && self.fewest_proxies_down().is_some_and(|fewest| fewest < ours)
     }
 
-    /// Whether `report` shows that a member's HAProxy or service port has failed. A member that only lacks one of its
-    /// addresses is unhealthy too, but still serves its other addresses. Its proxies count as failed only if more of them
-    /// are down than on the best member.
+    /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not
+    /// enough: a member that lacks one address is unhealthy, but still serves its other addresses. Proxies that are
+    /// down count as a failure only if the member has more of them than the healthiest member does.
     pub(super) fn shows_failure(&self, report: &Peer) -> bool {
         let has_more_down = || report.proxies_down.unwrap_or(0) > self.fewest_proxies_down().unwrap_or(0);
         report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable || has_more_down())
     }
 
-    /// The fewest proxies that are down on any healthy member that may own the VIP. A member that does not report its
-    /// proxies may have the same ones down as the others, so it does not count.
+    /// Returns the lowest `proxies_down` count among the healthy members that may own the VIP. Members that report no
+    /// count are skipped, because their proxies may be down too.
     fn fewest_proxies_down(&self) -> Option<u32> {
         let counts_itself = self.ineligible().is_none() && !self.health().is_unhealthy();
         let ours = self.checkup.proxies_down.as_ref().filter(|_| counts_itself).map(|down| down.count);
@@ -46,7 +49,7 @@ impl Engine {
         healthy.filter_map(|peer| peer.proxies_down).chain(ours).min()
     }
 
-    /// The other members that report and may own the VIP.
+    /// Returns the other members that are reachable and eligible to own the VIP.
     fn rivals(&self) -> impl Iterator<Item = &Peer> {
         let may_own = |name| !self.ledger.drained.contains(name) && !self.is_witness(name);
         let rivals = self.peers.iter().filter(move |(name, _)| may_own(*name)).map(|(_, peer)| peer);

@@ -1,9 +1,9 @@
-//! A leader without a lease lets the others elect.
+//! Pauses a leader's appends when it cannot get a lease, so that the other members can elect a new leader.
 //!
-//! A voter that receives an append promises to vote for nobody else for the length of a lease, even if its
-//! acknowledgement arrives too late to give the leader that lease. So a leader behind a slow link could neither act nor
-//! be replaced. To prevent this, the leader sends no appends for a moment, and the promises expire. Silence can only
-//! shorten a lease, so it does not weaken the fence.
+//! A voter that receives an append promises to vote for nobody else for the length of a lease. The promise holds even
+//! if the acknowledgement arrives too late to give the leader a lease. A leader behind a slow link could therefore
+//! neither act nor be replaced. To prevent this, the leader briefly stops sending appends, which lets the promises
+//! expire. Doing so can only shorten a lease, so it does not weaken the fence.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use super::{Effect, Engine, Notice, Role};
 use crate::model::{Term, Time};
 use crate::mutant::{self, Mutant};
 
-/// The length of a silence in election timeouts: one for the promises to expire, and three for elections.
+/// How many election timeouts the leader stays silent: one for the promises to expire, and three for elections.
 const SILENT_TIMEOUTS: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Silence {
-    /// When the current wait for a lease began. The wait restarts when a silence ends.
+    /// When the leader began waiting for a lease. The timer restarts each time the leader resumes sending.
     blocking_since: Option<Time>,
-    /// The newest term in which a silence was logged.
+    /// The latest term for which `Notice::FallingSilent` was logged.
     reported: Term,
 }
 
@@ -53,9 +53,9 @@ impl Silence {
 }
 
 impl Engine {
-    /// Whether this leader has no lease, and may be what keeps the others from electing. A leader that is in touch with
-    /// nobody holds no promises, so it blocks no election. It keeps sending, so that it still leads when the others are
-    /// back and the VIP need not move.
+    /// Returns true if this leader has no lease, but its appends may be preventing an election. Returns false if no
+    /// other member is reachable, because the leader then holds no promises. An isolated leader keeps sending appends,
+    /// so that it is still the leader when the others return and the VIP does not have to move.
     pub(super) fn may_block_election(&self, now: Time) -> bool {
         if self.raft.role != Role::Leader
             || self.has_lease(now)

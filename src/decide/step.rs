@@ -1,7 +1,7 @@
-//! One step of the engine: the event, then the passes, in an order that matters.
+//! Runs one step of the engine: handles the event, then runs a series of passes over the state. Their order matters.
 //!
-//! This file and `dispatch.rs` only connect the parts. A part changes nothing but its own state, and learns about the rest
-//! from arguments that a `&self` method of the engine has computed.
+//! This file and `dispatch.rs` only wire the engine's components together. Each component changes only its own state.
+//! Anything else that it needs is computed by a `&self` method of the engine and passed in as an argument.
 
 use super::choice::standing::Standings;
 use super::relay_plan::Situation;
@@ -15,7 +15,7 @@ impl Engine {
     /// Processes one event and returns the actions that follow from it.
     pub fn step(&mut self, now: Now, event: Event) -> Vec<Effect> {
         let mut out = self.process(now, event);
-        // A stop requests its handover as an operator would.
+        // A stopping member starts its handover with the same kind of request that an operator would send.
         if self.stopping.as_mut().is_some_and(|stopping| stopping.take_due_handover(now.time)) {
             out.extend(self.process(now, Event::Requested(self.stop_request())));
         }
@@ -47,8 +47,8 @@ impl Engine {
         out
     }
 
-    /// Whether the event only renews the lease of an owner at rest, just after the passes have run. The answers to one
-    /// heartbeat arrive together, so only the first answer has to run the passes.
+    /// Returns true if the passes can be skipped: they have just run, and `event` only renews an idle owner's lease.
+    /// The responses to a heartbeat arrive together, so it is enough to run the passes for the first response.
     fn is_routine(&self, event: &Event) -> bool {
         let Event::Acknowledged { from, .. } = event else { return false };
         let is_punctual = |sent: Time| self.now.since(sent) < self.settings.election_max / 2;
@@ -60,11 +60,12 @@ impl Engine {
     }
 
     fn run_passes(&mut self, now: Now, is_heartbeat: bool, is_report: bool, out: &mut Vec<Effect>) {
-        // Learn: the judgements of members that all decisions below read.
+        // Assess the members first, because all the decisions below depend on the result.
         self.host_notices.follow(now.wall, self.settings.relay_limit, out);
         self.more_proxies_down = self.more_proxies_down_since(now.time);
         self.judge_members(is_heartbeat, is_report, out);
-        // Lead. Orders come first, because a drain starts a handover that the stage continues in the same step.
+        // Do the leader's work. Apply operators' orders before advancing `self.stage`, so that a handover started by a
+        // drain makes progress in this same step.
         self.follow_orders(now, out);
         match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Idle => self.stage = Stage::Idle,
@@ -73,27 +74,28 @@ impl Engine {
             Stage::HandingOver(handover) => self.stage = self.continue_handover(now, handover, out),
             Stage::Transferred { since } => self.stage = self.wait_for_next_leader(now, since, out),
         }
-        // These passes read the stage, so they follow it. They do not depend on each other.
+        // These passes read `self.stage`, so they run after it is updated. They do not depend on each other.
         self.let_others_elect(now.time, out);
         self.forget_failed_turns();
         self.maintain_members(now.time, out);
         self.report_move_ended(out);
         self.watch(now, out);
-        // Serve. The relay needs to know whether routes still lead here, and the address stays while the relay needs it.
+        // Update the relay and the addresses. The order matters: the relay needs to know whether routes still lead
+        // here, and an address is kept for as long as the relay needs it.
         self.lease_end = self.lease_deadline().or(self.lease_end);
         if self.addresses.follow_release(self.next_release(now.time)) {
             self.routes.read_by(now.time + RELEASE_READ_DELAY);
         }
         self.follow_relay(now.time, out);
         self.addresses.keep(now, &self.address_situation(now), &self.settings, out);
-        // Ask EC2. This comes last, because every pass above may make a read due.
+        // Schedule the EC2 requests last, because any pass above may have requested a read.
         self.schedule_read(now, out);
         self.schedule_zone_read(now.time, out);
         self.schedule_dry_run(now.time, out);
     }
 
-    /// Updates reachability, standings and contacts. Some of this is skipped for a heartbeat response, which is the
-    /// most frequent event and tells nothing new unless a timer is running.
+    /// Updates `reachability`, `standings` and `contacts`. Some of the work is skipped for heartbeat responses, which
+    /// are the most frequent events and change nothing here unless a timer is running.
     fn judge_members(&mut self, is_heartbeat: bool, is_report: bool, out: &mut Vec<Effect>) {
         if is_report || self.reachability.is_suspecting() {
             let next =

@@ -1,8 +1,8 @@
-//! A member that is told to stop: it hands over, waits for what clients still need, and exits.
+//! Graceful shutdown: the member hands over, waits until clients no longer need it, and exits.
 //!
-//! If only vipd stops, the kernel goes on forwarding and HAProxy goes on serving. If the host goes down, both end with
-//! it. In that case vipd keeps running until no client needs the host. The service manager stops HAProxy and the
-//! network only after vipd has exited.
+//! If only vipd stops, the kernel keeps forwarding and HAProxy keeps serving. If the whole host shuts down, forwarding
+//! and HAProxy stop too, so vipd delays its exit until no client needs the host. This works because the service manager
+//! stops HAProxy and the network only after vipd has exited.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{
 use crate::ledger::Cause;
 use crate::model::{Routing, Time};
 
-/// The id of the handover that a stop requests. The driver counts its ids up from 0.
+/// The request id for the handover at shutdown. It cannot collide with the driver's ids, which count up from 0.
 pub(super) const STOP_REQUEST: RequestId = RequestId(u64::MAX);
 
 /// What is about to stop.
@@ -39,7 +39,7 @@ pub enum Exit {
 pub(super) struct Stopping {
     what: Stop,
     pub(super) since: Time,
-    /// Until when packets may follow a route or an Elastic IP that has led here.
+    /// The time until which packets may still arrive here through a route or an Elastic IP that pointed at this host.
     routed_until: Time,
     handover: Handover,
 }
@@ -88,7 +88,8 @@ impl Engine {
         }
     }
 
-    /// The state of the stop after a step, in which the handover may have been answered.
+    /// Returns the shutdown state after a step. `answer` is the response to the handover request, if the step produced
+    /// one.
     pub(super) fn next_stopping(
         &self,
         stopping: Stopping,
@@ -106,8 +107,8 @@ impl Engine {
                 out.push(Effect::Report(Notice::StopHandover(answer.map(drop))));
                 Handover::Ended
             }
-            // Hand over once more: a member that waits for its last clients can be elected again if its successor
-            // fails.
+            // Hand over again if this member has become the owner again. That can happen if its successor fails while
+            // this member is still waiting for its last clients.
             None if stopping.handover == Handover::Ended
                 && self.is_last_owner()
                 && self.serves_last_clients() =>
@@ -119,10 +120,11 @@ impl Engine {
         Stopping { handover, ..stopping }
     }
 
-    /// Whether the handover of a stop is worth another request.
+    /// Returns true if a stopping member should retry its handover after `refusal`.
     fn is_temporary(&self, refusal: &Refusal) -> bool {
         match refusal {
-            // Without a claim, this member was elected or began to hand over a moment ago. Some claim will follow.
+            // `NoClaim` means that this member has just been elected or has just begun to hand over. In both cases a
+            // member will claim the VIP soon.
             Refusal::UnderWay(_) | Refusal::NoClaim => true,
             Refusal::NotLeader => self.is_last_owner(),
             // The other members were restarted a moment ago, and one of them can take over soon.
@@ -145,7 +147,7 @@ impl Engine {
         if has_handed_over && (self.is_last_owner() || (may_leave_address && !self.needs_substitute())) {
             return Some(Exit::Complete);
         }
-        // If every route has moved, the deadline is extended so that the address can linger.
+        // If every route has moved, extend the deadline, because the address is kept for another `ADDRESS_LINGER`.
         let has_moved_away = has_handed_over && !self.ledger.is_out_of_sync() && !self.needs_substitute();
         let (extension, exit) = if has_moved_away {
             (ADDRESS_LINGER * 2, Exit::WithAddress)
@@ -155,12 +157,13 @@ impl Engine {
         (self.now >= stopping.since + STOP_DEADLINE + extension).then_some(exit)
     }
 
-    /// Whether the newest claim is this member's, whether or not it still leads.
+    /// Returns true if this member made the latest claim, even if it is no longer the leader.
     fn is_last_owner(&self) -> bool {
         self.ledger.owner() == Some(&self.settings.me)
     }
 
-    /// Extends the time for which packets may still follow a route to this host.
+    /// Returns the shutdown state, with `routed_until` extended if a route or an Elastic IP may still point at this
+    /// host.
     pub(super) fn with_extended_route_wait(&self) -> Option<Stopping> {
         let (stopping, me) = (self.stopping?, &self.settings.me);
         let has_route = self.ledger.possibly_routed().any(|owner| owner == me)
@@ -174,7 +177,8 @@ impl Engine {
         Some(Stopping { routed_until: until, ..stopping })
     }
 
-    /// Whether the hosts of all members that could serve are going down, this one too. Then no wait helps a client.
+    /// Returns true if this host and all other hosts that could serve are shutting down. In that case, delaying the
+    /// exit would not help any client.
     fn do_all_hosts_stop(&self) -> bool {
         if !self.is_host_stopping() {
             return false;
@@ -192,7 +196,7 @@ impl Engine {
         ledger.assignment.may_have_elastic_ip(me) || (follows_owner && !ledger.assignment.has_elastic_ips())
     }
 
-    /// Whether a member that stops should wait, because its routes are about to go to another member.
+    /// Returns true if this member should delay its exit because its routes are about to be reassigned.
     fn needs_substitute(&self) -> bool {
         let (me, assignment) = (&self.settings.me, &self.ledger.assignment);
         let keeps =
@@ -201,8 +205,8 @@ impl Engine {
         has_to_move && self.standings.has_substitute_for(me)
     }
 
-    /// Whether the host is going down, and clients still need it. This member waits for them only if another member
-    /// stays to serve them. An owner whose handover has failed waits too, because the next attempt may succeed.
+    /// Returns true if the host is shutting down but should wait for its remaining clients. It waits only if another
+    /// member that can serve is staying up. An owner whose handover has failed waits too, because a retry may succeed.
     fn serves_last_clients(&self) -> bool {
         let Some(stopping) = self.stopping.filter(|stopping| stopping.what == Stop::Host) else {
             return false;

@@ -1,4 +1,4 @@
-//! The engine's timings, and the relations between them. Those that operators set are in `config/`.
+//! The engine's timing constants, and assertions about how they relate. Configurable timings are in `config/`.
 
 use std::time::Duration;
 
@@ -6,16 +6,17 @@ use super::backoff::Backoff;
 pub(super) use crate::model::CANDIDATE_STAGGER;
 use crate::model::route::{ASSOCIATION_TIMEOUT, READ_DEADLINE};
 
-/// How often the engine takes a step without an event: while it waits for something, and at rest.
+/// The intervals at which the engine steps when no event arrives. `BUSY_TICK` applies while the engine is waiting for
+/// something, and `IDLE_TICK` otherwise.
 pub(super) const BUSY_TICK: Duration = Duration::from_millis(10);
 pub(super) const IDLE_TICK: Duration = Duration::from_millis(100);
 
 // Reports between members
 
-/// How often a member reports to each other one.
+/// How often a member sends its report to every other member.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a report may take to arrive. So a fact in a report may be that much older than it seems.
+/// The deadline for delivering a report. A report may therefore already be this old when it arrives.
 pub const REPORT_DEADLINE: Duration = Duration::from_millis(500);
 
 /// A member that has not reported for this long counts as unreachable.
@@ -27,41 +28,43 @@ const _: () = {
 
 // Elections and claims
 
-/// The shortest silence after which a voter counts as absent. A busy host sometimes stalls for some hundred milliseconds.
+/// A voter must be silent for at least this long to count as absent, because a busy host sometimes stalls for a few
+/// hundred milliseconds.
 pub(super) const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
-/// The longest sync for which a member with a slow disk gets extra time.
+/// A member with a slow disk gets extra time to respond, in proportion to its sync time. The sync time used in that
+/// calculation is capped at this value.
 pub(super) const TOLERATED_SYNC: Duration = Duration::from_secs(1);
 
-/// How long a member ignores its leader after it has seen that leader's process end. A leader that still sends afterwards
-/// is alive.
+/// How long a member ignores appends from its leader after detecting that the leader's process has exited. If appends
+/// still arrive after this time, the leader is alive after all.
 pub const DEAD_LEADER_PERIOD: Duration = Duration::from_secs(1);
 
 /// The longest pause after a failed election. It is short, because the pause also delays the first election after the
 /// fault has cleared.
 pub(super) const ELECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The longest wait for the target of a transfer. The group has no leader meanwhile.
+/// The maximum time to wait for the target of a leadership transfer to take over. The group has no leader meanwhile.
 pub const LONGEST_TRANSFER: Duration = Duration::from_secs(5);
 
-/// How long a leader may lack a lease before it falls silent. A voter of version 0.3 acknowledges nothing while it syncs
-/// an entry, so this time has to outlast a few slow syncs in a row.
+/// How long a leader may go without a lease before it pauses its appends (`silence.rs`). This must be longer than a few
+/// slow disk syncs in a row, because a voter running version 0.3 acknowledges nothing while it syncs an entry.
 pub(super) const LEASELESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// After this many election timeouts without an append, a follower reports that it has no quorum.
 pub(super) const LEADER_SILENCE_TIMEOUTS: u32 = 2;
 
-/// How long the leader of a group that has restarted waits for a report from the owner. Meanwhile the routes stay where
-/// they are.
+/// After the whole group has restarted, the new leader waits this long for a report from the owner. Meanwhile the
+/// routes stay where they are.
 pub(super) const OWNER_WAIT: Duration = Duration::from_secs(2);
 
-/// After a failover, the replaced owner keeps its zone's tables if it acknowledges the new leader within this time. The
-/// replaced owner may only have stalled, and even have voted for this leader.
+/// After a failover, the previous owner keeps its zone's tables if it acknowledges the new leader within this time. It
+/// may have stalled only briefly, and may even have voted for the new leader.
 pub(super) const REPLACED_OWNER_WAIT: Duration = Duration::from_millis(20);
 
-/// How long a leader that could serve no client waits for the previous owner to return. The owner's HAProxy may still
-/// be serving, and its vipd restarts within seconds. After this time the owner's host counts as lost. This leader then
-/// claims the VIP all the same, because its own health check may be wrong.
+/// If a new leader cannot serve clients itself, it waits this long for the previous owner to return. The owner's
+/// HAProxy may still be serving, and its vipd restarts within seconds. After this time the owner's host counts as lost.
+/// The leader then claims the VIP anyway, because its own health check may be wrong.
 pub(super) const OWNER_RESTART_WAIT: Duration = Duration::from_secs(5);
 
 const _: () = {
@@ -78,65 +81,68 @@ pub(super) const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
 pub(super) const PROPOSAL_RETRY: Backoff =
     Backoff { first: Duration::from_millis(1), longest: Duration::from_millis(100) };
 
-/// After this time a joint membership counts as abandoned: its two entries are normally a round trip apart.
+/// A joint membership that lasts this long counts as abandoned. Normally the log entry that completes the change
+/// follows after one round trip.
 pub(super) const JOINT_MEMBERSHIP_LIMIT: Duration = Duration::from_secs(1);
 
-/// The pause after a change of the membership, and between two checks of it.
+/// The interval at which the leader checks the membership. The interval restarts after each membership change.
 pub(super) const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Only a learner that is older than this is reported. An operator who adds a member and promotes it at once gets no
-/// warning.
+/// How long a member may remain a learner before vipd warns about it. This avoids a warning when an operator adds a
+/// member and promotes it right away.
 pub(super) const LEARNER_GRACE: Duration = Duration::from_secs(10);
 
 // Moves
 
-/// How much longer than one attempt a handover waits for the calls in flight.
+/// A handover waits for in-flight EC2 calls for at most the timeout of one attempt plus this margin.
 pub(super) const CALL_END_MARGIN: Duration = Duration::from_millis(100);
 
-/// How long the first swaps wait for the address. Adding it takes well under a millisecond, and 160 ms on a host that is
-/// overloaded. A member without the address serves nobody, and the former owner may still serve until the routes move.
+/// Before its first swaps, a new owner waits up to this long for the VIP to be added to its interface. Adding the
+/// address normally takes well under a millisecond, but 160 ms on an overloaded host. Swapping earlier would not help:
+/// the new owner cannot serve without the address, whereas the former owner may still be serving.
 pub(super) const ADDRESS_WAIT: Duration = Duration::from_secs(1);
 
 /// Replaces [`ADDRESS_WAIT`] if the kernel refuses all the missing addresses, because waiting longer would not help.
 pub(super) const REFUSED_ADDRESS_WAIT: Duration = Duration::from_millis(50);
 
-/// After this time a move counts as ended, even if a route table does not show it yet; `status` then says degraded.
-/// When all tables show it, the ledger gets a second entry.
+/// After this time a move counts as finished, even if a route table is not in sync yet. In that case `status` reports
+/// "degraded", and a second ledger entry is written once all tables are in sync.
 pub(super) const MOVE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The shortest time between two moves that operators ask for. A script that repeats itself must not disturb clients
-/// all the time (FAULTS 67).
+/// The minimum time between two moves requested by operators. It keeps a looping script from constantly disrupting
+/// clients (FAULTS 67).
 pub(super) const TRANSFER_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long an owner waits after a handover was called off, before it starts another one by itself. The pause grows,
-/// because each attempt adds entries to a log that may be slow, and those delay the next attempt.
+/// How long an owner waits after a cancelled handover before it automatically starts another. The wait grows because
+/// each attempt appends log entries, which delay the next attempt if the log is slow.
 pub(super) const HANDOVER_RETRY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(3) };
 
-/// How long SIGTERM waits for the handover.
+/// How long vipd waits for the handover after it receives SIGTERM.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long a member that stops waits after a refused handover, before it requests the next one.
+/// How long a stopping member waits before it retries a refused handover.
 pub(super) const STOP_RETRY: Duration = Duration::from_millis(100);
 
-/// How long a route may be stranded (lead to no member that serves) before the owner hands over. The owner makes three
-/// attempts in this time.
+/// The owner hands over once a route has been stranded for this long. A route is stranded if it does not lead to a
+/// serving member. The limit gives the owner time for three attempts to correct the route.
 pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a member waits after a failed turn (`choice/turns.rs`), if another turn is worth trying: either no client
-/// is served, so a move costs nothing, or there is evidence that the member can help.
+/// The backoff before a member gets another turn after a failed one (`choice/turns.rs`). It applies if the move costs
+/// nothing because no client is being served, or if there is evidence that the member can help.
 pub(super) const FREE_TURN_RETRY: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
 
-/// Replaces [`FREE_TURN_RETRY`] if nothing suggests that the member can help, and one of these holds: the move would
-/// disturb clients that are served, or the member reports that it cannot reach EC2.
+/// Replaces [`FREE_TURN_RETRY`] for a costly turn, unless there is evidence that the member can help. A turn is costly
+/// if it would disrupt clients that are being served, or if the member reports that it cannot reach EC2.
 pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
 
-/// If a member gets its routes back and loses them again within this time, the return counts as failed, unless an
-/// operator took the routes away.
+/// Returning routes to a member counts as a failure if the member loses them again within this time. Moves that an
+/// operator requested do not count.
 pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
-/// The least wait after a failback that failed. `policy.min_hold_s` may be zero, and doubling that would not help.
+/// The minimum backoff after a failed failback. The backoff normally starts at twice `policy.min_hold_s`, but that
+/// setting may be zero.
 pub(super) const FAILBACK_RETRY: Duration = Duration::from_secs(2);
 
 /// The longest wait after a failback that failed, unless `policy.min_hold_s` is longer.
@@ -158,14 +164,15 @@ const _: () = {
 
 // Zonal routing
 
-/// How long the first owner of a group that wants zonal routing leaves the routes alone. They may be right already, and
-/// the assignment needs the members' reports and one read.
+/// If zonal routing is configured, the group's first owner waits up to this long for the first assignment before it
+/// changes any route. The routes may already be correct, and computing the assignment requires the members' reports and
+/// one read of the routes.
 pub(super) const FIRST_ASSIGNMENT_WAIT: Duration = OWNER_WAIT.saturating_add(Duration::from_secs(1));
 
 /// How often the assignment is recomputed even if no member has changed. The tables or their zones may have changed.
 pub(super) const ASSIGNMENT_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a target that EC2 has refused is the last choice.
+/// After EC2 has refused a member as a target, that member is chosen only as a last resort for this long.
 pub(super) const TARGET_RETRY: Duration = Duration::from_secs(30);
 
 /// How often the owner reads the subnets. A reload reads them at once.
@@ -180,22 +187,23 @@ const _: () = {
 
 // Elastic IPs
 
-/// How long an Elastic IP stays with a member whose vipd is silent, while its service port answers. The time is limited
-/// because nobody checks the member's HAProxy meanwhile. It covers a restart of 30 s.
+/// How long a member keeps an Elastic IP if its vipd is silent but its service port still responds. There is a limit
+/// because nothing checks the member's HAProxy meanwhile. The limit is long enough for a restart that takes 30 s.
 pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);
 
-/// How long an unfit member keeps an Elastic IP if its health checks do not fail and the probes are inconclusive.
-/// Moving the Elastic IP would take just as long.
+/// How long an unfit member keeps an Elastic IP when it is unclear whether the member still serves: no health check
+/// fails, but the probes are inconclusive. Moving the Elastic IP would take as long as this wait.
 pub(super) const ELASTIC_IP_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long packets may still arrive at the former member after EC2 shows the new association.
+/// How long packets may still arrive at an Elastic IP's previous server after EC2 shows the new association.
 pub const ASSOCIATION_LAG: Duration = Duration::from_secs(8);
 
-/// How long a host that shuts down stays after EC2 shows its last route elsewhere, even if no packet enters meanwhile.
+/// How long a host delays its shutdown after EC2 shows that its last route has moved away. The host waits even if no
+/// packets arrive.
 pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);
 
-/// A member gives its clients away this long before a scheduled event, plus `relay.limit_s`. The margin covers a slow EC2 and
-/// a wrong clock.
+/// A member hands over its clients ahead of an EC2 scheduled event. The lead time is `relay.limit_s` plus this margin.
+/// The margin allows for slow EC2 calls and clock errors.
 pub(super) const SCHEDULED_EVENT_MARGIN: Duration = Duration::from_secs(300);
 
 // Probes of the service ports
@@ -203,13 +211,13 @@ pub(super) const SCHEDULED_EVENT_MARGIN: Duration = Duration::from_secs(300);
 /// How often each port is probed while all is well.
 pub const PORT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a probe waits for its answer. It is also the interval while a verdict is urgent.
+/// The timeout of a port probe. It also serves as the probe interval when a result is needed urgently.
 pub const PORT_PROBE_TIMEOUT: Duration = Duration::from_millis(120);
 
 /// After this many probes in a row without an answer, a port counts as closed.
 pub const PORT_PROBE_MISSES: u32 = 3;
 
-/// How long the observers have to agree that a member's port is closed.
+/// A member's port counts as unreachable only after the members that probe it have found it closed for this long.
 pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 
 /// A member may take over the clients of an unreachable member, and then become unreachable itself. If that happens
@@ -229,8 +237,8 @@ const _: () = {
 
 // Reads and swaps
 
-/// How long an earlier call may still take effect: EC2 accepts a signature for 15 minutes (AWS SigV4, request expiry).
-/// While there may be such a call, the routes are read often.
+/// How long an unanswered call may still take effect: EC2 accepts a signature for 15 minutes (AWS SigV4, request
+/// expiry). The owner reads the routes more often while any such call may be outstanding.
 pub(super) const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// How far a read may lag behind the true routes (FAULTS 42).
@@ -240,22 +248,22 @@ pub(super) const READ_LAG: Duration = Duration::from_secs(15);
 /// the last one.
 pub(super) const MOVE_READ_LAG: Duration = READ_LAG.saturating_mul(4);
 
-/// How long a failed swap waits for a read before it is repeated without one. A read may show that the route has to be
-/// created, or needs no swap.
+/// After a swap fails, the owner waits up to this long for a read of the routes before it retries. The read may show
+/// that the route has to be created, or no longer needs a swap.
 pub(super) const READ_WAIT: Duration = Duration::from_secs(1);
 
-/// The pause between two writes of one route to the same target. Reads may lag behind writes, and something else may
-/// keep changing the route.
+/// The backoff between repeated writes of the same target to a route. Writes may repeat because reads lag behind them,
+/// or because something else keeps changing the route.
 pub(super) const REWRITE_PAUSE: Backoff =
     Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
 
-/// A route that was left alone for this long starts again with the first pause.
+/// A route's [`REWRITE_PAUSE`] backoff is reset once the route has not been written for this long.
 pub(super) const REWRITE_MEMORY: Duration = Duration::from_secs(60);
 
-/// The time within which changes of a route by somebody else are counted.
+/// The sliding window for counting how many times something else has changed a route.
 pub(super) const CONTENTION_WINDOW: Duration = Duration::from_secs(60);
 
-/// How often EC2's budget for changes grows by one call.
+/// The interval at which EC2's rate limiter for mutating calls refills one token.
 pub(super) const BUDGET_REFILL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a member that does not own the VIP reads the routes. The read shows whether EC2 answers, renews the
@@ -266,24 +274,24 @@ pub(super) const FOLLOWER_READ_INTERVAL: Duration = Duration::from_secs(20);
 /// may be the only one that can take over.
 pub(super) const CUT_OFF_READ_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The first reads after a claim come sooner, because they end the move. Each pair is an age of the claim, and the
-/// interval between reads until that age.
+/// The read intervals right after a claim. They are short because the move is waiting for a read to confirm it. In each
+/// pair `(age, interval)`, the interval applies until the claim reaches that age.
 pub(super) const FIRST_READS: [(Duration, Duration); 2] = [
     (Duration::from_millis(500), Duration::from_millis(250)),
     (Duration::from_secs(1), Duration::from_millis(500)),
 ];
 
-/// How long after a claim the routes are read often.
+/// For this long after a claim, the routes are read at least once per [`FAST_READ_INTERVAL`].
 pub(super) const FAST_READ_PERIOD: Duration = Duration::from_secs(15);
 
-/// The interval of these frequent reads, and the pause after a read that failed.
+/// The interval between reads during [`FAST_READ_PERIOD`], and after a failed read.
 pub(super) const FAST_READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a read may take before its answer counts as lost.
 pub(super) const READ_TIMEOUT: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
 
-/// How long an interface counts as gone, unless a read shows it sooner. After this time we assume that it exists, and
-/// the next swap tests that.
+/// How long a member assumes that its network interface is still missing, unless a read proves otherwise. After this
+/// time the member assumes that the interface exists, and finds out with its next swap.
 pub(super) const INTERFACE_GONE_PERIOD: Duration = Duration::from_secs(60);
 
 const _: () = {
@@ -298,18 +306,20 @@ const _: () = {
 
 // DryRuns
 
-/// How often a member sends a DryRun. It counts against the account's budget of changes, which a move needs.
+/// How often a member sends a DryRun. DryRuns are infrequent because they use up the same EC2 rate limit as the swaps
+/// of a move.
 pub(super) const DRY_RUN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How soon a denial is checked again if the policy may have been corrected since. Also the pause between the
-/// checks of tables that EC2 denies to the owner.
+/// The minimum interval between extra DryRuns. A member sends these to recheck a denied permission after the policy may
+/// have been corrected, and to check its own access to tables that the owner is denied.
 pub(super) const DENIAL_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The delay between the owner's report of a denial and this member's check of that table. A change of policy
-/// takes some seconds to reach all members, and the owner trusts only answers from after its denial.
+/// When the owner reports that it is denied access to a table, this member waits this long before checking its own
+/// access. A policy change takes a few seconds to reach all members, and the owner ignores results that predate the
+/// denial.
 pub(super) const POLICY_LAG: Duration = Duration::from_secs(5);
 
-/// The time after a move, or after the start of this member, in which no DryRun is sent.
+/// No DryRun is sent for this long after a move, or after this member starts.
 pub(super) const DRY_RUN_QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 const _: () = {
@@ -318,29 +328,30 @@ const _: () = {
 
 // The address on the interface
 
-/// How long an attempt to change an address may stay unanswered before the next one. netlink answers within microseconds,
-/// and its adapter gives up after a second.
+/// How long to wait for the result of an address change before retrying. Netlink responds within microseconds, and the
+/// netlink adapter times out after a second.
 pub(super) const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause after an attempt that changed nothing. It doubles each time the kernel refuses.
+/// The backoff before retrying an address change that had no effect. It doubles each time the kernel returns an error.
 pub(super) const ADDRESS_RETRY: Backoff =
     Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
 
-/// How long a member counts as unhealthy after the kernel refused the address. Then it may try again, so a host that
-/// was repaired needs no operator. The time doubles with each further refusal. Otherwise the VIP would go back and forth
+/// How long a member counts as unhealthy after the kernel has refused to add the address. The penalty expires so that a
+/// repaired host recovers without an operator. It doubles with each further refusal, to keep the VIP from bouncing
 /// between two hosts that both refuse it.
 pub(super) const REFUSAL_PENALTY: Backoff =
     Backoff { first: Duration::from_secs(600), longest: Duration::from_secs(3_600) };
 
-/// How long a member keeps the address after the last route has moved away. The host still has to answer packets that
-/// arrived before the move. The kernel drops answers from an address that is gone, and the client would wait in vain.
+/// How long a member keeps the address after the last route has moved away. The host still has to respond to packets
+/// that arrived before the move. Without the address, the kernel would drop those responses and leave the clients
+/// waiting.
 pub const ADDRESS_LINGER: Duration = Duration::from_secs(1);
 
 /// How long a member that has lost the VIP waits for the new owner's report before it reads the routes itself.
 pub(super) const RELEASE_READ_DELAY: Duration = Duration::from_secs(1);
 
-/// How long the last owner waits for a quorum before it restores its address without one. A member that has just
-/// started learns of a newer owner within this time.
+/// How long the most recent owner waits for a quorum before it puts the VIP back on its interface anyway. If the member
+/// has just restarted, this is enough time to learn of a newer owner.
 pub(super) const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
 const _: () = {
@@ -349,43 +360,44 @@ const _: () = {
 
 // Forwarding
 
-/// How often the relay repeats its directions, probes and counts.
+/// How often the relay resends its directions, probes the other members and counts its connections.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Replaces [`PROBE_INTERVAL`] for the probes while connections depend on their result. TCP repeats a lost packet after
-/// 200, 600 and 1400 ms, so a lost host is detected by the second retransmission.
+/// Replaces [`PROBE_INTERVAL`] while open connections depend on the probe results. TCP retransmits a lost packet after
+/// 200, 600 and 1400 ms, so this interval detects a dead host in time for the second retransmission.
 pub(super) const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// An answer that is this much older than the newest probe belongs to an earlier probe. The tolerance is needed because
-/// the kernel's timestamps are only accurate to a tick.
+/// A response that arrived at least this long before the latest probe was sent belongs to an earlier probe. The
+/// tolerance is needed because the kernel's timestamps are only accurate to a tick.
 pub(super) const PROBE_LATE: Duration = Duration::from_millis(50);
 
-/// After this time and this many probes without an answer, the tunnel to a member counts as broken.
+/// The tunnel to a member counts as broken once there has been no response for `PROBE_TIMEOUT` and at least
+/// `PROBE_MISSES` probes have gone unanswered.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
 pub(super) const PROBE_MISSES: u32 = 3;
 
 /// Replaces [`PROBE_TIMEOUT`] for a member that has never answered. It may still be starting.
 pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// After a failover, the lost owner's kernel must answer a probe within this time. Otherwise its host counts as gone,
-/// and its clients get their resets.
+/// After a failover, the previous owner's kernel must answer a probe within this time. Otherwise its host counts as
+/// dead, and its clients' connections are reset.
 pub(super) const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a former owner keeps its connections after its HAProxy has stopped answering. HAProxy may only have
-/// stalled: half a second is enough to fail the check, and closing a connection cannot be undone.
+/// How long a former owner keeps its connections after its HAProxy has stopped responding. HAProxy may still recover,
+/// since a stall of only half a second fails the check. Closing a connection, however, cannot be undone.
 pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
 
-/// The longest time for which the address stays after [`STALL_GRACE`], while the connections are being closed.
+/// After [`STALL_GRACE`] has expired, the address is kept for up to this long while the connections are being closed.
 pub(super) const CLOSE_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a former owner keeps its connections while the owner's host does not answer probes.
 pub(super) const CUT_OFF_GRACE: Duration = Duration::from_secs(15);
 
-/// How long a new owner's directions take to reach every kernel, if several messages get lost.
+/// The time allowed for a new owner's directions to reach every kernel, even if several messages are lost.
 pub(super) const DIRECTIONS_LAG: Duration = Duration::from_secs(1);
 
-/// How long a member that has just started waits for its relay before it offers to take the VIP. The set-up takes about
-/// 50 ms.
+/// After startup, a member waits up to this long for its relay to be ready before it offers to take the VIP. Setting up
+/// the relay takes about 50 ms.
 pub(super) const RELAY_START_WAIT: Duration = Duration::from_secs(3);
 
 /// How long packets may still follow the old route after a move. AWS gives no bound.

@@ -8,13 +8,14 @@ use super::{Effect, Engine, Stage};
 use crate::model::route::{CloudError, SubnetZones};
 use crate::model::{Name, Resource, RouteKey, RouteTableId, Routing, Time};
 
-/// What this member has read as the owner. It is dropped with the ownership, because the next owner may learn more.
+/// The zone information that this member has read as the owner. It is discarded when the member loses ownership,
+/// because the next owner may read newer information.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
     subnets: Option<SubnetZones>,
     error: Option<String>,
     next_read: Time,
-    /// The tables for which the read in progress was made.
+    /// The tables covered by the read in progress.
     asking: Option<BTreeSet<RouteTableId>>,
     /// The managed tables for which a read has finished.
     asked: BTreeSet<RouteTableId>,
@@ -33,7 +34,8 @@ impl Zones {
         self.next_read = Time::default();
     }
 
-    /// Returns a request to read the zones now, unless `tables` is empty, and schedules the next read.
+    /// Schedules the next read of the zones, and returns the effect that reads them now. Returns `None` if `tables` is
+    /// empty.
     pub(super) fn read(&mut self, now: Time, tables: BTreeSet<RouteTableId>) -> Option<Effect> {
         self.next_read = now + ZONE_READ_INTERVAL;
         self.asked.retain(|table| tables.contains(table));
@@ -41,7 +43,7 @@ impl Zones {
         self.asking.as_ref().map(|_| Effect::ReadZones)
     }
 
-    /// Whether the subnets were read before `table` was managed.
+    /// Returns true if `table` became a managed table only after the last read of the subnets.
     fn predate(&self, table: &RouteTableId) -> bool {
         self.subnets.as_ref().is_some_and(|subnets| !subnets.contains_key(table))
             && !self.asked.contains(table)
@@ -55,21 +57,21 @@ impl Engine {
         now >= self.zones.next_read && matches!(self.stage, Stage::Owning(_)) && !is_moving
     }
 
-    /// The managed tables whose zones follow from their subnets.
+    /// Returns the managed tables that are not in `aws.table_zones`. Their zones have to be derived from their subnets.
     pub(super) fn tables_needing_subnets(&self) -> impl Iterator<Item = RouteTableId> {
         self.managed_tables()
             .into_iter()
             .filter(|table| !self.settings.tunable.table_zones.contains_key(table))
     }
 
-    /// Whether a table has appeared whose subnets nobody is reading yet.
+    /// Returns true if the subnets of a new table still have to be read, and no read is in progress.
     pub(super) fn has_unasked_table(&self) -> bool {
         self.zones.asking.is_none()
             && self.tables_needing_subnets().any(|table| !self.zones.asked.contains(&table))
     }
 
-    /// Whether the table of `route` is about to get a server. Until then the route is not pointed at the owner, because
-    /// it may already lead to its future server.
+    /// Returns true if the table of `route` is about to be assigned a server. The owner leaves the route alone until
+    /// then, because it may already point at that server.
     pub(super) fn is_new_table(&self, route: &RouteKey) -> bool {
         let RouteKey::Overlay { table, .. } = route else { return false };
         if self.routing() == Routing::Single || self.ledger.assignment.servers.contains_key(&route.resource())
@@ -82,14 +84,14 @@ impl Engine {
                 && self.standings.iter().any(|(_, record)| record.standing.takes()))
     }
 
-    /// Whether the subnets have been read, or cannot be, or need not be.
+    /// Returns true if a read of the subnets has finished, successfully or not, or if no read is needed.
     pub(super) fn has_asked_for_zones(&self) -> bool {
         self.zones.subnets.is_some()
             || self.zones.error.is_some()
             || self.tables_needing_subnets().next().is_none()
     }
 
-    /// The managed tables that have one zone.
+    /// Returns the zone of each managed table that belongs to exactly one zone.
     pub(super) fn table_zones(&self) -> BTreeMap<RouteTableId, Name> {
         let tables = self.managed_resources().into_iter().filter_map(|resource| match resource {
             Resource::Table(table) => Some(table),
@@ -123,7 +125,7 @@ impl Engine {
 
 /// Read access for `status`.
 impl Engine {
-    /// Why the owner cannot read the zone of a table that has no known one.
+    /// Returns the error from the last read of the subnets, but only if the zone of some table is still unknown.
     pub fn zone_error(&self) -> Option<&str> {
         let is_unknown = |table: RouteTableId| {
             let was_read = self.zones.subnets.as_ref().is_some_and(|subnets| subnets.contains_key(&table));
@@ -143,8 +145,8 @@ impl Engine {
         }
     }
 
-    /// Why `table` has no zone. `None` for a table without subnets, because it has no clients whose traffic could cross
-    /// zones.
+    /// Explains why `table` has no zone. Returns `None` for a table without subnets, which has no clients and so causes
+    /// no cross-zone traffic.
     fn why_without_zone(&self, table: &RouteTableId) -> Option<String> {
         match self.zones.subnets.as_ref().and_then(|subnets| subnets.get(table)) {
             _ if self.settings.tunable.table_zones.contains_key(table) => {

@@ -1,5 +1,5 @@
-//! With zonal routing: which members have served the clients whose packets now enter at a host. They are the likely holders
-//! of the connections that this host does not know.
+//! Tracks each host's *predecessors* under zonal routing: the members that used to serve the clients whose packets now
+//! arrive at the host. If the host does not recognize a connection, a predecessor probably has it.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +9,14 @@ use crate::model::{Name, Time};
 
 #[derive(Debug, Default)]
 pub(super) struct Predecessors {
-    /// For each host, its predecessors, and when each of them last received that host's clients.
+    /// Maps each host to its predecessors, and each predecessor to the last time that it served the host's clients.
     of_host: BTreeMap<Name, BTreeMap<Name, Time>>,
-    /// Reassignments are recorded up to this version of the assignment.
+    /// The last assignment version whose reassignments have been recorded.
     version: Option<u64>,
 }
 
 impl Predecessors {
-    /// Notes that `member` serves clients of `host`, or did until `at`.
+    /// Records that `member` was serving clients of `host` at time `at`.
     pub(super) fn note(&mut self, host: &Name, member: &Name, at: Time) {
         if host != member {
             let last = self.of_host.entry(host.clone()).or_default().entry(member.clone()).or_default();
@@ -36,7 +36,8 @@ impl Predecessors {
         }
     }
 
-    /// The predecessors to which packets may still be routed, or have only just stopped being routed.
+    /// Returns the predecessors that served clients of `host` within the last `ROUTE_LAG_MAX`. Packets may still be
+    /// routed to these members.
     pub(super) fn recent(&self, now: Time, host: &Name) -> impl Iterator<Item = &Name> {
         let all = self.of_host.get(host).into_iter().flatten();
         all.filter(move |(_, at)| now.since(**at) < ROUTE_LAG_MAX).map(|(member, _)| member)

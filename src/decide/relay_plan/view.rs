@@ -6,59 +6,59 @@ use std::time::Duration;
 use crate::decide::timing::{FIRST_PROBE_TIMEOUT, PROBE_LATE, PROBE_MISSES, PROBE_TIMEOUT};
 use crate::model::{Name, Time};
 
-/// What the relay's task has found.
+/// The latest observations of the local relay task.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayView {
-    /// Whether the first attempt to set the relay up has ended.
+    /// Whether the first attempt to set up the relay has finished, successfully or not.
     pub has_started: bool,
-    /// Why this member cannot take part; `None` if it can.
+    /// Why this member cannot take part in the relay; `None` if it can.
     pub problem: Option<String>,
-    /// When the newest count of this host's connections to the VIPs began, and its result.
+    /// The latest count of this host's VIP connections: the time at which counting began, and the number found.
     pub connections: Option<(Time, usize)>,
     pub probed: BTreeMap<Name, Probed>,
     /// When a client's packet last entered at this host.
     pub entered: Option<Time>,
-    /// Whether that was within the last few seconds.
+    /// Whether a client's packet has arrived at this host within the last few seconds.
     pub has_traffic: bool,
-    /// As in [`HostState`], for this host.
+    /// Whether the connections that this host forwards fail to complete their handshakes. See [`HostState`].
     pub is_stalled: bool,
 }
 
-/// What the probes of one member have shown.
+/// The results of probing one member through the tunnel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Probed {
     /// When the newest probe was sent.
     pub asked: Time,
-    /// When the newest answer arrived. Without any answer, when the first probe was sent.
+    /// When the latest response arrived. Until the member responds, this is the time of the first probe.
     pub heard: Time,
-    /// What the newest answer says.
+    /// The host state in the latest response.
     pub state: Option<HostState>,
-    /// How many probes have been sent since that answer.
+    /// How many probes have been sent since the latest response.
     pub misses: u32,
 }
 
-/// What a member's kernel says of its host.
+/// The state of a member's host, as its kernel reports it in response to a probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HostState {
     pub has_address: bool,
-    /// Clients' packets have entered there within the last few seconds.
+    /// Client packets have arrived at the host within the last few seconds.
     pub has_traffic: bool,
-    /// The host has forwarded new connections, and none of the latest has completed its handshake.
+    /// None of the new connections that the host has recently forwarded has completed its handshake.
     pub is_stalled: bool,
 }
 
-/// What a member reports of its part in the relay.
+/// The relay state that a member reports to the other members.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RelayReport {
-    /// Why it cannot take part; `None` if it can.
+    /// Why the member cannot take part in the relay; `None` if it can.
     pub problem: Option<String>,
-    /// How many connections it still serves as a former owner.
+    /// How many connections the member still serves as a former owner.
     pub open: u64,
-    /// Whether its version forwards new connections.
+    /// Whether the member runs a version of vipd that can forward new connections.
     pub forwards: bool,
-    /// The members that do not answer its probes.
+    /// The peers that do not answer the member's probes.
     pub unreached: BTreeSet<Name>,
-    /// Whether it has just counted its connections, and has none.
+    /// Whether the member has just counted its connections and found none.
     pub is_idle: bool,
 }
 
@@ -68,13 +68,13 @@ impl RelayView {
         self.state_of(name).is_some()
     }
 
-    /// Whether a member has not answered yet, and may still be starting.
+    /// Returns true if some member has never answered a probe but has not timed out yet. It may still be starting.
     pub fn expects_first_answer(&self) -> bool {
         self.probed.values().any(|probed| probed.state.is_none() && !probed.is_silent())
     }
 
-    /// Whether the newest probes of all other members went unanswered, which suggests that this host is cut off. This
-    /// takes at least two other members: with only one, either side may be at fault.
+    /// Returns true if no other member answered its latest probe, which suggests that this host is cut off. Always
+    /// false if there is only one other member, because either side could then be at fault.
     pub(super) fn is_isolated(&self) -> bool {
         self.probed.len() > 1 && self.probed.keys().all(|name| self.is_late(name))
     }
@@ -98,7 +98,8 @@ impl RelayView {
 }
 
 impl Probed {
-    /// Adds the probe that was sent at `asked`. `answer` is the newest answer that the kernel has, and when it arrived.
+    /// Returns `before`, updated for a probe sent at time `asked`. `answer` is the arrival time and the content of the
+    /// latest response that the kernel has received.
     pub fn after(before: Option<Self>, asked: Time, answer: Option<(Time, HostState)>) -> Self {
         let before = before.unwrap_or(Self { asked, heard: asked, state: None, misses: 0 });
         let (heard, state) = answer.map_or((before.heard, before.state), |(at, state)| (at, Some(state)));
@@ -111,8 +112,9 @@ impl Probed {
         self.asked.since(self.heard)
     }
 
-    /// Whether the member's host is gone, or UDP is blocked on the path. Missed probes are counted as well as time,
-    /// because the silence also grows while the local vipd stalls and sends no probes.
+    /// Returns true if the probes have timed out, which means that the member's host is gone or UDP is blocked. At
+    /// least `PROBE_MISSES` probes must have gone unanswered. Elapsed time alone is not enough, because the local vipd
+    /// may have stalled and sent no probes.
     pub(in crate::decide) fn is_silent(&self) -> bool {
         let timeout = if self.state.is_some() { PROBE_TIMEOUT } else { FIRST_PROBE_TIMEOUT };
         self.silence() >= timeout && self.misses >= PROBE_MISSES
@@ -120,7 +122,7 @@ impl Probed {
 }
 
 impl HostState {
-    /// Joins the answers of both IP versions.
+    /// Merges the IPv4 and IPv6 responses. A flag is set if either response sets it.
     pub fn or(self, other: Self) -> Self {
         Self {
             has_address: self.has_address || other.has_address,

@@ -1,12 +1,12 @@
-//! The relay's plan with zonal routing. Every host serves the connections that enter there, as long as it can.
+//! The relay's plan for zonal routing. Whenever possible, a connection is served by the host at which it arrives.
 //!
 //! - A host that should not serve passes new connections to a substitute. Healthy hosts are told their substitute too
 //!   (`Directions::spare`), so that the kernel can fall back without vipd as soon as HAProxy stops listening.
-//! - Every member that has the address may have connections, without a time limit, so connections survive any change of
-//!   a route. A host starts searching only after a move has brought it another member's clients. It then asks the other
-//!   members about every packet that has no local socket. A host that is not searching is *at rest*.
-//! - Each member directs its own kernel, because it knows its own health first. The owner directs those whose vipd is
-//!   silent.
+//! - Connections survive any route change, because every member that has the address may keep its connections without a
+//!   time limit. After a move has brought another member's clients to a host, the host starts *searching*: it offers
+//!   every packet that has no local socket to the other members. At all other times the host is *at rest*.
+//! - Each member gives directions to its own kernel, because it is the first to notice a change in its own health. If a
+//!   member's vipd is silent, the owner sends directions to that member's kernel instead.
 
 use std::collections::BTreeSet;
 
@@ -26,17 +26,17 @@ impl Relay {
         self.note_predecessors(s);
         let (own, others) = self.for_each_host(s, |relay, host| relay.zonal_directions(s, host, &holders));
         let is_silent = |host: &Name| s.standings.get(host).is_some_and(|record| record.lost_since.is_some());
-        // A silent host follows directions only while there is a leader to send them.
+        // If a host's vipd is silent, its kernel gets directions from the leader. Without a leader it gets none.
         let is_led = s.claim.is_some() || (s.raft.role != Role::Leader && s.raft.leader.is_some());
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
-        // A host's own vipd needs a moment to catch up after the routing becomes zonal, or after it was silent. So the owner
-        // directs that host for another `DIRECTIONS_LAG` before releasing it.
+        // The owner keeps sending directions to a host for `DIRECTIONS_LAG` after the routing becomes zonal, or after
+        // the host's vipd responds again. This gives the host's vipd time to catch up before it takes over.
         let is_recent = |at: Time| s.now.since(at) < DIRECTIONS_LAG;
         self.last_silent.retain(|_, at| is_recent(*at));
-        // After a new claim, treat a host without a route table as recently silent. The previous owner may have found
-        // it silent and directed it, so it may still be forwarding to that owner.
+        // After a new claim, also send directions to each host that has no route table assigned. Its vipd may have been
+        // silent under the previous owner, in which case its kernel may still be forwarding to that owner.
         let is_new_claim = s.claim.is_some() && s.claim != self.plan.claim;
         let was_silent =
             |host: &Name| is_silent(host) || (is_new_claim && !s.ledger.assignment.has_table(host));
@@ -46,7 +46,8 @@ impl Relay {
             |host: &Name| self.zonal_since.is_some_and(is_recent) || self.last_silent.contains_key(host);
         let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others).filter(|_| s.claim.is_some());
         let (directed, released): (Vec<_>, Vec<_>) = hosts.partition(|(host, _)| is_directed(host));
-        // A vipd that does not report to us may be cut off, and its own plan outdated.
+        // Return control of a kernel to its own vipd only if that vipd reports to us. A vipd that does not report may
+        // be cut off and have an outdated plan.
         let is_informed = |host: &Name| host == s.me || s.peers.get(host).is_some_and(|peer| peer.reachable);
         RelayPlan {
             sockets: self.zonal_sockets(s, &own),
@@ -66,14 +67,14 @@ impl Relay {
             spare: substitute.filter(|_| !mutant::on(Mutant::Spare)).cloned(),
             holders: holders.clone(),
             likely: recent().chain(self.predecessors.newest(host)).cloned().collect(),
-            // A lost predecessor counts too: a search resets its connections at once, whereas a host that is not
-            // searching would delay the reset.
+            // Search the other members for unknown connections even if the predecessor is dead. The search resets the
+            // dead member's connections at once. Without a search, the resets would be delayed.
             has_moved: recent().any(|member| !self.is_idle(s, member)),
         }
     }
 
-    /// Records which members have served each host's clients. A member gets another one's clients in three ways: by a
-    /// reassigned table, as its substitute, or with the tables that follow the owner.
+    /// Records which members have served each host's clients. Clients pass from one member to another in three cases: a
+    /// table is reassigned, a host forwards to its substitute, or a new owner takes over the unassigned tables.
     fn note_predecessors(&mut self, s: &Situation<'_>) {
         self.predecessors.follow(s.now, s.ledger);
         for (host, substitute) in &self.substitutes {
@@ -86,7 +87,7 @@ impl Relay {
         }
     }
 
-    /// Whether `member` is known to have no connection, and to get no new ones.
+    /// Returns true if we know that `member` has no open connections and receives no client traffic.
     fn is_idle(&self, s: &Situation<'_>, member: &Name) -> bool {
         if member == s.me {
             return self.has_no_connections() && !self.view.has_traffic;
@@ -104,8 +105,8 @@ impl Relay {
             .is_some_and(|((at, count), since)| at >= since && count == 0)
     }
 
-    /// Whether `name` may have connections. Dead hosts must be left out: a packet that is forwarded to one is lost
-    /// before it reaches the remaining holders.
+    /// Returns true if `name` may have open connections. Must return false for a dead host: packets are passed from one
+    /// holder to the next, so a packet sent to a dead host would never reach the remaining holders.
     fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
         let peer = s.peers.get(name);
         if name == s.me {
@@ -115,8 +116,8 @@ impl Relay {
             return false;
         }
         let Some(probed) = self.view.probed.get(name) else { return true };
-        // If no member answers, this host is probably the one that is cut off, so keep the others as holders for a
-        // while. Otherwise this host would reset their connections as soon as its network is back.
+        // If no member answers, this host is probably cut off itself, so assume for a while that the others still have
+        // their connections. Otherwise this host would reset those connections as soon as its network is back.
         if self.view.is_isolated() && probed.silence() < CUT_OFF_GRACE {
             return probed.state.is_none_or(|state| state.has_address);
         }
@@ -128,7 +129,8 @@ impl Relay {
         has_address && !is_gone && !probed.is_silent()
     }
 
-    /// The best member for the clients of `host`. Among equals it is the next one by name, which spreads the load.
+    /// Picks the best member to take over the clients of `host`. To spread the load, a tie goes to the member whose
+    /// name comes next after `host`.
     fn substitute<'a>(
         &self,
         s: &Situation<'_>,
@@ -147,9 +149,9 @@ impl Relay {
             let mut resources = assignment.unconfirmed.iter().filter(|(_, former)| former.contains(host));
             resources.any(|(resource, _)| s.ledger.server_of(resource) == Some(name))
         };
-        // At equal standing, prefer the member that has taken over the routes of `host`, then any member with routes.
-        // A member without routes comes last: the owner may have taken its routes because of a failure that we have not
-        // seen yet.
+        // Among members with the same `Standing`, prefer the one that has taken over the routes of `host`, then any
+        // member with routes. A member without routes comes last, because it may have lost them through a failure that
+        // we have not seen yet.
         let rank = |name: &&Name| {
             (s.standings.of(name), !inherits(name), !assignment.has_server(name), *name < host)
         };
@@ -166,18 +168,19 @@ impl Relay {
         }
     }
 
-    /// How many connections are open here. `None` while this member is the owner or has routes assigned, and afterwards
-    /// until the connections have been counted.
+    /// Returns the number of connections left on this host after it has lost its routes. Returns `None` if this member
+    /// is the owner, still has routes assigned, or has not counted its connections since losing them.
     pub(in crate::decide) fn zonal_connections(&self) -> Option<usize> {
         let (at, count) = self.view.connections?;
         (at >= self.unassigned_since?).then_some(count)
     }
 }
 
-/// Whether `host` passes new connections to `substitute`. If the local host cannot serve, it accepts any substitute.
+/// Returns true if `host` should forward new connections to `substitute`. If `host` is the local host and cannot serve,
+/// any substitute is good enough.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     let standing = s.standings.of(host);
-    // During a pause, a host with routes keeps its new connections even if its health checks fail.
+    // While the group is paused, a host with routes keeps serving new connections even if its health checks fail.
     let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
     if s.ledger.paused.is_some()
         && has_routes

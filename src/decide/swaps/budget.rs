@@ -1,5 +1,5 @@
-//! EC2's budget for calls that change something: 50 at once, then 5 a second, for each account, region and action (EC2
-//! API throttling page).
+//! A token bucket that mirrors EC2's rate limit for mutating calls: a burst of 50, then 5 per second. The limit applies
+//! per account, region and action (EC2 API throttling page).
 
 use crate::decide::timing::BUDGET_REFILL_INTERVAL;
 use crate::model::Time;
@@ -13,7 +13,7 @@ pub struct Budget {
 impl Budget {
     const BURST: u32 = 50;
 
-    /// Starts with the whole burst.
+    /// Creates a budget with all `BURST` tokens available.
     pub fn full(now: Time) -> Self {
         Self { tokens: Self::BURST, refilled: now }
     }

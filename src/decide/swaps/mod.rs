@@ -1,10 +1,10 @@
-//! The swaps of an owner under one claim (FENCING.md, F-c).
+//! Tracks the swaps that an owner makes during one claim (FENCING.md, F-c).
 //!
 //! ```text
 //!   a read, or a new server --> intent proposed -- applied --> queue -- permit and budget --> in flight --> ended
 //! ```
 //!
-//! One intent is proposed at a time. [`record`] has what is known about each route.
+//! Only one intent is proposed at a time. The state of each route is kept in [`record`].
 
 mod budget;
 pub mod plan;
@@ -23,22 +23,23 @@ use crate::model::route::{CloudError, Outcome, Swap};
 use crate::model::{Resource, RouteKey, Time};
 use crate::mutant::{self, Mutant};
 
-/// The routes whose intent has no recorded outcome yet, each with the serial of that intent.
+/// The routes for which the ledger has an intent but no outcome yet. The value is the intent's serial number.
 type Unsettled = BTreeMap<RouteKey, u64>;
 
 #[derive(Debug)]
 pub struct Swaps {
     records: BTreeMap<RouteKey, RouteRecord>,
     intent: Option<Intent>,
-    /// When the newest intent was proposed. The claim is the first one.
+    /// When the latest intent was proposed. The claim counts as the first intent.
     proposed_at: Time,
-    /// Swaps that a committed intent covers, and that were not tried yet.
+    /// Swaps that are waiting to be sent. Their intent is already committed.
     queue: VecDeque<Swap>,
     budget: Budget,
     rewrites: RewriteBackoff,
-    /// When EC2 last accepted a swap while others waited for the budget.
+    /// When EC2 last accepted a swap while more swaps were queued behind the rate limit.
     advanced_at: Option<Time>,
-    /// The time of the claim, if it closely followed another move. Reads may then still show the routes from before that move.
+    /// The time of the claim. Set only if the claim came soon after another move, in which case reads may still show
+    /// the routes from before that move.
     follows_recent_move: Option<Time>,
 }
 
@@ -55,7 +56,7 @@ impl Intent {
     }
 }
 
-/// Updates, in the order of a swap's life.
+/// State changes, in the order in which a swap goes through them.
 impl Swaps {
     pub fn new(now: Time, follows_recent_move: bool) -> Self {
         Self {
@@ -87,14 +88,14 @@ impl Swaps {
         self.intent.take_if(|intent| intent.serial == serial && intent.routes().eq(routes));
     }
 
-    /// Drops an intent that neither failed nor was applied. The next read proposes it again.
+    /// Drops the pending intent if it has had no result for `commit_wait`. It is proposed again after the next read.
     pub fn drop_lost_intent(&mut self, now: Time, commit_wait: Duration) {
         self.intent.take_if(|_| now.since(self.proposed_at) >= commit_wait);
     }
 
-    /// Queues the swaps of the intent if it is applied. An earlier intent that was given up may still be applied, with
-    /// the same serial and other routes. So the current intent counts as applied only when the ledger lists all its
-    /// routes.
+    /// Queues the swaps of the pending intent once the ledger has applied it. The ledger must list every route of the
+    /// intent. A matching serial is not enough, because an abandoned intent for other routes may have the same serial
+    /// and be applied late.
     pub fn follow_ledger(&mut self, unsettled: &Unsettled) {
         let is_applied =
             |intent: &mut Intent| intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial));
@@ -108,7 +109,7 @@ impl Swaps {
         self.queue.extend(swaps);
     }
 
-    /// Drops the swaps of these resources that have not begun.
+    /// Drops any unsent swaps for `resources`.
     pub fn cancel(&mut self, resources: &BTreeSet<Resource>) {
         let is_cancelled = |route: &RouteKey| resources.contains(&route.resource());
         self.queue.retain(|swap| !is_cancelled(&swap.route));
@@ -125,8 +126,8 @@ impl Swaps {
 
     /// Takes as many swaps from the queue as EC2's budget allows. They count as in flight from now on.
     pub fn send(&mut self, now: Time, unsettled: &Unsettled) -> Vec<Swap> {
-        // A log entry that was applied late may have settled the route of a queued swap, so no intent covers the swap
-        // any more. Such a swap is dropped, and a read decides again.
+        // Drop queued swaps that no longer have an intent in the ledger. That happens if a delayed log entry records an
+        // outcome for the route. The next read shows whether the swap is still needed.
         self.queue.retain(|swap| unsettled.contains_key(&swap.route) || mutant::on(Mutant::StillIntended));
         let mut sent = Vec::new();
         while let Some(swap) = self.queue.pop_front_if(|_| self.budget.take(now)) {
@@ -149,7 +150,7 @@ impl Swaps {
         self.record_mut(route).on_ended(now, call, outcome);
     }
 
-    /// After a read: only these routes still need a swap.
+    /// Marks every route that is not in `open` as needing no swap. Called after a read.
     pub fn keep_open(&mut self, open: &BTreeSet<&RouteKey>) {
         self.records
             .iter_mut()
@@ -157,7 +158,8 @@ impl Swaps {
             .for_each(|(_, record)| record.close());
     }
 
-    /// The routes whose calls have all ended with a known outcome, if the ledger does not show that yet.
+    /// Returns the routes that are ready to be settled in the ledger: the outcomes of all their calls are known, but
+    /// not recorded yet.
     pub fn settled(&mut self, unsettled: &Unsettled) -> Vec<RouteKey> {
         let mut settled = Vec::new();
         for (route, record) in self.records.iter_mut().filter(|(_, record)| record.is_settled()) {
@@ -200,12 +202,13 @@ impl Swaps {
         self.in_flight().any(RouteKey::is_elastic)
     }
 
-    /// Whether swaps wait for EC2's budget, and EC2 has accepted one within `recently`.
+    /// Returns true if the queue is making progress: swaps are waiting for EC2's rate limit, and the last swap was
+    /// accepted less than `recently` ago.
     pub fn is_advancing(&self, now: Time, recently: Duration) -> bool {
         !self.queue.is_empty() && self.advanced_at.is_some_and(|at| now.since(at) < recently)
     }
 
-    /// The routes that have to change, until a read confirms each change.
+    /// Returns the routes with a pending change. A change is pending until a read confirms it.
     pub fn unconfirmed(&self) -> impl Iterator<Item = (&RouteKey, &RouteRecord)> {
         self.records.iter().filter(|(_, record)| record.progress().is_some())
     }
@@ -216,11 +219,12 @@ impl Swaps {
         records.peek().is_some() && records.all(|(_, record)| !record.has_moved())
     }
 
-    /// The routes that have no accepted swap, and have waited long enough for a read.
+    /// Returns the routes to swap without waiting any longer for a read. Routes with an accepted swap are excluded.
     pub fn overdue(&self, now: Time) -> impl Iterator<Item = &RouteKey> {
         let is_overdue = move |(route, record): &(&RouteKey, &RouteRecord)| {
             let since = record.ended().unwrap_or_default().max(self.proposed_at);
-            // An Elastic IP always waits for the read, which shows whether it would displace another one.
+            // Even an urgent Elastic IP waits for the read, which shows whether the swap would displace another Elastic
+            // IP.
             let has_waited = now.since(since) >= READ_WAIT || (record.is_urgent() && !route.is_elastic());
             has_waited && record.progress() == Some(Progress::NotAccepted)
         };
@@ -232,8 +236,9 @@ impl Swaps {
         self.rewrites.allows(swap, now) && (!self.is_busy() || self.may_overtake(&swap.route))
     }
 
-    /// Whether the swap of `route` may be proposed while others are under way. An urgent route does not wait for other
-    /// swaps. No overlay route waits for an association, which may take seconds.
+    /// Returns true if the swap of `route` may be proposed while other swaps are under way. An urgent route may
+    /// overtake the swap of any other route. A route table entry may also overtake Elastic IP associations, because
+    /// those can take seconds.
     fn may_overtake(&self, route: &RouteKey) -> bool {
         let is_only_associating = || self.is_associating() && self.under_way().all(RouteKey::is_elastic);
         self.intent.is_none()

@@ -9,17 +9,18 @@ use crate::mutant::{self, Mutant};
 pub enum Fix {
     /// The route is right.
     None,
-    /// One call corrects it.
+    /// The route is wrong, and this EC2 call corrects it.
     Swap(Swap),
-    /// Only an operator can correct it. Either it is missing and vipd may not create it, or its Elastic IP does not
-    /// exist or would displace a foreign one.
+    /// Only an operator can correct the route. For a route table, the entry is missing and vipd may not create it. For
+    /// an Elastic IP, the allocation does not exist, or associating it would displace an Elastic IP that vipd does not
+    /// manage.
     Missing,
-    /// It is not known where the route leads, or where it is to lead.
+    /// The route's current target or its desired target is unknown.
     Undecided,
 }
 
-/// The action for each VIP in every table of `observed`, and then for each Elastic IP. A listed table that does not
-/// exist has no entry, because nothing can be done about it.
+/// Returns the action for each VIP in every table of `observed`, and then for each Elastic IP. Configured tables that
+/// do not exist are omitted, because vipd can do nothing about them.
 pub fn plan(
     observed: &ObservedRoutes,
     vips: &[Vip],
@@ -52,8 +53,8 @@ pub fn routes<'a>(
     overlay.chain(elastic_ips.iter().map(|ip| RouteKey::Elastic { allocation: ip.clone() }))
 }
 
-/// The call that points `route` at `destination`, by the newest read. An Elastic IP is associated only after a read has
-/// shown that this displaces no foreign one.
+/// Returns the EC2 call that points `route` at `destination`, based on the latest read. For an Elastic IP, the read
+/// must show that the call would not displace an unmanaged Elastic IP. Otherwise the result is `None`.
 pub fn swap(
     observed: Option<&ObservedRoutes>,
     route: &RouteKey,
@@ -72,17 +73,18 @@ pub fn swap(
     Some(Swap { route: route.clone(), eni: destination.eni, verb })
 }
 
-/// Whether an association with `destination` would displace no foreign Elastic IP.
+/// Returns true unless `destination` already has an unmanaged Elastic IP, which an association would displace.
 pub fn is_free(observed: &ObservedRoutes, destination: &Destination) -> bool {
     observed.foreign_ip_on(destination).is_none() || mutant::on(Mutant::DisplaceForeignIp)
 }
 
-/// Whether a table lacks this entry.
+/// Returns true if `route` is missing from its route table.
 pub fn is_missing(observed: &ObservedRoutes, route: &RouteKey) -> bool {
     !route.is_elastic() && observed.routes.get(route) == Some(&Observed::Missing)
 }
 
-/// Whether every route of `fixes` is right and no listed table is absent. If no table was found, nothing is right.
+/// Returns true if every route in `fixes` is correct and every configured table exists. Returns false if `fixes` is
+/// empty, which happens if no table was found.
 pub fn in_sync(fixes: &[(RouteKey, Fix)], observed: &ObservedRoutes) -> bool {
     observed.absent.is_empty() && !fixes.is_empty() && fixes.iter().all(|(_, fix)| *fix == Fix::None)
 }

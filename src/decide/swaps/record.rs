@@ -1,4 +1,4 @@
-//! What an owner knows about one route under its claim. The record has four independent state machines:
+//! The owner's record of one route, kept for the duration of a claim. It has four independent state machines:
 //!
 //! ```text
 //!   Call       None -- sent --> InFlight -- answered --> Ended -- sent --> InFlight ...
@@ -19,10 +19,11 @@ use crate::decide::timing::{CONTENTION_WINDOW, READ_LAG};
 use crate::model::route::{CloudError, Outcome};
 use crate::model::{EniId, Observed, Time};
 
-/// This many changes of a route within [`CONTENTION_WINDOW`] are not an accident (FAULTS 43).
+/// A route counts as contended once something else has changed it this many times within [`CONTENTION_WINDOW`]. That
+/// many changes are no accident (FAULTS 43).
 pub const CONTENDED_FROM: usize = 5;
 
-/// How many of those changes are counted at most.
+/// The maximum number of outside changes that are remembered for each route.
 const CHANGES_KEPT: usize = 16;
 
 #[derive(Debug)]
@@ -32,9 +33,9 @@ pub struct RouteRecord {
     unconfirmed: Option<Unconfirmed>,
     outcomes: Outcomes,
     reads: Reads,
-    /// The newest call that has or may have taken effect.
+    /// The latest call that EC2 accepted or whose outcome is unknown.
     written: Option<Written>,
-    /// When the route was last pointed at a server that it no longer has.
+    /// When a call last pointed the route at one of its previous servers.
     written_for_previous: Option<Time>,
     /// Whether EC2 has throttled the last call.
     is_throttled: bool,
@@ -46,22 +47,22 @@ pub struct RouteRecord {
 enum Call {
     None,
     InFlight,
-    /// A read that began before this time proves nothing about the route.
+    /// The call finished at this time. Reads that began earlier are outdated for this route.
     Ended(Time),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Unconfirmed {
     progress: Progress,
-    /// Whether the route was reassigned, and no intent has been proposed since. An urgent route does not wait for other
-    /// swaps to end.
+    /// Set when the route is reassigned, and cleared when its next intent is proposed. An urgent route does not wait
+    /// for other swaps to finish.
     is_urgent: bool,
 }
 
-/// How far the change of a route has come.
+/// The progress of a route change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// EC2 has accepted no swap of the route. The swap is repeated, with or without a read.
+    /// EC2 has not accepted a swap of the route yet. The swap is retried even if no read succeeds in the meantime.
     NotAccepted,
     /// EC2 has accepted a swap, and no read has shown the route since.
     Accepted,
@@ -69,18 +70,19 @@ pub enum Progress {
     Contradicted,
 }
 
-/// What the ledger may be told about the route's calls.
+/// Whether the outcomes of the route's calls are ready to be recorded in the ledger.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Outcomes {
     /// There is nothing to record: a call is in flight, or the ledger has every outcome.
     Open,
-    /// All calls have ended with an answer.
+    /// Every call has finished with a known outcome.
     Known,
-    /// A call has ended without an answer. It may still take effect, so the answer to a later call settles nothing.
+    /// A call got no response and may still take effect. The outcome stays unknown even if a later call gets a
+    /// response.
     Unknown,
 }
 
-/// What reads have shown since the route got its server.
+/// What reads have shown since the route was assigned to its current server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reads {
     NeverRight,
@@ -94,16 +96,16 @@ struct Written {
     at: Time,
     eni: EniId,
     was_accepted: bool,
-    /// Where the last read before the call showed the route. `None` once a read has shown the call.
+    /// The route's target in the last read before the call. Cleared once a read confirms the change.
     before: Option<Observed>,
 }
 
-/// The call that has ended, apart from its outcome.
+/// The details of a finished call. Its outcome is passed separately.
 pub struct EndedCall {
     pub eni: EniId,
     /// Whether `eni` still belongs to the route's server.
     pub is_for_server: bool,
-    /// Where the newest read shows the route.
+    /// The route's target according to the latest read.
     pub shown: Option<Observed>,
 }
 
@@ -122,7 +124,8 @@ impl RouteRecord {
         }
     }
 
-    /// The route still needs a swap. If EC2 has accepted an earlier one, that one may yet show in a read.
+    /// Marks the route as needing a swap. Any existing progress is kept, because a swap that EC2 has already accepted
+    /// may still show up in a read.
     pub fn needs_swap(&mut self) {
         self.unconfirmed.get_or_insert(Unconfirmed { progress: Progress::NotAccepted, is_urgent: false });
     }
@@ -173,21 +176,20 @@ impl RouteRecord {
             self.written_for_previous = Some(now);
         }
         self.needs_swap();
-        // A route that a read has contradicted stays contradicted, even if EC2 accepts another swap. Only a read clears
-        // that.
+        // `Progress::Contradicted` is left unchanged, even if EC2 accepts another swap. Only a read clears that state.
         if was_accepted && call.is_for_server {
             self.advance(Progress::NotAccepted, Progress::Accepted);
         }
     }
 
-    /// Marks the route's calls as ended, so that the ledger can be told. An unknown outcome stays unknown.
+    /// Marks the outcomes of the route's calls as ready to be recorded in the ledger. An unknown outcome stays unknown.
     pub fn settle(&mut self) {
         if self.outcomes == Outcomes::Open {
             self.outcomes = Outcomes::Known;
         }
     }
 
-    /// No outcome is left to record: the ledger has it, or a new call has begun.
+    /// Clears a known outcome. Called when the ledger has recorded the outcome, or when a new call begins.
     pub(super) fn on_recorded(&mut self) {
         if self.outcomes == Outcomes::Known {
             self.outcomes = Outcomes::Open;
@@ -201,7 +203,7 @@ impl RouteRecord {
         }
     }
 
-    /// The route needs no swap: a read shows it right, or only an operator can correct it.
+    /// Marks the route as needing no swap, either because it is correct or because only an operator can correct it.
     pub(super) fn close(&mut self) {
         self.unconfirmed = None;
     }
@@ -213,13 +215,13 @@ impl RouteRecord {
         }
     }
 
-    /// A read that began after the last swap shows another target.
+    /// Called when a read shows the wrong target, even though the read began after the last swap.
     pub fn on_read_wrong(&mut self) {
         self.advance(Progress::Accepted, Progress::Contradicted);
     }
 
-    /// Counts a wrong route as changed by something else, if it was right in the read before. Returns true if this change
-    /// makes it a contended route.
+    /// Counts an outside change if the route, which is now wrong, was correct in the previous read. Returns true if
+    /// this brings the number of recent changes up to `CONTENDED_FROM`.
     pub fn count_change(&mut self, now: Time) -> bool {
         if self.reads != Reads::Right {
             return false;
@@ -261,7 +263,7 @@ impl RouteRecord {
         self.is_throttled
     }
 
-    /// Whether the route was right in some read. A swap of it then counts as a repair.
+    /// Returns true if a read has shown the route pointing at its current server. Any later swap counts as a repair.
     pub fn was_right(&self) -> bool {
         self.reads != Reads::NeverRight
     }
@@ -276,12 +278,13 @@ impl RouteRecord {
         self.progress().is_some_and(|progress| progress != Progress::NotAccepted)
     }
 
-    /// Whether a read that began at `asked` says nothing about the route, because a swap of it had not ended by then.
+    /// Returns true if a read that began at `asked` is outdated for this route, because a swap finished after that time
+    /// or is still in flight.
     pub fn outdates_read(&self, asked: Time) -> bool {
         self.is_in_flight() || self.ended().is_some_and(|ended| asked < ended)
     }
 
-    /// Whether the last call pointed the route at `eni`, was accepted, and may not show in reads yet.
+    /// Returns true if EC2 accepted a swap to `eni` so recently that reads may not show it yet.
     pub fn has_just_pointed_at(&self, eni: &EniId, now: Time) -> bool {
         let is_same = |written: &Written| {
             written.was_accepted && written.eni == *eni && now.since(written.at) < READ_LAG
@@ -289,7 +292,7 @@ impl RouteRecord {
         !self.is_in_flight() && self.written.as_ref().is_some_and(is_same)
     }
 
-    /// Whether a read shows the route where it was before the last call.
+    /// Returns true if `shown` is the target that the route had before the last call.
     pub fn was_before(&self, shown: Option<&Observed>) -> bool {
         self.written.as_ref().is_some_and(|written| written.before.as_ref() == shown)
     }

@@ -1,5 +1,5 @@
-//! The members that EC2 has refused as the target of a resource. A policy or a setting may exclude one member as the
-//! target, whoever calls.
+//! Tracks the members that EC2 has refused as the target of a route table or an Elastic IP. A policy or a setting may
+//! rule out one particular target, no matter which member makes the call.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,16 @@ use crate::model::route::CloudError;
 use crate::model::{Name, Resource, Time};
 use crate::mutant::{self, Mutant};
 
-/// How many consecutive refusals count against a target. A single refusal may be EC2's own mistake.
+/// A target is avoided after this many consecutive refusals. A single refusal may be EC2's own mistake.
 const REFUSALS_IN_A_ROW: u32 = 2;
 
-/// For each resource and target: how often in a row EC2 has refused, and when last.
+/// The number of consecutive refusals and the time of the last one, for each resource and target.
 #[derive(Debug, Default)]
 pub struct RefusedTargets(BTreeMap<(Resource, Name), (u32, Time)>);
 
 impl RefusedTargets {
-    /// Counts a failed swap against `target`, if the target may be the cause. A denied permission for a route table
-    /// never depends on the target.
+    /// Counts a failed swap against `target` if the target may have caused it. Permission errors for a route table are
+    /// not counted, because they never depend on the target.
     pub fn on_refused(&mut self, now: Time, resource: Resource, target: Name, error: &CloudError) {
         let may_be_the_target = match error {
             CloudError::Unauthorized { .. } => matches!(resource, Resource::ElasticIp(_)),
@@ -30,7 +30,7 @@ impl RefusedTargets {
         }
     }
 
-    /// Forgets the refusals, because the resource leads to `target` or EC2 has accepted a swap to it.
+    /// Forgets the refusals. Called when `resource` points at `target`, or when EC2 has accepted a swap to `target`.
     pub fn clear(&mut self, resource: Resource, target: Name) {
         self.0.remove(&(resource, target));
     }

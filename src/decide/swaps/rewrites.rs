@@ -1,4 +1,5 @@
-//! Limits how often a route is pointed at the same interface. A swap to another interface is no rewrite, and does not wait.
+//! Applies a backoff when a route is repeatedly pointed at the same interface. A swap to a different interface is never
+//! delayed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,8 +30,8 @@ impl RewriteBackoff {
         self.0.get(&swap.route).filter(|step| step.eni == swap.eni)
     }
 
-    /// EC2 asks for fewer calls, so `route` waits up to half as long again. The extra time differs between tables, so
-    /// that they do not all retry at once.
+    /// Extends the backoff of `route` by up to 50% after EC2 has throttled a call. The extra time differs between
+    /// tables, so that they do not all retry at once.
     pub fn throttled(&mut self, route: &RouteKey) {
         if let Some(step) = self.0.get_mut(route) {
             let of = |sum: u32, byte: u8| (sum ^ u32::from(byte)).wrapping_mul(0x0100_0193);
@@ -39,8 +40,8 @@ impl RewriteBackoff {
         }
     }
 
-    /// EC2 refused to write `route`, because it was created or deleted after the last read. Nothing was written, so the
-    /// next read may correct it at once. After a second refusal, the usual backoff applies.
+    /// Called when EC2 refuses a swap because `route` was created or deleted after the last read. Nothing was written,
+    /// so the swap may be retried right after the next read. After a second refusal, the usual backoff applies.
     pub fn refused_as_outdated(&mut self, route: &RouteKey) {
         if let Some(step) = self.0.get_mut(route).filter(|step| step.wait == REWRITE_PAUSE.first) {
             step.not_before = step.last;

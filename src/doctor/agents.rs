@@ -2,8 +2,8 @@
 //! a second each time. Disabling an agent is the wrong fix, because it also renews the host's own address. The fix is
 //! to put the VIP on `lo`, where the agents leave it alone.
 //!
-//! They are found by their units and control groups. Their processes cannot be seen, because vipd's unit hides them
-//! (`ProtectProc=invisible`).
+//! Agents are detected by their systemd units and control groups. vipd cannot see their processes, because it runs with
+//! `ProtectProc=invisible`.
 
 use super::finding::{Finding, Level};
 use super::host::{Root, runs};
@@ -15,7 +15,7 @@ const WHY: &str = "it may take away an address that it did not set: the VIP woul
 const MOVE_TO_LO: &str =
     "set vip.interface = \"lo\" in vipd.toml of each member, and restart vipd there, the owner last";
 
-/// Whether a unit is enabled, for any target.
+/// Returns true if `unit` is enabled for any systemd target.
 fn enabled(root: &Root, unit: &str) -> bool {
     let wants = root.names("etc/systemd/system");
     wants
@@ -23,7 +23,7 @@ fn enabled(root: &Root, unit: &str) -> bool {
         .any(|dir| dir.ends_with(".wants") && root.exists(&format!("etc/systemd/system/{dir}/{unit}")))
 }
 
-/// A program that configures ENIs as EC2 describes them.
+/// A program that configures the host's ENIs to match their settings in EC2.
 struct Agent {
     name: &'static str,
     units: &'static [&'static str],
@@ -47,7 +47,7 @@ const AGENTS: [Agent; 3] = [
     },
 ];
 
-/// The agents on this host, and what each means for a VIP on `interface`.
+/// Reports each network agent on this host, and whether it may remove a VIP from `interface`.
 pub fn agents(root: &Root, interface: &str) -> Vec<Finding> {
     let is_here = |agent: &&Agent| {
         agent.units.iter().any(|unit| enabled(root, unit) || root.exists(&running(unit)))
@@ -81,8 +81,8 @@ pub fn agents(root: &Root, interface: &str) -> Vec<Finding> {
 /// The directories in which systemd-networkd looks for its files.
 const NETWORK: [&str; 3] = ["etc/systemd/network", "run/systemd/network", "usr/lib/systemd/network"];
 
-/// The file that makes systemd-networkd manage `lo` and remove the VIP from it. Without one, systemd-networkd leaves
-/// the VIP there alone.
+/// Returns the `.network` file that would make systemd-networkd remove the VIP from `lo`. If there is no such file,
+/// systemd-networkd leaves the VIP alone.
 fn lo_of_networkd(root: &Root) -> Option<String> {
     let files = root.merged(&NETWORK.map(str::to_owned), ".network").into_iter();
     let mut files = files.map(|file| (root.with_drop_ins(&file, &NETWORK), file));
@@ -92,7 +92,7 @@ fn lo_of_networkd(root: &Root) -> Option<String> {
     // The first file that matches an interface is the one that counts (systemd.network(5)).
     let (text, file) = files.find(|(text, _)| {
         let names = values(text, "Name=");
-        // `Name=*` matches `lo` only without `Type=`, which restricts the match to network cards.
+        // `Name=*` also matches `lo`, unless a `Type=` line restricts the match to network cards.
         let all = values(text, "Type=").is_empty();
         names.iter().flat_map(|names| names.split_whitespace()).any(|name| name == "lo" || name == "*" && all)
     })?;
@@ -101,7 +101,7 @@ fn lo_of_networkd(root: &Root) -> Option<String> {
     (!keeps).then_some(file)
 }
 
-/// The warning for a `lo` that systemd-networkd manages. systemd 257 then removes every address that it did not set,
+/// Warns that systemd-networkd manages `lo`. In that case systemd 257 removes every address that it did not add itself,
 /// except 127.0.0.1 and ::1.
 fn managed_lo(file: &str) -> Finding {
     Finding::new(

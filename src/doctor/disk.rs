@@ -1,11 +1,11 @@
-//! Checks the disk of the data directory, by the member's own measurements.
+//! Checks the disk that holds the data directory, using the member's own measurements.
 
 use super::finding::{Finding, Level};
 use crate::model::DiskProblem;
 use crate::proto;
 use crate::rpc::status::{disk_remedy, read_disk};
 
-/// `None` if the member has not measured its disk, because it belongs to no group yet.
+/// Returns `None` if there are no measurements, which is the case until the member joins a group.
 pub fn judge(me: &proto::Member) -> Option<Finding> {
     let check = "disk";
     let disk = read_disk(me)?;

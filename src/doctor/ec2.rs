@@ -22,7 +22,7 @@ const PERMISSION: &str = "permission";
 
 const FIX_NAMED: &str = "fix the named problem; vipctl iam-policy prints all that the role needs";
 
-/// The answers from EC2. An error is a finding too.
+/// The responses from EC2. Errors are kept, because they are reported as findings too.
 pub struct Seen {
     pub region: Option<String>,
     pub eni: Option<EniId>,
@@ -31,7 +31,7 @@ pub struct Seen {
     pub members: Vec<String>,
     /// The VIPs' routes in other tables of the VPC.
     pub unmanaged: Result<Vec<UnmanagedRoute>, CloudError>,
-    /// The tagged tables of other VPCs.
+    /// Route tables that have the configured tag but belong to another VPC.
     pub foreign: ForeignTables,
     /// `None` if there is no ENI.
     pub interface: Option<Result<EniFacts, CloudError>>,
@@ -39,7 +39,7 @@ pub struct Seen {
     pub answers_by: Option<(String, InstanceEni)>,
     /// Whether requests to EC2 and STS went through the proxy, if one is set for them.
     pub reached: Vec<Reached>,
-    /// By how many seconds EC2's clock is ahead.
+    /// How far EC2's clock is ahead of this host's, in seconds.
     pub clock_ahead: Option<i64>,
     pub time_service: Option<&'static str>,
 }
@@ -47,7 +47,8 @@ pub struct Seen {
 /// All findings except those about permissions.
 pub fn judge(config: &Config, seen: &Seen) -> Vec<Finding> {
     let mut all = Vec::new();
-    // Elastic IPs need no route table, and pass the source/dest check.
+    // Skip most checks if the group has only Elastic IPs. They need no route table, and the source/dest check does not
+    // affect them.
     if config.vip.addresses.is_empty() {
         return ways(config, seen).into_iter().chain([clock(seen)]).collect();
     }
@@ -123,8 +124,8 @@ fn are_there(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding
 }
 
 /// Reports each table that has only an advertised route for a VIP, for example from a virtual private gateway. EC2 can
-/// replace only routes that CreateRoute made. Creating one fixes the problem, because EC2 prefers it to the advertised
-/// route.
+/// replace only static routes, which are made by CreateRoute. The fix is to create a static route, which takes
+/// precedence over the advertised one.
 fn advertised(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Finding> {
     let eni = seen.eni.as_ref().map_or("ENI", EniId::as_str);
     let routes = tables.iter().flat_map(|t| t.advertised.iter().map(move |(vip, by)| (t, vip, by)));
@@ -145,7 +146,8 @@ fn advertised(config: &Config, seen: &Seen, tables: &[TableFacts]) -> Vec<Findin
     routes.map(finding).collect()
 }
 
-/// Warns of unmanaged tables in the VPC that have a route for a VIP, because their subnets have clients too.
+/// Warns about unmanaged tables in the VPC that have a route for a VIP. Clients in their subnets would not follow a
+/// move.
 fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
     let members: Vec<&str> = seen.members.iter().map(String::as_str).collect();
     let finding = |route: &UnmanagedRoute| {
@@ -170,8 +172,8 @@ fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
     }
 }
 
-/// Reports a failure if there are more than `ROUTES_MAX` routes. The configuration limits only the listed tables, and
-/// any number of tables may have the tag.
+/// Reports a failure if there are more than `ROUTES_MAX` routes. Validating the configuration cannot catch this,
+/// because it counts only the listed tables and not those found by tag.
 fn too_many(config: &Config, tables: &[TableFacts]) -> Option<Finding> {
     let (n, vips) = (tables.len(), config.vip.addresses.len());
     let max = ROUTES_MAX.saturating_sub(config.vip.elastic_ips.len());
@@ -254,7 +256,7 @@ fn ways(config: &Config, seen: &Seen) -> Vec<Finding> {
     seen.reached.iter().map(one).collect()
 }
 
-/// The finding if EC2 did not answer in the time that an examination has.
+/// Reports that EC2 did not respond before the doctor's timeout.
 pub fn silent(after: Duration) -> Finding {
     Finding::new(
         Level::Fail,
@@ -363,8 +365,9 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
     }
 }
 
-/// Checks the return path. A host with two interfaces may send its responses through the one that the routes do not
-/// point at. Their source is the VIP, so EC2 drops them while that interface's source/dest check is on.
+/// Checks the return path. A host with two interfaces may receive requests on one and send responses through the other.
+/// The responses have the VIP as their source address, so EC2 drops them if the outgoing interface has its source/dest
+/// check on.
 fn way_back(seen: &Seen) -> Option<Finding> {
     let (name, other) = seen.answers_by.as_ref().filter(|(_, eni)| Some(&eni.eni) != seen.eni.as_ref())?;
     let eni = &other.eni;
@@ -448,7 +451,8 @@ fn clock(seen: &Seen) -> Finding {
     }
 }
 
-/// EC2's denial of `action` on these resources. The fix depends on EC2's reason.
+/// Builds the problem to report when EC2 denies `action` on the resources in `on`. The suggested fix depends on
+/// `error`.
 fn denial(action: &str, on: impl std::fmt::Display, error: &str) -> proto::Problem {
     let (cause, advice) = split_advice(error);
     proto::Problem::new(Kind::PermissionDenied, format!("ec2:{action} is denied on {on}"))
@@ -456,8 +460,8 @@ fn denial(action: &str, on: impl std::fmt::Display, error: &str) -> proto::Probl
         .with_remedy(advice.unwrap_or("vipctl iam-policy prints all that the role needs"))
 }
 
-/// The finding from the DryRun of ModifyNetworkInterfaceAttribute. Only `source_dest_check = "fix"` needs this
-/// permission, and only while the check is on.
+/// Reports the result of the ModifyNetworkInterfaceAttribute DryRun. vipd needs this permission only to turn the
+/// source/dest check off, which it does with `source_dest_check = "fix"`.
 pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> {
     let eni = seen.eni.as_ref()?;
     match result {
@@ -474,7 +478,7 @@ pub fn may_fix(seen: &Seen, result: &Result<(), CloudError>) -> Option<Finding> 
                  member may not own",
             ))
         }
-        // Other findings say why EC2 could not be asked.
+        // Any other EC2 error is already reported by another finding.
         Err(_) => None,
     }
 }
@@ -531,7 +535,7 @@ pub fn permissions(
             Err(error) if error.says_route_exists() => {
                 all.push(Finding::ok(PERMISSION, format!("ec2:CreateRoute is allowed on {id}")));
             }
-            // Other findings say why EC2 could not be asked.
+            // Any other EC2 error is already reported by another finding.
             Err(_) => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Checks what the Elastic IPs need: the allocations, an internet gateway, secondary addresses, and a path to EC2 that
-//! does not depend on them.
+//! Checks the prerequisites for Elastic IPs: the allocations, an internet gateway and secondary addresses. Also checks
+//! that the member can reach EC2 without the group's Elastic IPs.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -24,9 +24,9 @@ pub struct Seen {
     pub eni: EniId,
     pub elastic_ips: Result<BTreeMap<AllocationId, ElasticIp>, CloudError>,
     pub interface: Result<InterfaceAddresses, CloudError>,
-    /// The target of the default route of the member's subnet.
+    /// The target of the default route in the member's subnet.
     pub default_route: Result<Option<String>, CloudError>,
-    /// The address from which the host reaches the internet.
+    /// The source address that the host uses for connections to the internet.
     pub source: Option<IpAddr>,
 }
 
@@ -172,8 +172,8 @@ fn secondary_source(interface: &InterfaceAddresses, source: Option<IpAddr>) -> O
     ))
 }
 
-/// Checks that access to EC2 does not depend on one of the group's Elastic IPs. EC2 has just answered, and vipd calls
-/// it from the primary address, so only that address is checked.
+/// Checks that access to EC2 does not depend on one of the group's Elastic IPs. It is enough to check the primary
+/// address, because vipd has just called EC2 successfully from that address.
 fn ec2_path(
     config: &Config,
     eni: &EniId,

@@ -8,7 +8,7 @@ pub enum Level {
     Ok,
     /// Something is wrong or could not be verified, but the next failover is not known to fail.
     Warn,
-    /// The next failover would fail, at least if this member is its target.
+    /// The next failover would fail, or at least a failover to this member would.
     Fail,
 }
 
@@ -51,7 +51,7 @@ impl Finding {
         Self { check, level, finding: finding.into(), why: why.into(), mend: mend.into() }
     }
 
-    /// A problem as `status` words it, with its consequence.
+    /// Converts a problem from `status` into a finding with the same wording. `why` describes the consequence.
     pub fn from_problem(level: Level, check: &'static str, problem: &proto::Problem, why: &str) -> Self {
         let remedy = Some(problem.full_remedy()).filter(|remedy| !remedy.is_empty());
         let mend = remedy

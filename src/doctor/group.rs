@@ -12,7 +12,7 @@ use crate::rpc::status::problems::{NO_QUORUM, held, lingering};
 use crate::rpc::status::relay as moves;
 use crate::rpc::status::routes::{crossing, is_zonal, no_routes, out_of_sync};
 
-/// All findings about the group. `answered` names the members that have examined themselves.
+/// Returns all findings about the group. `answered` lists the members that have returned their own findings.
 pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding> {
     if voters(status).is_empty() {
         return vec![outside()];
@@ -32,7 +32,7 @@ pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding
     all
 }
 
-/// A problem that `status` shows too, with its level and its consequence.
+/// Converts a problem from `status` into a finding, by adding a severity level and a description of the consequence.
 fn finding(check: &'static str, problem: &Problem) -> Finding {
     let (level, why) = match problem.kind() {
         Kind::NotServed => (Level::Fail, "those clients get no answer"),
@@ -68,7 +68,8 @@ fn learners(status: &proto::Status) -> Vec<Finding> {
     findings(check, lingering(status))
 }
 
-/// Whether the tunnel lets planned moves keep the open connections. If not, clients also wait for EC2 in each move.
+/// Checks that the tunnel can keep connections open across a planned move. Without the tunnel, each move also makes
+/// clients wait until EC2 has changed the routes.
 fn relay(status: &proto::Status) -> Option<Finding> {
     let check = "relay";
     let targets: Vec<_> = moves::targets(&status.members).collect();
@@ -84,7 +85,7 @@ fn relay(status: &proto::Status) -> Option<Finding> {
         ));
     }
     if lost.is_empty() {
-        // Probes stay in the tunnel, so they cannot show what the security groups do with clients' packets.
+        // The probes test only the tunnel. They cannot show whether the security groups let client packets through.
         let confirmed = "the tunnel works from the owner to every member; only vipctl drill shows whether the security groups \
                          let open connections survive a move";
         return Some(Finding::ok(check, confirmed.to_owned()));
@@ -125,7 +126,7 @@ fn outside() -> Finding {
     )
 }
 
-/// The finding for a member that does not know where it runs, because IMDS has not answered.
+/// Reports that the member's region and network interface are unknown, because IMDS has not responded.
 pub fn nowhere(waits: &str) -> Finding {
     Finding::new(
         Level::Fail,
@@ -169,7 +170,8 @@ fn majority(status: &proto::Status) -> Finding {
     )
 }
 
-/// Why the leader would not hand over to `member`, truncated. The member's own findings have the full reason.
+/// Returns a shortened reason why the leader would not hand over to `member`. The full reason is in the member's own
+/// findings.
 fn unfit(member: &proto::Member) -> Option<String> {
     member.unfit.as_deref().map(|why| cut(why, UNFIT_MAX))
 }
@@ -233,7 +235,7 @@ fn targets(status: &proto::Status) -> Finding {
     Finding::ok(check, format!("fit to take over: {}", names.join(", ")))
 }
 
-/// Members that have not examined themselves. The state of their hosts is not known.
+/// Warns about each member that has not returned its findings, because the state of its host is unknown.
 fn silent(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding> {
     let silent = status.members.iter().filter(|m| !answered.contains(&m.name));
     let one = |m: &proto::Member| {
@@ -260,7 +262,7 @@ fn zones(status: &proto::Status) -> Option<Finding> {
     for m in voters.iter().filter(|m| !m.zone.is_empty()) {
         *zones.entry(m.zone.as_str()).or_default() += 1;
     }
-    // With fewer voters, the finding about the quorum says enough.
+    // Skip this check with fewer than three voters, because the `quorum` check already fails for such a group.
     if voters.len() < 3 || zones.is_empty() {
         return None;
     }
@@ -309,7 +311,7 @@ fn state_of_group(status: &proto::Status) -> Vec<Finding> {
     all
 }
 
-/// The routes that do not point at their member, as the leader sees them.
+/// Reports the routes that do not point at their assigned member, according to the leader.
 fn routes(status: &proto::Status) -> Vec<Finding> {
     let check = "routes";
     let mut all = findings(check, no_routes(status).into_iter().chain(out_of_sync(status)));

@@ -1,12 +1,11 @@
 //! Checks whether HAProxy listens for the VIP on this member (FAULTS 84).
 //!
-//! HAProxy's configuration says which ports are meant for clients. Only the kernel's sockets say what HAProxy has
-//! actually bound, because a `bind` line may have been changed without a reload, and its address may be a name or a
-//! variable.
+//! HAProxy's configuration shows which ports are meant for clients, but only the kernel's socket list shows what
+//! HAProxy has actually bound. A `bind` line may have been edited without a reload, or its address may be a host name
+//! or a variable.
 //!
-//! A standby does not have the VIP. The kernel refuses to bind an address that the host does not have, unless
-//! `ip_nonlocal_bind` is set or the socket asks for it (`transparent`, bind(2), ip(7)). A wildcard address needs
-//! neither.
+//! A standby does not have the VIP. The kernel refuses to bind a non-local address, unless `ip_nonlocal_bind` is set or
+//! the `bind` line has the `transparent` option (bind(2), ip(7)). Neither is needed to bind a wildcard address.
 
 mod config;
 mod launch;
@@ -26,7 +25,7 @@ use crate::proto;
 
 const CHECK: &str = "haproxy-bind";
 
-/// How many ports and `bind` lines a finding names.
+/// The maximum number of ports, and of `bind` lines, listed in one finding.
 const PORTS_SHOWN: usize = 16;
 const LINES_SHOWN: usize = 8;
 
@@ -40,7 +39,7 @@ pub fn bind(root: &Root, network: &Network, vips: &[Vip]) -> Vec<Finding> {
     vips.iter().map(judge).collect()
 }
 
-/// The ports on which this member would answer clients, for one VIP after the other.
+/// Returns the ports on which this member would serve clients, grouped by VIP.
 pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto::ServicePort> {
     let binds = config::binds(root);
     vips.iter().flat_map(|vip| Listeners::new(*vip, vips, &binds, network).ports()).collect()
@@ -61,7 +60,7 @@ fn bound_ports(root: &Root) -> impl Iterator<Item = Option<RangeInclusive<u16>>>
     binds.map(|bind| bind.ports)
 }
 
-/// The finding if the kernel does not list its sockets.
+/// Warns that the list of sockets could not be read from the kernel.
 pub fn unlisted(error: &io::Error) -> Finding {
     Finding::new(
         Level::Warn,
@@ -76,7 +75,7 @@ pub fn unlisted(error: &io::Error) -> Finding {
 struct Listeners<'a> {
     vip: Vip,
     network: &'a Network,
-    /// The lines that clients of the VIP are meant to reach.
+    /// The `bind` lines that are meant for this VIP's clients.
     binds: Vec<&'a Bind>,
     /// The ports on which a socket listens for the VIP.
     answered: BTreeSet<u16>,
@@ -87,7 +86,7 @@ impl<'a> Listeners<'a> {
         let mut service = Self { vip, network, binds: Vec::new(), answered: BTreeSet::new() };
         service.binds = binds.iter().filter(|bind| service.is_for_clients(bind, vips)).collect();
         service.answered = service.serving().map(|socket| socket.address.port()).collect();
-        // SSH listens on nearly every host. Its port says nothing about HAProxy, unless HAProxy binds it.
+        // Ignore the SSH port unless HAProxy is configured to bind it, because sshd listens there on nearly every host.
         if !service.binds.iter().any(|bind| bind.has_port(SSH_PORT)) {
             service.answered.remove(&SSH_PORT);
         }
@@ -108,8 +107,8 @@ impl<'a> Listeners<'a> {
             .filter(|socket| socket.covers(self.vip.ip()) && self.inside(socket).is_none())
     }
 
-    /// The internal interface to which the socket is bound. `None` if the socket is not bound to an interface, or is
-    /// bound to one that receives packets from the VPC.
+    /// If `socket` is bound to an internal interface, returns that interface. An interface is internal if it receives
+    /// no packets from the VPC.
     fn inside(&self, socket: &'a Listener) -> Option<&'a String> {
         socket.interface.as_ref().filter(|name| !self.network.outside.contains(name))
     }
@@ -131,13 +130,14 @@ impl<'a> Listeners<'a> {
         bind.ports.clone().is_some_and(|mut ports| ports.all(|port| self.answered.contains(&port)))
     }
 
-    /// Whether the line binds the VIP in a way that only `ip_nonlocal_bind` permits on a standby.
+    /// Returns true if `bind` binds the VIP itself without `transparent`. On a standby, that requires
+    /// `ip_nonlocal_bind`.
     fn needs_the_vip(&self, bind: &Bind) -> bool {
         if let Some(ip) = bind.ip {
             return ip == self.vip.ip() && !bind.transparent;
         }
-        // The address is a name or a variable, so look for a socket on the VIP. That socket proves nothing if any line
-        // with the same ports is `transparent`, because the socket may belong to that line.
+        // The address is a host name or a variable, so check whether a matching socket is bound to the VIP. Skip this
+        // if a `transparent` line uses the same ports, because the socket may belong to that line.
         let may_be_transparent =
             self.binds.iter().any(|other| other.transparent && other.ports == bind.ports);
         !may_be_transparent && self.sockets_of(bind).iter().any(|socket| socket.address.ip() == self.vip.ip())
@@ -173,7 +173,7 @@ impl<'a> Listeners<'a> {
         ranges.into_iter().map(one).collect()
     }
 
-    /// `nonlocal_bind` says whether the sysctl of that name is set.
+    /// Returns the finding for this VIP. `nonlocal_bind` is true if the `ip_nonlocal_bind` sysctl is set.
     fn judge(&self, nonlocal_bind: bool) -> Finding {
         let vip = self.vip;
         if !nonlocal_bind && let Some(bind) = self.binds.iter().find(|bind| self.needs_the_vip(bind)) {
@@ -248,8 +248,8 @@ impl<'a> Listeners<'a> {
         (lines.join("; "), Vec::from_iter(fixes).join(". Or: "))
     }
 
-    /// The warning if only some `bind` lines listen for the VIP. Often the statistics page does, and the service does
-    /// not.
+    /// Warns that only some `bind` lines listen for the VIP. Typically the statistics page is reachable on the VIP, but
+    /// the service itself is not.
     fn partly(&self, ports: &str, bad: &[&Bind]) -> Finding {
         let (lines, how) = self.lines_to_fix(bad);
         Finding::new(
@@ -284,7 +284,7 @@ impl<'a> Listeners<'a> {
         Finding::new(Level::Fail, CHECK, format!("nobody listens for {vip}: {lines}"), why, how)
     }
 
-    /// Sockets listen for the VIP, but on no port of a `bind` line.
+    /// Warns that some sockets listen for the VIP, but none of them matches the ports of a `bind` line.
     fn by_others(&self) -> Finding {
         let (read, how) = if self.binds.is_empty() {
             let how = "bind *:PORT in haproxy.cfg for the service; then systemctl reload-or-restart haproxy";
@@ -328,7 +328,8 @@ fn cannot_bind(vip: Vip, bind: &Bind) -> Finding {
     )
 }
 
-/// Somebody listens on the VIP itself, and HAProxy's configuration could not be read.
+/// Warns that a socket is bound to the VIP itself, which may fail on a standby. Used if HAProxy's configuration could
+/// not be read.
 fn bound_here(vip: Vip, at: SocketAddr) -> Finding {
     Finding::new(
         Level::Warn,
@@ -342,7 +343,7 @@ fn bound_here(vip: Vip, at: SocketAddr) -> Finding {
     )
 }
 
-/// The warning if several interfaces receive packets from the VPC, and the line's socket is bound to one other than
+/// Warns that the socket of `bind` is tied to one interface, and so misses VPC packets that arrive on the interface
 /// `deaf`.
 fn tied(bind: &Bind, deaf: &str) -> Finding {
     Finding::new(

@@ -1,4 +1,4 @@
-//! Reports what the health checks say, and what they cannot see.
+//! Reports the results of the health checks, and warns about failures that the configured checks would miss.
 
 use super::finding::{Finding, Level};
 use super::host::Root;
@@ -11,7 +11,8 @@ use crate::rpc::words::HealthState;
 
 const CHECK: &str = "haproxy";
 
-/// `checkup` is what the health checks have found. `me` also shows whether the kernel refuses the VIP.
+/// Reports the member's health. `checkup` holds the health check results, and `me` shows whether the kernel has refused
+/// to add the VIP.
 pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Finding {
     if let Health::Unhealthy(why) = &checkup.health {
         let found = format!("unhealthy: {why}");
@@ -101,8 +102,8 @@ fn healthy(config: &HealthConfig, checkup: &Checkup) -> Finding {
     )
 }
 
-/// The finding if `health.haproxy_socket` does not exist. It needs a finding of its own, because the member's health
-/// does not reveal a missing socket while another check passes.
+/// Reports that `health.haproxy_socket` does not exist. This is a separate finding because the member still looks
+/// healthy without the socket, as long as another check passes.
 pub fn missing_socket(root: &Root, config: &HealthConfig) -> Option<Finding> {
     let path = config.haproxy_socket.as_ref().filter(|path| root.lacks(path))?;
     let (level, why) = if config.http.is_some() || !config.tcp.is_empty() || !config.checks.is_empty() {

@@ -1,4 +1,5 @@
-//! Checks the host by its files: sysctls, interfaces, and vipd's own process. Reading them takes no privileges.
+//! Checks the host's sysctls, its interfaces and vipd's own process. The checks only read files, and need no
+//! privileges.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::finding::{Finding, Level};
 use crate::model::Vip;
 
-/// The longest file that is read: `/proc/net/tcp` of ten thousand sockets is 1.5 MB.
+/// The maximum number of bytes read from a file. For scale, `/proc/net/tcp` is 1.5 MB with ten thousand sockets.
 const FILE_MAX: u64 = 2 * 1024 * 1024;
 
 /// The root directory of the host's files: `/`, or one that a test has prepared.
@@ -32,7 +33,7 @@ impl Root {
         self.0.join(path).symlink_metadata().is_ok()
     }
 
-    /// Whether the file is known not to exist. False if vipd may not open its directory.
+    /// Returns true if the file definitely does not exist. Returns false if vipd lacks the permission to find out.
     pub fn lacks(&self, path: &Path) -> bool {
         matches!(self.0.join(path.strip_prefix("/").unwrap_or(path)).try_exists(), Ok(false))
     }
@@ -46,8 +47,8 @@ impl Root {
         names
     }
 
-    /// The files in `folders` whose names end in `ending`, in the order of their names. As in systemd, a file in an
-    /// earlier directory replaces those of the same name in later ones.
+    /// Returns the files in `folders` that have the suffix `ending`, sorted by name. If several directories contain the
+    /// same name, the first directory wins, as in systemd.
     pub fn merged(&self, folders: &[String], ending: &str) -> Vec<String> {
         let mut files = BTreeMap::new();
         for folder in folders {
@@ -94,8 +95,8 @@ pub fn family(vip: Vip) -> &'static str {
     }
 }
 
-/// The finding for a file in `/proc` that cannot be read. It is only a warning, because the check has no result.
-/// `by_hand` is a command with which the operator can get the same information.
+/// Warns that a file in `/proc` cannot be read. It is only a warning, because the result of the check is unknown.
+/// `by_hand` is a command that the operator can run to get the same information.
 pub(super) fn unread(check: &'static str, path: &str, why: &str, by_hand: &str) -> Finding {
     let mend = format!("see that {path} is there and vipd may read it; by hand: {by_hand}");
     Finding::new(Level::Warn, check, format!("{path} cannot be read: not checked"), why, mend)
@@ -156,9 +157,10 @@ pub fn rp_filter(root: &Root, vips: &[Vip]) -> Vec<Finding> {
             "ip route show table all default; sysctl -a --pattern 'ipv4.*rp_filter'",
         )];
     }
-    // The kernel uses the larger of the two values (ip-sysctl, rp_filter).
+    // The kernel uses the maximum of the `all` setting and the interface's own setting (ip-sysctl, rp_filter).
     let is_strict = |dev: &String| value("all").max(value(dev)) == 1;
-    // If only one interface leads outside, responses leave through the interface on which the requests arrived.
+    // Strict filtering is harmless on an interface that has the only default route, because responses leave through
+    // that same interface.
     let is_only_way_out = |dev: &String| outside.len() == 1 && outside.contains(dev);
     let mut ways_in = outside.clone();
     ways_in.extend(hardware(root).into_iter().filter(|dev| !outside.contains(dev)));
@@ -200,8 +202,8 @@ fn hardware(root: &Root) -> Vec<String> {
     names.filter(|name| !software.iter().any(|prefix| name.starts_with(prefix)) && !is_down(name)).collect()
 }
 
-/// Checks for routing loops. A host with IP forwarding but without the VIP would send the VIP's packets back, unless
-/// vipd's rules drop them (`net/loops.rs`). `rules` are the rules in the kernel.
+/// Checks for routing loops. If a host has IP forwarding on and does not have the VIP, it sends the VIP's packets back
+/// to the VPC. vipd installs rules that drop these packets (`net/loops.rs`), and `rules` lists the installed ones.
 pub fn ip_forward(root: &Root, vip: Vip, rules: &[(Vip, String)]) -> Finding {
     let check = "ip-forward";
     let (path, ip) = match vip.ip() {
@@ -238,7 +240,8 @@ pub fn ip_forward(root: &Root, vip: Vip, rules: &[(Vip, String)]) -> Finding {
 /// The scheduling policy and priority of this process. cluster/packaging/systemd/vipd.service sets them.
 pub fn scheduling(root: &Root) -> Finding {
     let check = "scheduling";
-    // proc_pid_stat(5): 19 is nice, 40 the real-time priority, 41 the policy. 3 is the first field after the name.
+    // In proc_pid_stat(5), field 19 is the nice value, field 40 the real-time priority, and field 41 the policy. The
+    // fields after the command name are numbered from 3.
     let stat = root.read("proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let field = |n: usize| fields.get(n - 3).and_then(|text| text.parse::<i64>().ok());
@@ -298,7 +301,7 @@ pub fn locked_memory(root: &Root) -> Finding {
     }
 }
 
-/// The service that keeps the wall clock right, if a known one runs.
+/// Returns the name of the running time synchronization service, if vipd recognizes one.
 pub fn time_service(root: &Root) -> Option<&'static str> {
     let known = ["chrony", "chronyd", "systemd-timesyncd", "ntpd", "ntpsec", "ntp"];
     known.into_iter().find(|name| runs(root, name))

@@ -1,4 +1,5 @@
-//! Examines a member and its surroundings when an operator asks, and finds what would make the next failover fail.
+//! Implements `vipctl doctor`, which examines a member and its environment for anything that would break the next
+//! failover.
 //!
 //! ```text
 //!   vipctl doctor --> AdminHandler --Examiner--> Doctor --> host, agents, haproxy   files below a root directory
@@ -10,8 +11,8 @@
 //!   vipctl doctor --> stopped, if vipd does not answer
 //! ```
 //!
-//! EC2's answers are read first and then checked by a function that does no IO. Files are read below a root directory,
-//! which tests replace.
+//! The EC2 checks first collect all responses, and then evaluate them without further IO. Files are read relative to a
+//! root directory, which tests can replace.
 
 pub mod agents;
 pub mod certificate;
@@ -53,9 +54,9 @@ use crate::rpc::words::GroupState;
 use crate::vpc::ec2::Ec2;
 use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 
-/// The most tables that one examination checks with a DryRun. Even if seven members examine themselves at once, about
-/// half of EC2's burst of 50 calls is left. The other tables keep their earlier result, or count as unknown
-/// (docs/decisions/0026).
+/// The maximum number of tables that one examination checks with a DryRun. The limit leaves about half of EC2's burst
+/// of 50 calls unused, even if seven members are examined at once. Tables beyond the limit keep their earlier result,
+/// or count as unknown (docs/decisions/0026).
 const DRY_RUNS_MAX: usize = 4;
 
 /// The minimum time between two rounds of DryRuns. An examination in between reuses the last results.
@@ -64,26 +65,27 @@ const DRY_RUN_PAUSE: Duration = Duration::from_secs(15);
 /// How long DryRuns are suspended after a claim: the time for the move to end, plus ten seconds.
 const QUIET_PERIOD: Duration = Duration::from_secs(15);
 
-/// The total time that one examination waits for EC2, whatever `aws.attempt_timeout_ms` is. After a timeout, the
-/// findings made so far are still reported. A member that asked for the findings waits half a second longer
-/// (`rpc/admin_handler.rs`).
+/// The total time that one examination waits for EC2, regardless of `aws.attempt_timeout_ms`. After a timeout, the
+/// findings collected so far are still reported. The member that requested the examination uses a timeout that is half
+/// a second longer (`rpc/admin_handler.rs`).
 const EC2_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Examines one member.
 pub struct Doctor {
     /// The configuration that is in force.
     pub in_force: watch::Receiver<InForce>,
-    /// Set once IMDS has said where this member runs.
+    /// Set once this member has learned its region and network interface, normally from IMDS.
     pub place: OnceLock<Place>,
     pub health: watch::Receiver<Checkup>,
-    /// Says what this member waits for while it belongs to no group.
+    /// Describes what this member is waiting for before it can join a group.
     pub waits: watch::Receiver<String>,
     pub root: Root,
     /// The term and claim that requests to EC2 carry.
     pub stamp: watch::Receiver<Stamp>,
     /// Passes the results of DryRuns to the engine.
     pub events: mpsc::Sender<Event>,
-    /// When the last DryRuns were made. `Time::MAX` if the endpoint ignores DryRun: then none is made again.
+    /// When the last DryRuns were sent. If the endpoint ignores the DryRun flag, this is set to `Time::MAX`, which
+    /// disables further DryRuns.
     pub last_dry_runs: Mutex<Option<Time>>,
     /// The kernel's rules against routing loops, by VIP and interface.
     pub loop_rules: watch::Receiver<Vec<(Vip, String)>>,
@@ -91,19 +93,19 @@ pub struct Doctor {
     pub metrics_problem: watch::Receiver<Option<String>>,
 }
 
-/// This member's place in the cloud.
+/// The EC2 client for this member's region, and the member's network interface.
 pub struct Place {
     pub cloud: Arc<Ec2>,
     pub eni: Option<EniId>,
 }
 
-/// The state in the status of a member that belongs to no group.
+/// The value of `Status::state` while this member belongs to no group.
 const ALONE: &str = "alone";
 
-/// The results of the DryRuns that only an examination makes.
+/// The results of the extra DryRuns that the doctor sends and the engine does not.
 #[derive(Default)]
 struct DryRunResults {
-    /// CreateRoute, by table.
+    /// The result of CreateRoute for each table.
     created: Vec<(RouteTableId, Result<(), CloudError>)>,
     /// ModifyNetworkInterfaceAttribute, if vipd is configured to switch the source/dest check off.
     fix: Option<Result<(), CloudError>>,
@@ -137,7 +139,8 @@ impl Doctor {
         self.config().iam_policies(&Whereabouts { region, account, host_account, enis })
     }
 
-    /// The account of this member's interface. It is read only if the policy names an interface.
+    /// Returns the AWS account that owns this member's interface. Skips the lookup unless the IAM policy refers to an
+    /// interface.
     async fn host_account(&self) -> Option<String> {
         let config = self.config();
         if config.vip.elastic_ips.is_empty() && config.aws.source_dest_check != SourceDestCheck::Fix {
@@ -149,8 +152,8 @@ impl Doctor {
         Some(interface.account).filter(|id| !id.is_empty())
     }
 
-    /// Logs what is wrong in EC2. So a wrong region, VPC or table is found at the start, not by the first failover
-    /// (FAULTS 47).
+    /// Runs the EC2 checks and logs the failures. This reveals a wrong region, VPC or table at startup, rather than
+    /// during the first failover (FAULTS 47).
     pub async fn tell_of_ec2(&self) {
         let Some(place) = self.place.get() else { return };
         let (seen, of_elastic_ips) = tokio::join!(self.look(place, &[]), self.of_elastic_ips(place));
@@ -247,8 +250,8 @@ impl Doctor {
                 me.rights.retain(|old| old.route_table != table.as_str());
                 me.rights.push(right);
             }
-            // Send nothing while this member has no group. Nothing reads the events until it joins one, and the result
-            // would be stale by then.
+            // Pass the result to the engine only if this member is in a group. Otherwise the event would stay queued
+            // until the member joins, and would be stale by then.
             if status.state != ALONE {
                 let _ = self.events.send(Event::DryRunEnded { swap, result }).await;
             }
@@ -270,7 +273,7 @@ impl Doctor {
         }
         let now = clock::now();
         let mut last = self.last_dry_runs.lock().unwrap_or_else(PoisonError::into_inner);
-        // `Time::MAX` means never again.
+        // If `last` is `Time::MAX`, this condition is always true, so DryRuns stay disabled.
         if last.is_some_and(|at| now.since(at) < DRY_RUN_PAUSE) {
             return false;
         }
@@ -317,7 +320,7 @@ impl Doctor {
         all
     }
 
-    /// Adds the findings from EC2 to `all` one after the other, so that they are kept if EC2 does not answer in time.
+    /// Runs the EC2 checks. Findings are appended to `all` as they become available, so that they survive a timeout.
     async fn of_ec2(
         &self,
         place: &Place,
@@ -390,11 +393,11 @@ async fn of_the_host(
         }
         all
     };
-    // Only a panic loses the result, and a panic terminates the whole process.
+    // The default is never used: the task fails only if it panics, and a panic terminates the whole process.
     tokio::task::spawn_blocking(read).await.unwrap_or_default()
 }
 
-/// Checks that the kernel drops packets for a VIP that is elsewhere, once for each IP version.
+/// Checks that the kernel drops a VIP's packets while another member has the VIP. Checks one VIP per IP version.
 fn loops(root: &Root, vips: &[Vip], rules: &[(Vip, String)]) -> Vec<Finding> {
     let families: BTreeSet<_> = vips.iter().map(|vip| host::family(*vip)).collect();
     let first_of = |family| vips.iter().find(|vip| host::family(**vip) == family);
@@ -421,7 +424,8 @@ fn host_prerequisites(
     all
 }
 
-/// The addresses on which `member` receives the Elastic IPs. HAProxy has to listen on them as on a VIP.
+/// Returns the private addresses that the Elastic IPs map to on `member`. HAProxy must listen on these, just as it must
+/// on a VIP.
 fn private_ips(member: &proto::Member) -> Vec<Vip> {
     member.private_ips.iter().filter_map(|ip| format!("{ip}/32").parse().ok()).collect()
 }
@@ -444,7 +448,7 @@ fn swaps(config: &Config, me: &proto::Member, eni: &EniId, resource: &Resource) 
     }
 }
 
-/// `None` if EC2's answer says nothing about permissions.
+/// Converts the result of a DryRun into a permission record. Returns `None` for errors unrelated to permissions.
 fn right(table: &Resource, result: &Result<(), CloudError>) -> Option<proto::Right> {
     let denied = match result {
         Ok(()) => None,

@@ -7,7 +7,7 @@ use super::finding::{Finding, Level};
 use super::host::{Root, unread};
 use crate::config::Config;
 
-/// Both sysctls apply to IPv6 too.
+/// Despite the `ipv4` in their paths, these two sysctls also apply to IPv6.
 const RANGE: &str = "proc/sys/net/ipv4/ip_local_port_range";
 const RESERVED: &str = "proc/sys/net/ipv4/ip_local_reserved_ports";
 
@@ -60,7 +60,7 @@ fn range(text: &str) -> Option<RangeInclusive<u16>> {
     Some(first.parse().ok()?..=last.trim().parse().ok()?)
 }
 
-/// The finding while vipd cannot listen on its metrics port.
+/// Warns that vipd cannot listen on its metrics port.
 pub fn metrics(problem: String) -> Finding {
     Finding::new(
         Level::Warn,

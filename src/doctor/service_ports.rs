@@ -1,7 +1,8 @@
-//! Shows what the members' probes of each other's service ports have found, and compares their lists of ports.
+//! Reports whether the members can reach each other's service ports, and whether they listen on the same ports.
 //!
 //! The probes go to a member's own address, not to the VIP. A firewall may block that address and still admit the VIP's
-//! clients. So a port that does not answer proves no fault, and the finding is only a warning that says what was tried.
+//! clients. A failed probe therefore does not prove a fault, so it produces only a warning that lists the probed
+//! addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -15,10 +16,10 @@ use crate::proto;
 
 const CHECK: &str = "service-ports";
 
-/// How many ports of one member are compared with the owner's.
+/// The maximum number of ports per member that are compared with the owner's ports.
 const LISTED_MAX: usize = 32;
 
-/// Lists this member's service ports for the others.
+/// Lists this member's service ports, so that they can be compared with those of the other members.
 pub fn list(root: &Root, network: &Network, vips: &[Vip]) -> proto::ServicePorts {
     let mut ports = haproxy::service_ports(root, network, vips);
     let omitted = u32::try_from(ports.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
@@ -130,7 +131,7 @@ fn not_probed(listed: &proto::ServicePorts) -> Finding {
     Finding::new(Level::Warn, CHECK, format!("{cause}: not checked"), why, remedy)
 }
 
-/// Names the ports that the owner serves, and on which this member does not listen.
+/// Reports the ports that the owner listens on but this member does not.
 fn missing(listed: &proto::ServicePorts, owner: &str, served: &proto::ServicePorts) -> Option<Finding> {
     if listed.omitted > 0 {
         return None;

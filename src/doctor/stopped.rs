@@ -66,8 +66,8 @@ fn credentials(config: &Config) -> Option<Finding> {
     Some(Finding::new(Level::Fail, CHECK, error.to_string(), CANNOT_START, error.next()))
 }
 
-/// Warns of each of vipd's own ports that is in use. Also removes those listeners from `network`, so that later checks
-/// do not mistake them for service ports.
+/// Warns if any of vipd's own ports is already in use. Also removes the listeners on those ports from `network`, so
+/// that later checks do not mistake them for service ports.
 fn taken_ports(config: &Config, network: &mut Network) -> Vec<Finding> {
     let is_taken = |own: &std::net::SocketAddr| {
         let mut on_port = network.listeners.iter().filter(|listener| listener.address.port() == own.port());

@@ -1,7 +1,7 @@
-//! Reads the `bind` lines for clients, and the runtime sockets, from HAProxy's configuration.
+//! Extracts the client-facing `bind` lines and the runtime sockets from HAProxy's configuration.
 //!
-//! This is no full parser. It resolves no names and evaluates no conditions, because the kernel's sockets show what
-//! HAProxy has made of them.
+//! This is not a full parser. It does not resolve host names or evaluate conditions, because the kernel's socket list
+//! already shows what HAProxy ended up binding.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use super::launch::{self, Launch, Variables};
 use crate::doctor::host::Root;
 
-/// What may stand before the `@` of a TCP address (HAProxy's manual, "Address formats").
+/// The prefixes that may precede the `@` in a TCP address (HAProxy's manual, "Address formats").
 const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mptcp", "mptcp4", "mptcp6"];
 
 /// The maximum length of a word after its variables are expanded. A limit is needed because each `setenv` can multiply
@@ -23,12 +23,12 @@ pub(super) struct Bind {
     /// `FILE:LINE`
     pub place: String,
     pub address: String,
-    /// `None` for a name, or for a variable whose value is not known.
+    /// `None` if the address is a host name, or a variable whose value is unknown.
     pub ip: Option<IpAddr>,
     /// `None` for a variable whose value is not known.
     pub ports: Option<RangeInclusive<u16>>,
     pub transparent: bool,
-    /// A `.if` decides whether HAProxy uses the line.
+    /// True if a `.if` condition determines whether HAProxy uses the line.
     pub is_conditional: bool,
 }
 
@@ -68,11 +68,12 @@ struct Parser {
     /// How many `.if` blocks enclose the line.
     depth: usize,
     section: Section,
-    /// The state of the current section. `disabled` may follow the `bind` lines.
+    /// Whether the current section is enabled. This is final only at the end of the section, because `disabled` may
+    /// come after the `bind` lines.
     state: State,
     /// The `bind` lines of the current section.
     pending: Vec<Bind>,
-    /// The state of the latest `defaults` section, and of each one by name.
+    /// The state of the most recent `defaults` section. `named_defaults` has the state of every such section, by name.
     latest_defaults: State,
     named_defaults: BTreeMap<String, State>,
     finished: Vec<Bind>,
@@ -92,7 +93,7 @@ enum State {
     #[default]
     Enabled,
     Disabled,
-    /// `enabled` or `disabled` stands in a `.if` block.
+    /// `enabled` or `disabled` appears inside a `.if` block.
     Conditional,
 }
 
@@ -150,7 +151,7 @@ impl Parser {
         }
     }
 
-    /// For a section header that ends in `from NAME`, the state of the `defaults` section NAME.
+    /// If the section header ends in `from NAME`, returns the state of the `defaults` section with that name.
     fn inherited(&self, arguments: &[&str]) -> Option<State> {
         let [.., "from", name] = arguments else { return None };
         self.named_defaults.get(*name).copied()
@@ -224,7 +225,8 @@ fn expand(text: &str, variables: &Variables) -> String {
     expanded
 }
 
-/// The IP address and the ports, as far as they are known. `None` for a Unix socket, an inherited one, or QUIC.
+/// Parses a `bind` address into its IP address and ports, either of which may be unknown. Returns `None` for Unix
+/// sockets, inherited file descriptors and QUIC.
 fn tcp_address(address: &str) -> Option<(Option<IpAddr>, Option<RangeInclusive<u16>>)> {
     let (prefix, plain) = address.split_once('@').unwrap_or(("", address));
     if plain.starts_with('/') || !TCP_PREFIXES.contains(&prefix.trim_start_matches("stream+")) {

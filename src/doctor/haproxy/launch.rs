@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::doctor::host::Root;
 
-/// How many processes are searched for HAProxy.
+/// The maximum number of processes to scan when looking for HAProxy.
 const PROCESSES_MAX: usize = 10_000;
 
-/// How many files of its configuration are read.
+/// The maximum number of HAProxy configuration files to read.
 const FILES_MAX: usize = 64;
 
 /// The directories in which systemd looks for units.
@@ -17,19 +17,19 @@ const UNITS: [&str; 4] =
 pub(super) type Variables = BTreeMap<String, String>;
 
 pub(super) struct Launch {
-    /// In the order in which HAProxy reads them, without the leading slash.
+    /// The configuration files, in the order in which HAProxy reads them. The paths have no leading slash.
     pub files: Vec<String>,
     pub variables: Variables,
 }
 
-/// How the running HAProxy was started. Falls back to haproxy.service if HAProxy's process is not visible: vipd's
-/// systemd unit hides it.
+/// Finds out how the running HAProxy was started. Falls back to reading haproxy.service if the process is not visible,
+/// as is the case when vipd runs under its systemd unit.
 pub(super) fn find(root: &Root) -> Launch {
     let Launch { mut files, variables } = of_process(root).unwrap_or_else(|| of_unit(root));
     if files.is_empty() {
         files.push("etc/haproxy/haproxy.cfg".to_owned());
     }
-    // HAProxy reads the .cfg files of a directory (management guide, "-f").
+    // If `-f` names a directory, HAProxy reads the .cfg files in it (management guide, "-f").
     let in_folder = |file: String| {
         let names = root.names(&file).into_iter().filter(|name| name.ends_with(".cfg"));
         let inside: Vec<_> = names.map(|name| format!("{file}/{name}")).collect();
@@ -38,7 +38,8 @@ pub(super) fn find(root: &Root) -> Launch {
     Launch { files: files.into_iter().flat_map(in_folder).take(FILES_MAX).collect(), variables }
 }
 
-/// The launch of the newest HAProxy in this network namespace. Older ones only finish their connections.
+/// Reads the command line and environment of the newest HAProxy process in this network namespace. Older processes are
+/// ignored, because they are only draining their connections.
 fn of_process(root: &Root) -> Option<Launch> {
     let own = root.link("proc/self/ns/net");
     let processes = root.names("proc").into_iter().filter(|name| name.bytes().all(|b| b.is_ascii_digit()));
@@ -58,13 +59,14 @@ fn of_process(root: &Root) -> Option<Launch> {
     })
 }
 
-/// Field 22 of proc_pid_stat(5). Field 3 is the first after the name.
+/// Returns the start time of the process, which is field 22 in proc_pid_stat(5). The fields after the command name are
+/// numbered from 3.
 fn start_time(root: &Root, pid: &str) -> Option<u64> {
     let stat = root.read(&format!("proc/{pid}/stat"))?;
     stat.rsplit(')').next()?.split_whitespace().nth(22 - 3)?.parse().ok()
 }
 
-/// The launch that haproxy.service, its drop-ins and its environment files describe.
+/// Derives HAProxy's command line and environment from haproxy.service, its drop-ins and its environment files.
 fn of_unit(root: &Root) -> Launch {
     let unit = UNITS.iter().map(|dir| format!("{dir}/haproxy.service")).find(|file| root.exists(file));
     let unit = unit.unwrap_or_else(|| "etc/systemd/system/haproxy.service".to_owned());
@@ -78,7 +80,7 @@ fn of_unit(root: &Root) -> Launch {
     };
     let values = |key: &'static str| unit.lines().filter_map(move |line| line.trim().strip_prefix(key));
     for line in values("Environment=") {
-        // `"A=b c" "D=e"`, or `A=b D=e`.
+        // The assignments are either quoted (`"A=b c" "D=e"`) or unquoted (`A=b D=e`).
         let quoted = line.contains('"');
         line.split(|c: char| if quoted { c == '"' } else { c.is_whitespace() }).for_each(&mut set);
     }

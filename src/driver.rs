@@ -9,8 +9,8 @@
 //!   operators ----'
 //! ```
 //!
-//! Each task makes one call with a deadline. If the engine has to know how it ended, the task sends an event. `step` keeps
-//! the number of tasks small. A panic anywhere terminates the process (`bin/vipd/phases.rs`).
+//! Each task makes one call with a deadline. If the engine needs the result, the task sends it as an event. `step`
+//! keeps the number of tasks small. A panic anywhere terminates the process (`bin/vipd/phases.rs`).
 
 pub mod gauges;
 mod inputs;
@@ -53,10 +53,11 @@ use crate::systemd::Pulse;
 use crate::tls::Credentials;
 use crate::vpc::Cloud;
 
-/// The most events that may wait: two seconds of acknowledgements from six members with the fastest profile.
+/// The capacity of the event queue. It holds two seconds of acknowledgements from six members at the fastest timing
+/// profile.
 pub const EVENTS_MAX: usize = 1024;
 
-/// The most operators' requests that may wait. Further ones are held back at the port.
+/// The capacity of the queue for operator requests. When it is full, further requests wait in the RPC handler.
 pub const QUERIES_MAX: usize = 64;
 
 /// The adapters of one member, and the state that the driver shares with them.
@@ -72,15 +73,15 @@ pub struct Adapters<C, N> {
     pub credentials: Option<Arc<Credentials>>,
     /// Feeds the watchdog.
     pub pulse: Pulse,
-    /// What the relay's task is to do.
+    /// Sends the current plan to the relay task.
     pub relay: watch::Sender<RelayPlan>,
-    /// What the task of the probes is to do.
+    /// Sends the current plan to the task that probes the service ports.
     pub probes: watch::Sender<ProbePlan>,
     /// The routes for the VIPs in tables that vipd does not manage.
     pub unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
-    /// The term and claim for requests that are made outside the driver.
+    /// Publishes the current term and epoch, so that code outside the driver can attach them to its EC2 requests.
     pub stamp: watch::Sender<Stamp>,
-    /// The driver's own queue, by which its tasks report.
+    /// The driver's event queue. Spawned tasks send their results here.
     pub events: mpsc::Sender<Event>,
 }
 
@@ -88,7 +89,7 @@ pub struct Adapters<C, N> {
 pub struct Driver<C, N> {
     adapters: Adapters<C, N>,
     engine: Engine,
-    /// The operators who wait for an answer.
+    /// The reply channels of pending operator requests.
     waiting: BTreeMap<RequestId, oneshot::Sender<Result<Answer, Refusal>>>,
     next_request: u64,
     last_reports: BTreeMap<Name, Peer>,
@@ -99,17 +100,18 @@ pub struct Driver<C, N> {
     exit: Option<Exit>,
     /// When the other members' reports have to be evaluated again, because a report has changed or timed out.
     reports_due: crate::model::Time,
-    /// When the report and the gauges were updated last, and whether this member was in quarantine then.
+    /// When the report and the gauges were last updated. `shown_in_quarantine` is the quarantine state at that time.
     shown: crate::model::Time,
     shown_in_quarantine: bool,
     status_published: crate::model::Time,
-    /// The target of the waiting move that was logged last.
+    /// The target of the last move that was logged as waiting. Used to avoid logging the same move twice.
     waits_for: Option<Name>,
     without_majority: Lasting,
     /// The members that do not answer, by name.
     silent: BTreeMap<String, Lasting>,
     lease_low: LeaseLow,
-    /// The move onto this member whose phases are not in the metrics yet.
+    /// The epoch of the last move to this member. Cleared once the move's phase durations have been recorded in the
+    /// metrics.
     unmeasured: Option<crate::model::Epoch>,
 }
 
@@ -146,17 +148,17 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
         election_max: config.timing.election_max,
         attempt_timeout: config.aws.attempt_timeout,
         refresh_address: (lifetime > 0).then(|| third.min(REFRESH_INTERVAL_MAX)),
-        // A witness never owns, and has no connections.
+        // Disable the relay on a witness, which never owns the VIP and has no client connections.
         relay_limit: if config.is_witness() { Duration::ZERO } else { config.relay_limit },
         tunable: tunable(config, local_host),
     }
 }
 
-/// The longest interval between two refreshes of the address. The lifetime runs from the last refresh, so if vipd
-/// freezes, the kernel may remove the address up to this much sooner than `lifetime_s` after the freeze.
+/// The maximum interval between two refreshes of the address's lifetime. If vipd freezes, the last refresh may already
+/// be this old, so the address may expire this much earlier than `lifetime_s` suggests.
 const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// This member as its file describes it. If the file names no zone, it is the one from IMDS.
+/// Returns this member's description from the configuration file. If no zone is configured, uses the zone from IMDS.
 fn own(config: &Config, local_host: &LocalHost) -> Member {
     let zone = Some(local_host.zone.clone()).filter(|zone| !zone.is_empty());
     let mut own = config.own();
@@ -164,12 +166,12 @@ fn own(config: &Config, local_host: &LocalHost) -> Member {
     own
 }
 
-/// The label of a call that was dropped half-way, because its lease ended. Some of its bytes may have left. Calls with
-/// the labels of [`Fenced`] have sent nothing.
+/// The metric label for a call that was cancelled in flight because the lease expired. Part of the request may already
+/// have been sent. In contrast, the labels of [`Fenced`] mean that nothing was sent.
 pub const DROPPED: &str = "dropped";
 
-/// How often an otherwise idle tick updates the ages in the report and the gauges: twice for each report that is sent.
-/// The rate is limited because building them is most of what a tick costs.
+/// How often the report and the gauges are rebuilt while the member is idle, to keep their age fields current. This is
+/// twice per report interval. Rebuilding them is the most expensive part of a tick, so it is not done every time.
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -198,7 +200,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    /// Returns when the stop is complete.
+    /// Runs the event loop until the member has shut down.
     pub async fn run(mut self, mut inputs: Inputs) {
         // Read the addresses before the first report is sent, because the owner forwards only to members that have the
         // address.
@@ -257,7 +259,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let now = Now { time: clock::now(), wall: clock::wall() };
         self.lease_low.note(now.time, self.engine.open_permit().map(|p| p.deadline()));
         let is_heartbeat = is_answer(&event);
-        // Forget an exit that an earlier step asked for. `handle` may run several steps, and a later report may give a
+        // Discard any exit that an earlier step requested. `handle` may run several steps, and a later step may find a
         // reason to keep running.
         self.exit = None;
         let effects = self.engine.step(now, event);
@@ -448,7 +450,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let (cloud, events, stamp) =
             (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
         let asked = clock::now();
-        // Date the read from the moment when `step` requested it. The engine and the driver use the same clock.
+        // Use the time at which `step` requested the read as its start time. The engine and the driver share a clock.
         let asked_of = self.engine.read_asked().unwrap_or(asked);
         let interfaces = self.engine.serving_interfaces().unwrap_or_default();
         runtime::spawn(async move {
@@ -484,7 +486,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             let outcome = tokio::select! {
                 biased;
                 outcome = call => outcome,
-                // A call that is in flight when the lease ends is dropped. EC2 may carry it out all the same.
+                // Cancel the call if the lease expires while it is in flight. EC2 may still execute it.
                 () = lease_ends(&gate, permit) => {
                     metrics.fenced(DROPPED);
                     Outcome::Unknown(CloudError::Dropped { action: swap.verb.action() })
@@ -552,12 +554,12 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
     }
 }
 
-/// Whether this is the answer to a heartbeat, which renews the lease and changes nothing else that is shown.
+/// Returns true if `event` is a heartbeat response. These renew the lease, but change no other published state.
 fn is_answer(event: &Event) -> bool {
     matches!(event, Event::Acknowledged { .. })
 }
 
-/// The event that ends an attempt to change an address.
+/// Converts the result of an address change into an event for the engine.
 fn address_event(vip: Vip, result: Result<(), NetError>) -> Event {
     match result {
         Err(error @ NetError::Timeout(_)) => Event::AddressTimedOut { vip, error: error.to_string() },
@@ -565,15 +567,16 @@ fn address_event(vip: Vip, result: Result<(), NetError>) -> Event {
     }
 }
 
-/// Returns when the gate is no longer open for `permit`'s term and claim. The gate's deadline moves on with each
-/// acknowledgement.
+/// Waits until the gate closes for the term and claim of `permit`. This may be later than the permit's own deadline,
+/// because each acknowledgement extends the lease.
 async fn lease_ends(gate: &Gate, permit: Permit) {
     if mutant::on(Mutant::DropInAir) {
         return std::future::pending().await;
     }
     let mut until = permit.deadline();
     loop {
-        // The lease of a lone voter never ends, and such a long sleep would overflow the timer.
+        // Cap the sleep. In a group with a single voter the lease never expires, and its deadline would overflow the
+        // timer.
         let nap = until.since(clock::now()).min(Duration::from_secs(60));
         runtime::sleep(nap).await;
         match gate.current() {

@@ -39,7 +39,7 @@ enum Read {
 
 use Read::{Always, ByLabels, IfKnown};
 
-/// The gauges that follow each change of this member's state.
+/// The gauges that are updated as soon as this member's state changes.
 pub(super) const AT_ONCE: &[Row] = &[
     Row { name: "vipd_term", help: "Raft's term", read: Always(|s| s.engine().raft().term.0 as f64) },
     Row {

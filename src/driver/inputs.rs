@@ -20,9 +20,9 @@ pub struct Inputs {
     pub present: watch::Receiver<BTreeSet<Vip>>,
     /// Whether `vip.interface` exists.
     pub interface: watch::Receiver<bool>,
-    /// What the relay's task has found; closed if there is none.
+    /// The relay task's latest observations. The channel is closed if no relay task is running.
     pub relay: watch::Receiver<RelayView>,
-    /// What the task of the probes has found.
+    /// The latest results of the service port probes.
     pub probes: watch::Receiver<ProbeView>,
     /// The configuration after each reload.
     pub config: watch::Receiver<InForce>,
@@ -64,7 +64,7 @@ impl Inputs {
     }
 }
 
-/// The current value, and then each change.
+/// Returns a stream that yields the current value of `source`, and then each new value.
 fn values<T>(mut source: watch::Receiver<T>, wrap: fn(T) -> Update) -> BoxStream<'static, Update>
 where
     T: Clone + Send + Sync + 'static,

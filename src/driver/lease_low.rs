@@ -1,15 +1,15 @@
-//! Tracks how close the lease came to expiring. The remaining time is sampled before each event, which includes the low
-//! point just before each renewal.
+//! Tracks how close the lease came to expiring. The remaining time is sampled before each event, so the samples include
+//! the minimum just before each renewal.
 
 use std::time::Duration;
 
 use crate::model::Time;
 
-/// The lowest value is kept for one to two of these windows. That is usually longer than the time between two scrapes
-/// by Prometheus.
+/// The length of a sampling window. A minimum stays visible for one to two windows, which is usually longer than
+/// Prometheus's scrape interval.
 const WINDOW: Duration = Duration::from_secs(15);
 
-/// The least time that was left of the lease, in this window and in the one before.
+/// The minimum remaining lease time in the current window and in the previous one.
 #[derive(Debug, Default)]
 pub(super) struct LeaseLow {
     since: Time,
@@ -18,8 +18,8 @@ pub(super) struct LeaseLow {
 }
 
 impl LeaseLow {
-    /// Records how much of the lease is left. `deadline` is that of the open permit. Without a permit there is no lease
-    /// that could end.
+    /// Records the time left until `deadline`, at which the open permit expires. If there is no permit, `deadline` is
+    /// `None` and no sample is taken.
     pub fn note(&mut self, now: Time, deadline: Option<Time>) {
         if now.since(self.since) >= WINDOW {
             *self = Self { since: now, least: None, before: self.least };

@@ -11,7 +11,7 @@ use crate::net::Interface;
 use crate::proto;
 use crate::vpc::Cloud;
 
-/// A condition counts as lasting after this many consecutive checks, which are a second apart.
+/// A problem is logged once this many consecutive checks have found it. The checks run once a second.
 const LASTS: u32 = 3;
 
 /// How many consecutive checks have found a problem.
@@ -19,8 +19,8 @@ const LASTS: u32 = 3;
 pub(super) struct Lasting(u32);
 
 impl Lasting {
-    /// Records one check. Returns `Some(true)` when the problem becomes lasting, and `Some(false)` when a lasting one
-    /// clears.
+    /// Records the result of one check. Returns `Some(true)` when the problem has persisted for [`LASTS`] checks, and
+    /// `Some(false)` when it clears after that.
     fn look(&mut self, is_wrong: bool) -> Option<bool> {
         if is_wrong {
             self.0 = self.0.saturating_add(1);
@@ -30,7 +30,8 @@ impl Lasting {
     }
 }
 
-/// The fields `table` and `vip` of a line about a route. An Elastic IP has its allocation id as `table`, and no `vip`.
+/// Returns the log fields `table` and `vip` for `route`. For an Elastic IP, `table` is the allocation id and `vip` is
+/// omitted.
 fn fields(route: &RouteKey) -> (impl tracing::Value, impl tracing::Value) {
     (tracing::field::display(route.resource()), route.vip().map(tracing::field::display))
 }
@@ -75,7 +76,7 @@ pub(super) fn exit(exit: Exit) {
 }
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
-    /// Logs a move that waits, once for each target.
+    /// Logs that a move is delayed by `policy.min_hold_s`. The message is not repeated while the target stays the same.
     pub(super) fn log_waiting_move(&mut self, now: crate::model::Time) {
         let waits = self.engine.waits(now);
         let to = waits.as_ref().map(|w| w.to.clone());
@@ -88,8 +89,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.waits_for = to;
     }
 
-    /// Logs a missing majority and silent members. It waits for [`LASTS`] checks, so that an ordinary move logs
-    /// nothing.
+    /// Logs the loss of quorum, and members that stop responding. Either must persist for [`LASTS`] checks, so that an
+    /// ordinary move causes no warning.
     pub(super) fn log_silence(&mut self, members: &[proto::Member]) {
         match self.without_majority.look(!self.view().has_quorum()) {
             Some(true) => tracing::warn!(

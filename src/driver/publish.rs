@@ -1,4 +1,4 @@
-//! What a member shows of itself: its report to the other members, the answers to health checks, and the gauges.
+//! Publishes this member's state: its report to the other members, its responses to health checks, and its gauges.
 
 use std::cell::OnceCell;
 use std::time::Duration;
@@ -30,7 +30,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.adapters.stamp.send_if_modified(|old| std::mem::replace(old, stamp) != stamp);
     }
 
-    /// Once a second, updates the `EACH_SECOND` gauges, and logs a waiting move, a missing majority and silent members.
+    /// Updates the `EACH_SECOND` gauges, at most once a second. Also logs delayed moves, loss of quorum and
+    /// unresponsive members.
     pub(super) fn publish_status(&mut self) {
         let now = clock::now();
         if now.since(self.status_published) < Duration::from_secs(1) {

@@ -1,4 +1,4 @@
-//! What the other members report, as events for the engine.
+//! Converts the other members' reports into events for the engine.
 
 use std::time::Duration;
 
@@ -15,13 +15,14 @@ use crate::rpc::status::{read_disk, read_health, read_member};
 use crate::vpc::Cloud;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
-    /// The events for everything that has changed in the reports of the others.
+    /// Returns an event for each member whose report or reachability has changed.
     pub(super) fn peers(&mut self) -> Vec<Event> {
         let now = clock::now();
         let mut changed = Vec::new();
         let gone = |name: &&Name| !self.heard.contains_key(*name);
         for name in self.last_reports.keys().filter(gone).cloned().collect::<Vec<_>>() {
-            // The member has exited or left the group. Another member may join under the same name.
+            // The member has exited or left the group. Forget its report, because another member may join under the
+            // same name.
             let last = self.last_reports.remove(&name).into_iter();
             self.exits.insert(name.clone(), now);
             changed.extend(last.map(|p| Event::Peer(name.clone(), Peer { reachable: false, ..p })));

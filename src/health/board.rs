@@ -1,4 +1,4 @@
-//! Collects the verdicts of the checks and the readings of HAProxy's state, and publishes what they say together.
+//! Combines the health check verdicts and the readings of HAProxy's state into one `Checkup`, and publishes it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,19 +10,20 @@ use super::judge::{Verdict, combine, combine_spreads};
 use super::proxies::{FIRST_CHECKS_S, Load, Reading};
 use crate::model::{Checkup, Health, ProxiesDown};
 
-/// How often the log names a check that has no useful result while another one passes.
+/// How often to repeat the warning that one check is inconclusive while another check passes.
 const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// How long HAProxy counts as busy after a reading has shown load. This tolerates one reading that is late, or that
-/// happens to find a free slot.
+/// How long HAProxy counts as busy after a reading has shown it under load. This keeps the state from flapping if one
+/// reading is late, or happens to find a free connection slot.
 const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
 
-/// How long a count of the proxies stays valid without a newer one. After a reload there is no new count until HAProxy
-/// has checked its servers. Without the old count, each reload would restart the comparison with the other members.
+/// How long the last `proxies_down` count stays valid. After a reload, no new count is available until HAProxy has
+/// checked its servers. Keeping the old count prevents each reload from restarting the comparison with the other
+/// members.
 const COUNT_MEMORY: Duration = Duration::from_secs(FIRST_CHECKS_S);
 
-/// How long two processes must both be running to be reported. During a reload, the old and the new process overlap
-/// briefly.
+/// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal
+/// during a reload.
 const OVERLAP_MAX: Duration = Duration::from_secs(3);
 
 /// The newest result of one check.
@@ -44,11 +45,11 @@ pub(super) struct Board {
 #[derive(Default)]
 struct State {
     entries: Vec<Entry>,
-    /// When the newest reading arrived, if it showed an idle HAProxy.
+    /// When the latest reading arrived. `None` unless that reading showed HAProxy to be idle.
     idle_at: Option<Instant>,
     /// The newest load, and when it was read.
     load: Option<(Instant, Load)>,
-    /// The newest count, and when it was read.
+    /// The latest count of proxies that are down, and when it was read.
     proxies_down: Option<(Instant, ProxiesDown)>,
     /// `health.haproxy_serving`.
     counts_proxies: bool,
@@ -56,13 +57,13 @@ struct State {
     doubted: Option<Instant>,
 }
 
-/// Notices a second HAProxy. The health check stays connected to one process until that process stops. Each reading
-/// opens a new connection, and so reaches the process that bound the socket last. If the two process ids keep
-/// differing, two HAProxys are running.
+/// Detects a second HAProxy process. The health check stays connected to one process until that process stops. In
+/// contrast, each reading of HAProxy's state opens a new connection, which reaches the process that bound the socket
+/// last. If the check and the readings keep seeing different PIDs, two processes are running.
 #[derive(Default)]
 struct Processes {
     newest: Option<u32>,
-    /// Set while the health check is connected to an older process: its id, and when that was first seen.
+    /// If the health check is connected to an older process, holds its PID and the time when this was first noticed.
     older: Option<(u32, Instant)>,
     /// See [`Checkup::two_processes`].
     both: Option<[u32; 2]>,
@@ -95,7 +96,7 @@ impl Board {
         self.publish(&mut state);
     }
 
-    /// Notes the process that has just answered the check of the runtime socket.
+    /// Records the PID of the process that has just responded to the health check on the runtime socket.
     pub(super) fn show_checked_process(&self, process: Option<u32>) {
         let mut state = self.lock();
         let before = state.processes.both;
@@ -105,8 +106,9 @@ impl Board {
         }
     }
 
-    /// Records a reading and publishes the result. A missing reading proves nothing, so the earlier values stay until
-    /// they expire. If HAProxy is lost too, the count of proxies and the process id are cleared.
+    /// Records a reading of HAProxy's state and publishes the result. If `reading` is `None`, the earlier values are
+    /// kept until they expire, because a failed reading alone proves nothing. But if the health checks also show that
+    /// HAProxy is down, the proxy count and the PID are cleared.
     pub(super) fn show_reading(&self, reading: Option<Reading>) {
         let (mut state, now) = (self.lock(), Instant::now());
         if let Some(Reading { load, is_idle, down, process }) = reading {
@@ -128,7 +130,7 @@ impl Board {
         self.lock().load().cloned()
     }
 
-    /// Runs `task` until nobody reads the results any more.
+    /// Spawns `task`, and cancels it once all receivers of the results have been dropped.
     pub(super) fn run_while_read(&self, task: impl Future<Output = ()> + Send + 'static) {
         let tx = Arc::clone(&self.tx);
         tokio::spawn(async move {

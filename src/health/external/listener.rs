@@ -1,7 +1,8 @@
-//! Accepts checkers, and decides who may report: root, and the user that the check names.
+//! Accepts connections from checkers and authorizes them. Only root and the check's configured user may report results.
 //!
-//! Everybody may connect to the socket, so a check's user does not have to join a group. That group would also give
-//! access to the operators' socket. The kernel identifies the user (SO_PEERCRED, unix(7)).
+//! The socket is open to all users. Restricting it to a Unix group would force each check's user into that group, which
+//! also grants access to the operators' socket. Instead, vipd gets the peer's uid from the kernel (SO_PEERCRED,
+//! unix(7)).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,24 +19,24 @@ use crate::conn::accept;
 use crate::conn::socket::UserDatabase;
 use crate::log_limit::Refusals;
 
-/// How many connections may wait for admission. When another one arrives, the oldest is closed. Admitted checkers do
-/// not count, so strangers cannot displace them.
+/// The maximum number of connections that are waiting to be authorized. At the limit, a new connection evicts the
+/// oldest. Authorized checkers are not counted, so other users cannot evict them.
 const UNADMITTED_MAX: usize = 64;
 
-/// How long a checker may take to name its check. It does so at once.
+/// How long a checker has to send the name of its check after connecting. Normally it sends the name immediately.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A checker that may report for the check `name`.
+/// A checker that is authorized to report results for the check `name`.
 pub(super) struct Checker {
     pub name: String,
-    /// The check's `user` at the time of the admission.
+    /// The check's `user` setting at the time when the checker was authorized.
     pub admitted_for: String,
-    /// The process, for messages.
+    /// A description of the checker's process, for use in log and error messages.
     pub process: String,
     pub connection: Connection,
 }
 
-/// Passes the admitted checkers to `admitted`. Never returns.
+/// Accepts connections, and sends each authorized checker to `admitted`. Never returns.
 pub(super) async fn run(
     listener: UnixListener,
     config: watch::Receiver<InForce>,

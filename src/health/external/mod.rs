@@ -6,8 +6,8 @@
 //!   vipd's own checks -------------------------------------------------------Health--+
 //! ```
 //!
-//! An external check is a further condition, and never evidence that HAProxy works: a script that passes does not
-//! outweigh a runtime socket that is missing or silent.
+//! An external check is an extra requirement for being healthy, and never proves that HAProxy works. If the runtime
+//! socket is missing or does not respond, a passing script does not make up for it.
 
 mod listener;
 mod monitor;
@@ -24,8 +24,9 @@ use crate::config::{ExternalCheck, InForce, MAX_CHECKS};
 use crate::conn::socket::{SocketError, listen_for_everybody};
 use crate::model::{Checkup, Health};
 
-/// Serves the checkers, and returns the member's health: `own`, the result of vipd's own checks, together with the
-/// verdicts of the external ones. Follows the newest configuration, until the last receiver is dropped.
+/// Starts serving the checkers, and returns a receiver for the member's overall health. That health combines vipd's own
+/// checks (`own`) with the external checks. The task applies configuration reloads, and runs until the last receiver is
+/// dropped.
 ///
 /// # Errors
 /// The checkers' socket cannot be created.
@@ -43,8 +44,8 @@ pub fn serve(
     tokio::spawn(async move {
         loop {
             tokio::select! {
-                // Apply a new configuration before attaching a checker, because the checker's check may have just been
-                // added.
+                // Apply a new configuration before attaching a checker, because the reload may have added the check
+                // that it runs.
                 biased;
                 () = tx.closed() => return listener.abort(),
                 Ok(()) = own.changed() => {}
@@ -81,7 +82,7 @@ fn worst(own: &Health, external: &Verdicts) -> Health {
     }
 }
 
-/// The monitors of the configured checks. A check keeps its monitor, and so its verdict and its checker, across reloads.
+/// The monitors of the configured checks. Monitors survive a reload, so each check keeps its verdict and its checker.
 struct Monitors {
     handles: BTreeMap<String, MonitorHandle>,
     verdicts: watch::Sender<Verdicts>,

@@ -1,4 +1,5 @@
-//! Monitors one external check: asks its checker for a run in each interval, and turns the outcomes into a verdict.
+//! Monitors one external check: requests a run from the checker once per interval, and derives a verdict from the
+//! outcomes.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -15,17 +16,18 @@ use crate::config::ExternalCheck;
 use crate::health::judge::{Judge, Probe};
 use crate::model::{Checkup, Health};
 
-/// How long a check may be without a checker before it fails. A restart of the checker or of vipd takes less.
+/// A check fails once it has had no checker for this long. This leaves enough time to restart the checker or vipd.
 const CHECKER_GRACE: Duration = Duration::from_secs(5);
 
-/// How long after the command's timeout its outcome may arrive. After that the checker itself counts as hung.
+/// The extra time that a checker has to report an outcome after the command's timeout. If no outcome arrives by then,
+/// the checker itself counts as hung.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many checkers may wait for the monitor. The monitor takes each one at once. A checker that finds the queue full
-/// is disconnected, and reconnects.
+/// The capacity of a monitor's queue of newly connected checkers. It is small because the monitor drains it
+/// immediately. If the queue is full, the checker is disconnected and then reconnects.
 const ARRIVALS_MAX: usize = 4;
 
-/// A command that fails this late has probably run into a time limit of its own, such as that of `curl -m 1`.
+/// A command that fails after running this long has probably hit its own timeout, as with `curl -m 1`.
 const LATE_FAILURE_LIMIT: Duration = Duration::from_millis(900);
 
 /// The verdict of each check, by its name.
@@ -39,7 +41,7 @@ pub(super) struct MonitorHandle {
 }
 
 impl MonitorHandle {
-    /// Adds the check to `verdicts`, as unknown until its first result.
+    /// Starts a monitor for `check`. Its entry in `verdicts` is unknown until the first result arrives.
     pub(super) fn spawn(
         check: ExternalCheck,
         verdicts: watch::Sender<Verdicts>,
@@ -77,8 +79,9 @@ struct Monitor {
     /// `None` until the first result.
     judge: Option<Judge>,
     session: Option<Session>,
-    /// Since when the check has had no working checker. Only an outcome resets this, not a new connection, so a checker
-    /// that crashes in every run counts as missing. `None` once the missing checker has made the check fail.
+    /// The time since which the check has had no working checker. It is cleared when an outcome arrives, not when a
+    /// checker connects, so a checker that crashes on every run still counts as missing. It is also cleared when
+    /// `CHECKER_GRACE` expires and the check fails.
     missing_since: Option<Instant>,
 }
 
@@ -87,7 +90,7 @@ struct Session {
     checker: Checker,
     /// When the newest run began.
     started: Instant,
-    /// When its outcome has to be here. `None` between two runs.
+    /// The deadline for the outcome of the current run. `None` between runs.
     deadline: Option<Instant>,
 }
 
@@ -96,9 +99,9 @@ impl Monitor {
         loop {
             let wake_at = self.wake_at();
             tokio::select! {
-                // Read from the checker first. An outcome that has arrived then never counts as late, even if vipd
-                // itself was stalled. And a checker's exit is noticed before its successor could be refused as a
-                // duplicate.
+                // Poll the checker first, so that an outcome that has already arrived never counts as late, even if
+                // vipd itself was stalled. This also detects a checker's exit before its replacement could be refused
+                // as a duplicate.
                 biased;
                 received = receive(&mut self.session) => self.on_received(received),
                 Ok(()) = check.changed() => self.on_reload(check.borrow_and_update().clone()),
@@ -149,13 +152,14 @@ impl Monitor {
         let is_late = has_waited || matches!(outcome, Outcome::TimedOut { .. });
         let probe = match outcome {
             Outcome::Passed => Probe::Passed,
-            // The command may be waiting in HAProxy's queue.
+            // A slow failure under load counts as busy, because the command's request may have been waiting in
+            // HAProxy's queue.
             Outcome::Failed { reason } | Outcome::TimedOut { reason }
                 if is_late && self.own.borrow().is_loaded() =>
             {
                 Probe::Busy(reason)
             }
-            // vipd cannot know what the command looks at, so the cause may be one that all members share.
+            // vipd does not know what the command tests, so assume that the failure may affect all members.
             Outcome::Failed { reason: why } | Outcome::TimedOut { reason: why } => {
                 Probe::Rejected(reason(&self.check, &printable(&why)))
             }
@@ -183,7 +187,7 @@ impl Monitor {
     fn on_reload(&mut self, check: ExternalCheck) {
         let old = std::mem::replace(&mut self.check, check);
         if old.user != self.check.user {
-            // The checker connects again, and is authorized against the new user.
+            // Force the checker to reconnect, so that it is authorized against the new `user` setting.
             self.disconnect();
         }
         if let Some(judge) = &mut self.judge {
@@ -194,7 +198,7 @@ impl Monitor {
     async fn start_run(&mut self, mut checker: Checker) {
         let timeout_ms = u64::try_from(self.check.timeout.as_millis()).unwrap_or(u64::MAX);
         let request = Request::Run { name: self.check.name.clone(), timeout_ms };
-        // The socket has room for the request, unless the checker has never read the earlier ones.
+        // The send blocks only if the checker has left earlier requests unread and the socket buffer is full.
         if let Ok(Ok(())) = timeout(REPORT_TIMEOUT, checker.connection.send(&request)).await {
             let started = Instant::now();
             let deadline = Some(started + self.check.timeout + REPORT_TIMEOUT);

@@ -1,8 +1,8 @@
-//! Looks up the names of members, of AWS's endpoints and of the proxy, and knows which of them do not resolve.
+//! Resolves the host names of members, AWS endpoints and the proxy, and tracks which names fail to resolve.
 //!
-//! The system's resolver blocks, for many seconds if no DNS server answers. So each name has at most one lookup in
-//! progress, in a thread of its own, and keeps its last addresses until a lookup brings new ones. There is one table for
-//! the whole process, as there is one resolver.
+//! The system resolver is blocking, and can take many seconds if no DNS server responds. Each lookup therefore runs in
+//! its own thread, with at most one lookup per name at a time. A name keeps its cached addresses until a lookup returns
+//! new ones. Like the resolver, the cache is shared by the whole process.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,18 +12,18 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-/// How long a caller waits for a lookup if there is an earlier result. A VPC's resolver answers within a few
-/// milliseconds, and a connection between members may take 500 ms in all.
+/// How long a caller waits for a lookup before it falls back to the cached result. The wait is short because a VPC's
+/// resolver responds within a few milliseconds, and connecting to a member must take no more than 500 ms in total.
 const FRESH_ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A lookup that has taken this long counts as failed until it ends.
+/// A lookup that is still running after this long is treated as failed until its result arrives.
 const LOOKUP_OVERDUE: Duration = Duration::from_secs(1);
 
 /// The pause after a failed lookup. Without it, every dial would start a lookup, and Raft dials a silent member twenty
 /// times a second.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a failure is reported. A name that is still in use is looked up again within this time.
+/// How long [`failures`] keeps listing a failed lookup. A name that is still in use is looked up again before then.
 const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 
 /// The state of each name. The table stays small, because names come only from the configuration, the membership and
@@ -54,7 +54,7 @@ pub async fn lookup(host: &str) -> Result<Vec<IpAddr>, Unresolved> {
     }
 }
 
-/// As [`lookup`], for `host:port`.
+/// Like [`lookup`], but takes `host:port`.
 pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, Unresolved> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -110,7 +110,7 @@ async fn lookup_by(
 
 #[derive(Default)]
 struct Entry {
-    /// From the last lookup that found any.
+    /// The addresses from the last successful lookup.
     addresses: Vec<IpAddr>,
     failure: Option<Unresolved>,
     /// When the last lookup ended.
@@ -126,7 +126,7 @@ struct Pending {
 }
 
 impl Entry {
-    /// `None` until the first lookup has ended or is overdue.
+    /// Returns the cached addresses, or else the last error. `None` until the first lookup has finished or is overdue.
     fn result(&self) -> Option<Result<Vec<IpAddr>, Unresolved>> {
         if self.addresses.is_empty() {
             self.failure.clone().map(Err)
@@ -179,7 +179,7 @@ impl Entry {
         }
     }
 
-    /// Logs only the first failure of a series.
+    /// Records a failed lookup. Of several consecutive failures, only the first is logged.
     fn fail(&mut self, name: &str, cause: &str) {
         let failure =
             Unresolved { has_addresses: !self.addresses.is_empty(), ..Unresolved::new(name, cause) };

@@ -267,8 +267,10 @@ fn zones(status: &proto::Status) -> Option<Finding> {
         return None;
     }
     let majority = voters.len() / 2 + 1;
-    Some(match zones.iter().find(|(_, n)| **n >= majority) {
-        None => Finding::ok(check, format!("no zone holds a majority ({} zones)", zones.len())),
+    Some(match zones.iter().find(|(_, n)| voters.len() - **n < majority) {
+        None => {
+            Finding::ok(check, format!("the quorum survives the loss of any zone ({} zones)", zones.len()))
+        }
         Some((zone, n)) => Finding::new(
             Level::Warn,
             check,

@@ -160,6 +160,17 @@ fn a_zone_with_a_majority_is_named() {
 }
 
 #[test]
+fn a_zone_with_half_of_the_voters_is_named() {
+    let mut members = three();
+    members.push(proto::Member { zone: "eu-west-1a".into(), ..member('d') });
+    let found = bad(&status(members));
+    assert!(
+        found.contains(&(Level::Warn, "zones", "2 of 4 members are in eu-west-1a".to_owned())),
+        "{found:?}"
+    );
+}
+
+#[test]
 fn fault_62_differing_vips_and_tables_make_a_failover_fail_and_timings_do_not() {
     let mut members = three();
     members[1].configured_tables.push("rtb-0b".into());

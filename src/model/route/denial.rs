@@ -14,7 +14,8 @@ pub fn split_advice(text: &str) -> (&str, Option<&str>) {
 /// by its text, because the SDK exposes a credential provider's error only as a string.
 pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 
-/// Separates the cause from the advice in an error message. The message is split at the last occurrence.
+/// Separates the cause from the advice in an error message. The message is split at the last occurrence, so the advice
+/// must not contain it.
 const SEPARATOR: &str = "; ";
 
 /// Advice after a denied call.
@@ -63,8 +64,8 @@ pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
 pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
     let none = "no usable AWS credentials";
     if ["RequestExpired", "ExpiredToken"].iter().any(|code| message.contains(code)) {
-        let renew = "renew AWS_SESSION_TOKEN or the profile that they come from, and restart vipd; those of an \
-                     instance's role renew by themselves while the instance metadata service answers";
+        let renew = "renew AWS_SESSION_TOKEN or the profile that they come from, and restart vipd (those of an \
+                     instance's role renew by themselves while the instance metadata service answers)";
         return ("the AWS credentials have expired", renew);
     }
     if ["AuthFailure", "InvalidClientTokenId", "SignatureDoesNotMatch"]
@@ -72,12 +73,12 @@ pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
         .any(|code| message.contains(code))
     {
         let replace = "if the environment or a profile has keys, correct or remove them, and restart vipd: they are used \
-                       before the instance's role; otherwise see whether the account has enabled this region";
+                       before the instance's role. Otherwise see whether the account has enabled this region";
         return ("AWS rejects the credentials", replace);
     }
     if message.contains("sts:AssumeRole") {
         let trust = "allow sts:AssumeRole on aws.assume_role_arn in the policy of the instance's role, and name the \
-                     instance's role in the trust policy of the other one; if that policy asks for an external ID, set \
+                     instance's role in the trust policy of the other one. If that policy asks for an external ID, set \
                      aws.assume_role_external_id";
         return (none, trust);
     }
@@ -207,6 +208,14 @@ mod tests {
         ] {
             let text = CloudError::Throttled { action }.to_string();
             assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn advice_about_credentials_is_not_split() {
+        for message in ["ExpiredToken", "AuthFailure", "sts:AssumeRole", NEEDS_LOGIN, "something else"] {
+            let text = CloudError::Credentials { message: message.into() }.to_string();
+            assert_eq!(split_advice(&text).1, Some(credentials(message).1));
         }
     }
 

@@ -7,7 +7,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use netlink_packet_sock_diag::inet::{SocketId, StateFlags};
-use rtnetlink::packet_core::NLM_F_DUMP;
 use rustix::net::sockopt;
 use tokio::net::TcpSocket;
 
@@ -100,7 +99,7 @@ fn clients(served: &[IpAddr]) -> io::Result<Clients> {
     let mut found = Clients::new();
     for family in [SocketId::new_v4(), SocketId::new_v6()] {
         let states = StateFlags::all() - StateFlags::LISTEN - StateFlags::SYN_RECV - StateFlags::CLOSE;
-        sock_diag::ask(family, NLM_F_DUMP, states, |socket| {
+        sock_diag::list(family, states, |socket| {
             let id = &socket.header.socket_id;
             let (local, remote) = (id.source_address.to_canonical(), id.destination_address.to_canonical());
             if served.contains(&local) && remote != local && !remote.is_loopback() {

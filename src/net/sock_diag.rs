@@ -7,7 +7,7 @@ use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags};
 use netlink_packet_sock_diag::{SockDiagDestroy, SockDiagMessage};
 use rtnetlink::packet_core::{
-    NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
+    NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload, NetlinkSerializable,
 };
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
@@ -20,15 +20,9 @@ const DATAGRAM: usize = 1 << 15;
 /// single core cannot run until this thread yields.
 const WORK_SLICE: Duration = Duration::from_millis(5);
 
-/// Sends one request and calls `each` for every socket in the response. When a single socket is queried, ENOENT is not
-/// an error: it means that the socket does not exist.
-pub(super) fn ask(
-    id: SocketId,
-    flags: u16,
-    states: StateFlags,
-    mut each: impl FnMut(&InetResponse),
-) -> io::Result<()> {
-    let bytes = encode(request(id, states), flags);
+/// Calls `each` for every TCP socket that has the address family of `id` and is in one of `states`.
+pub(super) fn list(id: SocketId, states: StateFlags, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
+    let bytes = encode(request(id, states), NLM_F_DUMP);
     let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
     socket.send_to(&bytes, &SocketAddr::new(0, 0), 0)?;
@@ -44,18 +38,10 @@ pub(super) fn ask(
                 NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => each(&found),
                 NetlinkPayload::Error(refusal) => {
                     let errno = refusal.raw_code().saturating_neg();
-                    let none = flags == 0 && errno == 2;
-                    return if none || errno == 0 {
-                        Ok(())
-                    } else {
-                        Err(io::Error::from_raw_os_error(errno))
-                    };
+                    return if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) };
                 }
                 NetlinkPayload::Done(_) => return Ok(()),
                 _ => {}
-            }
-            if flags == 0 {
-                return Ok(());
             }
             // Messages are aligned to 4 bytes.
             let length = (message.header.length as usize).next_multiple_of(4).max(4);

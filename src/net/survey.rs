@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use netlink_packet_sock_diag::inet::nlas::Nla;
 use netlink_packet_sock_diag::inet::{InetResponse, SocketId, StateFlags};
-use rtnetlink::packet_core::NLM_F_DUMP;
 use rustix::net::{AddressFamily, SocketType, netdevice};
 
 use super::loops::outside_interfaces;
@@ -65,7 +64,7 @@ pub async fn listeners() -> io::Result<Vec<Listener>> {
     let list = || {
         let mut found = Vec::new();
         for id in [SocketId::new_v4(), SocketId::new_v6()] {
-            sock_diag::ask(id, NLM_F_DUMP, StateFlags::LISTEN, |socket| found.push(listener(socket)))?;
+            sock_diag::list(id, StateFlags::LISTEN, |socket| found.push(listener(socket)))?;
         }
         Ok(found)
     };

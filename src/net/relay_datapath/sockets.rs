@@ -3,7 +3,6 @@
 use std::ops::RangeInclusive;
 
 use netlink_packet_sock_diag::inet::{SocketId, StateFlags};
-use rtnetlink::packet_core::NLM_F_DUMP;
 
 use super::RelayError;
 use crate::model::Vip;
@@ -16,7 +15,7 @@ pub(super) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
     let mut found = Vec::new();
     // Always list both families, because a program that listens on [::] serves its IPv4 clients on IPv6 sockets.
     for family in [SocketId::new_v4(), SocketId::new_v6()] {
-        let listed = sock_diag::ask(family, NLM_F_DUMP, states(), |socket| {
+        let listed = sock_diag::list(family, states(), |socket| {
             if is_of_vip(&socket.header.socket_id) {
                 found.push(socket.header.socket_id.clone());
             }

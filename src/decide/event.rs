@@ -557,7 +557,7 @@ impl Refusal {
             Refusal::Deaf(_) => {
                 "vipctl status names the cause: a slow link, a sick disk, or a peer port that is closed to the other members"
             }
-            Refusal::Disk(..) => "repair the volume of its data_dir, or name another member with --to",
+            Refusal::Disk(..) => "repair the volume of its data_dir, or choose another member",
             Refusal::Unhealthy(..) => "repair HAProxy there, or name another member with --to",
             Refusal::Ineligible(..) => "fix the named problem, or choose another member with --to",
             Refusal::Denied(..) => {

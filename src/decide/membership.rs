@@ -22,7 +22,7 @@ use super::choice::candidates::too_far_behind;
 use super::timing::{JOINT_MEMBERSHIP_LIMIT, LEARNER_GRACE, MEMBERSHIP_CHECK_INTERVAL};
 use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role};
 use crate::ledger::{Cause, Command};
-use crate::model::{Incarnation, Member, Name, Time};
+use crate::model::{DiskProblem, Incarnation, Member, Name, Time};
 
 /// The maximum number of incarnations in the membership. A group has a handful of members, and each may have a
 /// replacement joining. The wire format allows 64 (`raft/codec.rs`).
@@ -174,6 +174,9 @@ impl Engine {
         }
         let silent = || Refusal::Unreachable(name.clone());
         let peer = self.peers.get(name).filter(|p| p.reachable).ok_or_else(silent)?;
+        if let Some(problem @ DiskProblem::Stalled(_)) = peer.disk {
+            return Err(Refusal::Disk(name.clone(), problem));
+        }
         // Pick the incarnation that responds. A learner whose data directory was wiped has two, and the old one never
         // returns.
         let of_name = self.raft.nodes.iter().filter(|(_, m)| m.name == *name).map(|(id, _)| *id);

@@ -176,6 +176,16 @@ fn fault_50_a_removal_that_would_lose_the_quorum_is_refused() {
 }
 
 #[test]
+fn a_refused_promotion_names_the_hung_disk() {
+    let mut w = World::steady();
+    learner(&mut w);
+    let hung = DiskProblem::Stalled(secs(2));
+    w.peer("d", |p| p.disk = Some(hung));
+    change(&mut w, 1, MemberChange::Promote(name("d")));
+    assert_eq!(answer(&w, 1), Some(&Err(Refusal::Disk(name("d"), hung))));
+}
+
+#[test]
 fn a_promotion_that_would_lose_the_quorum_is_refused() {
     let mut w = World::steady();
     learner(&mut w);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::finding::{Finding, Level};
 use crate::model::Vip;
 
-/// The maximum number of bytes read from a file. For scale, `/proc/net/tcp` is 1.5 MB with ten thousand sockets.
+/// The maximum number of bytes read from a file. It keeps a huge or endless file from exhausting the memory.
 const FILE_MAX: u64 = 2 * 1024 * 1024;
 
 /// The root directory of the host's files: `/`, or one that a test has prepared.

@@ -25,9 +25,8 @@ const FIRST_ASK_DELAY: Duration = Duration::from_secs(3);
 /// The interval between two rounds of join requests.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The timeout for one join request, so that a request lost in a partition does not hold up the next one. If the leader
-/// has already begun a membership change, the change continues despite the timeout, and a later request sees the
-/// result.
+/// The timeout for one join request, so that a request lost in a partition does not hold up the next one. A timeout
+/// may interrupt the admission on the leader. The steps that are already in the log stay, and the next request resumes.
 const ASK_DEADLINE: Duration = Duration::from_secs(3);
 
 /// How long a learner may take to catch up. This is enough because the ledger is small.

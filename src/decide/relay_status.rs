@@ -101,8 +101,8 @@ impl Engine {
         }
     }
 
-    /// Returns how long packets kept arriving here after EC2 showed that the routes had moved away. The value is from
-    /// the last time that this member lost its routes while it had traffic, and is `None` if that has never happened.
+    /// Returns how long packets kept arriving here after EC2 showed that the routes had moved away. This lag is
+    /// measured whenever this member loses ownership while it has traffic. Returns `None` until the first measurement.
     pub fn route_lag(&self) -> Option<Duration> {
         self.relay.route_lag()
     }
@@ -142,7 +142,8 @@ impl Engine {
         let (me, relay) = (&self.settings.me, &self.relay);
         let owner = self.ledger.owner().filter(|owner| *owner != me)?;
         let until = relay.serves_until(now, me)?;
-        // If the owner has not reported yet, assume that its relay works. This member may have only just started.
+        // If the owner has not reported yet, assume that its relay works. The report may be missing only because this
+        // member has just started.
         let owner_takes_part = self.peers.get(owner).is_none_or(|peer| {
             let is_able = peer.relay.as_ref().is_some_and(|report| report.problem.is_none());
             let is_cut_off =
@@ -156,8 +157,8 @@ impl Engine {
         (serves && takes_part && relay.connections(me) != Some(0)).then_some(until)
     }
 
-    /// Whether this host still serves new connections itself. That happens while packets follow the old route and this
-    /// host does not forward them to the owner.
+    /// Returns true if this host still serves new connections itself after a move. That happens if packets still follow
+    /// the old route, and this host does not forward them to the new owner.
     pub(super) fn serves_late_clients(&self) -> bool {
         self.relay.view().has_traffic && !self.relay.forwards(&self.settings.me) && !self.serves_nobody()
     }
@@ -174,8 +175,8 @@ impl Engine {
         is_unrouted && is_counted && self.relays_until(now).is_some() && self.has_limited_addresses()
     }
 
-    /// Returns true if forwarding alone would deliver client packets to `name` if it became the owner. No EC2 call
-    /// would be needed, because the host that the routes point at can forward to `name`.
+    /// Returns true if `name`, as the new owner, would receive client packets even without a route change. That is the
+    /// case if the routes point at a host that can forward to `name`.
     pub(super) fn would_get_packets(&self, name: &Name) -> bool {
         let is_linked = |name: &Name| *name == self.settings.me || self.relay.reaches(&self.peers, name);
         let entry = self.ledger.last_routed();

@@ -22,8 +22,8 @@ pub(super) struct Routes {
     /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
     /// move.
     moved: Time,
-    /// When this member's last swap ended. Initially this is the start of the process, because the previous process may
-    /// have swapped just before.
+    /// When this member's last swap finished. The initial value is the process's start time, because vipd may have
+    /// swapped a route just before it was restarted.
     swapped: Time,
     /// When the read in progress began.
     asked: Option<Time>,
@@ -84,8 +84,8 @@ impl Routes {
         if progress(before) != progress(after) || assigned(before) != assigned(after) {
             self.moved = now;
         }
-        // Treat a reassignment like a swap of our own. The owner may have pointed a route at this member, and the
-        // owner's swaps take just as long as ours to appear in reads.
+        // Treat a reassignment like a swap of our own, so that reads are distrusted for `READ_LAG`. The owner may have
+        // just pointed a route at this member, and reads may not show that change yet.
         if assigned(before) != assigned(after) {
             self.swapped = now;
         }
@@ -198,9 +198,9 @@ impl Engine {
 }
 
 impl Engine {
-    /// Every managed route table: those in the file, then those found by tag.
+    /// Returns all managed route tables: first those listed in the configuration, then those found by tag.
     pub fn managed_tables(&self) -> Vec<RouteTableId> {
-        // Before the first read, only the ledger knows the tables that an earlier owner has found by tag.
+        // Until the first read succeeds, take the tagged tables from the ledger, where an earlier owner recorded them.
         let remembered = self.ledger.assignment.zones.keys().filter(|_| self.observed().is_none());
         let found = self.observed().into_iter().flat_map(|observed| &observed.tables).chain(remembered);
         let mut seen = BTreeSet::new();
@@ -218,7 +218,7 @@ impl Engine {
     pub(super) fn managed_routes(&self) -> Vec<RouteKey> {
         let (tables, elastic_ips) = (self.managed_tables(), self.elastic_ips());
         // Truncate the list, because tables found by tag may bring the total above `ROUTES_MAX`. The omitted routes
-        // still show up in reads, and are swapped under later intents.
+        // still show up in reads, so the owner swaps them in later batches.
         let overlay = plan::routes(&tables, &self.settings.vips, &[]).take(ROUTES_MAX - elastic_ips.len());
         overlay.chain(plan::routes(&[], &[], elastic_ips)).collect()
     }
@@ -234,7 +234,8 @@ impl Engine {
         self.ledger.assignment.servers.get(&route.resource()).unwrap_or(&self.settings.me)
     }
 
-    /// Where `route` leads if `member` serves it; `None` if the member's interface or private address is unknown.
+    /// Returns the destination that `route` needs in order to reach `member`, or `None` if the member's interface or
+    /// private address is unknown.
     pub(super) fn destination(&self, route: &RouteKey, member: &Name) -> Option<Destination> {
         let private_ip = match route {
             RouteKey::Overlay { .. } => None,
@@ -271,8 +272,8 @@ impl Engine {
             }
             _ => false,
         };
-        // Tables beyond `ROUTES_MAX` are never assigned a server. So new tables wait for their assignment only if all
-        // routes fit within that limit.
+        // A new table is normally left alone until it is assigned a server. Skip that wait if there are more than
+        // `ROUTES_MAX` routes, because the excess tables are never assigned one.
         let all_fit =
             observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
         let destination = |route: &RouteKey| {

@@ -13,11 +13,11 @@ pub struct Settings {
     pub my_incarnation: Incarnation,
     pub vips: Vec<Vip>,
     pub elastic_ips: Vec<AllocationId>,
-    /// The id of this member's zone, which is the same in every account.
+    /// The id of this member's availability zone. Unlike the zone's name, the id is the same in every AWS account.
     pub zone_id: Option<String>,
     /// The network interface that the routes point at while this member owns the VIP. A witness may have none.
     pub eni: Option<EniId>,
-    /// The safety margin at the end of a lease, during which the lease is not used.
+    /// A safety margin: the leader stops using its lease this long before the lease expires.
     pub margin: Duration,
     pub election_max: Duration,
     pub attempt_timeout: Duration,

@@ -19,8 +19,8 @@ impl Engine {
         self.standings.get(&self.settings.me).is_some_and(|record| record.may_share_failure)
     }
 
-    /// Describes the proxies that are down on this member. Returns `None` until this member has had more proxies down
-    /// than some other member for `SERVER_SPREAD`.
+    /// Describes the HAProxy frontends and backends that are down on this member, if another member has fewer of them
+    /// down. Returns `None` until that difference has lasted for `SERVER_SPREAD`.
     pub(super) fn proxy_problem(&self) -> Option<String> {
         let since = self.more_proxies_down?;
         let down = self.checkup.proxies_down.as_ref()?;
@@ -33,8 +33,8 @@ impl Engine {
     }
 
     /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not
-    /// enough: a member that lacks one address is unhealthy, but still serves its other addresses. Proxies that are
-    /// down count as a failure only if the member has more of them than the healthiest member does.
+    /// enough: a member that lacks one address is unhealthy, but still serves its other addresses. The `proxies_down`
+    /// count shows a failure only if it is higher than that of the healthiest member.
     pub(super) fn shows_failure(&self, report: &Peer) -> bool {
         let has_more_down = || report.proxies_down.unwrap_or(0) > self.fewest_proxies_down().unwrap_or(0);
         report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable || has_more_down())

@@ -54,8 +54,8 @@ impl Silence {
 
 impl Engine {
     /// Returns true if this leader has no lease, but its appends may be preventing an election. Returns false if no
-    /// other member is reachable, because the leader then holds no promises. An isolated leader keeps sending appends,
-    /// so that it is still the leader when the others return and the VIP does not have to move.
+    /// other member is reachable, because appends that reach nobody cannot block an election. An isolated leader keeps
+    /// sending appends, so that it is still the leader when the others return and the VIP does not have to move.
     pub(super) fn may_block_election(&self, now: Time) -> bool {
         if self.raft.role != Role::Leader
             || self.has_lease(now)

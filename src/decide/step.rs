@@ -38,7 +38,8 @@ impl Engine {
             self.passed = now.time;
             self.run_passes(now, is_heartbeat, is_report, &mut out);
         }
-        // The permit is computed last, and its effect is put first, because the swaps of this step need the gate open.
+        // Compute the permit last, but put its effect first, because the gate must be open before this step's swaps are
+        // sent.
         let permit = self.permit(now.time);
         if permit != self.published {
             self.published = permit;
@@ -95,7 +96,7 @@ impl Engine {
     }
 
     /// Updates `reachability`, `standings` and `contacts`. Some of the work is skipped for heartbeat responses, which
-    /// are the most frequent events and change nothing here unless a timer is running.
+    /// are the most frequent events. They carry no news, so they matter here only while a timer is running.
     fn judge_members(&mut self, is_heartbeat: bool, is_report: bool, out: &mut Vec<Effect>) {
         if is_report || self.reachability.is_suspecting() {
             let next =

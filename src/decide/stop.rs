@@ -39,7 +39,8 @@ pub enum Exit {
 pub(super) struct Stopping {
     what: Stop,
     pub(super) since: Time,
-    /// The time until which packets may still arrive here through a route or an Elastic IP that pointed at this host.
+    /// Until this time, client packets may still arrive here, because a route or an Elastic IP recently pointed at this
+    /// host.
     routed_until: Time,
     handover: Handover,
 }
@@ -53,7 +54,8 @@ enum Handover {
 }
 
 impl Stopping {
-    /// The state after a stop signal. A second signal can only escalate a stop of vipd to a stop of the host.
+    /// Returns the shutdown state after a stop signal. A repeated signal changes nothing, except that it can escalate
+    /// `Stop::Daemon` to `Stop::Host`.
     pub(super) fn on_signal(before: Option<Self>, now: Time, what: Stop) -> Self {
         let first = Self { what, since: now, routed_until: now, handover: Handover::Due(now) };
         before.map_or(first, |before| Self { what: before.what.max(what), ..before })
@@ -127,7 +129,7 @@ impl Engine {
             // member will claim the VIP soon.
             Refusal::UnderWay(_) | Refusal::NoClaim => true,
             Refusal::NotLeader => self.is_last_owner(),
-            // The other members were restarted a moment ago, and one of them can take over soon.
+            // Retry if the other members have just restarted, because one of them will soon be able to take over.
             Refusal::Nobody(_) if self.facts().expects_candidate() => true,
             Refusal::NotInSync(_) => false,
             _ => self.is_last_owner() && self.serves_last_clients(),

@@ -76,8 +76,9 @@ const _: () = {
 /// How long a proposal may take before it is repeated.
 pub(super) const PROPOSAL_WAIT: Duration = Duration::from_secs(1);
 
-/// The pause after the log has refused a proposal. A new leader's log accepts nothing until its first append is
-/// acknowledged, which takes a round trip. Without a quorum, the proposal is repeated ten times a second.
+/// The backoff after Raft has refused a proposal. The first delay is short because a new leader refuses proposals for
+/// just one round trip, until its first append is acknowledged. Without a quorum, the retries slow down to ten per
+/// second.
 pub(super) const PROPOSAL_RETRY: Backoff =
     Backoff { first: Duration::from_millis(1), longest: Duration::from_millis(100) };
 
@@ -128,24 +129,26 @@ pub(super) const STOP_RETRY: Duration = Duration::from_millis(100);
 /// serving member. The limit gives the owner time for three attempts to correct the route.
 pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
-/// The backoff before a member gets another turn after a failed one (`choice/turns.rs`). It applies if the move costs
-/// nothing because no client is being served, or if there is evidence that the member can help.
+/// If a route is stranded, the owner gives another member a *turn* at owning the VIP (`choice/turns.rs`). If the turn
+/// fails, that member is not tried again until this backoff has expired. This backoff applies if no client is being
+/// served anyway, or if there is evidence that the member can restore service.
 pub(super) const FREE_TURN_RETRY: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
 
-/// Replaces [`FREE_TURN_RETRY`] for a costly turn, unless there is evidence that the member can help. A turn is costly
-/// if it would disrupt clients that are being served, or if the member reports that it cannot reach EC2.
+/// Replaces [`FREE_TURN_RETRY`] if the move would disrupt clients that are still being served, or if the member reports
+/// that it cannot reach EC2. The shorter backoff still applies if there is evidence that the member can restore
+/// service.
 pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
 
-/// Returning routes to a member counts as a failure if the member loses them again within this time. Moves that an
-/// operator requested do not count.
+/// If a member gets its routes back but loses them again within this time, the failback counts as failed. Losing them
+/// at an operator's request does not count.
 pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
 /// The minimum backoff after a failed failback. The backoff normally starts at twice `policy.min_hold_s`, but that
 /// setting may be zero.
 pub(super) const FAILBACK_RETRY: Duration = Duration::from_secs(2);
 
-/// The longest wait after a failback that failed, unless `policy.min_hold_s` is longer.
+/// The maximum backoff after a failed failback. If `policy.min_hold_s` is longer, that setting applies instead.
 pub(super) const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
 
 const _: () = {
@@ -165,17 +168,19 @@ const _: () = {
 // Zonal routing
 
 /// If zonal routing is configured, the group's first owner waits up to this long for the first assignment before it
-/// changes any route. The routes may already be correct, and computing the assignment requires the members' reports and
-/// one read of the routes.
+/// changes any route. Waiting avoids changing routes that are already correct. To compute the assignment, the owner
+/// needs the members' reports and must read the routes and subnets.
 pub(super) const FIRST_ASSIGNMENT_WAIT: Duration = OWNER_WAIT.saturating_add(Duration::from_secs(1));
 
-/// How often the assignment is recomputed even if no member has changed. The tables or their zones may have changed.
+/// How often the assignment is recomputed even if no member has changed. This picks up changes to the tables or their
+/// zones.
 pub(super) const ASSIGNMENT_REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// After EC2 has refused a member as a target, that member is chosen only as a last resort for this long.
+/// How long a member is avoided after EC2 has refused to point a route at it. During this time the member is chosen
+/// only as a last resort.
 pub(super) const TARGET_RETRY: Duration = Duration::from_secs(30);
 
-/// How often the owner reads the subnets. A reload reads them at once.
+/// How often the owner reads the subnets from EC2. A configuration reload triggers an immediate read.
 pub(super) const ZONE_READ_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pause after a read of the subnets has failed.
@@ -191,8 +196,8 @@ const _: () = {
 /// because nothing checks the member's HAProxy meanwhile. The limit is long enough for a restart that takes 30 s.
 pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);
 
-/// How long an unfit member keeps an Elastic IP when it is unclear whether the member still serves: no health check
-/// fails, but the probes are inconclusive. Moving the Elastic IP would take as long as this wait.
+/// How long a member in bad standing keeps an Elastic IP if its health checks have not failed and the probes are
+/// inconclusive. The wait is about as long as it would take to move the Elastic IP.
 pub(super) const ELASTIC_IP_PATIENCE: Duration = Duration::from_secs(3);
 
 /// How long packets may still arrive at an Elastic IP's previous server after EC2 shows the new association.
@@ -221,7 +226,7 @@ pub const PORT_PROBE_MISSES: u32 = 3;
 pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 
 /// A member may take over the clients of an unreachable member, and then become unreachable itself. If that happens
-/// within this time, we assume that the fault moves with the clients.
+/// within this time and the first member has recovered, we assume that the fault follows the clients from host to host.
 pub(super) const FOLLOWING_FAULT_PERIOD: Duration = Duration::from_secs(600);
 
 const _: () = {
@@ -244,8 +249,8 @@ pub(super) const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// How far a read may lag behind the true routes (FAULTS 42).
 pub(super) const READ_LAG: Duration = Duration::from_secs(15);
 
-/// How long reads may still show the old routes after a move. The swaps may take several attempts, and reads lag behind
-/// the last one.
+/// How long reads may still show the old routes after a move. This is longer than [`READ_LAG`] because a swap may take
+/// several attempts, and the lag starts only with the last attempt.
 pub(super) const MOVE_READ_LAG: Duration = READ_LAG.saturating_mul(4);
 
 /// After a swap fails, the owner waits up to this long for a read of the routes before it retries. The read may show
@@ -290,8 +295,9 @@ pub(super) const FAST_READ_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a read may take before its answer counts as lost.
 pub(super) const READ_TIMEOUT: Duration = READ_DEADLINE.saturating_add(Duration::from_secs(5));
 
-/// How long a member assumes that its network interface is still missing, unless a read proves otherwise. After this
-/// time the member assumes that the interface exists, and finds out with its next swap.
+/// How long a member remembers that EC2 has reported its network interface as missing. A read that shows the interface
+/// clears this state sooner. Afterwards the member assumes that the interface exists, and its next swap tests that
+/// assumption.
 pub(super) const INTERFACE_GONE_PERIOD: Duration = Duration::from_secs(60);
 
 const _: () = {
@@ -310,13 +316,14 @@ const _: () = {
 /// of a move.
 pub(super) const DRY_RUN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The minimum interval between extra DryRuns. A member sends these to recheck a denied permission after the policy may
-/// have been corrected, and to check its own access to tables that the owner is denied.
+/// The minimum interval between unscheduled DryRuns. A member sends one if it was denied a permission and the IAM
+/// policy may have been fixed since. It also sends one to check its own access to a table if EC2 has denied the owner
+/// access.
 pub(super) const DENIAL_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// When the owner reports that it is denied access to a table, this member waits this long before checking its own
-/// access. A policy change takes a few seconds to reach all members, and the owner ignores results that predate the
-/// denial.
+/// When the owner reports that it is denied access to a table, this member waits this long before rechecking its own
+/// access. An earlier result would be unreliable, because an IAM policy change takes a few seconds to reach all
+/// members. The owner also ignores results from before its own denial.
 pub(super) const POLICY_LAG: Duration = Duration::from_secs(5);
 
 /// No DryRun is sent for this long after a move, or after this member starts.
@@ -367,8 +374,8 @@ pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// 200, 600 and 1400 ms, so this interval detects a dead host in time for the second retransmission.
 pub(super) const FAST_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A response that arrived at least this long before the latest probe was sent belongs to an earlier probe. The
-/// tolerance is needed because the kernel's timestamps are only accurate to a tick.
+/// A response counts for the latest probe unless its timestamp precedes the probe by at least this much. The tolerance
+/// is needed because the kernel's timestamps are only accurate to a tick.
 pub(super) const PROBE_LATE: Duration = Duration::from_millis(50);
 
 /// The tunnel to a member counts as broken once there has been no response for `PROBE_TIMEOUT` and at least
@@ -383,8 +390,9 @@ pub(super) const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// dead, and its clients' connections are reset.
 pub(super) const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
 
-/// How long a former owner keeps its connections after its HAProxy has stopped responding. HAProxy may still recover,
-/// since a stall of only half a second fails the check. Closing a connection, however, cannot be undone.
+/// How long a former owner keeps its connections after its HAProxy has stopped responding. HAProxy may only have
+/// stalled, since half a second is enough to fail the health check. Waiting is safer than closing the connections,
+/// which cannot be undone.
 pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
 
 /// After [`STALL_GRACE`] has expired, the address is kept for up to this long while the connections are being closed.

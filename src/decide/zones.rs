@@ -1,5 +1,5 @@
-//! The zone of each route table. The owner reads it from the subnets, `aws.table_zones` overrides it, and the ledger
-//! remembers it for the next owner.
+//! Determines the zone of each route table. The owner derives the zone from the table's subnets, unless
+//! `aws.table_zones` overrides it. The result is stored in the ledger for the next owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,8 +34,7 @@ impl Zones {
         self.next_read = Time::default();
     }
 
-    /// Schedules the next read of the zones, and returns the effect that reads them now. Returns `None` if `tables` is
-    /// empty.
+    /// Returns the effect that reads the zones now, or `None` if `tables` is empty. Also schedules the next read.
     pub(super) fn read(&mut self, now: Time, tables: BTreeSet<RouteTableId>) -> Option<Effect> {
         self.next_read = now + ZONE_READ_INTERVAL;
         self.asked.retain(|table| tables.contains(table));
@@ -52,7 +51,8 @@ impl Zones {
 
 impl Engine {
     pub(super) fn is_zone_read_due(&self, now: Time) -> bool {
-        // Do not read the zones during a move. The ledger has them, and the swaps need the connections to EC2.
+        // Do not read the zones during a move, because the read would compete with the swaps for connections to EC2.
+        // The zones are already in the ledger.
         let is_moving = self.routing() == Routing::Zonal && !self.claim_done();
         now >= self.zones.next_read && matches!(self.stage, Stage::Owning(_)) && !is_moving
     }
@@ -134,7 +134,8 @@ impl Engine {
         self.zones.error.as_deref().filter(|_| self.tables_needing_subnets().any(is_unknown))
     }
 
-    /// Why clients of `table` cross zones in spite of zonal routing; `None` if they do not.
+    /// Explains why traffic from the clients of `table` crosses zones despite zonal routing. Returns `None` if it does
+    /// not.
     pub fn why_crossing(&self, table: &RouteTableId) -> Option<String> {
         let server = self.ledger.server_of(&Resource::Table(table.clone()))?;
         match self.ledger.assignment.zones.get(table) {

@@ -11,7 +11,7 @@ use crate::model::{Name, Time};
 pub(super) struct Predecessors {
     /// Maps each host to its predecessors, and each predecessor to the last time that it served the host's clients.
     of_host: BTreeMap<Name, BTreeMap<Name, Time>>,
-    /// The last assignment version whose reassignments have been recorded.
+    /// The version of the assignment that `follow` last processed.
     version: Option<u64>,
 }
 

@@ -20,7 +20,7 @@ pub struct RelayView {
     pub entered: Option<Time>,
     /// Whether a client's packet has arrived at this host within the last few seconds.
     pub has_traffic: bool,
-    /// Whether the connections that this host forwards fail to complete their handshakes. See [`HostState`].
+    /// True if this host forwards new connections, but their handshakes do not complete. See [`HostState`].
     pub is_stalled: bool,
 }
 
@@ -43,7 +43,8 @@ pub struct HostState {
     pub has_address: bool,
     /// Client packets have arrived at the host within the last few seconds.
     pub has_traffic: bool,
-    /// None of the new connections that the host has recently forwarded has completed its handshake.
+    /// The host has been forwarding new connections, but the most recent ones have all failed to complete their
+    /// handshakes.
     pub is_stalled: bool,
 }
 
@@ -84,8 +85,8 @@ impl RelayView {
         self.probed.get(name).is_some_and(|probed| probed.silence() >= PROBE_LATE)
     }
 
-    /// Whether `name` has missed a probe that another member has answered. Being late is not enough, because on a slow
-    /// network every answer is late.
+    /// Returns true if `name` has not answered the latest probe, although another member has. The comparison with
+    /// another member is needed because on a slow network every response is late.
     pub(super) fn may_be_lost(&self, name: &Name) -> bool {
         let Some(probed) = self.probed.get(name) else { return false };
         self.is_late(name) && self.probed.values().any(|other| other.heard >= probed.heard + PROBE_LATE)
@@ -98,8 +99,8 @@ impl RelayView {
 }
 
 impl Probed {
-    /// Returns `before`, updated for a probe sent at time `asked`. `answer` is the arrival time and the content of the
-    /// latest response that the kernel has received.
+    /// Records that a probe was sent at time `asked`, and returns the updated results. `before` holds the previous
+    /// results. `answer` is the latest response that the kernel has received, with its arrival time.
     pub fn after(before: Option<Self>, asked: Time, answer: Option<(Time, HostState)>) -> Self {
         let before = before.unwrap_or(Self { asked, heard: asked, state: None, misses: 0 });
         let (heard, state) = answer.map_or((before.heard, before.state), |(at, state)| (at, Some(state)));

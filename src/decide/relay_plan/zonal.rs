@@ -31,8 +31,9 @@ impl Relay {
         let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
         let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
         self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
-        // The owner keeps sending directions to a host for `DIRECTIONS_LAG` after the routing becomes zonal, or after
-        // the host's vipd responds again. This gives the host's vipd time to catch up before it takes over.
+        // The owner keeps directing a host's kernel for `DIRECTIONS_LAG` after a switch to zonal routing, or after the
+        // host's vipd starts responding again. This gives that vipd time to catch up before it directs the kernel
+        // itself.
         let is_recent = |at: Time| s.now.since(at) < DIRECTIONS_LAG;
         self.last_silent.retain(|_, at| is_recent(*at));
         // After a new claim, also send directions to each host that has no route table assigned. Its vipd may have been
@@ -67,8 +68,8 @@ impl Relay {
             spare: substitute.filter(|_| !mutant::on(Mutant::Spare)).cloned(),
             holders: holders.clone(),
             likely: recent().chain(self.predecessors.newest(host)).cloned().collect(),
-            // Search the other members for unknown connections even if the predecessor is dead. The search resets the
-            // dead member's connections at once. Without a search, the resets would be delayed.
+            // Turn the search on even if the predecessor is dead. No member has its connections any more, so the search
+            // resets them at once. Without a search, the resets would be delayed.
             has_moved: recent().any(|member| !self.is_idle(s, member)),
         }
     }
@@ -105,8 +106,8 @@ impl Relay {
             .is_some_and(|((at, count), since)| at >= since && count == 0)
     }
 
-    /// Returns true if `name` may have open connections. Must return false for a dead host: packets are passed from one
-    /// holder to the next, so a packet sent to a dead host would never reach the remaining holders.
+    /// Returns true if `name` may have open connections. Must return false for a dead host. A search offers a packet to
+    /// one member at a time, and a dead host would never send the packet back for the remaining members to try.
     fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
         let peer = s.peers.get(name);
         if name == s.me {
@@ -138,7 +139,7 @@ impl Relay {
         holders: &'a BTreeSet<Name>,
     ) -> Option<&'a Name> {
         let assignment = &s.ledger.assignment;
-        // A member whose vipd is silent is the last resort. Its HAProxy probably still runs.
+        // As a last resort, accept a member whose vipd is silent, because its HAProxy is probably still running.
         let has_served = |name: &Name| {
             s.peers.get(name).is_some_and(Peer::answers_clients) && !s.ledger.drained.contains(name)
         };

@@ -43,7 +43,8 @@ pub struct Swaps {
     follows_recent_move: Option<Time>,
 }
 
-/// An intent that was proposed and is not applied yet.
+/// An intent that has been proposed but not yet applied. An intent is the log entry that lists the routes about to be
+/// swapped.
 #[derive(Debug)]
 struct Intent {
     serial: u64,
@@ -56,7 +57,7 @@ impl Intent {
     }
 }
 
-/// State changes, in the order in which a swap goes through them.
+/// Methods that change the state, ordered by the life cycle of a swap.
 impl Swaps {
     pub fn new(now: Time, follows_recent_move: bool) -> Self {
         Self {
@@ -88,14 +89,15 @@ impl Swaps {
         self.intent.take_if(|intent| intent.serial == serial && intent.routes().eq(routes));
     }
 
-    /// Drops the pending intent if it has had no result for `commit_wait`. It is proposed again after the next read.
+    /// Drops the pending intent if it has neither failed nor been applied within `commit_wait`. It is proposed again
+    /// after the next read.
     pub fn drop_lost_intent(&mut self, now: Time, commit_wait: Duration) {
         self.intent.take_if(|_| now.since(self.proposed_at) >= commit_wait);
     }
 
     /// Queues the swaps of the pending intent once the ledger has applied it. The ledger must list every route of the
-    /// intent. A matching serial is not enough, because an abandoned intent for other routes may have the same serial
-    /// and be applied late.
+    /// intent. Comparing serial numbers is not enough: an abandoned intent with the same number but different routes
+    /// may still be applied.
     pub fn follow_ledger(&mut self, unsettled: &Unsettled) {
         let is_applied =
             |intent: &mut Intent| intent.routes().all(|route| unsettled.get(route) >= Some(&intent.serial));
@@ -158,8 +160,8 @@ impl Swaps {
             .for_each(|(_, record)| record.close());
     }
 
-    /// Returns the routes that are ready to be settled in the ledger: the outcomes of all their calls are known, but
-    /// not recorded yet.
+    /// Returns the routes whose outcomes should now be recorded in the ledger. A route qualifies once all its calls
+    /// have finished with a known outcome.
     pub fn settled(&mut self, unsettled: &Unsettled) -> Vec<RouteKey> {
         let mut settled = Vec::new();
         for (route, record) in self.records.iter_mut().filter(|(_, record)| record.is_settled()) {
@@ -172,7 +174,7 @@ impl Swaps {
         settled
     }
 
-    /// Notes that unanswered calls can no longer take effect.
+    /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
     pub fn on_calm(&mut self) {
         self.records.values_mut().for_each(RouteRecord::on_calm);
     }
@@ -219,12 +221,13 @@ impl Swaps {
         records.peek().is_some() && records.all(|(_, record)| !record.has_moved())
     }
 
-    /// Returns the routes to swap without waiting any longer for a read. Routes with an accepted swap are excluded.
+    /// Returns the routes that should be swapped now, without waiting any longer for a read. A route is excluded if EC2
+    /// has already accepted its swap.
     pub fn overdue(&self, now: Time) -> impl Iterator<Item = &RouteKey> {
         let is_overdue = move |(route, record): &(&RouteKey, &RouteRecord)| {
             let since = record.ended().unwrap_or_default().max(self.proposed_at);
-            // Even an urgent Elastic IP waits for the read, which shows whether the swap would displace another Elastic
-            // IP.
+            // An urgent route skips the wait, unless it is an Elastic IP. An Elastic IP needs the read to show whether
+            // the swap would displace another Elastic IP.
             let has_waited = now.since(since) >= READ_WAIT || (record.is_urgent() && !route.is_elastic());
             has_waited && record.progress() == Some(Progress::NotAccepted)
         };
@@ -246,9 +249,9 @@ impl Swaps {
             && self.under_way().all(|other| other != route)
     }
 
-    /// Whether to distrust a read that shows the right target for `route`. Reads lag, so until EC2 accepts a swap of
-    /// ours, the read may show the state before the last move. If we trusted it, the former server would give up its
-    /// address while the route still leads there.
+    /// Returns true if a read may be stale even though it shows the correct target for `route`. Shortly after a move, a
+    /// read can still show the target from before that move. We therefore distrust it until EC2 has accepted our own
+    /// swap. Otherwise the former server could remove its address while the route still points at it.
     pub fn distrusts_read_of(&self, route: &RouteKey, now: Time) -> bool {
         let record = self.record(route);
         let last_move = self.follows_recent_move.max(record.written_for_previous());

@@ -1,4 +1,4 @@
-//! Compares desired routes with observed ones: which are wrong, and which call corrects each.
+//! Compares the desired routes with the observed ones, and chooses the EC2 call that corrects each wrong route.
 
 use crate::model::route::{Destination, ObservedRoutes, Swap, Verb};
 use crate::model::{AllocationId, Observed, RouteKey, RouteTableId, Vip};
@@ -73,7 +73,7 @@ pub fn swap(
     Some(Swap { route: route.clone(), eni: destination.eni, verb })
 }
 
-/// Returns true unless `destination` already has an unmanaged Elastic IP, which an association would displace.
+/// Returns true if `destination` has no unmanaged Elastic IP. If it had one, a new association would displace it.
 pub fn is_free(observed: &ObservedRoutes, destination: &Destination) -> bool {
     observed.foreign_ip_on(destination).is_none() || mutant::on(Mutant::DisplaceForeignIp)
 }

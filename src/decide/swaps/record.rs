@@ -20,10 +20,10 @@ use crate::model::route::{CloudError, Outcome};
 use crate::model::{EniId, Observed, Time};
 
 /// A route counts as contended once something else has changed it this many times within [`CONTENTION_WINDOW`]. That
-/// many changes are no accident (FAULTS 43).
+/// number of changes is unlikely to be accidental (FAULTS 43).
 pub const CONTENDED_FROM: usize = 5;
 
-/// The maximum number of outside changes that are remembered for each route.
+/// The maximum number of timestamps kept in `RouteRecord::changed`.
 const CHANGES_KEPT: usize = 16;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct RouteRecord {
     written_for_previous: Option<Time>,
     /// Whether EC2 has throttled the last call.
     is_throttled: bool,
-    /// When something else changed the route.
+    /// The times at which something other than this owner changed the route.
     changed: VecDeque<Time>,
 }
 
@@ -47,7 +47,8 @@ pub struct RouteRecord {
 enum Call {
     None,
     InFlight,
-    /// The call finished at this time. Reads that began earlier are outdated for this route.
+    /// The last call finished, or the route was reassigned, at this time. Reads that began earlier are outdated for
+    /// this route.
     Ended(Time),
 }
 
@@ -64,7 +65,7 @@ struct Unconfirmed {
 pub enum Progress {
     /// EC2 has not accepted a swap of the route yet. The swap is retried even if no read succeeds in the meantime.
     NotAccepted,
-    /// EC2 has accepted a swap, and no read has shown the route since.
+    /// EC2 has accepted a swap, and the route has not been read back yet.
     Accepted,
     /// EC2 has accepted a swap, and a later read shows another target. Either the read lags, or the swap was lost.
     Contradicted,
@@ -87,7 +88,7 @@ enum Outcomes {
 enum Reads {
     NeverRight,
     Right,
-    /// The route was right, and the newest read shows it wrong.
+    /// An earlier read showed the correct target, but the latest read shows a wrong one.
     Changed,
 }
 
@@ -103,13 +104,14 @@ struct Written {
 /// The details of a finished call. Its outcome is passed separately.
 pub struct EndedCall {
     pub eni: EniId,
-    /// Whether `eni` still belongs to the route's server.
+    /// True if `eni` is the interface of the route's current server. The route may have been reassigned during the
+    /// call.
     pub is_for_server: bool,
     /// The route's target according to the latest read.
     pub shown: Option<Observed>,
 }
 
-/// Updates.
+/// Methods that update the record.
 impl RouteRecord {
     pub const fn new() -> Self {
         Self {
@@ -136,8 +138,8 @@ impl RouteRecord {
         }
     }
 
-    /// The route has a new server, whose interface is `to`. Earlier swaps no longer count, with one exception: if the
-    /// last call has just pointed the route at `to`, the route needs only a read to confirm it.
+    /// Called when the route is assigned to a new server, whose interface is `to`. The route normally needs a new swap.
+    /// But if the last call has just pointed the route at `to`, only a confirming read is needed.
     pub fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
         self.reads = Reads::NeverRight;
         if self.call != Call::InFlight {
@@ -196,7 +198,7 @@ impl RouteRecord {
         }
     }
 
-    /// Notes that unanswered calls can no longer take effect.
+    /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
     pub(super) fn on_calm(&mut self) {
         if self.outcomes == Outcomes::Unknown {
             self.outcomes = Outcomes::Open;
@@ -220,8 +222,8 @@ impl RouteRecord {
         self.advance(Progress::Accepted, Progress::Contradicted);
     }
 
-    /// Counts an outside change if the route, which is now wrong, was correct in the previous read. Returns true if
-    /// this brings the number of recent changes up to `CONTENDED_FROM`.
+    /// Called when a read shows the wrong target. If the previous read showed the correct one, records that something
+    /// else has changed the route. Returns true if the number of recent changes has just reached `CONTENDED_FROM`.
     pub fn count_change(&mut self, now: Time) -> bool {
         if self.reads != Reads::Right {
             return false;
@@ -246,7 +248,7 @@ impl RouteRecord {
 
 /// Queries.
 impl RouteRecord {
-    /// `None` if the route needs no change, or a read has confirmed it.
+    /// Returns the progress of the pending change, or `None` if no change is needed or a read has already confirmed it.
     pub fn progress(&self) -> Option<Progress> {
         self.unconfirmed.map(|unconfirmed| unconfirmed.progress)
     }
@@ -284,7 +286,8 @@ impl RouteRecord {
         self.is_in_flight() || self.ended().is_some_and(|ended| asked < ended)
     }
 
-    /// Returns true if EC2 accepted a swap to `eni` so recently that reads may not show it yet.
+    /// Returns true if the latest swap pointed the route at `eni`, and EC2 accepted it so recently that reads may not
+    /// show it yet.
     pub fn has_just_pointed_at(&self, eni: &EniId, now: Time) -> bool {
         let is_same = |written: &Written| {
             written.was_accepted && written.eni == *eni && now.since(written.at) < READ_LAG

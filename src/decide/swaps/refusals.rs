@@ -8,7 +8,8 @@ use crate::model::route::CloudError;
 use crate::model::{Name, Resource, Time};
 use crate::mutant::{self, Mutant};
 
-/// A target is avoided after this many consecutive refusals. A single refusal may be EC2's own mistake.
+/// A target is avoided after this many consecutive refusals. One refusal is not enough, because it may be a spurious
+/// EC2 error.
 const REFUSALS_IN_A_ROW: u32 = 2;
 
 /// The number of consecutive refusals and the time of the last one, for each resource and target.

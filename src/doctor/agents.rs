@@ -1,6 +1,6 @@
 //! Finds network agents that may remove the VIP from an ENI that they manage (FAULTS 78). vipd restores the VIP within
-//! a second each time. Disabling an agent is the wrong fix, because it also renews the host's own address. The fix is
-//! to put the VIP on `lo`, where the agents leave it alone.
+//! a second each time. Disabling an agent is the wrong fix, because the agent also renews the host's own address. The
+//! fix is to put the VIP on `lo`, where the agents leave it alone.
 //!
 //! Agents are detected by their systemd units and control groups. vipd cannot see their processes, because it runs with
 //! `ProtectProc=invisible`.

@@ -1,5 +1,5 @@
-//! Checks what EC2 shows: the tables exist and belong to the right VPC, the interface lets the VIP's packets pass, the
-//! role may change the routes, and the clocks agree.
+//! Checks the setup in EC2. The route tables must exist in the right VPC, the interface must let the VIP's packets
+//! pass, and the IAM role must be allowed to change the routes. The host's clock must also agree with EC2's.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct Seen {
     pub tables: Result<Vec<TableFacts>, CloudError>,
     /// The members' interfaces, as far as they are known.
     pub members: Vec<String>,
-    /// The VIPs' routes in other tables of the VPC.
+    /// The routes for the VIPs in the VPC's unmanaged route tables.
     pub unmanaged: Result<Vec<UnmanagedRoute>, CloudError>,
     /// Route tables that have the configured tag but belong to another VPC.
     pub foreign: ForeignTables,
@@ -37,7 +37,7 @@ pub struct Seen {
     pub interface: Option<Result<EniFacts, CloudError>>,
     /// The interface through which this host sends responses to clients, if EC2 knows that interface.
     pub answers_by: Option<(String, InstanceEni)>,
-    /// Whether requests to EC2 and STS went through the proxy, if one is set for them.
+    /// Whether requests to EC2 and STS went through the proxy. Covers only the endpoints for which a proxy is set.
     pub reached: Vec<Reached>,
     /// How far EC2's clock is ahead of this host's, in seconds.
     pub clock_ahead: Option<i64>,
@@ -353,8 +353,8 @@ fn interface(config: &Config, seen: &Seen) -> Finding {
             format!("{eni} cannot be read: {error}"),
             "a source/dest check that is on would not be seen; EC2 then drops what is sent from or to the VIP",
             match config.aws.source_dest_check {
-                // With "ignore", the generated IAM policy does not allow reading the interface, so suggest a manual
-                // check.
+                // With `source_dest_check = "ignore"`, the generated IAM policy does not allow reading the interface,
+                // so suggest a manual check.
                 SourceDestCheck::Ignore => format!(
                     "see by hand that SourceDestCheck is false: aws ec2 describe-network-interfaces \
                      --network-interface-ids {eni}"
@@ -418,7 +418,8 @@ fn clock(seen: &Seen) -> Finding {
     let how = format!("EC2's clock is {ahead} s ahead of this host's");
     let service = seen.time_service.map_or("no time service is seen".to_owned(), |s| format!("{s} runs"));
     match (ahead.unsigned_abs(), seen.time_service) {
-        // Only a warning: once a response has shown EC2's time, vipd signs its requests with that time.
+        // This clock skew is only a warning, because vipd learns EC2's time from a response and uses it to sign later
+        // requests.
         (off, _) if off > 240 && seen.tables.is_ok() => Finding::new(
             Level::Warn,
             check,
@@ -451,8 +452,8 @@ fn clock(seen: &Seen) -> Finding {
     }
 }
 
-/// Builds the problem to report when EC2 denies `action` on the resources in `on`. The suggested fix depends on
-/// `error`.
+/// Builds the problem to report when EC2 denies `action`. `on` names the affected resources. The suggested fix depends
+/// on `error`.
 fn denial(action: &str, on: impl std::fmt::Display, error: &str) -> proto::Problem {
     let (cause, advice) = split_advice(error);
     proto::Problem::new(Kind::PermissionDenied, format!("ec2:{action} is denied on {on}"))

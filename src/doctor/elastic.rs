@@ -44,7 +44,8 @@ pub async fn read(cloud: &Ec2, eni: &EniId, stamp: Stamp) -> Seen {
     Seen { eni: eni.clone(), elastic_ips, interface, default_route, source }
 }
 
-/// The source address that the kernel chooses for `destination`. Connecting a UDP socket sends nothing.
+/// Returns the source address that the kernel chooses for `destination`. Finds it by connecting a UDP socket, which
+/// sends no packets.
 fn source_towards(destination: Ipv4Addr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((destination, 443)).ok()?;
@@ -105,8 +106,8 @@ fn gateway(interface: &InterfaceAddresses, default_route: &Result<Option<String>
         Ok(Some(target)) if target.starts_with("igw-") => {
             Finding::ok(GATEWAY, format!("{subnet} reaches the internet by {target}"))
         }
-        // Only a NAT gateway is certainly wrong. Another target, such as a firewall's endpoint, may lead on to an
-        // internet gateway.
+        // Report a failure only if the default route points at a NAT gateway. Any other target, such as a firewall
+        // endpoint, gets a warning, because it may forward to an internet gateway.
         Ok(Some(target)) => Finding::new(
             if target.starts_with("nat-") { Level::Fail } else { Level::Warn },
             GATEWAY,

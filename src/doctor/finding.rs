@@ -8,7 +8,7 @@ pub enum Level {
     Ok,
     /// Something is wrong or could not be verified, but the next failover is not known to fail.
     Warn,
-    /// The next failover would fail, or at least a failover to this member would.
+    /// The next failover would fail. The problem may be limited to failovers to this member.
     Fail,
 }
 
@@ -29,9 +29,9 @@ pub struct Finding {
     pub level: Level,
     /// The state that was found.
     pub finding: String,
-    /// Why it matters. Empty if all is well.
+    /// Why the finding matters. Empty if the check passed.
     pub why: String,
-    /// The command or configuration line that fixes it. Empty if all is well.
+    /// The command or configuration line that fixes the problem. Empty if the check passed.
     pub mend: String,
 }
 

@@ -142,7 +142,7 @@ fn voters(status: &proto::Status) -> Vec<&proto::Member> {
     status.members.iter().filter(|m| m.voter).collect()
 }
 
-/// Whether a majority is left if the owner is lost.
+/// Checks that the group would still have a quorum if the owner failed.
 fn majority(status: &proto::Status) -> Finding {
     let check = "quorum";
     let voters = voters(status);
@@ -178,7 +178,7 @@ fn unfit(member: &proto::Member) -> Option<String> {
 
 const UNFIT_MAX: usize = 160;
 
-/// Whether another member could take over, as the leader judges it.
+/// Checks that the leader considers at least one other member fit to take over.
 fn targets(status: &proto::Status) -> Finding {
     let check = "targets";
     let others = || status.members.iter().filter(|m| Some(&m.name) != status.owner.as_ref());
@@ -333,7 +333,7 @@ fn routes(status: &proto::Status) -> Vec<Finding> {
     all
 }
 
-/// Settings that must be equal on all members (FAULTS 62).
+/// Compares the settings that must be equal on all members (FAULTS 62).
 fn agree(status: &proto::Status) -> Vec<Finding> {
     let mut all: Vec<_> = differences(&status.members)
         .into_iter()

@@ -45,7 +45,7 @@ pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto:
     vips.iter().flat_map(|vip| Listeners::new(*vip, vips, &binds, network).ports()).collect()
 }
 
-/// The ports in HAProxy's `bind` lines; `None` if its configuration does not show all of them.
+/// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
 pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
     bound_ports(root).collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }
@@ -125,7 +125,7 @@ impl<'a> Listeners<'a> {
         !sockets.iter().all(|socket| is_private(socket.address.ip()))
     }
 
-    /// Whether a socket listens for the VIP on each port of the line.
+    /// Returns true if every port of `bind` has a socket that listens for the VIP.
     fn is_answered(&self, bind: &Bind) -> bool {
         bind.ports.clone().is_some_and(|mut ports| ports.all(|port| self.answered.contains(&port)))
     }
@@ -261,7 +261,7 @@ impl<'a> Listeners<'a> {
         )
     }
 
-    /// No socket listens for the VIP.
+    /// Reports that no socket listens for the VIP.
     fn nobody(&self) -> Finding {
         let vip = self.vip;
         let why = "nothing would answer the VIP here";
@@ -343,8 +343,8 @@ fn bound_here(vip: Vip, at: SocketAddr) -> Finding {
     )
 }
 
-/// Warns that the socket of `bind` is tied to one interface, and so misses VPC packets that arrive on the interface
-/// `deaf`.
+/// Warns that the socket of `bind` is tied to one interface, and so misses VPC packets that arrive on another. `deaf`
+/// is the name of that other interface.
 fn tied(bind: &Bind, deaf: &str) -> Finding {
     Finding::new(
         Level::Warn,

@@ -159,8 +159,8 @@ pub fn rp_filter(root: &Root, vips: &[Vip]) -> Vec<Finding> {
     }
     // The kernel uses the maximum of the `all` setting and the interface's own setting (ip-sysctl, rp_filter).
     let is_strict = |dev: &String| value("all").max(value(dev)) == 1;
-    // Strict filtering is harmless on an interface that has the only default route, because responses leave through
-    // that same interface.
+    // Strict filtering is harmless on an interface if it is the only one with a default route, because responses then
+    // leave through that same interface.
     let is_only_way_out = |dev: &String| outside.len() == 1 && outside.contains(dev);
     let mut ways_in = outside.clone();
     ways_in.extend(hardware(root).into_iter().filter(|dev| !outside.contains(dev)));
@@ -188,7 +188,7 @@ pub fn rp_filter(root: &Root, vips: &[Vip]) -> Vec<Finding> {
     strict.iter().map(one).collect()
 }
 
-/// The interfaces on which packets from the VPC may arrive. Those of containers, bridges and tunnels are left out.
+/// The interfaces on which packets from the VPC may arrive. Container, bridge and tunnel interfaces are excluded.
 fn hardware(root: &Root) -> Vec<String> {
     let software = [
         "lo", "docker", "br-", "veth", "virbr", "cni", "cali", "flannel", "cilium", "lxc", "tun", "tap",
@@ -203,7 +203,8 @@ fn hardware(root: &Root) -> Vec<String> {
 }
 
 /// Checks for routing loops. If a host has IP forwarding on and does not have the VIP, it sends the VIP's packets back
-/// to the VPC. vipd installs rules that drop these packets (`net/loops.rs`), and `rules` lists the installed ones.
+/// to the VPC. To prevent a loop, vipd installs routing rules that drop these packets (`net/loops.rs`). The `rules`
+/// argument has the VIP and interface of each installed rule.
 pub fn ip_forward(root: &Root, vip: Vip, rules: &[(Vip, String)]) -> Finding {
     let check = "ip-forward";
     let (path, ip) = match vip.ip() {
@@ -237,11 +238,11 @@ pub fn ip_forward(root: &Root, vip: Vip, rules: &[(Vip, String)]) -> Finding {
     )
 }
 
-/// The scheduling policy and priority of this process. cluster/packaging/systemd/vipd.service sets them.
+/// Checks this process's scheduling policy and priority, which are set in cluster/packaging/systemd/vipd.service.
 pub fn scheduling(root: &Root) -> Finding {
     let check = "scheduling";
     // In proc_pid_stat(5), field 19 is the nice value, field 40 the real-time priority, and field 41 the policy. The
-    // fields after the command name are numbered from 3.
+    // first field after the command name is field 3.
     let stat = root.read("proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let field = |n: usize| fields.get(n - 3).and_then(|text| text.parse::<i64>().ok());
@@ -268,7 +269,7 @@ pub fn scheduling(root: &Root) -> Finding {
     }
 }
 
-/// Whether the kernel may page this process out.
+/// Checks that this process's memory is locked, so that the kernel cannot page it out.
 pub fn locked_memory(root: &Root) -> Finding {
     let check = "memory";
     let status = root.read("proc/self/status").unwrap_or_default();

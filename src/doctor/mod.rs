@@ -59,7 +59,7 @@ use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 /// or count as unknown (docs/decisions/0026).
 const DRY_RUNS_MAX: usize = 4;
 
-/// The minimum time between two rounds of DryRuns. An examination in between reuses the last results.
+/// The minimum time between two rounds of DryRuns. If `vipctl doctor` runs again sooner, it reuses the last results.
 const DRY_RUN_PAUSE: Duration = Duration::from_secs(15);
 
 /// How long DryRuns are suspended after a claim: the time for the move to end, plus ten seconds.
@@ -80,14 +80,14 @@ pub struct Doctor {
     /// Describes what this member is waiting for before it can join a group.
     pub waits: watch::Receiver<String>,
     pub root: Root,
-    /// The term and claim that requests to EC2 carry.
+    /// The current term and claim epoch, which are attached to EC2 requests.
     pub stamp: watch::Receiver<Stamp>,
     /// Passes the results of DryRuns to the engine.
     pub events: mpsc::Sender<Event>,
     /// When the last DryRuns were sent. If the endpoint ignores the DryRun flag, this is set to `Time::MAX`, which
     /// disables further DryRuns.
     pub last_dry_runs: Mutex<Option<Time>>,
-    /// The kernel's rules against routing loops, by VIP and interface.
+    /// The VIP and interface of each kernel rule that vipd has installed to prevent routing loops.
     pub loop_rules: watch::Receiver<Vec<(Vip, String)>>,
     /// Why vipd does not listen on its metrics port.
     pub metrics_problem: watch::Receiver<Option<String>>,
@@ -102,12 +102,12 @@ pub struct Place {
 /// The value of `Status::state` while this member belongs to no group.
 const ALONE: &str = "alone";
 
-/// The results of the extra DryRuns that the doctor sends and the engine does not.
+/// The results of the DryRuns that only `vipctl doctor` sends. The engine does not check these permissions.
 #[derive(Default)]
 struct DryRunResults {
     /// The result of CreateRoute for each table.
     created: Vec<(RouteTableId, Result<(), CloudError>)>,
-    /// ModifyNetworkInterfaceAttribute, if vipd is configured to switch the source/dest check off.
+    /// The result of ModifyNetworkInterfaceAttribute. Set only if vipd is configured to turn the source/dest check off.
     fix: Option<Result<(), CloudError>>,
 }
 
@@ -128,11 +128,11 @@ impl Doctor {
             }
             None => Vec::new(),
         };
-        // The tables of one group belong to one VPC, and so to one account.
+        // Any table's account will do, because all of a group's tables belong to the same VPC.
         let account = tables.into_iter().map(|t| t.owner).find(|owner| !owner.is_empty());
         let host_account = self.host_account().await;
-        // Name the interfaces only if all are known. Otherwise the policy would deny the calls for a member whose
-        // interface is missing.
+        // Restrict the policy to the members' interfaces only if all of them are known. An incomplete list would make
+        // EC2 deny the calls for the omitted interfaces.
         let is_complete = status.members.iter().all(|member| member.witness || !member.eni.is_empty());
         let enis = status.members.iter().filter(|_| is_complete).filter_map(|m| m.eni.parse().ok()).collect();
         let region = self.place.get().and_then(|place| place.cloud.region()).map(str::to_owned);
@@ -303,7 +303,8 @@ impl Doctor {
         health_findings.extend(health::second_process(&config.member, &self.health.borrow()));
         health_findings.extend(of_disk);
         health_findings.extend(address(&status, &me));
-        // Run both concurrently, because each may be slow and the requesting member waits only for a limited time.
+        // Run the host checks and the EC2 checks concurrently, because either may be slow and the requesting member has
+        // a timeout.
         let (mut all, of_ec2) = tokio::join!(of_host, self.of_ec2_in_time(&status, &mut me));
         all.extend(health_findings);
         all.extend(of_ec2);
@@ -365,7 +366,7 @@ impl Doctor {
     }
 }
 
-/// This host's network, without vipd's own sockets.
+/// Lists this host's interfaces and listening sockets, excluding vipd's own sockets.
 async fn network(config: &Config) -> io::Result<Network> {
     let own = own_ports::addresses(config);
     let mut network = survey::network().await?;
@@ -373,8 +374,8 @@ async fn network(config: &Config) -> io::Result<Network> {
     Ok(network)
 }
 
-/// The findings from the host's files. `/proc` may list thousands of processes, so the files are read on a blocking
-/// thread, not on the one that sends heartbeats.
+/// Runs the checks that read the host's files. Scanning thousands of processes in `/proc` could delay heartbeats, so
+/// the checks run on a blocking thread.
 async fn of_the_host(
     root: Root,
     network: io::Result<Network>,

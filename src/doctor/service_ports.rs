@@ -33,7 +33,8 @@ pub fn list(root: &Root, network: &Network, vips: &[Vip]) -> proto::ServicePorts
     }
 }
 
-/// The findings about `member`, from the examinations of all members.
+/// Returns the findings about the service ports of `member`. `examined` holds the results that each member has
+/// returned.
 pub fn judge(
     member: &proto::Member,
     status: &proto::Status,
@@ -75,14 +76,14 @@ enum Verdict {
     ClosedEverywhere,
 }
 
-/// The addresses that have the same verdict, and the members that reach them.
+/// The evidence for one verdict: the probed addresses, and the members that can reach them.
 #[derive(Default)]
 struct Evidence<'a> {
     addresses: BTreeSet<String>,
     by: BTreeSet<&'a str>,
 }
 
-/// The verdict about a port of `member`, and the members that reach it.
+/// Returns the verdict for `port` on `member`, and the names of the members that can reach that port.
 fn verdict<'a>(member: &str, port: u16, status: &'a proto::Status) -> (Verdict, Vec<&'a str>) {
     let observers = status.members.iter().filter(|observer| observer.reachable);
     let views =

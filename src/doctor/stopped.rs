@@ -16,8 +16,8 @@ const CHECK: &str = "vipd";
 
 const CANNOT_START: &str = "vipd cannot start";
 
-/// Returns `None` if `path` does not exist or this user may not read it. In that case the host may not be a member at
-/// all.
+/// Examines this host, using the configuration file at `path`. Returns `None` if the file does not exist or this user
+/// may not read it, because the host may then not be a member at all.
 pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
     let config = match Config::load(path) {
         Ok(config) => config,

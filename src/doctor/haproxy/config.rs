@@ -25,7 +25,7 @@ pub(super) struct Bind {
     pub address: String,
     /// `None` if the address is a host name, or a variable whose value is unknown.
     pub ip: Option<IpAddr>,
-    /// `None` for a variable whose value is not known.
+    /// `None` if the ports come from a variable whose value is unknown.
     pub ports: Option<RangeInclusive<u16>>,
     pub transparent: bool,
     /// True if a `.if` condition determines whether HAProxy uses the line.
@@ -111,8 +111,8 @@ impl Parser {
                 let name = rest.first().copied().unwrap_or_default().to_owned();
                 self.begin(Section::Defaults(name), self.inherited(rest).unwrap_or_default());
             }
-            // Track these sections so that their lines do not count for the preceding frontend. A backend can have its
-            // own `disabled`, and the `bind` lines of `peers` and `log-forward` are not for clients.
+            // Track these sections so that their lines are not attributed to the preceding frontend. A backend can have
+            // its own `disabled`, and the `bind` lines of `peers` and `log-forward` are not for clients.
             ["backend" | "peers" | "log-forward", ..] => {
                 self.end_section();
                 self.begin(Section::Other, State::Enabled);
@@ -122,8 +122,8 @@ impl Parser {
             ["disabled"] => self.state = State::Disabled,
             ["presetenv", name, _] if self.variables.contains_key(*name) => {}
             ["setenv" | "presetenv", name, value] => {
-                // Inside a `.if` block the assignment may not apply. The value is therefore unknown, and the variable
-                // stays unexpanded.
+                // Inside a `.if` block, we cannot tell whether HAProxy sets the variable. Treat its value as unknown,
+                // so that references to it stay unexpanded.
                 let value =
                     if self.depth > 0 { format!("${{{name}}}") } else { expand(value, &self.variables) };
                 self.variables.insert((*name).to_owned(), value);
@@ -133,7 +133,8 @@ impl Parser {
                 let path = address.strip_prefix("unix@").unwrap_or(&address);
                 self.sockets.extend(path.starts_with('/').then(|| path.to_owned()));
             }
-            // A socket in another network namespace never sees this host's VIP.
+            // Skip lines with the `namespace` option, because a socket in another network namespace never receives the
+            // VIP's packets.
             ["bind", addresses, options @ ..] if !options.contains(&"namespace") => {
                 for address in expand(addresses, &self.variables).split(',') {
                     let Some((ip, ports)) = tcp_address(address) else { continue };

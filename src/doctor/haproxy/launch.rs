@@ -59,8 +59,8 @@ fn of_process(root: &Root) -> Option<Launch> {
     })
 }
 
-/// Returns the start time of the process, which is field 22 in proc_pid_stat(5). The fields after the command name are
-/// numbered from 3.
+/// Returns the start time of the process, which is field 22 in proc_pid_stat(5). The first field after the command name
+/// is field 3.
 fn start_time(root: &Root, pid: &str) -> Option<u64> {
     let stat = root.read(&format!("proc/{pid}/stat"))?;
     stat.rsplit(')').next()?.split_whitespace().nth(22 - 3)?.parse().ok()

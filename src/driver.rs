@@ -85,7 +85,7 @@ pub struct Adapters<C, N> {
     pub events: mpsc::Sender<Event>,
 }
 
-/// Runs one member until it has to stop. An owner hands over first.
+/// Runs the event loop of one member until shutdown. If the member owns the VIP, it hands over before it exits.
 pub struct Driver<C, N> {
     adapters: Adapters<C, N>,
     engine: Engine,
@@ -135,7 +135,7 @@ pub fn tunable(config: &Config, local_host: &LocalHost) -> Tunable {
 /// The engine's settings.
 pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Settings {
     let lifetime = config.vip.lifetime_s;
-    // Refresh after a third of the lifetime, so that two refreshes may be late before the kernel removes the address.
+    // Refresh after a third of the lifetime, so that the address survives even if two refreshes are late.
     let third = Duration::from_millis(u64::from(lifetime) * 1000 / 3);
     Settings {
         me: config.member.clone(),
@@ -154,8 +154,8 @@ pub fn settings(config: &Config, me: Incarnation, local_host: &LocalHost) -> Set
     }
 }
 
-/// The maximum interval between two refreshes of the address's lifetime. If vipd freezes, the last refresh may already
-/// be this old, so the address may expire this much earlier than `lifetime_s` suggests.
+/// The maximum interval between two refreshes of the address's lifetime. The lifetime counts from the last refresh. If
+/// vipd freezes, the address therefore stays for at least `lifetime_s` minus this interval.
 const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Returns this member's description from the configuration file. If no zone is configured, uses the zone from IMDS.
@@ -229,7 +229,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    /// Passes any changes in the other members' reports to the engine, then `event`, and publishes the result.
+    /// Passes `event` to the engine and publishes the resulting state. If the other members' reports have changed, the
+    /// engine gets those changes first.
     fn handle(&mut self, event: Event) {
         // A fast path for heartbeat responses, which are the most frequent events.
         if is_answer(&event) {
@@ -270,8 +271,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         has_effects
     }
 
-    /// Whether this member is in quarantine, or its relay is still starting. The others do not hand over to it
-    /// meanwhile.
+    /// Returns true if this member may not vote yet after its start (the quarantine), or if its relay is still
+    /// starting. Other members do not hand over to it during that time.
     fn has_just_started(&self) -> bool {
         self.adapters.group.in_quarantine() || self.engine.is_relay_starting(clock::now())
     }
@@ -435,7 +436,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         let (group, events) = (self.adapters.group.clone(), self.adapters.events.clone());
         runtime::spawn(async move {
             let outcome = group.change(change).await;
-            // Send the new membership first, so that the caller sees it in `status`.
+            // Send the new membership before the outcome, so that `status` already shows it when the operator gets the
+            // response.
             let _ = events.send(Event::Raft(group.view())).await;
             let _ = events.send(Event::MembersChanged(outcome)).await;
         });

@@ -268,8 +268,8 @@ impl Snapshot<'_> {
         self.status.get_or_init(|| self.view.status())
     }
 
-    /// A sample for each member's relay. Only the owner exports them, so that a sum over all members counts each relay
-    /// once.
+    /// Returns one sample for each member's relay. Only the owner exports these samples, so that summing the metric
+    /// across members does not count a relay twice.
     fn relays(&self, value: fn(&Member, &RelayState) -> Option<f64>) -> Vec<Sample> {
         let members = self.status().members.iter().filter(|_| self.engine().is_owner());
         members

@@ -18,8 +18,8 @@ pub(super) struct LeaseLow {
 }
 
 impl LeaseLow {
-    /// Records the time left until `deadline`, at which the open permit expires. If there is no permit, `deadline` is
-    /// `None` and no sample is taken.
+    /// Samples the remaining lease time. `deadline` is when the current permit expires. If it is `None`, there is no
+    /// permit and no sample is taken.
     pub fn note(&mut self, now: Time, deadline: Option<Time>) {
         if now.since(self.since) >= WINDOW {
             *self = Self { since: now, least: None, before: self.least };

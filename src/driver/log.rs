@@ -268,9 +268,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.measure_move();
     }
 
-    /// Records the phases of a move once the routes are in sync, or once the next move has begun. This can be later
-    /// than `move_ended`, because a move counts as ended after a few seconds even if EC2 has not changed the routes
-    /// yet.
+    /// Records the duration of each phase of a move in the metrics. Does nothing until the routes are in sync or the
+    /// next move has begun. That can be later than `move_ended`, because a move counts as ended after a few seconds
+    /// even if EC2 has not changed the routes yet.
     pub(super) fn measure_move(&mut self) {
         let mut moves = self.engine.ledger().moves.iter().rev().enumerate();
         let Some((later_moves, moved)) = moves.find(|(_, moved)| Some(moved.epoch) == self.unmeasured) else {

@@ -17,9 +17,9 @@ const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// reading is late, or happens to find a free connection slot.
 const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
 
-/// How long the last `proxies_down` count stays valid. After a reload, no new count is available until HAProxy has
-/// checked its servers. Keeping the old count prevents each reload from restarting the comparison with the other
-/// members.
+/// How long the last `proxies_down` count stays valid. After HAProxy reloads, no new count is available until it has
+/// checked its servers. The old count bridges that gap. Otherwise each reload would reset the timer that tracks how
+/// long this member has had more proxies down than another member.
 const COUNT_MEMORY: Duration = Duration::from_secs(FIRST_CHECKS_S);
 
 /// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal
@@ -32,7 +32,7 @@ pub(super) struct Entry {
     pub verdict: Verdict,
     /// See [`Checkup::spread`].
     pub spread: Duration,
-    /// Set if the newest probe got no response because HAProxy is busy. Describes the load.
+    /// Describes HAProxy's load if the latest probe got no response because HAProxy is busy. `None` otherwise.
     pub busy: Option<String>,
 }
 
@@ -51,7 +51,7 @@ struct State {
     load: Option<(Instant, Load)>,
     /// The latest count of proxies that are down, and when it was read.
     proxies_down: Option<(Instant, ProxiesDown)>,
-    /// `health.haproxy_serving`.
+    /// Whether to report the proxies that are down (`health.haproxy_serving`).
     counts_proxies: bool,
     processes: Processes,
     doubted: Option<Instant>,

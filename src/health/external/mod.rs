@@ -44,8 +44,8 @@ pub fn serve(
     tokio::spawn(async move {
         loop {
             tokio::select! {
-                // Apply a new configuration before attaching a checker, because the reload may have added the check
-                // that it runs.
+                // Apply a new configuration before attaching a checker, because the checker may be connecting for a
+                // check that the reload has just added.
                 biased;
                 () = tx.closed() => return listener.abort(),
                 Ok(()) = own.changed() => {}
@@ -66,7 +66,8 @@ fn together(own: &Checkup, external: &Verdicts) -> Checkup {
     Checkup { health: worst(&own.health, external), spread, ..own.clone() }
 }
 
-/// The member is unhealthy if any check says so, and healthy only if every external check has passed.
+/// Combines the results of all checks. The member is unhealthy if any check has failed, and healthy only if every
+/// external check has passed.
 fn worst(own: &Health, external: &Verdicts) -> Health {
     let all = || std::iter::once(own).chain(external.values().map(|check| &check.health));
     let failures: Vec<&str> = all()

@@ -100,8 +100,8 @@ impl Monitor {
             let wake_at = self.wake_at();
             tokio::select! {
                 // Poll the checker first, so that an outcome that has already arrived never counts as late, even if
-                // vipd itself was stalled. This also detects a checker's exit before its replacement could be refused
-                // as a duplicate.
+                // vipd itself was stalled. This order also handles a checker's exit before the arrival of its
+                // replacement, which would otherwise be refused as a duplicate.
                 biased;
                 received = receive(&mut self.session) => self.on_received(received),
                 Ok(()) = check.changed() => self.on_reload(check.borrow_and_update().clone()),
@@ -152,8 +152,8 @@ impl Monitor {
         let is_late = has_waited || matches!(outcome, Outcome::TimedOut { .. });
         let probe = match outcome {
             Outcome::Passed => Probe::Passed,
-            // A slow failure under load counts as busy, because the command's request may have been waiting in
-            // HAProxy's queue.
+            // If HAProxy is under load and the command took a long time to fail, report `Busy` instead of a failure.
+            // The command's request may have been waiting in HAProxy's queue.
             Outcome::Failed { reason } | Outcome::TimedOut { reason }
                 if is_late && self.own.borrow().is_loaded() =>
             {

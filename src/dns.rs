@@ -23,7 +23,8 @@ const LOOKUP_OVERDUE: Duration = Duration::from_secs(1);
 /// times a second.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long [`failures`] keeps listing a failed lookup. A name that is still in use is looked up again before then.
+/// How long [`failures`] keeps listing a failed lookup. Only unused names expire, because a name that is in use is
+/// looked up again within this time.
 const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 
 /// The state of each name. The table stays small, because names come only from the configuration, the membership and
@@ -64,7 +65,7 @@ pub async fn lookup_with_port(address: &str) -> Result<Vec<SocketAddr>, Unresolv
     Ok(lookup(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
 }
 
-/// The names whose last lookup failed recently, whether or not they still have addresses.
+/// Returns the names whose last lookup failed recently, including those that still have cached addresses.
 pub fn failures() -> Vec<Unresolved> {
     let mut names = names();
     let failure = |(name, entry): (&String, &mut Entry)| {
@@ -121,7 +122,7 @@ struct Entry {
 #[derive(Clone)]
 struct Pending {
     started: Instant,
-    /// Closes when the lookup has ended.
+    /// A channel that closes when the lookup finishes.
     end: watch::Receiver<()>,
 }
 

@@ -15,7 +15,7 @@ use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
 
 /// Returns how long a member must stay fit before routes move back to it. The wait starts at `policy.min_hold_s` and
-/// doubles with each consecutive failed attempt to move them back.
+/// doubles, up to a limit, with each consecutive failed attempt (`failures`).
 pub(super) fn return_wait(min_hold: Duration, failures: u32) -> Duration {
     if mutant::on(Mutant::FailbackBackoff) {
         return min_hold;
@@ -43,8 +43,8 @@ impl FailbackTimer {
 }
 
 impl Facts<'_> {
-    /// Decides whether to fail back now, later or not at all. The preferred member must have been fit for the whole
-    /// wait. The timer runs only while the local member owns the VIP.
+    /// Decides whether to fail back now, later or not at all. The preferred member must have stayed fit for the whole
+    /// of `return_wait`. The timer runs only while the local member owns the VIP.
     pub(super) fn failback(&self, timer: &FailbackTimer) -> Choice {
         let Some((to, reason)) = self.preferred_owner() else { return Choice::Keep };
         let Some(since) = timer.started_for(&to) else { return Choice::Keep };
@@ -68,8 +68,8 @@ impl Facts<'_> {
         self.member_of_higher_priority().or_else(|| self.server_of_elastic_ips())
     }
 
-    /// Returns the member that still serves the Elastic IPs after we became the owner. Returns `None` unless that
-    /// member is fit and all routes are in sync.
+    /// If the Elastic IPs stayed on another member when we became the owner, returns that member as the failback
+    /// target. Returns `None` unless that member is fit and all routes are in sync.
     fn server_of_elastic_ips(&self) -> Option<(Name, Reason)> {
         let assignment = &self.ledger.assignment;
         let is_apart =
@@ -84,7 +84,7 @@ impl Facts<'_> {
         Some((to, reason))
     }
 
-    /// Returns the best member that has no known problem, if its priority is higher than ours.
+    /// Picks the best of the members that have no known problem, and returns it if its priority is higher than ours.
     fn member_of_higher_priority(&self) -> Option<(Name, Reason)> {
         if !self.settings.tunable.failback {
             return None;

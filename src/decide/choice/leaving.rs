@@ -28,7 +28,7 @@ pub struct Tenure<'a> {
     pub routes: Vec<RouteState<'a>>,
     pub stranded: &'a StrandedTimers,
     pub failback: &'a FailbackTimer,
-    /// Whether a swap is under way in a table that EC2 has denied before.
+    /// True if we are retrying a swap in a table for which EC2 has previously returned a permission error.
     pub retries_denied_table: bool,
 }
 
@@ -39,7 +39,7 @@ pub enum Choice {
     Give(HandoverPlan),
 }
 
-/// A move that waits for `policy.min_hold_s`.
+/// A move that is being delayed by `policy.min_hold_s`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Waits {
     pub to: Name,
@@ -47,7 +47,7 @@ pub struct Waits {
     pub reason: String,
 }
 
-/// A handover that is to begin now.
+/// A handover that should start now.
 #[derive(Debug)]
 pub struct HandoverPlan {
     pub to: Name,
@@ -93,8 +93,8 @@ impl Facts<'_> {
         Some(HandoverPlan { reason: self.reason_to_prefer(&to, filter), to, filter: filter.clone() })
     }
 
-    /// Rule 3: the handover before AWS takes this host away. The target must not be worse than this owner, or rule 1
-    /// would hand the VIP back. `policy.min_hold_s` applies unless the host has only minutes left.
+    /// Rule 3: returns a handover if AWS is about to take this host down. The target must not be worse than this owner,
+    /// or rule 1 would hand the VIP back. `policy.min_hold_s` applies unless the host has only minutes left.
     fn before_the_host_leaves(&self) -> Option<HandoverPlan> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
         let to = self.best_by(&TargetFilter::Fit, |member| {
@@ -113,8 +113,9 @@ impl Facts<'_> {
         Some(HandoverPlan { to, filter: TargetFilter::Fit, reason })
     }
 
-    /// Whether the advantage of `member` justifies a handover. If the local member serves the Elastic IPs, better
-    /// access to EC2 is not enough, because the local member can hand over later without calling EC2.
+    /// Returns true if the advantage of `member` justifies a handover. If we serve the Elastic IPs, `member` must be
+    /// better at serving clients. Better access to EC2 is not enough, because we can still hand over later without
+    /// calling EC2.
     fn is_worth_a_move(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
         let TargetFilter::Better(doubts) = filter else { return true };
         let is_needed_here = self.has_elastic_ips(self.me()) && self.ledger.assignment.unconfirmed.is_empty();
@@ -134,8 +135,8 @@ impl Facts<'_> {
         Some(TargetFilter::Better(Doubts { health: true, denial: asks_again || tenure.retries_denied_table }))
     }
 
-    /// Returns true if this owner was given a turn (`turns.rs`) only to make the EC2 calls for other members' routes,
-    /// and some of those routes are still unconfirmed.
+    /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
+    /// turn (`turns.rs`) only to make those EC2 calls, and some of the routes are still unconfirmed.
     fn is_calling_for_others(&self, tenure: &Tenure<'_>) -> bool {
         let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
         let is_unfinished = !self.ledger.assignment.unconfirmed.is_empty();
@@ -176,7 +177,8 @@ impl Facts<'_> {
         }
     }
 
-    /// Returns how much of `policy.min_hold_s` remains since `name` lost the VIP, or `None` if no time remains.
+    /// A member that loses the VIP normally waits `policy.min_hold_s` before it can get the VIP back. Returns the
+    /// remaining wait for `name`, if any.
     pub(super) fn hold_left(&self, name: &Name) -> Option<Duration> {
         let left =
             self.settings.tunable.min_hold.saturating_sub(self.now.since(self.past_owners.lost_at(name)?));

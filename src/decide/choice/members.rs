@@ -16,7 +16,7 @@ pub struct MemberState<'a> {
     pub is_drained: bool,
     /// Its last report, however old. `None` if it has not reported since this process started.
     pub report: Option<Cow<'a, Peer>>,
-    /// Whether that report shows a failure of its HAProxy or its service port.
+    /// True if `report` shows a failure of the member's HAProxy or service port.
     pub reports_failure: bool,
     pub access: Access,
     /// The send time of the latest append that the member has acknowledged.
@@ -24,12 +24,13 @@ pub struct MemberState<'a> {
     /// True if the member is acknowledging this leader's appends. Also true during the grace period after an election,
     /// and whenever the local member is not the leader.
     pub acknowledges: bool,
-    /// Whether the member has actually acknowledged an append lately. Unlike `acknowledges`, this is never assumed.
+    /// True if the member has really acknowledged an append recently. Unlike `acknowledges`, this requires an actual
+    /// response even just after an election.
     pub has_answered: bool,
-    /// True if this member, as the owner, would receive the clients' packets through forwarding even without a route
+    /// True if forwarding would deliver the clients' packets to this member if it became the owner, even with no route
     /// change.
     pub would_get_packets: bool,
-    /// Whether its host passes new connections to another member.
+    /// True if the member's host forwards new connections to another member.
     pub forwards: bool,
     pub can_receive_elastic_ips: bool,
     /// Whether it has reported its secondary addresses.
@@ -76,8 +77,8 @@ impl<'a> MemberState<'a> {
         self.current_report().filter(has_address).map_or(Coverage::Nothing, Coverage::of)
     }
 
-    /// What the member could do for clients as the owner. A report does not say where the routes lead, so `has_routes`
-    /// is false.
+    /// Returns how well the member could serve clients if it were the owner. `has_routes` is always false, because
+    /// reports do not include where the routes lead.
     pub fn capability(&self) -> Capability {
         Capability { coverage: self.coverage(), access: self.access, has_routes: false }
     }
@@ -127,7 +128,7 @@ impl<'a> Members<'a> {
         self.get(name).filter(|member| !member.is_me)?.last_report()
     }
 
-    /// How `observer` sees `name`.
+    /// Returns what `observer` knows about its connectivity to `name`.
     pub fn contact(&self, observer: &Name, name: &Name) -> Contact {
         let contact = match self.get(observer) {
             Some(observer) if observer.is_me => self.get(name).map(|member| &member.contact),
@@ -136,7 +137,8 @@ impl<'a> Members<'a> {
         contact.copied().unwrap_or_default()
     }
 
-    /// How each member sees `name`. A member without a current report yields the default `Contact`.
+    /// Returns what each member knows about its connectivity to `name`. A member without a current report yields the
+    /// default `Contact`.
     pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = Contact> {
         self.iter().map(move |observer| self.contact(observer.name(), name))
     }
@@ -146,7 +148,7 @@ impl<'a> Members<'a> {
         self.contacts_with(name).any(|contact| contact.ports.is_any_open())
     }
 
-    /// The other members that report, are healthy, and may own the VIP.
+    /// Returns the other members that are sending reports, are healthy, and are eligible to own the VIP.
     pub fn healthy(&self) -> impl Iterator<Item = &MemberState<'a>> {
         self.others.iter().filter(|member| {
             let is_able = member.capability().outcome() == Coverage::Full;

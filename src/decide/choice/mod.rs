@@ -13,8 +13,9 @@
 //! | When did each member lose the VIP, and how many times did its turns or failbacks fail? | [`past_owners`] |
 //! | Who serves the clients until EC2 has moved a route? | the relay, in `decide/relay_plan/` |
 //!
-//! The *owner* is the leader with a claim. It alone calls EC2. A route leads to the owner, unless it is assigned to a member.
-//! `decide/assigning.rs` collects the state of each resource, and proposes the result to the ledger.
+//! The *owner* is the leader with a claim. Only the owner changes routes in EC2. A route leads to the owner, unless the
+//! ledger assigns the route to a specific member. `decide/assigning.rs` collects the state of each resource, and
+//! proposes the result to the ledger.
 
 pub(super) mod assignment;
 pub(super) mod candidates;
@@ -52,13 +53,14 @@ pub struct Facts<'a> {
 
 /// Facts about the local member that are not in its report.
 pub struct Local<'a> {
-    /// Why the local member must not own the VIP. Unlike the field in its report, this includes being drained.
+    /// Why the local member must not own the VIP. Unlike `Peer::ineligible`, this is also set if the member is drained.
     pub ineligible: Option<Ineligible>,
-    /// The verdict of the health checks alone.
+    /// The result of the health checks, ignoring any other problem that the member has.
     pub health: &'a Health,
-    /// True if a local health check has only just failed, so the other members may still report the same failure.
+    /// True if a local health check has only just failed, and it is too early to tell whether it fails on the other
+    /// members too.
     pub may_share_failure: bool,
-    /// Why its kernel refuses a VIP.
+    /// The error, if the local kernel refuses to add a VIP to the interface.
     pub address_problem: Option<String>,
     /// Whether clients' packets already reach the local member, without any route change.
     pub has_routes: bool,
@@ -69,7 +71,7 @@ pub struct Local<'a> {
     pub permissions: &'a Permissions,
     /// Which tables the local member has permission to change, whether or not it can currently reach EC2.
     pub permitted: Access,
-    /// Whether the IAM policy may have been fixed since EC2 last denied the local member permission to change a table.
+    /// True if our last permission error from EC2 may be outdated, because the IAM policy may have been fixed since.
     pub doubts_denial: bool,
 }
 
@@ -87,7 +89,7 @@ impl Facts<'_> {
         !self.ledger.assignment.is_zonal && self.ledger.assignment.has_server(name)
     }
 
-    /// Whether an operator's pause holds the VIP where it is.
+    /// Returns true if an operator has paused automatic moves of the VIP.
     pub fn is_paused(&self) -> bool {
         self.ledger.paused.is_some() && !mutant::on(Mutant::StayInPause)
     }

@@ -11,13 +11,13 @@ use crate::decide::timing::PROBATION;
 use crate::ledger::{Cause, Ledger, Move};
 use crate::model::{Name, Term, Time};
 
-/// The turns in which a member failed to take over the routes.
+/// How many times a member was given a turn as the owner (`turns.rs`) and failed, and when it last failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FailedTurns {
     pub count: u32,
     pub last: Time,
-    /// True if the member has failed only once, by not getting elected in a handover. The cause may have been its link
-    /// to the owner at the time, so a handover from a different owner may well succeed.
+    /// True if the member's only failure is that it was the target of a handover and did not get elected. The cause may
+    /// have been a broken link to the outgoing owner, so a handover from a different owner may well succeed.
     pub is_one_miss: bool,
 }
 

@@ -1,13 +1,16 @@
 //! Whether clients reach the local member, judged by the other members' probes of its service ports.
 //!
-//! A port is *suspected* when no member reaches it, although it has answered before or answers on another host. If the
-//! suspicion is confirmed, the local member reports that it is unhealthy, and so loses its clients by a planned move. A
-//! false verdict would move clients that are served, so all of these have to hold for [`UNREACHABLE_LIMIT`]:
+//! A port is *suspected* if no member can connect to it even though it should be open: it was open before, or the same
+//! port is open on another host. If the suspicion is confirmed, the local member reports that it is unhealthy, and a
+//! planned move takes its clients elsewhere. A false positive would move clients needlessly, so all of these conditions
+//! must hold for [`UNREACHABLE_LIMIT`]:
 //!
-//! 1. At least two *observers* (members that probe) fail to reach the port but do reach another member, and some probe
-//!    reaches another HAProxy. This rules out a faulty observer, and a port that is closed on every host.
+//! 1. At least two *observers* (members that probe) cannot reach the port, but can reach another member. This rules out
+//!    a faulty observer. Some probe must also reach another HAProxy, which rules out a port that is closed on every
+//!    host.
 //! 2. No client completes a handshake on that port, and HAProxy is not full.
-//! 3. The port matters. A port without clients, such as a statistics page, does not matter if another port has clients.
+//! 3. The port matters to clients. A port without clients, such as a statistics page, causes no move if another port
+//!    has clients.
 //!
 //! The verdict persists even if the observers restart and forget the port. A fault may also *follow the clients*: after
 //! a move, the old server recovers and the new one becomes unreachable. In that case the clients are causing the fault,
@@ -23,7 +26,8 @@ use crate::decide::{Peer, PortUse, Ports, ProbeView};
 use crate::model::{Name, OnUnreachable, PortSet, Time};
 use crate::mutant::{self, Mutant};
 
-/// The verdict on a service port that the other members can no longer reach, ordered from worst to best.
+/// The verdict on a service port that the other members can no longer reach. The variants are ordered from worst to
+/// best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Closure {
     /// The member counts as unhealthy.
@@ -75,10 +79,10 @@ struct Suspicion {
 #[derive(Debug, Default)]
 pub struct Reachability {
     suspected: BTreeMap<u16, Suspicion>,
-    /// Whether a member reaches any local port.
+    /// True if at least one other member can connect to one of our service ports.
     has_open_port: bool,
-    /// The most recent other member to report being unreachable while it had clients, and when we last saw it in that
-    /// state.
+    /// The last peer that was unreachable while it had clients, and when we last saw it in that state. Used to detect a
+    /// fault that follows the clients.
     predecessor: Option<(Name, Time)>,
 }
 

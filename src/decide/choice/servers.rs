@@ -29,8 +29,8 @@ pub struct ResourceState {
     pub still_at: Option<Name>,
     /// The members that EC2 has rejected as this resource's target at least twice in a row. A member stays in the set
     /// for `TARGET_RETRY` (30 s) after the last rejection. Errors are counted only if the target may have caused them
-    /// (`swaps/refusals.rs`). The set also includes the assigned server of an Elastic IP if vipd needs to move the
-    /// address there but cannot even make the call.
+    /// (`swaps/refusals.rs`). For an Elastic IP, the set also includes the assigned server if vipd cannot even attempt
+    /// the association (see `Engine::is_undeliverable`).
     pub refused: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
     pub barred: BTreeSet<Name>,
@@ -47,7 +47,7 @@ pub struct Resources {
     pub is_ordered: bool,
 }
 
-/// The members as possible servers, listed separately for route tables and for Elastic IPs.
+/// The candidate servers, listed separately for route tables and for Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PossibleServers {
     for_tables: Vec<PossibleServer>,
@@ -76,8 +76,9 @@ impl Facts<'_> {
         PossibleServers { for_tables, for_elastic_ips }
     }
 
-    /// Returns true if `name` should keep its Elastic IPs because it probably still serves their clients, even if its
-    /// standing is bad. The only immediate evidence of an outage is a failed health check or a closed service port.
+    /// Returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them while it is
+    /// probably still serving their clients. The only immediate evidence of an outage is a failed health check or a
+    /// closed service port.
     pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
         // Another member may know of a failure that we have missed, because our link is down or we have restarted.
@@ -99,7 +100,7 @@ impl Facts<'_> {
         }
     }
 
-    /// The server of each resource under `routing`.
+    /// Computes which member should serve each resource in the given `routing` mode.
     pub fn next_servers(
         &self,
         routing: Routing,
@@ -218,8 +219,9 @@ impl Facts<'_> {
     }
 }
 
-/// Returns the server from which the next assignment starts, normally the assigned server. If the former server
-/// recovers before EC2 accepts the move, returns the former server instead. This cancels the move.
+/// Returns the member that `assign` should treat as the resource's current server. This is normally the assigned
+/// server. If the former server recovers before EC2 accepts the move, returns the former server instead. This cancels
+/// the move.
 fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a Name> {
     let recovered =
         state.still_at.as_ref().filter(|at| serves(members, at) && !mutant::on(Mutant::CancelMove));

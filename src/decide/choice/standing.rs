@@ -1,16 +1,16 @@
 //! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed.
 //!
-//! Every member judges this from the reports. The leader also counts acknowledgements, so it notices the loss of a
-//! follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps its
-//! resources in three cases:
+//! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
+//! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps
+//! its resources in three cases:
 //!
 //! - **Another member can still reach it.** Only a link has failed, so we use the health status that the other member
 //!   passes on.
-//! - **All members may have the same failure.** Members detect a shared failure and its end at different times. So a
-//!   member counts as worse than another only if their health differs for longer than the possible skew
-//!   (`failure_spread`).
+//! - **All members may have the same failure.** Members detect a shared failure at different times, and the same goes
+//!   for the recovery. So a member counts as worse than another only if their health differs for longer than the
+//!   possible skew (`failure_spread`).
 //! - **It has the only HAProxy known to be listening.** Its vipd is silent, but its service port still accepts
-//!   connections. A move would send the clients to a port that does not.
+//!   connections. A move would send the clients to a closed port.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,7 +78,8 @@ pub struct StandingRecord {
     pub since: Time,
     /// True if the member's vipd has been silent for so long that we ask the other members whether they can reach it.
     pub is_missed: bool,
-    /// True if the member's health check has only just failed, so the other members may still report the same failure.
+    /// True if the member's health check has only just failed, and it is too early to tell whether it fails on the
+    /// other members too.
     pub may_share_failure: bool,
     /// Set while the member fails a health check for a reason that may be external to its host. The flag is true if
     /// some other member passes its checks. The time is when the flag last changed.
@@ -129,7 +130,7 @@ impl StandingRecord {
 
     fn on_failure(&mut self, now: Time, min_hold: Duration) {
         let Some(served) = self.serving_since.take().map(|since| now.since(since)) else { return };
-        // A failure during the wait is not a relapse, because the member had not got its resources back yet.
+        // Do not count a relapse if the member failed while it was still waiting to get its resources back.
         let had_returned = served >= self.wait(min_hold);
         let was_stable = served >= self.wait(min_hold) + PROBATION;
         self.relapses = Some(match self.relapses {
@@ -139,7 +140,7 @@ impl StandingRecord {
     }
 }
 
-/// The records of all voters except witnesses. Empty while no decision needs them.
+/// The records of all voters except witnesses. The map is left empty while no decision depends on the standings.
 #[derive(Debug, Default)]
 pub struct Standings {
     records: BTreeMap<Name, StandingRecord>,
@@ -160,7 +161,7 @@ impl Standings {
         self.records.iter()
     }
 
-    /// Whether another member would get the resources of `name` if it left.
+    /// Returns true if another member is fit to take over the resources of `name`.
     pub fn has_substitute_for(&self, name: &Name) -> bool {
         self.iter().any(|(other, record)| other != name && Standing::Leaving.gives_way_to(record.standing))
     }
@@ -247,11 +248,12 @@ impl Facts<'_> {
         record
     }
 
-    /// Whether the HAProxy of the `silent` member still answers, and no other member could serve its clients.
+    /// Returns true if `silent` is the only member that can serve its clients: its vipd does not respond but its
+    /// HAProxy still does, and no other member could take over.
     fn is_only_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
         let could_serve = |other: &MemberState<'_>| match other.coverage() {
             _ if other.name() == silent.name() || !other.may_get_clients() => false,
-            // HAProxy may be running behind a misconfigured socket path.
+            // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
             Coverage::Absent => self.members.answers_probes(other.name()),
             coverage => coverage < Coverage::Absent,
         };
@@ -298,8 +300,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` has been silent for so long that we should ask the others whether they can reach it.
-    /// The leader asks halfway through the member's timeout, so that waiting for the responses does not delay a
-    /// failover.
+    /// The leader asks when half of `timeout` has elapsed, so that waiting for the responses does not delay a failover.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
         let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
@@ -342,10 +343,10 @@ impl Facts<'_> {
         let timeout = self.timeout(member);
         let is_heard = member.acknowledged.is_some_and(|sent| self.now.since(sent) < timeout);
         let reports = member.current_report().is_some();
-        // The member has not acknowledged any append yet. A new leader can then judge it only by its reports.
+        // Until the member acknowledges its first append, a new leader can judge it only by its reports.
         let is_unasked = member.acknowledged.is_none();
         let is_replaced_owner = is_unasked && self.has_failed_as_owner(member.name());
-        // The whole group has just started, and the first report is still to come.
+        // Allow extra time for the member's first report, because the whole group may have just started.
         let is_starting = member.report.is_none() && (is_heard || watched < OWNER_WAIT);
         let is_overdue = watched >= timeout && !is_starting;
         if is_heard && reports {

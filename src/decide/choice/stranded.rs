@@ -14,7 +14,7 @@ pub struct RouteState<'a> {
     pub target: Target<'a>,
     /// True if the route has no assigned server, and so should lead to whichever member is the owner.
     pub follows_owner: bool,
-    /// Whether EC2 has throttled its last swap.
+    /// True if EC2 throttled the last swap of this route.
     pub is_throttled: bool,
     /// True if EC2 has accepted a swap, but reads do not show it yet. The reads may be stale, so the route may already
     /// be correct.
@@ -30,14 +30,14 @@ pub struct RouteState<'a> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target<'a> {
     Member(&'a Name),
-    /// No member: another interface, a black hole, or nothing at all.
+    /// The route does not lead to a member. It points at a foreign interface, is a black hole, or does not exist.
     Outside,
     /// The route has not been read since this owner's claim, so it may lead to any of these former servers.
     OneOf(Vec<&'a Name>),
 }
 
 impl RouteState<'_> {
-    /// Whether the route leads to the member to which it is assigned, so that no swap would help.
+    /// Returns true if the route already leads to `server`, in which case a swap would not help.
     pub fn is_at_server(&self) -> bool {
         self.target == Target::Member(self.server)
     }
@@ -77,7 +77,7 @@ impl Facts<'_> {
     }
 
     /// Returns how well `name` serves the clients of `vip`. For the local member, we know exactly which VIPs are on the
-    /// interface. Other members report only whether they have all of their VIPs.
+    /// interface. Other members report only which VIPs their kernel rejects, and whether they have all the rest.
     fn coverage_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Coverage {
         match self.members.get(name) {
             Some(member) if member.is_me && is_address_here => self.coverage_of_checks(),
@@ -96,14 +96,15 @@ impl Facts<'_> {
         }
     }
 
-    /// Returns true if the host at the end of a stranded route forwards the packets to a serving member.
+    /// Returns true if a stranded route still works, because its target host forwards the packets to a serving member.
     pub(super) fn is_forwarded(&self, state: &RouteState<'_>) -> bool {
         let forwards = |name: &Name| self.members.get(name).is_some_and(|member| member.forwards);
         match &state.target {
             _ if state.route.is_elastic() => false,
             Target::Member(name) if *name == self.me() => self.ledger.assignment.is_zonal && forwards(name),
             Target::Member(name) => forwards(name),
-            // An unread route may lead to any of several members, so all of them have to forward.
+            // The route has not been read yet and may lead to any of these members, so require all of them to be
+            // forwarding.
             Target::OneOf(names) => {
                 let mut others = names.iter().filter(|name| **name != state.server).peekable();
                 others.peek().is_some() && others.all(|name| forwards(name))

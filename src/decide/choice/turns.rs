@@ -1,5 +1,6 @@
-//! Turns: if the clients of a route have had no service for some seconds, the owner lets another member try. This rule
-//! looks only at the result, so it also covers causes that no other rule detects.
+//! Turns: if the clients of a route have had no service for some seconds, the owner hands over, which gives another
+//! member a *turn* at restoring the service. This rule looks only at the result, so it also covers causes that no other
+//! rule detects.
 //!
 //! The owner usually cannot know whether the other member will do better. So after each failed turn, a member waits
 //! twice as long for its next one, which stops the VIP from flapping if nobody can serve.
@@ -72,7 +73,7 @@ impl Facts<'_> {
         !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
     }
 
-    /// The handover that gives another member its turn, if one is due.
+    /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
     pub(super) fn next_turn(&self, tenure: &Tenure<'_>) -> Option<HandoverPlan> {
         let mut outage = self.outage(&tenure.routes);
         outage.stranded.retain(|state| {
@@ -113,15 +114,15 @@ impl Facts<'_> {
         let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
         let is_partial = served.iter().chain(forwarded).any(|state| state.follows_owner);
         // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The
-        // other members probably have the same trouble with EC2. If one of them can reach EC2, `advantage_of` selects
-        // it as the better owner.
+        // other members probably have the same trouble with EC2. If one of them can reach EC2, it gets the VIP anyway,
+        // because `advantage_of` ranks it above us.
         stranded
             .retain(|state| !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)));
         Outage { stranded, is_partial, only_calls: self.only_calls(routes) }
     }
 
-    /// Whether the owner's only job for these routes is to call EC2: the routing is zonal, and no route follows the
-    /// owner.
+    /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
+    /// That is the case if the routing is zonal and every route has an assigned server.
     pub(super) fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
@@ -160,8 +161,8 @@ impl Facts<'_> {
             }
             let present = self.coverage_behind(state);
             let is_refused = state.route.vip().is_some_and(|vip| report.refused.contains(&vip));
-            // `Unknown` does not count as better than `Absent`. HAProxy may be running behind a misconfigured socket
-            // path, and version 0.2 reports a missing socket as `Unknown`.
+            // `Unknown` does not count as better than `Absent`, for two reasons. An `Absent` HAProxy may be running,
+            // with only its socket path misconfigured. Also, version 0.2 reports a missing socket as `Unknown`.
             let is_doubtful = coverage == Coverage::Unknown && present == Coverage::Absent;
             coverage < present && !is_doubtful && !is_refused
         };
@@ -197,8 +198,9 @@ impl Facts<'_> {
         Some(if report.cut_off.is_none() { Prospect::Proven } else { Prospect::Open })
     }
 
-    /// Looks for an intermediary: a voter that can reach a healthy member that we cannot reach. Once elected, the
-    /// intermediary can hand over to that member, even if the intermediary itself must not own the VIP.
+    /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an
+    /// intermediary. Once elected, the intermediary can hand over to the healthy member, even if the intermediary
+    /// itself must not own the VIP.
     fn detour(&self, outage: &Outage<'_>) -> Option<Name> {
         let is_beyond_reach = |name: &Name| {
             self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())

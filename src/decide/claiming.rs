@@ -14,7 +14,8 @@ use crate::mutant::{self, Mutant};
 pub(super) struct Claiming {
     marks: Marks,
     since: Time,
-    /// The length of the log when this member was elected. This covers every entry committed before the election.
+    /// The length of the log when this member was elected. Every entry committed before the election is at or below
+    /// this index.
     log_end: u64,
     claim: Proposal,
     /// Whether `Notice::Claiming` was reported.
@@ -102,9 +103,9 @@ impl Engine {
         out: &mut Vec<Effect>,
     ) -> Stage {
         if to.as_ref().is_some_and(|to| self.is_quarantined(to)) {
-            // Wait for the target's quarantine to end. The target would refuse a transfer now, and after triggering one
-            // we could no longer claim in this term. The wait is bounded: the quarantine lasts about one lease, and a
-            // target that falls silent is dropped.
+            // Wait until the target leaves its startup quarantine, because it would refuse a transfer now. Even a
+            // refused transfer would prevent us from claiming the VIP in this term. The wait is bounded: the quarantine
+            // lasts about one lease, and a member that falls silent is no longer chosen as the target.
             return Stage::Claiming(claiming);
         }
         let target = to.as_ref().and_then(|n| self.raft.incarnation_of(n));

@@ -3,7 +3,8 @@
 //! - A member that stops hearing from a peer reports that peer as *missed*. Every other member then requests a report
 //!   from the missed peer, and passes on the result. This keeps the leader from mistaking a broken link for a lost
 //!   member.
-//! - Every member probes the service ports of the others. A kernel answers these probes even if its vipd does not run.
+//! - Every member probes the service ports of the others. The probed host's kernel responds even if vipd is not running
+//!   there.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,24 +14,25 @@ use super::choice::reachability::Closure;
 use super::{Effect, Engine};
 use crate::model::{Health, Member, Name, OnUnreachable, PortSet, Time};
 
-/// One member's view of another one.
+/// What one member, the *observer*, knows about its connectivity to another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Contact {
     /// True if the observer has lost contact with the other member's vipd.
     pub is_missed: bool,
-    /// Whether the other member serves clients, according to its own report. Set only if some member has lost contact
-    /// with it, and the observer has received a report from it since then.
+    /// Whether the other member serves clients, according to its own report. This is a second opinion for peers that
+    /// have lost contact with that member. It is set only if the observer received the report after learning of the
+    /// lost contact.
     pub serves: Option<bool>,
     /// Whether the report used for `serves` shows a failure of the member's HAProxy or service port.
     pub has_failed: bool,
     pub ports: Ports,
 }
 
-/// What the probes of one member's service ports show. A port that has never answered is neither open nor closed.
+/// The results of probing one member's service ports. A port that has never accepted a probe is in neither set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ports {
     pub open: PortSet,
-    /// The ports that no longer answer.
+    /// The ports that used to accept probes, but no longer do.
     pub closed: PortSet,
 }
 
@@ -49,13 +51,14 @@ impl Ports {
 pub struct ProbePlan {
     /// The service ports to probe on each other member. The flag is true if the result is needed urgently.
     pub targets: BTreeMap<Name, (Vec<SocketAddr>, bool)>,
-    /// Whether HAProxy runs here, so that its ports can be listed.
+    /// Whether the probe task should look up the local HAProxy's listening ports. False while HAProxy is unhealthy.
     pub lists_ports: bool,
-    /// Whether HAProxy passes its checks. The ports are listed again when this changes, because HAProxy may have just started.
+    /// Whether HAProxy passes its checks. When this changes, the probe task looks up the listening ports again, because
+    /// HAProxy may have just started.
     pub is_healthy: bool,
     /// The secondary addresses on which the Elastic IPs arrive.
     pub private_ips: Vec<IpAddr>,
-    /// The local ports that the others do not reach.
+    /// The local ports that the other members cannot connect to.
     pub suspected_ports: PortSet,
 }
 
@@ -187,11 +190,12 @@ impl Engine {
         }
     }
 
-    /// Guesses the addresses to probe for a `member` that serves Elastic IPs but has not reported since this process
-    /// started. We assume that its HAProxy uses the same ports as ours. Without these probes, the member would lose its
-    /// Elastic IPs if it were the last to come back after a restart of the whole group.
+    /// Guesses where to probe `member` if it serves Elastic IPs but has not sent us a report yet. We assume that its
+    /// HAProxy uses the same ports as ours. This matters after a restart of the whole group: without probes, the last
+    /// member to come back would lose its Elastic IPs.
     fn presumed_ports(&self, member: &Member) -> Option<Vec<SocketAddr>> {
-        // A witness cannot guess from its own ports: it has no HAProxy, and lists its peer port instead.
+        // If we are a witness, we have no HAProxy ports to base the guess on. Our `service_ports` holds the peer port
+        // instead.
         if self.is_witness(&self.settings.me) || !self.ledger.assignment.may_have_elastic_ip(&member.name) {
             return None;
         }

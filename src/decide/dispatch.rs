@@ -148,8 +148,8 @@ impl Engine {
         }
         if let Some(before) = self.peers.get(&name) {
             self.permissions.on_peer_report(now.time, before, &peer);
-            // A vipd that has just started may not have listed its ports yet. Keep probing the ports from its previous
-            // report, in case that vipd exits again.
+            // A vipd that has just started may not have discovered HAProxy's ports yet. Keep probing the ports from its
+            // previous report, in case that vipd exits again.
             if peer.quarantined && peer.service_ports.is_empty() {
                 peer.service_ports.clone_from(&before.service_ports);
             }

@@ -50,8 +50,8 @@ impl Engine {
     }
 
     /// Returns true if an Elastic IP needs to move to `server` but cannot. This happens if a foreign Elastic IP
-    /// occupies the server's secondary address. It also happens if we do not know that address yet, and the clients
-    /// would have no service until the server reports it.
+    /// occupies the server's secondary address. It also happens if the server has not reported that address yet, unless
+    /// the Elastic IP is still on a serving member and can wait.
     pub(super) fn is_undeliverable(&self, route: &RouteKey, server: &Name) -> bool {
         if !route.is_elastic() || self.can_receive(route, server) {
             return false;
@@ -68,8 +68,8 @@ impl Engine {
         is_elsewhere && (is_occupied || !self.is_served_at(shown))
     }
 
-    /// Infers the secondary addresses of `server` while its interface is unknown. Returns the private IPs that its
-    /// Elastic IPs are associated with in EC2.
+    /// Infers the secondary addresses of `server` when we do not know its network interface. Looks up each Elastic IP
+    /// assigned to `server`, and returns the associated private IP from the last read of EC2.
     pub(super) fn presumed_private_ips(&self, server: &Name) -> impl Iterator<Item = Ipv4Addr> {
         let all = self.observed().into_iter().flat_map(|observed| &observed.elastic_ips);
         all.filter_map(move |(allocation, ip)| {

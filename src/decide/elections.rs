@@ -1,7 +1,7 @@
 //! Delays elections to allow for slow disks.
 //!
-//! The target of a transfer syncs its own vote before it asks for the other votes. The voters wait for that sync.
-//! Otherwise their election timeouts would always expire before the target's request arrives.
+//! The target of a transfer syncs its own vote to disk before it asks for the other votes. The voters wait for that
+//! sync. Otherwise their election timeouts would always expire before the target's request arrives.
 //!
 //! openraft starts its election timeout before it saves a vote. If saving takes longer than the timeout, a split vote
 //! repeats itself: both candidates start a new election as soon as their saves finish. A random pause after the save
@@ -15,8 +15,9 @@ use super::timing::{ELECTION_PAUSE_MAX, LONGEST_TRANSFER};
 use crate::model::{Term, Time};
 use crate::mutant::{self, Mutant};
 
-/// The extra time for a transfer: up to four syncs on the target (a probe, its vote for the leader, the last entry, its
-/// own vote), plus one as a margin.
+/// Returns the extra time to allow for a transfer if each disk sync on the target takes `sync`. The target may need
+/// four syncs: a disk probe, its vote for the current leader, the last log entry, and its vote for itself. A fifth is
+/// added as a margin.
 pub(super) fn transfer_delay(sync: Duration) -> Duration {
     if mutant::on(Mutant::WaitForTarget) {
         Duration::ZERO
@@ -38,15 +39,15 @@ pub struct Elections {
 }
 
 impl Elections {
-    /// Starts with no votes. The first pause is shorter than any election timeout, so it delays no election on a fast
-    /// disk.
+    /// Creates the state with no votes counted. The first pause is shorter than any election timeout, so it has no
+    /// effect if the disk is fast.
     pub fn new(election_min: Duration) -> Self {
         let range = Backoff { first: election_min / 2, longest: ELECTION_PAUSE_MAX };
         Self { range, term: Term(0), votes: 0, pause_ends: None, transfer_ends: Time::default() }
     }
 
-    /// Starts a pause after this member has saved a vote for any candidate, including itself. `random` picks the length
-    /// of the pause from a range that doubles with each election.
+    /// Pauses this member's campaigning after it has saved a vote for any candidate, including itself. `random` picks
+    /// the length of the pause from a range that doubles with each election.
     pub fn on_vote_saved(&mut self, term: Term, now: Time, random: u64) {
         if term <= self.term {
             return;
@@ -69,7 +70,8 @@ impl Elections {
     }
 
     /// Whether this member may ask a voter for its vote in a new election. `sync` is how long that voter's disk takes
-    /// to sync. The pause allows for two syncs: one that is in progress, and one for the vote.
+    /// to sync. The pause between elections is extended by two such syncs: one that may be in progress, and one to save
+    /// the vote.
     pub fn may_ask(&self, now: Time, sync: Duration) -> bool {
         let has_paused = self.pause_ends.is_none_or(|end| now >= end + sync.min(ELECTION_PAUSE_MAX) * 2);
         now >= self.transfer_ends && (has_paused || mutant::on(Mutant::ElectionPause))

@@ -23,14 +23,14 @@ pub struct RaftView {
     pub role: Role,
     pub term: Term,
     pub leader: Option<Incarnation>,
-    /// The voters: one set, or two during a change that takes two log entries.
+    /// The voter sets. There is normally one, but there are two during a joint-consensus membership change.
     pub configs: Vec<BTreeSet<Incarnation>>,
     /// True if this member is the leader and has not yet committed the voter sets in `configs`. The next leader could
     /// still undo the change.
     pub has_uncommitted_voters: bool,
     /// All members, learners too.
     pub nodes: BTreeMap<Incarnation, Member>,
-    /// The version of the membership. It only rises.
+    /// The version of the membership. It never decreases.
     pub membership: u64,
     /// The index of the log entry that removed this member from the group.
     pub removed: Option<u64>,
@@ -51,8 +51,8 @@ impl RaftView {
         self.incarnation_of(name).is_some()
     }
 
-    /// The voter with this name. While the voters change, only the new set counts, because a member that is
-    /// leaving must not become the next owner.
+    /// Returns the incarnation of the voter called `name`. During a membership change, only the new voter set is
+    /// searched, because a member that is leaving must not become the next owner.
     pub fn incarnation_of(&self, name: &Name) -> Option<Incarnation> {
         let voters = self.configs.last()?;
         self.nodes.iter().find(|(id, m)| m.name == *name && voters.contains(id)).map(|(id, _)| *id)
@@ -101,7 +101,7 @@ pub enum Role {
     Leader,
 }
 
-/// The last report of another member, and whether it still reports.
+/// The last report from another member, and whether that member is still sending reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Peer {
     pub reachable: bool,
@@ -125,14 +125,14 @@ pub struct Peer {
     pub refused: BTreeSet<Vip>,
     /// When the peer last got a response from EC2, converted to the local clock.
     pub reached: Option<Time>,
-    /// Why it cannot reach EC2; `None` if it can.
+    /// Why the peer cannot reach EC2; `None` if it can.
     pub cut_off: Option<String>,
     /// The resources that the peer has permission to change, and when EC2 confirmed each permission (on the local
     /// clock).
     pub allowed: BTreeMap<Resource, Time>,
     /// The resources that the peer lacks permission to change, each with the reason.
     pub denied: BTreeMap<Resource, String>,
-    /// The peer's incarnation, and its member entry from its own configuration file.
+    /// How the peer describes itself: its incarnation, and the `Member` settings in its local configuration file.
     pub says: Option<(Incarnation, Member)>,
     /// The member's relay state; `None` if its relay is switched off, or if its version has no relay.
     pub relay: Option<RelayReport>,
@@ -144,30 +144,31 @@ pub struct Peer {
     /// Elastic IPs.
     pub routing: Option<Routing>,
     pub zone_id: Option<String>,
-    /// The address on which it receives each Elastic IP.
+    /// The private address on which the peer receives each Elastic IP.
     pub private_ips: BTreeMap<AllocationId, Ipv4Addr>,
-    /// Its vipd has been told to stop.
+    /// True if the peer's vipd is shutting down.
     pub is_stopping: bool,
-    /// True if the peer's health check has only just failed, so the other members may still report the same failure.
+    /// True if the peer's health check has only just failed, and it is too early to tell whether it fails on the other
+    /// members too.
     pub may_share_failure: bool,
     /// How long the other members may take to detect a health check failure after this peer has detected it
     /// ([`Checkup::spread`]). `None` if the peer's version does not report this.
     pub failure_spread: Option<Duration>,
-    /// Its whole host is going down.
+    /// True if the peer's whole host is shutting down.
     pub is_host_stopping: bool,
     pub leads_without_quorum: bool,
     /// Whether the peer's version supports assigning Elastic IPs under single routing.
     pub assigns_elastic_ips: bool,
-    /// Its view of the other members.
+    /// What the peer knows about its connectivity to each other member.
     pub contacts: BTreeMap<Name, Contact>,
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
-    /// It is unhealthy because no other member reaches its service port.
+    /// True if the peer is unhealthy because no other member can connect to its service port.
     pub is_unreachable: bool,
     /// True if one of the peer's service ports is unreachable from all other members, and there is no sign that clients
     /// can reach it.
     pub has_closed_port: bool,
-    /// AWS's most urgent notice for its host.
+    /// The most urgent AWS notice for the peer's host.
     pub notice: Option<HostNotice>,
 }
 
@@ -183,7 +184,7 @@ impl Peer {
 #[allow(clippy::large_enum_variant, reason = "the large one is a report, which comes about once a second")]
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Only time has passed.
+    /// Nothing has happened, except that time has passed.
     Tick,
     Raft(RaftView),
     /// Voter `from` has acknowledged an append that we sent at time `sent` in `term`. It promises not to vote for
@@ -223,7 +224,7 @@ pub enum Event {
     Peer(Name, Peer),
     /// Why this member must not own the VIP; `None` if it may.
     Ineligible(Option<String>),
-    /// Why the VIP cannot be put on its interface; `None` if it can.
+    /// The error if the interface configured for the VIP is missing; `None` if it exists.
     InterfaceGone(Option<String>),
     /// This member's secondary addresses, one for each Elastic IP, or an error if there are not enough.
     PrivateIps(Result<Vec<Ipv4Addr>, String>),
@@ -330,8 +331,8 @@ pub enum TransferMode {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RequestId(pub u64);
 
-/// An action for the driver. Effects must be executed in order, so that the gate is closed before any later effect
-/// runs.
+/// An action for the driver. Effects must be executed in order, because an effect may rely on an earlier one having
+/// closed the gate.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Effect {
     /// Open the gate for this permit instead of the previous one; `None` closes the gate.
@@ -346,12 +347,12 @@ pub enum Effect {
     /// Ask EC2 whether this member may make the swap, without making it.
     DryRun(Swap),
     AddAddress(Vip, Permit),
-    /// Add the address without a permit. Used on the last owner while the routes still lead to it, and on any member
-    /// under zonal routing. Neither case takes clients away from another member.
+    /// Add the address without a permit. The most recent owner may do this while the routes still lead to it. With
+    /// zonal routing, any member may. Neither case takes clients away from another member.
     RestoreAddress(Vip),
     RemoveAddress(Vip),
-    /// Renew the kernel lifetime of an address that is present. This takes no client from another member, so it needs
-    /// no permit.
+    /// Extend the lifetime of an address that is already on the interface. This takes no clients away from another
+    /// member, so it needs no permit.
     RenewAddress(Vip),
     /// Limit the lifetime of an address that is on the interface. The kernel removes the address when the lifetime
     /// expires, even if vipd has died. No permit is needed.
@@ -365,7 +366,7 @@ pub enum Effect {
     Announce,
     /// Transfer Raft's leadership to this voter.
     Transfer(Incarnation),
-    /// Send no append of this term before `until`.
+    /// Stop sending appends for `term` until the time `until`.
     FallSilent {
         term: Term,
         until: Time,
@@ -538,7 +539,7 @@ impl Refusal {
         }
     }
 
-    /// The next step for the user.
+    /// Returns advice on what the user should do next.
     pub fn next(&self) -> &'static str {
         match self {
             Refusal::NotLeader | Refusal::NoClaim => {
@@ -660,7 +661,7 @@ pub enum Notice {
     },
     /// This owner's new assignment is in the ledger.
     Reassigned(Reassignment),
-    /// The routing that is in force has changed.
+    /// The active routing mode has changed.
     Routing(Routing),
     /// EC2 does not allow this member to change a resource.
     Denied {
@@ -685,7 +686,8 @@ pub enum Notice {
     TrafficEnded {
         lag: Duration,
     },
-    /// The last owner has no quorum, and adds the address because routes still lead to it.
+    /// This member is adding the address back without a quorum, because it was the last owner and routes still lead to
+    /// it.
     AddressRestored {
         vip: Vip,
     },
@@ -693,11 +695,11 @@ pub enum Notice {
     AddressLost {
         vip: Vip,
     },
-    /// The verdict about a local service port that the other members do not reach; `None` when the verdict is lifted.
+    /// The verdict on an unreachable local service port has changed. `None` means that no port has a verdict any more.
     PortClosed(Option<(u16, super::Closure)>),
     /// AWS's most urgent notice for this host has changed.
     Host(Option<HostNotice>),
-    /// This member is stopping, and its handover waits until the current move to `to` has ended.
+    /// This member is shutting down, but cannot hand over until the current move to member `to` has finished.
     StopWaits {
         to: Name,
     },
@@ -710,7 +712,7 @@ pub enum Notice {
     },
 }
 
-/// The time of a step. The wall clock is only for the ledger's records and for scheduled events.
+/// The time of a step. The wall clock is used only for timestamps in the ledger and for AWS scheduled events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Now {
     pub time: Time,

@@ -116,7 +116,7 @@ impl Engine {
         }
     }
 
-    /// Whether this member would answer no client, even if every route led here.
+    /// Returns true if this member could not serve any client, even if every route led here.
     pub(super) fn serves_nobody(&self) -> bool {
         self.ineligible_apart_from_drain().is_some() || (self.fitness().is_unhealthy() && !self.serves_some())
     }
@@ -163,9 +163,9 @@ impl Engine {
         !observed.is_absent(route) && (!is_missing(observed, route) || self.settings.tunable.create_missing)
     }
 
-    /// Returns where `route` leads, which we normally assume to be its assigned server. There are two exceptions: EC2
-    /// has not yet accepted a swap that the route needs, or a read contradicts an accepted swap. In both cases we use
-    /// the latest read made since our claim.
+    /// Returns where `route` leads, which we normally assume to be its assigned server. That assumption fails if EC2
+    /// has not accepted the route's swap yet, or if a read contradicts an accepted swap. In both cases we use the
+    /// latest read made since our claim.
     fn target_of(&self, route: &RouteKey, owning: &Owning) -> Target<'_> {
         if matches!(owning.swaps().record(route).progress(), None | Some(Progress::Accepted)) {
             return Target::Member(self.server_of(route));

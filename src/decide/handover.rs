@@ -21,7 +21,7 @@ use crate::mutant::{self, Mutant};
 
 #[derive(Debug)]
 pub(super) struct HandingOver {
-    /// The state with which the owner continues if the handover is called off.
+    /// The owner's state, kept so that it can be restored if the handover is cancelled.
     pub(super) owning: Box<Owning>,
     to: Name,
     /// The conditions that the target must still meet when the transfer is triggered.
@@ -54,7 +54,8 @@ pub(super) struct Transfers {
     requested: Option<Time>,
     /// The newest term in which a transfer was triggered. No further permit is issued in that term.
     triggered_in: Option<Term>,
-    /// The transfer targets that have not responded yet, either by becoming the leader or by acknowledging an append.
+    /// The transfer targets that have not responded yet. A target responds by becoming the leader or by acknowledging
+    /// an append.
     asked: BTreeSet<Incarnation>,
     /// How much longer than usual the newest transfer may take, because its target's disk is slow.
     delay: Duration,
@@ -72,8 +73,8 @@ impl Transfers {
         self.triggered_in == Some(term)
     }
 
-    /// Whether `id` ignored a transfer before `term`. A transfer in `term` itself does not count, because `id` may only
-    /// have been in quarantine.
+    /// Returns true if `id` never responded to a transfer that we triggered before `term`. A transfer in `term` itself
+    /// does not count, because `id` may simply have been in its startup quarantine.
     pub(super) fn were_ignored_by(&self, id: Incarnation, term: Term) -> bool {
         self.asked.contains(&id) && !self.were_triggered_in(term) && !mutant::on(Mutant::AskAgain)
     }
@@ -100,7 +101,7 @@ struct Watching {
 }
 
 impl Engine {
-    /// Responds with the move that the request would make, without making it.
+    /// Handles a dry run: responds with the member that the VIP would move to, but does not move it.
     pub(super) fn dry_run_transfer(
         &self,
         now: Now,
@@ -257,7 +258,8 @@ impl Engine {
                 Stage::HandingOver(h)
             };
         }
-        // Ignore lag: the handover itself adds entries to the log, which the target may not have reported yet.
+        // Do not reject the target for lagging behind the log. The handover itself adds entries, and the target's last
+        // report may predate them.
         let is_lag = |refusal: &Refusal| matches!(refusal, Refusal::Lagging(..));
         if let Some(refusal) = self.facts().refusal(&h.to, &h.filter).filter(|refusal| !is_lag(refusal)) {
             out.push(Effect::Report(Notice::NotClaiming { reason: refusal.to_string(), to: None }));
@@ -310,7 +312,8 @@ impl Engine {
         let facts = self.facts();
         let owner = self.ledger.owner().filter(|o| facts.can_own_soon(o)).cloned();
         // Prefer the owner recorded in the ledger, if it can own the VIP again. It may have refused the last transfer
-        // only because it was in quarantine. Retry early in that case, before the other voters time out and campaign.
+        // only because it was in quarantine. If there is such an owner, retry early, before the other voters time out
+        // and campaign.
         let patience = match owner {
             Some(_) => self.settings.election_max / 4,
             None => self.settings.election_max * 2,

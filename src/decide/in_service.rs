@@ -10,7 +10,7 @@ impl Engine {
     /// Returns why this member is not in service, or `None` if it is in service. The text is meant to be printed after
     /// the prefix `NAME: `.
     ///
-    /// A drained member is in service, because it could take the VIP over as soon as operators let it.
+    /// A drained member is in service, because it could take the VIP over as soon as an operator undrains it.
     pub fn not_in_service(&self, hears_quorum: bool, is_quarantined: bool) -> Option<String> {
         self.cannot_vote(hears_quorum, is_quarantined).or_else(|| self.cannot_serve())
     }

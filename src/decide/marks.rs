@@ -1,15 +1,15 @@
-//! When each phase of a move ended.
+//! Records when each phase of a move finished, so that the durations can be reported.
 
 use crate::ledger::{Kind, Phases};
 use crate::model::Time;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Marks {
-    /// When the previous leader was last heard.
+    /// When we last heard from the previous leader.
     lost: Option<Time>,
     /// When this member began to campaign.
     campaign: Option<Time>,
-    /// When it was elected.
+    /// When this member was elected.
     led: Time,
     pub(super) claimed: Time,
     pub(super) address: Option<Time>,

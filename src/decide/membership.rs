@@ -8,9 +8,9 @@
 //!   a member's own file has another description --> Change::Describe
 //! ```
 //!
-//! There is one change at a time. If an old and a new majority could be disjoint, the change takes two log entries, and
-//! both sets of voters are in force between them. If the leader crashes in between, the next leader writes the second
-//! entry. So a change is never undone once its first entry is committed.
+//! Only one change runs at a time. If an old and a new majority could be disjoint, the change takes two log entries
+//! (joint consensus). Between the two entries, both voter sets are in force. If the leader crashes in between, the next
+//! leader writes the second entry. So a change is never undone once its first entry is committed.
 //!
 //! A learner that was added but never promoted is not treated as a half-done change. It stays in the membership until
 //! it is promoted or removed.
@@ -35,7 +35,7 @@ pub enum MemberChange {
     Add(Member),
     Promote(Name),
     Remove(Name),
-    /// The new member takes the old one's place in one change.
+    /// Replace `old` with `new` in a single change.
     Replace {
         old: Name,
         new: Member,
@@ -151,7 +151,7 @@ impl Engine {
         }
     }
 
-    /// Checks that no other member has this name or address. A learner may be added again.
+    /// Checks that no other member has this name or address. Adding an existing learner a second time is allowed.
     fn check_newcomer(&self, member: &Member, instead_of: Option<&Name>) -> Result<(), Refusal> {
         let others = || self.raft.nodes.values().filter(|m| Some(&m.name) != instead_of);
         let is_same_learner = |m: &Member| m.peer == member.peer && !self.raft.is_voter(&m.name);
@@ -177,8 +177,8 @@ impl Engine {
         if let Some(problem @ DiskProblem::Stalled(_)) = peer.disk {
             return Err(Refusal::Disk(name.clone(), problem));
         }
-        // Pick the incarnation that responds. A learner whose data directory was wiped has two, and the old one never
-        // returns.
+        // Pick the incarnation that responds. A learner whose data directory was wiped has two incarnations, and the
+        // old one never returns.
         let of_name = self.raft.nodes.iter().filter(|(_, m)| m.name == *name).map(|(id, _)| *id);
         let id = of_name.into_iter().find(|id| self.answers(*id)).ok_or_else(silent)?;
         if let Some(lag) = too_far_behind(&self.raft, peer) {
@@ -229,7 +229,7 @@ impl Engine {
     }
 
     /// Returns true if incarnation `id` has changed its address: it now reports the address in `new` instead of the one
-    /// in `agreed`. In any other case, a running member with this name is not the same member as `new`.
+    /// in `agreed`. This distinguishes a relocated member from a second member that uses the same name.
     fn has_moved_to(&self, id: Incarnation, agreed: &Member, new: &Member) -> bool {
         let says = if agreed.name == self.settings.me {
             Some((self.settings.my_incarnation, &self.settings.tunable.own))
@@ -300,8 +300,8 @@ impl Engine {
         if !self.raft.is_joint() {
             return self.outdated_description().map(|(id, member)| Change::Describe(id, member));
         }
-        // A leader that is not among the new voters hands over instead. If it finished the change, it would lead a
-        // group to which it does not belong.
+        // Do not finish a change that removes this leader from the voters, because it would then lead a group that it
+        // does not belong to. The leader hands over instead.
         (!self.is_leaving_group() && now.since(self.changing.since) >= JOINT_MEMBERSHIP_LIMIT)
             .then_some(Change::Finish)
     }
@@ -313,8 +313,8 @@ impl Engine {
         (!self.raft.is_joint()).then(|| Command::Undrain { member: gone.clone() })
     }
 
-    /// Finds a member whose entry in the membership no longer matches its own configuration file, and returns the
-    /// updated entry. Ignores reports from incarnations that are not in the membership.
+    /// Compares each member's reported configuration with its entry in the Raft membership. Returns an updated entry
+    /// for the first member that differs. Ignores reports from incarnations that are not in the membership.
     fn outdated_description(&self) -> Option<(Incarnation, Member)> {
         let own = (self.settings.my_incarnation, &self.settings.tunable.own);
         let others = self.peers.values().filter(|p| p.reachable).filter_map(|p| p.says.as_ref());
@@ -347,9 +347,9 @@ impl Engine {
         self.raft.members().find(fits).map(|(_, m)| m.name.clone())
     }
 
-    /// Returns the learners that nobody is promoting, and a lower bound on how long they have waited. An interrupted
-    /// `vipctl` command can leave a learner behind, and only an operator can finish the change (docs/decisions/0024).
-    /// Returns `None` if this member is not the leader.
+    /// Returns the learners that are stuck waiting for promotion, and a lower bound on how long they have waited. An
+    /// interrupted `vipctl` command can leave a learner behind, and only an operator can finish the change
+    /// (docs/decisions/0024). Returns `None` if this member is not the leader.
     pub fn lingering(&self, now: Time) -> Option<(Duration, Vec<&Name>)> {
         let busy = self.changing.current.is_some() || self.raft.is_joint();
         let age = now.since(self.changing.since);

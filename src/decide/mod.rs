@@ -128,7 +128,7 @@ pub struct Engine {
     ledger: Arc<Ledger>,
     applied: u64,
     checkup: Checkup,
-    /// Set while this member has more proxies down than some other member. Holds the time at which that began.
+    /// The start of the current period in which this member has had more proxies down than some other member.
     more_proxies_down: Option<Time>,
     contacts: Contacts,
     reachability: Reachability,
@@ -145,8 +145,8 @@ pub struct Engine {
     relay: Relay,
     lease: Lease,
     /// When the latest lease expires or expired. Before the first lease, this is the start time of the process. The
-    /// delay of `on_quorum_loss = "release"` is measured from this time. The end of the permit is not used, because
-    /// during a handover a member has no permit but still holds its lease.
+    /// delay of `on_quorum_loss = "release"` is measured from this time. It is not measured from when the permit
+    /// closed, because during a handover a member has no permit but still holds its lease.
     lease_end: Option<Time>,
     stage: Stage,
     transfers: Transfers,
@@ -299,7 +299,7 @@ impl Engine {
         &self.ledger
     }
 
-    /// The routing that is in force.
+    /// Returns the active routing mode, as recorded in the ledger.
     pub fn routing(&self) -> Routing {
         if self.ledger.assignment.is_zonal { Routing::Zonal } else { Routing::Single }
     }
@@ -328,7 +328,7 @@ impl Engine {
         self.addresses.present()
     }
 
-    /// The open permit as it was last published.
+    /// Returns the permit that was last sent to the gate, or `None` if the engine has closed the gate.
     pub fn open_permit(&self) -> Option<Permit> {
         self.published
     }
@@ -338,7 +338,7 @@ impl Engine {
         self.lease.deadline(self.settings.my_incarnation, &self.raft.configs).is_some_and(|end| now < end)
     }
 
-    /// Whether a switchover was begun here and has not ended.
+    /// Returns true if a switchover that this member started is still in progress.
     pub fn is_handing_over(&self) -> bool {
         self.transfers.is_watching() || matches!(self.stage, Stage::HandingOver(_))
     }
@@ -380,8 +380,9 @@ impl Engine {
             .map(Ineligible::Host)
     }
 
-    /// Whether configuration, orders and membership allow this member to own the VIP. Its health, its
-    /// interface and its path to EC2 do not matter here.
+    /// Returns true if the configuration, the operators' orders and the membership allow this member to own the VIP.
+    /// The id of its network interface must also be known. Problems with its health, its interface or its path to EC2
+    /// are ignored here.
     fn may_claim(&self) -> bool {
         let me = &self.settings.me;
         let is_drained = self.ledger.drained.contains(me);

@@ -49,7 +49,7 @@ impl Directive {
         }
     }
 
-    /// If this order has drained a follower and routes may still lead to that follower, returns its name.
+    /// If this order has drained a follower, returns the follower's name for as long as routes may still lead to it.
     fn still_serves(&self, ledger: &Ledger, me: &Name) -> Option<&Name> {
         let Directive::Drain(name) = self else { return None };
         let is_drained = name != me && ledger.drained.contains(name);
@@ -148,7 +148,7 @@ impl Engine {
                 }
                 WhilePaused::Refuse | WhilePaused::Move => Ok(()),
             },
-            // The ledger may still list a member as drained after it has left the group, so its name is accepted too.
+            // Allow undraining a member that has left the group, if the ledger still lists it as drained.
             Directive::Undrain(name) if !known(name) && !self.ledger.drained.contains(name) => {
                 Err(Refusal::Unknown(name.clone()))
             }

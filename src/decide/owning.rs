@@ -1,4 +1,5 @@
-//! The owner. It changes the routes at once, reads them back, and corrects them (FENCING.md, F-c).
+//! The `Owning` stage. The owner changes the routes immediately, reads them back, and corrects any that are wrong
+//! (FENCING.md, F-c).
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ use crate::model::route::{CloudError, Outcome, ROUTES_MAX, Swap, create_command}
 use crate::model::{Epoch, Observed, Resource, RouteKey, Term, Time, WallMs};
 use crate::mutant::{self, Mutant};
 
-/// The state of an owner under one claim.
+/// The owner's state. It is created afresh for each claim.
 #[derive(Debug)]
 pub(super) struct Owning {
     epoch: Epoch,
@@ -41,7 +42,7 @@ pub(super) struct Owning {
     outcome: Proposal,
     /// Retry state for the log entry that withdraws a cancelled handover.
     recall: Proposal,
-    /// After this time, no EC2 call with an unknown outcome can still take effect.
+    /// The latest time at which an EC2 call with an unknown outcome could still take effect.
     calm_at: Time,
     /// The earliest time at which the owner may start an automatic handover.
     leave_at: Time,
@@ -161,7 +162,7 @@ impl Engine {
         let ledger = &self.ledger;
         let mut swaps = Swaps::new(now, self.past_owners.earlier_move_within(now, MOVE_READ_LAG));
         let has_moved = matches!(kind, Kind::Failover | Kind::Switchover);
-        // The claim itself is the first intent. Its serial is 0.
+        // The claim doubles as the first intent (the log entry that announces swaps), with serial number 0.
         let intended = ledger.unsettled.iter().filter(|(_, serial)| **serial == 0);
         let mut intended: BTreeSet<&RouteKey> = intended.map(|(route, _)| route).collect();
         for route in self.managed_routes() {
@@ -250,8 +251,8 @@ impl Engine {
         self.routes.restart_read(now);
     }
 
-    /// Repeats the swaps that EC2 has not accepted, without waiting for a read. EC2 throttles reads and changes
-    /// separately, and a swap is idempotent.
+    /// Retries the swaps that EC2 has not accepted, without waiting for a read. EC2 throttles reads and changes
+    /// separately, so a swap may succeed while reads fail. Retrying is safe, because a swap is idempotent.
     fn repeat_failed_swaps(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         if !self.has_lease(now.time)
             || self.needs_first_assignment(&o.assigner)
@@ -265,7 +266,7 @@ impl Engine {
         self.propose_swaps(now, o, swaps, out);
     }
 
-    /// Proposes the intent that has to be committed before these swaps.
+    /// Proposes an intent: the log entry that announces `swaps`. It must be committed before the swaps are sent.
     fn propose_swaps(&self, now: Now, o: &mut Owning, swaps: Vec<Swap>, out: &mut Vec<Effect>) {
         if swaps.is_empty() {
             return;
@@ -278,8 +279,8 @@ impl Engine {
         o.swaps.on_proposed(now.time, serial, swaps);
     }
 
-    /// Emits the swaps whose intent has been applied, with a fresh permit and within EC2's rate limit. The first swaps
-    /// of a claim wait for a limited time until the VIP is on the interface.
+    /// Emits the swaps whose intent has been applied, with a fresh permit and within EC2's rate limit. After a new
+    /// claim, swaps are held back until the VIP is on the interface or a timeout expires.
     fn swap(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let is_refused = self.address_problem().is_some() && (!self.serves_some() || self.has_other_vips());
         let patience = if is_refused { REFUSED_ADDRESS_WAIT } else { ADDRESS_WAIT };
@@ -291,8 +292,8 @@ impl Engine {
         out.extend(sent.into_iter().map(|swap| Effect::Swap(swap, permit)));
     }
 
-    /// Records progress in the ledger: the end of the move, finished EC2 calls, and any cancelled handover. Once
-    /// earlier calls can no longer take effect, records that too.
+    /// Records progress in the ledger: the end of the move, finished EC2 calls, and any cancelled handover. Also
+    /// proposes `Command::Calm` once it is too late for any earlier EC2 call to take effect.
     fn record_what_ended(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         let Some(claim) = self.ledger.claim.as_ref().filter(|c| c.epoch == o.epoch) else {
             return;
@@ -348,7 +349,7 @@ impl Engine {
         o.assigner.confirm(now.time, confirmed.take(ROUTES_MAX).cloned().collect(), out);
     }
 
-    /// Records the routes whose calls have all ended with a known outcome.
+    /// Marks a route as settled in the ledger once all of its EC2 calls have finished with a known outcome.
     fn record_calls(&self, now: Now, claim: &Claim, o: &mut Owning, out: &mut Vec<Effect>) {
         let settled = o.swaps.settled(&self.ledger.unsettled);
         if settled.is_empty() {
@@ -359,7 +360,7 @@ impl Engine {
         }
     }
 
-    /// Reports the end of each claim's move once, even if the VIP was handed over meanwhile.
+    /// Emits `Notice::MoveEnded` once per claim, even if this member has handed the VIP over in the meantime.
     pub(super) fn report_move_ended(&mut self, out: &mut Vec<Effect>) {
         let mine = self.ledger.claim.as_ref().filter(|c| Some(c.epoch) == self.moving);
         if let Some(claim) = mine.filter(|c| c.done) {
@@ -437,7 +438,7 @@ impl Engine {
             if o.marks.routed.is_none() {
                 o.marks.routed = Some(now.time);
             }
-            // Read back at once. A read that began before the swap ended proves nothing.
+            // Read the routes back now. A read that started before the swap finished may not show its result.
             self.routes.read_again(now.time);
         }
     }
@@ -492,7 +493,8 @@ impl Engine {
         if o.in_sync && o.marks.verified.is_none() {
             o.marks.verified = Some(now.time);
         }
-        // Repair nothing without a lease. Another member may own the VIP by now, and the routes should then lead to it.
+        // Do not repair routes without a lease. Another member may own the VIP by now, and the routes should then lead
+        // to it.
         let may_repair = self.has_lease(now.time) || mutant::on(Mutant::RepairWithoutLease);
         o.assigner.review_again();
         let mut swaps = Vec::new();
@@ -533,9 +535,9 @@ impl Engine {
     }
 
     /// Returns true if `swap` should be skipped because EC2 has recently accepted the same association. The read may
-    /// just be stale, and AWS may bill each repeated association. However, returns false if the Elastic IP has moved to
-    /// a new target that is not a serving member. In that case a delayed call has overwritten ours, so ours must be
-    /// repeated.
+    /// just be stale, and AWS may bill each repeated association. However, returns false if the read shows the Elastic
+    /// IP on neither its old target nor a serving member. In that case a delayed call has overwritten our association,
+    /// so we must repeat it.
     fn may_be_associated(&self, now: Time, swap: &Swap, record: &RouteRecord) -> bool {
         let shown = self.observed().and_then(|observed| observed.routes.get(&swap.route));
         swap.route.is_elastic()

@@ -1,12 +1,12 @@
 //! Whether EC2 lets this member change the routes. The member learns this from the responses to its swaps, and from one
-//! DryRun a minute. The DryRuns check the tables in rotation, and pause around a move. After a change of the IAM
-//! policy, denied tables are checked sooner.
+//! DryRun a minute. The DryRuns check the tables in rotation, and are suspended during and just after a move. After a
+//! change of the IAM policy, denied tables are checked sooner.
 //!
 //! In this module, "table" also covers Elastic IPs, because EC2 grants permissions per Elastic IP just as it does per
 //! table.
 //!
-//! A denial lowers a member's rank and does not exclude it (docs/decisions/0025). A member that may change two of three
-//! tables is a better owner than nobody.
+//! A denial lowers a member's rank, but does not make the member ineligible (docs/decisions/0025). A member that may
+//! change two of three tables is a better owner than nobody.
 
 use std::collections::BTreeMap;
 
@@ -50,11 +50,11 @@ pub struct Permissions {
     last: Option<Time>,
     /// When a move was last seen under way.
     moved: Time,
-    /// True if the last regular DryRun gave priority to a table that this member or the owner lacks permission to
-    /// change. If so, the next DryRun picks the least recently checked of all tables.
+    /// True if the last regular DryRun jumped the queue to check a denied table (denied to this member or to the
+    /// owner). If so, the next DryRun picks the least recently checked of all tables.
     hurried: bool,
-    /// Whether the endpoint ignores the DryRun flag and carries the call out. If so, no further DryRun is sent
-    /// (FENCING.md, section 4).
+    /// True if the EC2 endpoint has ignored the DryRun flag and executed the call for real. If so, no further DryRun is
+    /// sent (FENCING.md, section 4).
     ignored: bool,
 }
 
@@ -97,7 +97,7 @@ impl Permissions {
         self.denial_reported.extend(begun.map(|table| (table.clone(), now)));
     }
 
-    /// Notes a denial. Returns whether it is a new one.
+    /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
     pub(super) fn record_denied(&mut self, now: Time, table: &Resource, why: String) -> bool {
         let before = self.known.get(table).and_then(|right| right.denied.as_ref());
         let since = before.map_or(now, |denied| denied.since);
@@ -115,7 +115,7 @@ impl Permissions {
         }
     }
 
-    /// When EC2 last answered a check or a swap of this table.
+    /// Returns when EC2 last responded to a DryRun or a swap for `table`.
     fn checked_at(&self, table: &Resource) -> Option<Time> {
         self.known.get(table).map(|right| right.at).max(self.not_found.get(table).copied())
     }
@@ -139,8 +139,8 @@ impl Permissions {
         self.known.get(table).is_some_and(|right| right.denied.is_some())
     }
 
-    /// Returns true if `peer` has every permission that we lack. EC2 must have confirmed each of these permissions for
-    /// `peer` after it first denied ours.
+    /// Returns true if `peer` has every permission that we lack. A permission counts only if EC2 confirmed it for
+    /// `peer` after we were first denied it.
     pub(super) fn are_granted_to(&self, peer: &Peer) -> bool {
         let is_granted = |(table, denied): (&Resource, &Denied)| {
             peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_DEADLINE)
@@ -247,8 +247,8 @@ impl Engine {
         unchecked.find(|table| self.managed_resources().contains(table))
     }
 
-    /// Whether a move is under way or may begin. DryRuns pause meanwhile, because they count against the EC2 rate limit
-    /// that the move needs.
+    /// Returns true if a move is in progress or may be about to start. DryRuns are suspended during that time, because
+    /// they share an EC2 rate limit with the move's swaps.
     pub(super) fn may_move(&self) -> bool {
         let claimed = self.ledger.claim.as_ref().is_some_and(|claim| !claim.done);
         let is_changing_owner =
@@ -282,8 +282,8 @@ impl Engine {
         }
     }
 
-    /// Returns a DryRun for the least recently checked table. On alternate runs, gives priority to the tables that this
-    /// member or the owner lacks permission to change.
+    /// Returns a DryRun for the least recently checked table. One in every two DryRuns gives priority to denied tables.
+    /// This includes the owner's denied tables as well as our own.
     fn dry_run_in_turn(&self) -> Option<DryRun> {
         let mut routes = self.managed_routes();
         routes.retain(|route| self.swap_to(route, &self.settings.me).is_some());

@@ -13,8 +13,8 @@ pub fn absent_after(election_max: Duration) -> Duration {
     (election_max * 2).max(ABSENCE_MIN)
 }
 
-/// Returns the extra response time allowed for a member with a slow disk, which is the time of three syncs. The member
-/// must sync before it acknowledges a new leader or an entry, and two earlier syncs may still be queued.
+/// Returns how much extra time a member with a slow disk gets to respond: enough for three syncs. The member must sync
+/// before it acknowledges a new leader or an entry, and two earlier syncs may still be queued.
 pub(super) fn sync_allowance(disk: Option<DiskProblem>) -> Duration {
     match disk {
         Some(DiskProblem::Slow(sync)) => sync.min(TOLERATED_SYNC) * 3,
@@ -44,8 +44,8 @@ impl Engine {
         self.peers.get(name).is_some_and(|peer| peer.quarantined)
     }
 
-    /// Whether `name` has acknowledged an append of this leader lately. Only a leader can know, so this is always true
-    /// on other members.
+    /// Returns true if `name` has recently acknowledged one of our appends. Always returns true if we are not the
+    /// leader, because only the leader receives acknowledgements.
     pub fn acknowledges(&self, name: &Name) -> bool {
         self.raft.member_with_id(name).is_none_or(|(id, _)| self.has_acknowledged(id))
     }
@@ -57,14 +57,14 @@ impl Engine {
         }
         let disk = self.raft.nodes.get(&id).and_then(|member| self.peers.get(&member.name)?.disk);
         let patience = absent_after(self.settings.election_max) + sync_allowance(disk);
-        // Suspend the timeout during a transfer, because the leader then sends no appends to acknowledge.
+        // Suspend the timeout during a transfer. The leader sends no appends then, so there is nothing to acknowledge.
         let is_recent =
             |at: Time| self.now.since(at) < patience || self.transfers.were_triggered_in(self.raft.term);
         match self.lease.acknowledged(id) {
             Some(sent) => is_recent(sent),
             // A new leader has no acknowledgements yet, so members get a grace period. There are two exceptions: a
-            // previous leader that fell silent, and a member that ignored a transfer. Their reports are not enough,
-            // because a member may be able to send but not receive.
+            // previous leader that fell silent, and a member that ignored a transfer. Those two must acknowledge an
+            // append even if they are sending reports, because a member may be able to send but not receive.
             None => {
                 let is_doubted = self.past_leaders.fell_silent(id, self.now)
                     || self.transfers.were_ignored_by(id, self.raft.term);
@@ -73,15 +73,15 @@ impl Engine {
         }
     }
 
-    /// Like `has_acknowledged`, but without a new leader's grace period. A change of members needs real answers from a
-    /// majority of the remaining voters.
+    /// Like `has_acknowledged`, but without a new leader's grace period. A membership change needs actual
+    /// acknowledgements from a majority of the remaining voters.
     pub(super) fn has_answered(&self, id: Incarnation) -> bool {
         let is_known = id == self.settings.my_incarnation || self.lease.acknowledged(id).is_some();
         (is_known || mutant::on(Mutant::PresentByAppends)) && self.has_acknowledged(id)
     }
 }
 
-/// The quorum, as `status` and the health endpoints show it.
+/// Quorum checks for `status` and the health endpoints.
 impl Engine {
     /// Returns true if this member is part of a quorum. A leader needs a valid lease. A follower needs a recent append
     /// from the leader, and that leader must not have reported losing its quorum. `leader_heard` is when the last
@@ -106,13 +106,13 @@ impl Engine {
         self.raft.role == Role::Leader && (is_unanswered() || self.depends_on_hung_disk())
     }
 
-    /// Returns true if this leader cannot commit, because it has no majority without a member whose disk is hung.
+    /// Returns true if this leader cannot commit, because its majority depends on a member with a hung disk.
     fn depends_on_hung_disk(&self) -> bool {
         self.peers.keys().any(|name| self.has_hung_disk(name))
             && !self.is_majority(|name| self.acknowledges(name) && !self.has_hung_disk(name))
     }
 
-    /// Whether the voters for which `counts` is true are a majority.
+    /// Returns true if the predicate `counts` holds for a majority of each voter set.
     pub fn is_majority(&self, counts: impl Fn(&Name) -> bool) -> bool {
         self.raft.configs.iter().all(|voters| {
             let members = voters.iter().filter_map(|id| self.raft.nodes.get(id));
@@ -146,10 +146,12 @@ impl PastLeaders {
     }
 
     /// Called when an election begins or ends. Marks the last leader as silent if no append has arrived for half an
-    /// election timeout. Otherwise leaves `silent` unchanged, in case two leaders die in a row.
+    /// election timeout. Otherwise keeps the existing value of `silent`, which is still needed if two leaders die in a
+    /// row.
     fn note_silent(&mut self, heard: Option<Time>, now: Time, timeout: Duration) {
         if heard.is_some_and(|heard| now.since(heard) >= timeout / 2) {
-            // Consider only a recent leader, because an election takes a few timeouts at most.
+            // Ignore a leader that was last seen long ago. This election cannot be about replacing it, because an
+            // election takes a few timeouts at most.
             let last = self.last.filter(|(_, until)| now.since(*until) < timeout * 4);
             self.silent = last.map(|(id, _)| (id, now)).or(self.silent);
         }
@@ -167,9 +169,8 @@ impl PastLeaders {
         is_known && !mutant::on(Mutant::SilentLeader)
     }
 
-    /// Returns true if this member, once elected, should hand over to whichever member owned the VIP before this
-    /// process started. Becomes false after this process has heard from another leader or has passed the leadership on
-    /// once.
+    /// Returns true if this member, once elected, should give the VIP back to the owner from before the restart.
+    /// Becomes false after this process has heard from another leader or has passed the leadership on once.
     pub(super) fn restores_owner(&self) -> bool {
         !self.followed
     }

@@ -8,8 +8,8 @@ use super::{Effect, Engine};
 use crate::ledger::Command;
 use crate::model::Time;
 
-/// Decides when a command is proposed again: after a second, or sooner if the log refused it. The pause doubles with
-/// each refusal.
+/// The retry timer for a proposed command. The command is normally retried after one second. If Raft rejects it, the
+/// retry comes sooner, after a delay that doubles with each rejection.
 #[derive(Debug)]
 pub(super) struct Proposal {
     /// The last command proposed, unless it has failed.
@@ -48,8 +48,8 @@ impl Proposal {
 
 impl Engine {
     /// How long to wait for an entry to be committed before abandoning the action that needs it. Slow disks get extra
-    /// time, because the entry queues behind the syncs of earlier entries. Giving up too early would add to that queue,
-    /// and delay the next attempt.
+    /// time, because the entry queues behind the syncs of earlier entries. Giving up too early would only queue more
+    /// entries, which would delay the next attempt.
     pub fn commit_wait(&self) -> Duration {
         let disks = self.peers.values().filter(|peer| peer.reachable).map(|peer| peer.disk);
         PROPOSAL_WAIT + disks.chain([self.disk.problem()]).map(sync_allowance).max().unwrap_or_default()

@@ -14,11 +14,10 @@ const FAILED_READS: u32 = 3;
 /// What this member's own EC2 calls have shown about its connectivity and its network interface.
 #[derive(Debug, Default)]
 pub(super) struct Reach {
-    /// When EC2 last answered a read.
+    /// When a read from EC2 last succeeded.
     seen: Option<Time>,
     lost: Option<Lost>,
-    /// Whether the newest read showed a route to this member while it was the owner. Cleared when another member owns
-    /// the VIP.
+    /// True if this member is the owner, and its latest read as the owner showed a route pointing at it.
     is_led_to: bool,
     no_interface: Option<(Time, String)>,
 }
@@ -62,8 +61,8 @@ impl Reach {
         self.cut_off().map(|lost| lost.since)
     }
 
-    /// Marks the network interface as gone. Called when EC2 cannot find the interface, or shows a route to it as a
-    /// black hole.
+    /// Marks the network interface as gone. Called when EC2 cannot find the interface, or when a route to the interface
+    /// is in the `blackhole` state.
     pub(super) fn interface_gone(&mut self, now: Time, eni: &EniId, why: &str) {
         self.no_interface = Some((now, format!("its network interface {eni} is gone: {why}")));
     }
@@ -105,7 +104,7 @@ impl Engine {
         self.reach.cut_off().map(|lost| lost.why.as_str())
     }
 
-    /// When EC2 last answered this member.
+    /// Returns when this member last read from EC2 successfully.
     pub fn reached(&self) -> Option<Time> {
         self.reach.seen
     }

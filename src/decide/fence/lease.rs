@@ -1,4 +1,5 @@
-//! How long a leader may believe that it still leads (FENCING.md, F-a, holes 3 and 4).
+//! The leader's lease: how long it can safely assume that no other leader has been elected (FENCING.md, F-a, holes 3
+//! and 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What keeps a stale leader from calling EC2 (FENCING.md). Voters make a [`promise`], the promises of a quorum are the
-//! leader's [`lease`], and only a lease yields a [`permit`].
+//! Prevents a stale leader from making changes in EC2 (FENCING.md). Each voter makes a [`promise`] not to vote for
+//! anyone else. Promises from a quorum form the leader's [`lease`], and a [`permit`] can only be created from a lease.
 
 pub mod lease;
 pub mod permit;

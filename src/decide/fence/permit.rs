@@ -23,8 +23,8 @@ impl Permit {
         Self { term, epoch, deadline }
     }
 
-    /// Creates a permit without a group, for adapter tests and for the simulation's invariants. This function is not
-    /// compiled into release builds, and a test checks that no shipped code calls it.
+    /// Creates a permit without running a Raft group, for adapter tests and for the simulation's invariants. This
+    /// function is not compiled into release builds, and a test checks that no shipped code calls it.
     #[cfg(any(test, debug_assertions, feature = "sim"))]
     #[doc(hidden)]
     pub fn for_tests(term: Term, epoch: Epoch, deadline: Time) -> Self {

@@ -8,8 +8,8 @@ use crate::mutant::{self, Mutant};
 /// promises not to vote for anyone else for the length of a lease.
 ///
 /// Two events release the promise early. One is a transfer by the leader itself. The other is the death of the leader's
-/// process, if both the candidate *and* the voter have seen it. So a single member that wrongly believes that the
-/// leader is dead gains no votes.
+/// process, if both the candidate *and* the voter have seen it. Because both must agree, one member cannot win votes by
+/// mistaking a live leader for dead.
 #[derive(Debug, Default)]
 pub struct Promise {
     /// The latest term in which this member acknowledged an append. The resulting promise expires at `until`.
@@ -72,8 +72,8 @@ impl Promise {
         true
     }
 
-    /// Returns true if the promise allows this member to vote for a peer, or to accept the peer's vote, at `now`. If
-    /// the peer has seen a leader die, `their_end` is that leader's term. Otherwise it is zero.
+    /// Returns true if the promise no longer binds this member at `now`. The member may then vote for a peer, or count
+    /// the peer's vote. If the peer has seen a leader die, `their_end` is that leader's term. Otherwise it is zero.
     pub fn may_vote(&self, now: Time, their_end: Term) -> bool {
         let has_expired = now >= self.until || mutant::on(Mutant::OwnPromise);
         let they_saw_end = their_end == self.term || mutant::on(Mutant::OneSawTheEnd);
@@ -99,7 +99,7 @@ impl Promise {
     }
 
     /// Records that the leader of `term` has died. Returns false and does nothing if this member does not follow that
-    /// leader, or has considered it dead before.
+    /// leader, or has already declared it dead once.
     pub fn see_end(&mut self, term: Term, now: Time) -> bool {
         let follows = term == self.term && self.voted <= term && !self.knows_end_of(term);
         if follows {
@@ -114,9 +114,9 @@ impl Promise {
         self.ended.is_some_and(|(ended, _)| ended == term) || term == self.wrong
     }
 
-    /// Returns the term whose leader died within the last [`DEAD_LEADER_PERIOD`], or zero if there is none. An older
-    /// death is ignored: if no new leader has been elected by then, this member may be mistaken. If the leader really
-    /// is dead, the other members' promises expire anyway.
+    /// Returns the term whose leader died within the last [`DEAD_LEADER_PERIOD`], or zero if there is none. After that
+    /// period the death is ignored, because the lack of a new leader suggests that this member was mistaken. If the
+    /// leader really is dead, the other members' promises expire anyway.
     pub fn ended_term(&self, now: Time) -> Term {
         self.ended.filter(|(_, at)| now.since(*at) < DEAD_LEADER_PERIOD).map_or(Term(0), |(term, _)| term)
     }

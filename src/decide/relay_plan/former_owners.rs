@@ -26,7 +26,7 @@ pub(super) struct FormerOwners {
     was_zonal: bool,
 }
 
-/// A member has lost its routes: by a move, or because zonal routing has ended.
+/// Records that a member lost its routes, either in a move or because zonal routing was turned off.
 struct Loss<'a> {
     member: &'a Name,
     epoch: Epoch,
@@ -48,9 +48,9 @@ impl FormerOwners {
         self.first_term.get_or_insert(term);
     }
 
-    /// Updates the former owners from the moves in the ledger. A move is timed from when we apply it locally, because
-    /// the ledger's timestamp comes from another host's wall clock. That timestamp is used only for moves made before
-    /// this process started.
+    /// Updates the former owners from the moves in the ledger. A former owner's time limit starts when we apply the
+    /// move locally, because the ledger's timestamp comes from another host's wall clock. That timestamp is used only
+    /// for moves made before this process started.
     pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
         let mut in_ledger = BTreeSet::new();
         for Loss { member, epoch, was_planned, earlier } in self.losses(ledger) {

@@ -1,8 +1,8 @@
-//! The relay: a host passes on the packets that it cannot serve. So clients do not wait for EC2 unless a whole host is
-//! lost, and a move keeps the open connections.
+//! The relay: a host forwards the packets that it cannot serve. This lets open connections survive a move. It also
+//! means that clients do not have to wait for EC2 to change the routes, unless a whole host is lost.
 //!
 //! - New connections go to the owner, wherever the routes lead.
-//! - A former owner serves the connections that it has, until they end or `relay.limit_s` has passed.
+//! - A former owner keeps serving its existing connections until they close or `relay.limit_s` has passed.
 //!
 //! [`Relay::plan`] computes the forwarding directions for the kernels. The owner sends directions straight to every
 //! member's kernel, because a member's vipd may be dead or frozen. This requires a permit, because the directions take
@@ -40,8 +40,8 @@ pub struct RelayPlan {
     pub claim: Option<Epoch>,
     /// The directions to send to each host under `claim`, in the order in which they are sent.
     pub directed: Vec<(Name, Directions)>,
-    /// The hosts whose kernels this owner hands back to their local vipd. Without an explicit release, a kernel would
-    /// keep following the owner's last directions for some seconds, even if they are stale.
+    /// The hosts that this owner stops directing, so that each host's own vipd takes over. Without an explicit release,
+    /// a kernel would keep following the owner's last directions for some seconds, even if they are stale.
     pub released: Vec<Name>,
     pub sockets: Sockets,
     /// True if this host's forwarding rules must stay in place after vipd exits, because packets may still need them.
@@ -49,11 +49,13 @@ pub struct RelayPlan {
 }
 
 impl RelayPlan {
-    /// How often `host` probes the other members. An outdated result can harm clients in two cases:
+    /// Returns how often `host` should probe the other members. It probes faster in two cases, in which a stale result
+    /// could harm clients:
     ///
     /// - The host tries several members in turn to find the one that holds a connection. A packet that is sent to a
     ///   dead member never reaches the remaining ones.
-    /// - A member is silent. If it comes back and accepts connections, the host would not look for them there.
+    /// - A member is silent. It may come back and accept connections, and the host will not search it for those
+    ///   connections until a probe succeeds.
     pub fn probe_interval(&self, host: &Name, view: &RelayView) -> Duration {
         let other_holders = self.directions.holders.iter().filter(|holder| *holder != host).count();
         let asks_several = self.directions.is_searching(host) && other_holders > 1;
@@ -65,20 +67,21 @@ impl RelayPlan {
     }
 }
 
-/// Where a kernel sends the packets that it cannot serve. A kernel skips any entry that names its own host.
+/// Where a kernel sends the packets that it cannot serve. A kernel never forwards to its own host, even if that host is
+/// listed here.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directions {
     /// The member that takes new connections. If `None`, each host serves the new connections that it receives.
     pub new: Option<Name>,
-    /// The fallback member for a new connection if nothing is listening on its port on this host.
+    /// The member that takes a new connection if this host has no listener on the connection's port.
     pub spare: Option<Name>,
     /// The members that may have open connections.
     pub holders: BTreeSet<Name>,
     /// The members of `holders` that have served this host's clients. They are tried first.
     pub likely: BTreeSet<Name>,
-    /// True if a move has just brought another member's clients to this host. If false, the host looks for an unknown
-    /// connection on other members only after its own kernel has tried to reset the connection. The cost is one
-    /// retransmission.
+    /// True if a move has just brought another member's clients to this host. If false, the host does not search the
+    /// other members for a connection until its own kernel has tried to reset that connection. This costs the client
+    /// one retransmission.
     pub has_moved: bool,
 }
 
@@ -147,8 +150,8 @@ pub(super) struct Relay {
     counting_since: Option<Time>,
     /// When HAProxy was first seen to be dead or frozen.
     haproxy_lost: Option<Time>,
-    /// The arrival time and the lag of the last client packet after a move. The lag is measured from when this member
-    /// learned that no route leads here any more.
+    /// When the last client packet arrived here after a move, and how late it was. The delay is measured from the
+    /// moment this member learned that no route leads here any more.
     route_lag: Option<(Time, Duration)>,
 }
 
@@ -161,8 +164,8 @@ impl Relay {
         let wanted = self.directions(s);
         let (own, others) = self.for_each_host(s, |_, _| wanted.clone());
         self.taker = wanted.new;
-        // Update this host first. It must know the former owners before the changed routes deliver packets for their
-        // connections.
+        // Update this host first. Once the routes change, it receives packets for the former owners' connections, and
+        // must already know where to forward them.
         let directed = [(s.me.clone(), own.clone())].into_iter().chain(others);
         let has_just_left =
             self.former_owners.get(s.me).is_some_and(|me| s.now.since(me.since) < ROUTE_LAG_MAX);
@@ -301,15 +304,15 @@ impl Relay {
             self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
         match self.connections(s.me) {
             _ if !are_useless => Sockets::Count,
-            // We have not owned the VIP lately, so do not close these sockets. They may belong to a VIP that another
-            // program has set, as keepalived does during a migration.
+            // We have not owned the VIP lately, so do not close these sockets. Another program may be managing the VIP,
+            // for example keepalived during a migration.
             _ if !has_owned_lately => Sockets::Ignore,
             Some(0) => Sockets::Ignore,
             Some(_) | None => Sockets::Close,
         }
     }
 
-    /// Whether packets can be forwarded between this host and `name`'s.
+    /// Returns true if packets can be forwarded between this host and member `name`.
     pub(super) fn reaches(&self, peers: &BTreeMap<Name, Peer>, name: &Name) -> bool {
         if self.view.problem.is_some() || !self.view.answers(name) {
             return false;
@@ -317,13 +320,14 @@ impl Relay {
         match peers.get(name) {
             Some(Peer { relay: Some(report), .. }) => report.forwards && report.problem.is_none(),
             Some(Peer { reachable: true, .. }) => false,
-            // The vipd of `name` is silent and has sent no relay report, but its kernel answers.
+            // We have no relay report from `name`, and its vipd is silent. Assume that forwarding works, because its
+            // kernel responds to probes.
             _ => true,
         }
     }
 
-    /// Returns the number of open connections on this host, or `None` if the last count is missing or predates this
-    /// member's loss of the VIP.
+    /// Returns the number of open connections on this host, or `None` if they have not been counted. A count taken
+    /// before this member lost the VIP is ignored.
     pub(super) fn connections(&self, me: &Name) -> Option<usize> {
         let (at, count) = self.view.connections?;
         self.former_owners.get(me).is_none_or(|former| at >= former.since).then_some(count)
@@ -385,13 +389,13 @@ impl Relay {
         self.former_owners.on_applied(now, ledger, limit);
     }
 
-    /// Whether this host passes new connections to another one.
+    /// Returns true if this host forwards new connections to another member.
     pub(super) fn forwards(&self, me: &Name) -> bool {
         self.plan.directions.new.as_ref().is_some_and(|owner| owner != me)
     }
 
-    /// Records how long packets kept arriving here after a move. `unrouted` is when this member learned that EC2 shows
-    /// no route to it any more.
+    /// Records how long packets kept arriving here after a move. `unrouted` is when this member learned that no route
+    /// in EC2 points at it any more.
     fn measure_route_lag(&mut self, me: &Name, unrouted: Option<Time>) {
         let (Some(former), Some(unrouted), Some(entered)) =
             (self.former_owners.get(me), unrouted, self.view.entered)
@@ -415,8 +419,8 @@ impl Relay {
         now.since(self.started) < RELAY_START_WAIT && !self.view.has_started && self.view.problem.is_none()
     }
 
-    /// Returns the deadline until which the former owner `member` may serve its open connections, or `None` if it has
-    /// passed.
+    /// Returns the time until which `member`, a former owner, may serve its open connections. Returns `None` if that
+    /// time has passed.
     pub(super) fn serves_until(&self, now: Time, member: &Name) -> Option<Time> {
         self.former_owners.get(member).map(|former| former.until).filter(|until| now < *until)
     }
@@ -444,8 +448,9 @@ impl Relay {
         self.route_lag.map(|(_, lag)| lag)
     }
 
-    /// Whether the connections of a failed HAProxy are being closed. The address has to stay meanwhile, because the
-    /// kernel needs it to send the resets. Without a reset, a client that waits for a response would hang.
+    /// Whether the connections of a failed HAProxy are being closed. The VIP must stay on the interface until that is
+    /// done, because the kernel needs it to send the resets. Without a reset, a client that waits for a response would
+    /// hang.
     pub(super) fn is_closing_connections(&self, now: Time) -> bool {
         let is_recent = |since| now.since(since) < STALL_GRACE + CLOSE_WAIT;
         self.plan.sockets == Sockets::Close && self.haproxy_lost.is_some_and(is_recent)

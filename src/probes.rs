@@ -1,4 +1,4 @@
-//! The task that probes the other members' service ports, as [`decide`](crate::decide) plans it.
+//! The task that probes the other members' service ports, following the plan from [`decide`](crate::decide).
 //!
 //! ```text
 //!   driver --ProbePlan--> task --half a handshake--> the other members' kernels
@@ -31,9 +31,9 @@ const FIRST_LIST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to keep the probe results for a port that its member no longer advertises, for example during a restart.
 const UNLISTED_MEMORY: Duration = Duration::from_secs(600);
 
-/// While a local port is suspected (no other member reaches it), vipd lists the clients' connections repeatedly. This
-/// is the first pause between two listings. It grows up to `LONGEST_SAMPLE_INTERVAL`. Listing 100 000 connections is
-/// slow, so a pause is at least `SAMPLE_PAUSE_FACTOR` times as long as the last listing took.
+/// The initial pause between two listings of the client connections. vipd lists them repeatedly while no other member
+/// can reach one of the local ports. The pause grows up to `LONGEST_SAMPLE_INTERVAL`. Listing 100 000 connections is
+/// slow, so the pause is also at least `SAMPLE_PAUSE_FACTOR` times the duration of the last listing.
 const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL_STEP: Duration = Duration::from_millis(100);
 const LONGEST_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -75,13 +75,13 @@ impl Port {
 }
 
 impl<P: Prober> Task<P> {
-    /// Runs until the process ends.
+    /// Runs until the process exits.
     pub async fn run(self) {
         tokio::join!(self.list_own_ports(), self.probe_others(), self.sample_while_suspected());
     }
 
     /// Lists this member's service ports periodically. The last list is kept while HAProxy is down, so that the other
-    /// members see those ports close.
+    /// members keep probing those ports and find them closed.
     async fn list_own_ports(&self) {
         let (mut plans, mut pause) = (self.plan.clone(), FIRST_LIST_INTERVAL);
         let relevant = |plan: &ProbePlan| {
@@ -166,8 +166,8 @@ impl<P: Prober> Task<P> {
         }
     }
 
-    /// Lists the clients' connections repeatedly. A client that is new since the previous listing proves that a
-    /// handshake has succeeded on its port.
+    /// Lists the clients' connections repeatedly. If a connection has appeared since the previous listing, its local
+    /// port must still be completing handshakes.
     async fn sample(&self) {
         let (mut known, mut pause): (Option<Clients>, _) = (None, FIRST_SAMPLE_INTERVAL);
         let (mut with_clients, mut handshakes) = (PortSet::default(), BTreeMap::new());

@@ -1,4 +1,4 @@
-//! Requests to the kernel. Each one has its own socket and one deadline.
+//! Sends rtnetlink requests to the kernel. Each request has its own socket and its own timeout.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,9 +24,9 @@ use super::error::{Asked, is_absent, is_there};
 use super::loops::{Family, Link, Rule};
 use crate::model::Vip;
 
-/// The kernel answers within microseconds, unless another process holds its RTNL lock. One second is therefore ample,
-/// yet short enough for the engine to decide again on its next tick. A request may still take effect after this
-/// timeout.
+/// The timeout for a netlink request. The kernel answers within microseconds, unless another process holds its RTNL
+/// lock. One second is therefore ample, yet short enough for the engine to decide again on its next tick. A request may
+/// still take effect after this timeout.
 const NETLINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A lifetime that never ends (INFINITY_LIFE_TIME in net/addrconf.h).
@@ -131,7 +131,7 @@ fn local(message: &AddressMessage) -> Option<IpAddr> {
     message.attributes.iter().filter_map(of).min_by_key(|(rank, _)| *rank).map(|(_, ip)| ip)
 }
 
-/// How many more seconds the kernel keeps the address. [`FOREVER`] if it has no lifetime.
+/// Returns the remaining lifetime of the address in seconds, or [`FOREVER`] if the address is permanent.
 pub(super) fn valid_s(message: &AddressMessage) -> u32 {
     let valid = |attribute: &AddressAttribute| match attribute {
         AddressAttribute::CacheInfo(info) => Some(info.ifa_valid),
@@ -181,7 +181,7 @@ pub(super) async fn set(
     let message = request.message_mut();
     if vip.ip().is_ipv6() {
         // Skip duplicate address detection, which would keep the address unusable for a second (RFC 4862, section 5.4).
-        // An overlay address belongs to no link, so there is no duplicate to detect.
+        // The VIP is an overlay address that is not part of any link's subnet, so there is no duplicate to detect.
         message.header.flags = AddressHeaderFlags::Nodad;
     }
     let mut lifetime = CacheInfo::default();
@@ -191,7 +191,7 @@ pub(super) async fn set(
     request.execute().await.map_err(|e| Asked::Add(vip, interface).failed(e))
 }
 
-/// Removes an entry that [`list`] found. Ok if it no longer exists.
+/// Removes an address entry returned by [`list`]. Succeeds if the entry is already gone.
 pub(super) async fn remove(handle: &Handle, found: AddressMessage) -> Result<(), NetError> {
     match handle.address().del(found).execute().await {
         Err(error) if !is_absent(&error) => Err(Asked::Remove.failed(error)),
@@ -199,7 +199,7 @@ pub(super) async fn remove(handle: &Handle, found: AddressMessage) -> Result<(),
     }
 }
 
-/// Every interface.
+/// Lists all network interfaces.
 pub(super) async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
     let request = handle.link().get().set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]);
     let mut answers = std::pin::pin!(request.execute());
@@ -220,7 +220,7 @@ pub(super) async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
     Ok(found)
 }
 
-/// Every route of every table.
+/// Lists the IPv4 and IPv6 routes in all of the kernel's routing tables.
 pub(super) async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, NetError> {
     let mut found = Vec::new();
     let v4 = RouteMessageBuilder::<std::net::Ipv4Addr>::new().build();
@@ -240,7 +240,7 @@ pub(super) async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<Ru
     handle.rule().get(version).execute().try_collect().await.map_err(|e| Asked::ListRules.failed(e))
 }
 
-/// Makes the rule `ip rule add iif DEV to VIP blackhole`. Ok if it exists.
+/// Adds a routing rule, like `ip rule add iif DEV to VIP blackhole`. Succeeds if the rule already exists.
 pub(super) async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> Result<(), NetError> {
     let mut request = handle.rule().add().input_interface(&rule.interface).priority(rule.priority);
     let message = request.message_mut();
@@ -256,7 +256,7 @@ pub(super) async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtoc
     }
 }
 
-/// Removes a rule that [`list_rules`] found. Ok if it no longer exists.
+/// Removes a rule returned by [`list_rules`]. Succeeds if the rule is already gone.
 pub(super) async fn remove_rule(handle: &Handle, found: RuleMessage) -> Result<(), NetError> {
     match handle.rule().del(found).execute().await {
         Err(error) if !is_absent(&error) => Err(Asked::RemoveRule.failed(error)),

@@ -1,4 +1,4 @@
-//! Lists and closes TCP sockets, by sock_diag(7). The requests block.
+//! Lists and closes TCP sockets using sock_diag(7). These calls block.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use rtnetlink::packet_core::{
 use rtnetlink::sys::protocols::NETLINK_SOCK_DIAG;
 use rtnetlink::sys::{Socket, SocketAddr};
 
-/// The size of the receive buffer. The kernel fills each datagram to fit the reader's buffer, but not beyond this size
+/// The size of the receive buffer. A larger buffer would not help, because the kernel caps each datagram at this size
 /// (`netlink_recvmsg`).
 const DATAGRAM: usize = 1 << 15;
 
-/// How long this thread runs before it yields. It has the same real-time priority as the heartbeat thread, which on a
-/// single core cannot run until this thread yields.
+/// How long the thread that lists sockets runs before it yields. It has the same real-time priority as the heartbeat
+/// thread, so on a single core no heartbeat is sent until it yields.
 const WORK_SLICE: Duration = Duration::from_millis(5);
 
 /// Calls `each` for every TCP socket that has the address family of `id` and is in one of `states`.

@@ -25,7 +25,7 @@ pub struct Network {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listener {
     pub address: SocketAddr,
-    /// The socket accepts no IPv4 (ipv6(7), IPV6_V6ONLY).
+    /// True if the socket accepts only IPv6 connections (ipv6(7), IPV6_V6ONLY).
     pub v6only: bool,
     /// The only interface from which the socket accepts connections (socket(7), SO_BINDTODEVICE).
     pub interface: Option<String>,

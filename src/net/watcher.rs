@@ -22,22 +22,22 @@ pub(super) const GROUPS: [MulticastGroup; 3] =
 /// The first listing after an idle period is not delayed.
 pub(super) const LISTING_PAUSE: Duration = Duration::from_millis(20);
 
-/// The pause after a failed listing, and before a broken monitor is opened again.
+/// The delay before retrying a failed address listing, or before reopening a broken netlink socket.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How often the addresses are listed even if no change is announced. A change can go unnoticed, because rtnetlink
 /// skips messages that it cannot decode.
 pub(super) const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The maximum number of queued messages to discard before one listing. A full socket buffer holds fewer (rmem_default
-/// is 212992 bytes, and a message takes about 800).
+/// The maximum number of queued messages to discard before one listing. This is enough to drain a full socket buffer
+/// (rmem_default is 212992 bytes, and a message takes about 800 bytes).
 const SWEEP: usize = 1024;
 
 /// A stream of notifications from a netlink socket. It yields an item whenever a message arrives or messages are lost,
 /// and ends when the socket fails.
 pub(super) type Monitor = Pin<Box<dyn Stream<Item = ()> + Send>>;
 
-/// Subscribes to the changes of these groups.
+/// Subscribes to the netlink multicast `groups`.
 ///
 /// The socket is read only while the stream is polled. So messages wait in the kernel's bounded buffer, and not in
 /// rtnetlink's unbounded queue. If the buffer overflows, the stream yields an item to signal the loss.
@@ -128,7 +128,8 @@ pub(super) fn sweep(monitor: &mut Monitor) {
     }
 }
 
-/// Warns about each VIP that is newly found without a lifetime (FAULTS 72). The next refresh restores the lifetime.
+/// Warns about each VIP that has become a permanent address since the last listing (FAULTS 72). The next refresh gives
+/// the address a finite lifetime again.
 fn tell(addresses: &Addresses, before: &BTreeSet<Vip>, now: &BTreeSet<Vip>) {
     for vip in now.difference(before) {
         warn!(

@@ -1,5 +1,5 @@
 //! The nftables sets in which the rules keep their state. Every element expires, so a host that stops receiving
-//! directions eventually serves all traffic itself.
+//! directions eventually stops forwarding and serves its clients itself.
 //!
 //! A *switch* is a set with one possible element, and is on while it has that element. Other sets hold connections.
 
@@ -15,7 +15,7 @@ use super::{
 /// the same name as in version 0.3, so the switch stays on through an upgrade.
 pub(super) const SEARCHING: &str = "active";
 
-/// On while the host searches only for the connections that are listed in the set `elsewhere`.
+/// On if a packet has recently started a search only because its connection is in the set `elsewhere`.
 pub(super) const FOLLOWING: &str = "following";
 
 /// On while this host receives packets directly from clients.
@@ -30,7 +30,7 @@ pub(super) const HEARD: &str = "heard";
 /// An upper bound on the duration of a normal TCP handshake.
 const HANDSHAKE_LIFETIME: Duration = Duration::from_secs(5);
 
-/// How long the kernel keeps a handshake that waits for room in an accept queue.
+/// How long the kernel keeps a half-open connection while the listener's accept queue is full.
 pub(super) const QUEUED_LIFETIME: Duration = Duration::from_secs(64);
 
 /// How long the kernel accepts a SYN cookie.
@@ -40,17 +40,17 @@ const COOKIE_LIFETIME: Duration = Duration::from_secs(120);
 /// heartbeat once a minute.
 const ELSEWHERE_LIFETIME: Duration = Duration::from_secs(75);
 
-/// How long a connection stays in `elsewhere` after a suppressed reset. The client's next packet may be a keepalive,
-/// which comes minutes later.
+/// How long a connection stays in `elsewhere` after the rules have suppressed a reset for it. The timeout is long
+/// because the client's next packet may be a keepalive, minutes later.
 pub(super) const RETRY_LIFETIME: Duration = Duration::from_secs(300);
 
-/// How long resets are allowed for a connection after its search has ended on this host. Newly loaded rules suppress
-/// all resets of unknown connections for the same duration, because they have not received directions yet.
+/// How long the rules let the kernel reset a connection after a search has found no other member to take it. This is
+/// also how long newly loaded rules suppress all resets of unknown connections while they wait for directions.
 const RESET_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The maximum number of connections in a set. A full set takes about 100 MB of kernel memory, and causes no resets.
-/// However, if HAProxy binds to the VIP, the host can forward another member's connection only if it fits into
-/// `elsewhere`.
+/// The maximum number of connections in a set. A full set takes about 100 MB of kernel memory. Reaching the limit does
+/// not cause connections to be reset. However, if HAProxy binds to the VIP, the host needs a free slot in `elsewhere`
+/// to forward another member's connection.
 const FLOWS_MAX: usize = 1 << 20;
 
 /// The capacity of the sets that do not hold connections. They have only a few live elements, but deleted elements take
@@ -62,9 +62,9 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
     let flow = format!("{address} . inet_service . {address} . inet_service");
     let flows = |name: &str, lifetime| set(name, &flow, lifetime, FLOWS_MAX);
     let mut sets = vec![
-        // Unfinished handshakes that this host accepted while searching, or received through the tunnel. The rules
-        // override the default timeout with `QUEUED_LIFETIME`. The declaration matches that of version 0.3, so that the
-        // set survives an upgrade.
+        // Connections that are still in their handshake with this host. A connection is added if its SYN arrives
+        // through the tunnel, or while this host is searching. The rules give each element the timeout
+        // `QUEUED_LIFETIME`. The default timeout is the same as in version 0.3, so that the set survives an upgrade.
         flows("young", HANDSHAKE_LIFETIME),
         // Handshakes that this host has answered with a SYN cookie. They have no socket yet.
         flows("cookies", COOKIE_LIFETIME),
@@ -72,21 +72,22 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
         flows("offered", HANDSHAKE_LIFETIME),
         // Connections that probably belong to another member, even if a local socket matches them.
         flows("elsewhere", ELSEWHERE_LIFETIME),
-        // Connections whose search has just ended here.
+        // Connections that no other member took in a recent search. Their resets are not suppressed.
         flows("unclaimed", RESET_LIFETIME),
         set(HEARD, "ether_addr . inet_service", ANSWER_LIFETIME, SMALL_SET_SIZE),
         switch(SEARCHING, HOLDER_LIFETIME),
         switch(FOLLOWING, ELSEWHERE_LIFETIME),
         switch(ENTERED, TRAFFIC_LIFETIME),
-        // On while other members may have connections, so a packet without a local socket must not cause an immediate
-        // reset.
+        // On while other members may have open connections. The rules then suppress the kernel's reset for a packet
+        // that matches no local socket.
         switch("unsure", HOLDER_LIFETIME),
         // On while the owner's directions take precedence over those of the local vipd.
         switch("directed", OWNER_PRECEDENCE),
-        // On for a short time after the rules are loaded.
+        // On for a short time after the rules are loaded, to suppress resets until directions arrive.
         switch("settling", RESET_LIFETIME),
-        // `waiting` turns on when a SYN is forwarded, and off when any forwarded handshake completes. `patient` is on
-        // during the grace period, in which the wait does not count as a stall yet.
+        // These switches detect stalled handshakes. `waiting` turns on when a SYN is forwarded, and off when any
+        // forwarded handshake completes. No stall is reported while `patient` is on, which gives the handshake time to
+        // complete.
         switch("waiting", HANDSHAKE_LIFETIME),
         switch("patient", HANDSHAKE_GRACE),
         switch(STALLED, STALL_LIFETIME),
@@ -101,7 +102,7 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
     sets.concat()
 }
 
-/// The statement that turns a switch on, or keeps it on.
+/// Returns the nftables statement that turns `switch` on, or renews it if it is already on.
 pub(super) fn turn_on(switch: &str) -> String {
     format!("update @{switch} {{ meta protocol }}")
 }

@@ -1,4 +1,5 @@
-//! Installs the device and the rules, and installs them again when another program changes them or the host changes.
+//! Installs the relay's tunnel device and nftables rules. Reinstalls them if another program modifies them, or if the
+//! host's network setup changes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -47,8 +48,9 @@ struct Installed {
 }
 
 impl Installed {
-    /// Adds or removes the filter that discards unapproved resets. A failure is not fatal, because forwarding works
-    /// without this filter. Adding the filter can fail if the interface has an incompatible queueing discipline.
+    /// Adds or removes the filter that drops outgoing TCP resets unless the nftables rules have approved them. A
+    /// failure is not fatal, because forwarding works without this filter. Adding the filter can fail if the interface
+    /// has an incompatible queueing discipline.
     async fn apply_guard(&self) {
         let Self { rules, device: Some(device), .. } = self else { return };
         let vips = if self.is_guarded { &rules.vips[..] } else { &[] };
@@ -131,7 +133,7 @@ impl Upkeep {
     }
 
     async fn install(&self, device: &Device, rules: Rules) -> Result<Installed, RelayError> {
-        // The gateways come first, because the rules send packets to them.
+        // Set up the gateways before loading the rules, because the rules forward packets to those gateways.
         device.connect(&rules.others, &rules.vips.iter().map(|vip| Family::of(vip.ip())).collect()).await?;
         let (tables, families) = (own_tables(self.port()).await, rules.families());
         let is_unused = |table: &&Table| !families.iter().any(|family| table.is_of(*family));
@@ -218,7 +220,7 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
 }
 
 async fn own_tables(port: u16) -> Vec<Table> {
-    // Without nftables there are no tables.
+    // Treat an error as an empty list, because a kernel without nftables has no tables.
     let tables = netfilter::tables().await.unwrap_or_default();
     tables.into_iter().filter(|table| rules::port(&table.name) == Some(port)).collect()
 }
@@ -240,8 +242,8 @@ async fn watch(upkeep: Weak<Upkeep>) {
         }
         let began = Instant::now();
         let Some(upkeep) = upkeep.upgrade() else { return };
-        // Request fresh directions first, whatever the comparison finds. If somebody has restored a saved ruleset, its
-        // rules are right but its directions are stale.
+        // Always request fresh directions, even if `reconcile` finds nothing to repair. After somebody restores a saved
+        // ruleset, the rules are correct but the directions stored with them are stale.
         upkeep.reloaded.notify_one();
         let outcome = upkeep.reconcile(&mut *upkeep.state.lock().await).await;
         drop(upkeep);

@@ -1,6 +1,6 @@
-//! The two long values (blobs): the snapshot, and the record of the group's founding. A new value is written beside the
-//! old one. Then the head is pointed at the new value, and finally the old value is removed. So the head never refers
-//! to a half-written value (FAULTS 19).
+//! Stores the two large values (blobs): the snapshot, and the record of the group's founding. A new value is written
+//! beside the old one. Then the head is pointed at the new value, and finally the old value is removed. So the head
+//! never refers to a half-written value (FAULTS 19).
 
 use prost::Message as _;
 
@@ -14,8 +14,8 @@ use super::crc::crc32;
 use super::error::{Damage, StoreError};
 use super::head::{BlobRef, Head};
 
-/// The size limit of the founding record, which lists the members' incarnations and names. 64 members take less than
-/// 20 KiB.
+/// The size limit of the founding record, which lists the members' incarnations and names. A record for 64 members
+/// takes less than 20 KiB.
 const MAX_FORMING_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,4 +1,4 @@
-//! The open directory, shared by the store, its readers and its flusher.
+//! The state of an open data directory, shared by the store, the log readers and the flusher thread.
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,9 +16,9 @@ use super::mark::{Found, Mark};
 use super::space;
 use super::verify;
 
-/// The head's key in `meta`.
+/// The key of the head record in the `meta` tree.
 pub(super) const HEAD: &[u8] = b"head";
-/// The commit hint's key in `meta`.
+/// The key in the `meta` tree that holds the last known commit position.
 pub(super) const COMMITTED: &[u8] = b"committed";
 /// sled's file grows and shrinks by segments of this size.
 pub(super) const SEGMENT_BYTES: usize = 64 * 1024;
@@ -137,7 +137,7 @@ impl Core {
         Ok((core, mark))
     }
 
-    /// The head as it is now.
+    /// Returns a copy of the current head.
     pub fn head(&self) -> Head {
         locked(&self.head).clone()
     }
@@ -219,8 +219,8 @@ impl Core {
     }
 }
 
-/// Opens sled. Only [`save`](super::flush::Saver::save) makes data durable. The cache is large enough for all of a
-/// group's data.
+/// Opens sled with periodic flushing disabled, so only [`save`](super::flush::Saver::save) makes data durable. The
+/// cache is large enough for all of a group's data.
 fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
     let config = sled::Config::new()
         .path(dir::db(dir))
@@ -229,8 +229,8 @@ fn open_sled(dir: &Path) -> Result<sled::Db, StoreError> {
         .segment_size(SEGMENT_BYTES)
         .use_compression(false)
         .cache_capacity(4 * 1024 * 1024);
-    // This process has already locked the directory, but sled also locks its own file. After a close, sled holds that
-    // lock until its background threads have noticed the close. So retry for two seconds, which is long enough.
+    // Retry for up to two seconds if sled's own file lock is still held. That can happen even though we hold the
+    // directory lock: after a database is closed, sled keeps its lock until its background threads notice the close.
     let mut opened = config.open();
     for _ in 0..400 {
         if !matches!(&opened, Err(sled::Error::Io(e)) if e.to_string().contains("acquire lock")) {

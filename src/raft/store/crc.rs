@@ -7,7 +7,7 @@ pub(super) fn crc32(crc: u32, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// `bytes` with their checksum in front.
+/// Returns `bytes` prefixed with their checksum.
 pub(super) fn seal(bytes: &[u8]) -> Vec<u8> {
     let mut sealed = crc32(0, bytes).to_le_bytes().to_vec();
     sealed.extend_from_slice(bytes);

@@ -16,8 +16,8 @@ pub(super) fn db(dir: &Path) -> PathBuf {
     dir.join("db")
 }
 
-/// sled's main data file. It holds all values, because vipd splits up those that sled would store separately
-/// (`cells.rs`).
+/// sled's main data file. sled would put large values in separate files, but vipd splits them up (`cells.rs`), so this
+/// file holds all values.
 pub(super) fn db_file(dir: &Path) -> PathBuf {
     db(dir).join("db")
 }
@@ -115,8 +115,8 @@ pub(super) fn abandon(dir: &Path) -> Result<(), StoreError> {
     sync(dir)
 }
 
-/// Moves abandoned data aside, so that this start begins a new incarnation. If a crash interrupts the move, the marker
-/// file remains, and the next open continues.
+/// Moves abandoned data aside, so that this member starts as a new incarnation. If a crash interrupts the move, the
+/// marker file remains, and the move is completed at the next startup.
 pub(super) fn set_aside_if_abandoned(dir: &Path) -> Result<(), StoreError> {
     let abandoned = dir.join(ABANDONED);
     if !abandoned.exists() {

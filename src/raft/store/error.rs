@@ -1,4 +1,4 @@
-//! Why the store cannot open, or cannot save.
+//! Errors from opening the store or saving to it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::model::GroupId;
 use crate::raft::codec::CodecError;
 
-/// Each message says what is wrong, where, and what to do.
+/// An error from the store. Each message explains what is wrong, where, and what to do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The data directory is not writable (FAULTS 16).
@@ -36,7 +36,7 @@ pub enum StoreError {
         #[source]
         damage: Damage,
     },
-    /// This incarnation has entries of another group.
+    /// The group id cannot be changed, because the log already holds entries from the group `other`.
     #[error("this data directory belongs to group {other}")]
     OtherGroup { other: GroupId },
     /// The appended entry does not directly follow the last entry in the log. openraft never sends such an entry.
@@ -58,13 +58,14 @@ pub enum StoreError {
     Random(#[source] getrandom::Error),
     #[error("no thread to save with: {0}")]
     Thread(#[source] io::Error),
-    /// A save has failed before. Nothing has been saved since.
+    /// An earlier save has failed, so the store refuses all further writes.
     #[error("nothing is saved any more: {first}")]
     Failed { first: String },
 }
 
 impl StoreError {
-    /// Whether the disk is full. That is temporary, so it is no reason to abandon the directory.
+    /// Returns true if the error was caused by a full disk. A full disk is temporary, so it is no reason to abandon the
+    /// directory.
     pub fn is_disk_full(&self) -> bool {
         let source = match self {
             Self::Unwritable { source, .. } | Self::Disk(source) => source,
@@ -125,13 +126,13 @@ pub enum Damage {
     Forming,
 }
 
-/// How a member with unusable data can rejoin.
+/// Formats the instructions for rejoining the group when the data directory is unusable.
 struct Rejoin<'a>(&'a Path);
 
 impl std::fmt::Display for Rejoin<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // Print the real path. With the packaged unit the data directory is a symbolic link, and moving only the link
-        // would leave the unusable data in place.
+        // Print the resolved path. With the packaged systemd unit the data directory is a symbolic link, and an
+        // operator who moved only the link would leave the unusable data in place.
         let dir = std::fs::canonicalize(self.0).unwrap_or_else(|_| self.0.to_owned());
         write!(
             f,

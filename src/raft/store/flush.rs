@@ -34,7 +34,7 @@ impl DiskSync for File {
     }
 }
 
-/// The capacity of the job queue. openraft waits for its votes and truncations one by one, and has few appends in
+/// The capacity of the job queue. openraft submits only one vote or truncation at a time, and has few appends in
 /// flight. So the queue fills only if the disk has stalled, in which case callers would have to wait anyway.
 const QUEUE: usize = 256;
 /// The maximum number of purged keys to remove between two saves. Removing this many takes about a millisecond.
@@ -46,14 +46,15 @@ pub(super) enum Job {
     Saved(oneshot::Sender<io::Result<()>>),
     /// Entries were purged, so their cells can be removed.
     Sweep,
-    /// Measures the disk. The sender is dropped if the disk has failed.
+    /// Measures the disk's sync time and free space. If the disk has failed, the channel is closed without a result.
     Probe(oneshot::Sender<Probe>),
 }
 
 /// An append that is not saved yet.
 pub(super) struct Appended {
     callback: IOFlushed<TypeConfig>,
-    /// A clone of `Flusher::unsaved`, which counts this append as unsaved until openraft has been notified.
+    /// A clone of `Flusher::unsaved`. The append counts as unsaved until this clone is dropped, after `callback` has
+    /// run.
     unsaved: Arc<()>,
 }
 
@@ -70,8 +71,8 @@ impl Saver {
         Self { core, disk, mark, space }
     }
 
-    /// On success, every change before the call is durable and recorded in the mark. A failure is final: the kernel
-    /// drops pages that it could not write, so a second fsync(2) would succeed although the data is lost.
+    /// Makes all earlier changes durable, and records that in the mark file. A failed save must not be retried: the
+    /// kernel drops pages that it could not write, so a second fsync(2) would succeed although the data is lost.
     pub fn save(&mut self) -> Result<(), StoreError> {
         self.core.alive()?;
         let change = self.core.head().change;
@@ -96,8 +97,8 @@ impl Saver {
         Ok(())
     }
 
-    /// Syncs a small write. A failure is fatal, like a failed save, unless the disk is merely full: a copy-on-write
-    /// file system needs free space even to overwrite.
+    /// Probes the disk by timing a small synced write. A failure is fatal, just like a failed save. A full disk is
+    /// tolerated, because on a copy-on-write file system even an overwrite needs free space.
     fn probe(&mut self) -> Option<Probe> {
         self.core.alive().ok()?;
         self.space.replenish();
@@ -203,7 +204,7 @@ impl Flusher {
         queue.send(job).await.map_err(|_| gone())
     }
 
-    /// Calls `callback` when everything that was changed before the call is durable.
+    /// Queues a save. `callback` is invoked once all changes made so far are durable.
     pub async fn append(&self, callback: IOFlushed<TypeConfig>) -> Result<(), StoreError> {
         self.submit(Job::Append(Appended { callback, unsaved: self.unsaved.clone() })).await
     }
@@ -213,12 +214,13 @@ impl Flusher {
         Arc::strong_count(&self.unsaved) > 1
     }
 
-    /// Whether anybody waits for a save.
+    /// Returns true if any caller is waiting for a save to finish.
     pub fn is_saving(&self) -> bool {
         self.owes() || Arc::strong_count(&self.waiting) > 1
     }
 
-    /// Measures the disk after the queued saves. `None` if the disk has failed.
+    /// Measures the disk's sync time and free space, once the queued saves have finished. Returns `None` if the disk
+    /// has failed.
     pub async fn probe(&self) -> Option<Probe> {
         let (tx, rx) = oneshot::channel();
         self.submit(Job::Probe(tx)).await.ok()?;

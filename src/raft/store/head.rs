@@ -133,7 +133,7 @@ impl Head {
         }
     }
 
-    /// The stored record, with its checksum in front.
+    /// Encodes the head for storage, prefixed with a checksum.
     pub fn encode(&self) -> Vec<u8> {
         let stored = StoredHead {
             format: FORMAT,

@@ -1,4 +1,4 @@
-//! The log and the vote, as openraft needs them.
+//! Implements openraft's storage traits for the log and the vote.
 
 use std::fmt::Debug;
 use std::io;
@@ -30,7 +30,7 @@ pub(super) fn log_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// The index in a cell's key.
+/// Extracts the log index from a cell's key.
 pub(super) fn index_of(key: &[u8]) -> Option<u64> {
     key.first_chunk().map(|index| u64::from_be_bytes(*index))
 }
@@ -212,13 +212,13 @@ impl RaftLogStorage<TypeConfig> for Store {
 
     /// Saves `vote`. A vote that this member casts is synced to disk before any other member learns of it.
     ///
-    /// A committed vote need not wait for the disk. It only records that a quorum has voted, and each of those voters
-    /// has saved its own vote. So nobody else can win that term, even if this member forgets the committed vote. The
-    /// committed vote reaches the disk with the first entry that this member acknowledges to that leader
+    /// A vote that is marked as committed need not be synced at once. It only records that a quorum has voted, and each
+    /// of those voters has saved its own vote. So nobody else can win that term, even if this member forgets the
+    /// committed vote. The vote is synced later, before this member acknowledges its first entry from the new leader
     /// (docs/decisions/0032).
     ///
-    /// There is one exception: a committed vote does wait for the disk if any entries are still unsaved. Once a vote is
-    /// saved, openraft assumes that all earlier writes are saved too.
+    /// There is one exception: a committed vote is synced at once if any log entries are still unsaved. This is
+    /// necessary because openraft assumes that all earlier writes are durable when `save_vote` returns.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         fault!(wait "store.vote.before", error(e) => return Err(e));
         self.core.update(|head| {

@@ -1,4 +1,5 @@
-//! The ledger as openraft's state machine. It is kept in memory. The snapshot and the log after it survive a restart.
+//! Implements openraft's state machine for the ledger. The ledger is kept in memory. After a restart it is rebuilt from
+//! the snapshot and the log entries that follow the snapshot.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub struct LedgerStateMachine {
 }
 
 impl LedgerStateMachine {
-    /// Starts from the current snapshot.
+    /// Creates the state machine, and restores the ledger from the stored snapshot if there is one.
     pub fn new(store: Arc<dyn DurableState>) -> Result<Self, StoreError> {
         let (applied, _) = watch::channel(Applied::default());
         let mut machine = Self {

@@ -1,9 +1,9 @@
 //! The mark: a file with the number of the last change that this member has reported as saved.
 //!
-//! The mark is written after each save, before anybody learns of the save, but the mark is not synced. If the process
-//! is killed, the mark is exact. After a power failure it may be some seconds old. Either way it is a lower bound: a
-//! database that is behind the mark has lost something that others rely on. The mark also stores the format version, so
-//! that vipd can refuse a newer data directory before sled opens it.
+//! The mark is written after each save and before the save is acknowledged. This write is not synced. If the process is
+//! killed, the mark is exact. After a power failure it may be some seconds old. Either way, if the database's change
+//! counter is below the mark, the database has lost data that other members rely on. The mark also stores the format
+//! version, so that vipd can refuse a newer data directory before sled opens it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -29,7 +29,7 @@ pub(super) struct Marked {
     pub saved: u64,
 }
 
-/// The contents of the mark in the directory.
+/// The result of reading the mark file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Found {
     /// Nothing was written yet.
@@ -147,7 +147,7 @@ impl Mark {
         self.write()
     }
 
-    /// Writes the mark again as it is, and syncs it. That tests the disk without taking any space.
+    /// Rewrites the mark unchanged, and syncs it. This tests the disk without using additional space.
     pub fn rewrite(&mut self) -> io::Result<()> {
         self.write()?;
         self.file.sync_data()

@@ -14,12 +14,13 @@
 //! ```
 //!
 //! New data is written before the head refers to it, and old data is removed only after the head has stopped referring
-//! to it. So a crash leaves at worst unreferenced data, which the next open removes. sled's own batches are not used. A
-//! batch waits for a flush in progress (sled 0.34, `concurrency_control.rs`), so a slow disk would stop the heartbeats.
+//! to it. So a crash leaves at worst unreferenced data, which is removed when the store is next opened. The store does
+//! not use sled's atomic batches. Applying a batch waits for a flush in progress (sled 0.34, `concurrency_control.rs`),
+//! so a slow disk would stop the heartbeats.
 //!
 //! If a checksum fails, sled silently stops its recovery early or leaves a gap in the data. So vipd itself checks that
-//! the data is complete. The head's change counter must have reached the mark, and the entries' links must form an
-//! unbroken chain up to the head. Otherwise the data is refused (FAULTS 14).
+//! the data is complete. The head's change counter must be at least the number in the mark file, and the log entries'
+//! checksums must form an unbroken chain up to the head. Otherwise the data is refused (FAULTS 14).
 
 mod blob;
 mod cells;
@@ -65,10 +66,11 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens `dir`, or creates it. This blocks on the disk, and takes longer for a longer log.
+    /// Opens the store in `dir`, creating it if necessary. This call blocks, and its duration grows with the length of
+    /// the log.
     ///
     /// `on_fatal` is called once, with the cause, when something could not be saved. It should terminate the process.
-    /// Whether or not it does, nothing is acknowledged any more (FAULTS 12).
+    /// Even if the process keeps running, the store acknowledges no further writes (FAULTS 12).
     pub fn open(dir: &Path, cluster: &Name, member: &Name, on_fatal: OnFatal) -> Result<Self, StoreError> {
         Self::open_with(dir, cluster, member, on_fatal, |file| Box::new(file))
     }
@@ -86,8 +88,8 @@ impl Store {
         let space = Space::open(dir).map_err(StoreError::unwritable(dir))?;
         let core = Arc::new(core);
         let mut saver = Saver::new(core.clone(), disk(file), mark, space);
-        // Everything that was just read counts as saved, so make it durable. If the previous process was killed between
-        // sled's flush and fdatasync(2), its last data is only in the kernel's cache.
+        // Sync the data that was just loaded, because from now on it is treated as durable. If the previous process was
+        // killed between sled's flush and fdatasync(2), its last data is only in the kernel's cache.
         saver.save()?;
         if core.fresh {
             dir::sync_created(dir)?;

@@ -25,7 +25,8 @@ const RECENT_SYNCS: usize = 3;
 /// A save that has waited this long counts as failed. While a save hangs, Raft makes no progress and its queues grow.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends [`Event::Disk`] after each probe, and each second while one hangs. Returns if the store cannot be probed.
+/// Probes the disk in a loop, and sends [`Event::Disk`] after each probe. Once a probe has hung for `STALLED_SYNC`, the
+/// event is also sent every second. The loop stops if the store can no longer be probed.
 pub async fn monitor_disk(store: Arc<dyn DurableState>, events: mpsc::Sender<Event>) {
     let mut monitor = Monitor::default();
     loop {
@@ -75,8 +76,8 @@ impl Monitor {
         self.save_pending = if is_saving { self.save_pending + CHECK_INTERVAL } else { Duration::ZERO };
     }
 
-    /// Whether a save has hung for too long. A hung probe alone is no reason to exit, because a running member can tell
-    /// operators about its disk.
+    /// Returns true if a save has hung for `SAVE_TIMEOUT`, which makes vipd exit. If only a probe hangs, vipd keeps
+    /// running so that it can report the disk problem to operators.
     fn has_save_timed_out(&self) -> bool {
         self.save_pending >= SAVE_TIMEOUT
     }

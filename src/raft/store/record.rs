@@ -46,7 +46,8 @@ pub(super) fn sealed(index: u64, before: u32, body: &[u8]) -> Vec<u8> {
     [link.to_le_bytes().as_slice(), &before.to_le_bytes(), body].concat()
 }
 
-/// Reads the entry at `index`. Its own checksum is checked here, but not its place in the chain.
+/// Decodes the `record` stored at `index`, and verifies its checksum. Does not check that it links to the previous
+/// entry.
 pub(super) fn decode(index: u64, record: &[u8]) -> Result<Record, Damage> {
     let bad = || Damage::Record { index };
     let (found, rest) = record.split_first_chunk().ok_or_else(bad)?;

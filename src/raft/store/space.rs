@@ -45,12 +45,12 @@ impl Space {
         Ok(Self { db, reserve: options.open(dir::reserve(dir)).ok() })
     }
 
-    /// The bytes that vipd's user may still allocate in the file system.
+    /// Returns the free space on the file system that is available to vipd's user, in bytes.
     pub fn free_bytes(&self) -> Option<u64> {
         free_bytes(&self.db)
     }
 
-    /// Allocates the space that the next save needs, from the reserve if the disk is full.
+    /// Preallocates the space for the next save. If the disk is full, shrinks the reserve file to make room.
     pub fn prepare_save(&self) {
         let Some(end) = self.missing_up_to(NEEDED_BYTES) else { return };
         // Allocate one segment at a time, so that any space released from the reserve goes to sled's file immediately.
@@ -80,8 +80,8 @@ impl Space {
         }
     }
 
-    /// The offset up to which to allocate: `ahead` bytes past the last segment. `None` if that much is allocated
-    /// already.
+    /// Returns the offset up to which sled's file should be preallocated, which is `ahead` bytes past its last segment.
+    /// Returns `None` if that space is already allocated.
     fn missing_up_to(&self, ahead: u64) -> Option<u64> {
         let metadata = self.db.metadata().ok()?;
         let end = metadata.len().next_multiple_of(STEP_BYTES) + ahead;
@@ -103,14 +103,14 @@ pub(super) fn prepare_open(dir: &Path) {
     }
 }
 
-/// Returns whether any space was released.
+/// Shrinks the reserve file by one segment. Returns true if any space was released.
 fn release_step(reserve: &File) -> bool {
     let length = reserve.metadata().map_or(0, |metadata| metadata.len());
     length > 0 && reserve.set_len(length.saturating_sub(STEP_BYTES)).is_ok()
 }
 
 fn free_bytes(file: &File) -> Option<u64> {
-    // A file system without a size, such as ramfs, reports no blocks at all.
+    // Treat the free space as unknown if the file system has no fixed size. ramfs, for example, reports zero blocks.
     let stats = fstatvfs(file).ok().filter(|stats| stats.f_blocks > 0)?;
     Some(stats.f_bavail.saturating_mul(stats.f_frsize))
 }

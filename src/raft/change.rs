@@ -1,5 +1,5 @@
-//! Makes the membership changes that `decide` asks for, one at a time. The log refuses a change that a deposed leader
-//! proposes.
+//! Carries out the membership changes that `decide` requests, one at a time. Raft rejects a change proposed by a
+//! deposed leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(200);
 /// openraft's description of a membership change, with vipd's id and node types.
 pub(super) type Members = ChangeMembers<u64, Node>;
 
-/// Makes `change`, if this member leads.
+/// Carries out the membership `change`. Fails if this member is not the leader.
 pub(super) async fn make(shared: &Arc<Shared>, change: Change) -> Result<(), Refusal> {
     match change {
         Change::Learn { member, until } => {
@@ -62,12 +62,12 @@ pub(super) async fn make(shared: &Arc<Shared>, change: Change) -> Result<(), Ref
             describe(shared, id, &member).await
         }
         Change::Describe(id, member) => describe(shared, id, &member).await,
-        // An empty change ends a joint membership: the newer of the two sets of voters stays.
+        // Submitting an empty change makes openraft leave a joint membership and keep only the new voter set.
         Change::Finish => voters(shared, Members::AddVoterIds(BTreeSet::new())).await,
     }
 }
 
-/// Makes `new` a voter and removes `old` in one change.
+/// Builds a single membership change that promotes `new` to voter and removes the voters in `old`.
 pub(super) fn swap(new: Incarnation, old: &BTreeSet<Incarnation>) -> Members {
     let old = old.iter().map(|id| id.0).collect();
     Members::Batch(vec![Members::AddVoterIds([new.0].into()), Members::RemoveVoters(old)])
@@ -130,10 +130,10 @@ pub(super) async fn write(shared: &Shared, members: Members) -> Result<(), Refus
 /// Like `write`, for a change that promotes the learner `new`. It first waits until `new` has replicated the log entry
 /// that added it to the group.
 ///
-/// openraft would promote a learner that lacks a few entries, possibly including the entry that added it. A member that
-/// was removed and then added again refuses to vote until it has that entry. If the leader died meanwhile with the only
-/// copy of the change, nobody could be elected. The change is valid only in the term in which the wait ended: a leader
-/// that was deposed and elected again has to wait for its followers again.
+/// Without the wait, openraft could promote a learner that has not yet received that entry. If the learner was removed
+/// earlier, it would still consider itself removed and refuse to vote. If the leader then died before replicating the
+/// promotion, no new leader could be elected. The change is rejected if the term has changed since the wait, because a
+/// re-elected leader has to check the learner's progress again.
 pub(super) async fn write_once_known(
     shared: &Shared,
     new: Incarnation,
@@ -202,7 +202,7 @@ async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -
     Ok(())
 }
 
-/// Adds a learner and waits until it has caught up. The caller holds `changing`.
+/// Adds a learner and waits until it has caught up. The caller must hold the `changing` lock.
 pub(super) async fn add_learner(
     shared: &Shared,
     id: Incarnation,

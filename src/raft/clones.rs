@@ -12,12 +12,12 @@
 //! ```
 //!
 //! Only the clone itself can conclude that it is a clone. The others cannot tell a clone's message from a late message
-//! of a process that has exited. A process stops being a clone once it receives a request from the group, for example
-//! after `vipctl member replace`.
+//! of a process that has exited. A process stops considering itself a clone once it receives a request from the group,
+//! for example after `vipctl member replace`.
 //!
-//! A clone that was elected while the original was down never learns that it is a clone. The reason is that the
-//! original refuses every request, because its directory has become an older copy (`reverted.rs`). The other members
-//! see reports from the two hosts alternate, and list the host at the wrong address as a stray.
+//! A clone that was elected while the original was down never learns that it is a clone. Detection needs an answer from
+//! the original, but the original refuses every request because its data directory is now outdated (`reverted.rs`). The
+//! other members receive reports from both hosts in turn, and list the host at the wrong address as a stray.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -54,7 +54,8 @@ pub enum StrayKind {
     /// The host is a clone but does not know it, so it may even be the leader. Its reports alternate with those of the
     /// real member.
     Rival,
-    /// The host has the member's data directory, and has run at the same time as the member.
+    /// The host is a confirmed clone: it has a copy of the member's data directory, and ran at the same time as the
+    /// real member.
     Clone,
     /// The host asks to join under the name of a running member, but has a different data directory. It may be a
     /// replacement that was started too early, or a clone that has restarted with an empty directory.
@@ -79,11 +80,11 @@ struct Hosts {
     /// The stray hosts, keyed by the member name that they use. Each entry includes the time of the host's last
     /// request.
     strays: BTreeMap<String, (Time, Stray)>,
-    /// The source of each member's last accepted report, and when that report came.
+    /// The arrival time and source address of each member's last accepted report.
     accepted: BTreeMap<Incarnation, (Time, IpAddr)>,
 }
 
-/// The process that answered last at a member's address.
+/// The process that most recently answered a request sent to a member's address.
 #[derive(Clone, Copy)]
 struct Resident {
     process: u64,
@@ -132,14 +133,14 @@ impl Clones {
         hosts.residents.insert(member, Resident { process, asked, source });
     }
 
-    /// Checks whether the last response from the address of `member` came from a process other than `process`. If so,
-    /// returns how long ago the corresponding request was sent.
+    /// Returns `Some` if the last response from the address of `member` did not come from `process`. The value is the
+    /// time since we sent the request that the other process answered.
     pub(super) fn other_answered(&self, member: Incarnation, process: u64, now: Time) -> Option<Duration> {
         let resident = *self.hosts().residents.get(&member)?;
         (resident.process != process).then(|| now.since(resident.asked))
     }
 
-    /// Whether a report comes from the member's own host. If it does not, its sender is noted as a stray.
+    /// Returns true if the report in `request` comes from the real member. Otherwise records the sender as a stray.
     pub(super) fn accepts(
         &self,
         (id, node): (Incarnation, &Node),
@@ -190,15 +191,16 @@ impl Clones {
         hosts.accepted.retain(|known, _| is_member(known));
     }
 
-    /// Whether another process ran at the same time as this one. The other process answered a request that was made at
-    /// `sent - ago` or later. An earlier process on this host does not qualify, because it had exited before this
-    /// process began. The division by 2 is a margin, because `ago` was measured on another member's clock.
+    /// Returns true if another process answered at this member's address while this process was already running. That
+    /// answer was given no earlier than `sent - ago`. A restart cannot cause a false positive, because the previous
+    /// process exited before this one started. Halving the uptime leaves a safety margin, because `ago` was measured on
+    /// another member's clock.
     fn ran_beside(&self, ago: Duration, sent: Time) -> bool {
         ago < sent.since(self.began) / 2
     }
 }
 
-/// Returns true if a process that has not yet answered at the member's address should be accepted as that member. The
+/// Decides whether to accept a report from a new process, which has not yet answered at the member's address. The
 /// process is accepted if it runs on the member's host. It is also accepted if it is configured with a new address and
 /// the old address no longer responds.
 fn is_successor(

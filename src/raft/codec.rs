@@ -1,5 +1,5 @@
 //! Converts openraft's types to the messages of `peer.proto`, and back. Data from the network or from the disk is
-//! checked here, so everything that passes can be given to openraft.
+//! validated here, so every decoded value is safe to pass to openraft.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,18 +23,18 @@ pub const MAX_CONFIGS: usize = 7;
 /// The maximum size of a command. A command names only a few members and routes, so anything larger is a mistake. An
 /// oversized command must be refused before it is proposed, because a member exits if its log cannot store an entry.
 pub const MAX_COMMAND_BYTES: usize = 32 * 1024;
-/// Half of tonic's default limit for a message (4 MiB).
+/// The maximum size of a snapshot: half of tonic's default message size limit of 4 MiB.
 pub const MAX_SNAPSHOT_BYTES: usize = 2 * 1024 * 1024;
 /// The maximum number of JSON values in a ledger. The 256 past moves need about 21 000 values (83 per move, including
-/// request ids). The remainder is enough for more than eight thousand unsettled routes. A parsed value takes at most 60
-/// bytes of memory, plus its text.
+/// request ids). The remainder is enough for more than eight thousand unsettled routes. The limit bounds the memory
+/// needed to parse a ledger, because each JSON value takes at most 60 bytes, not counting the contents of strings.
 const MAX_LEDGER_VALUES: usize = 64 * 1024;
-/// The maximum total number of JSON values in the commands of one append. A route has three values and takes 60 bytes,
-/// so a 4 MiB message full of routes has 210 000 values.
+/// The maximum total number of JSON values in the commands of one append. The limit allows for a 4 MiB message full of
+/// routes, which has 210 000 values (each route is three values in 60 bytes of JSON).
 const MAX_COMMAND_VALUES: usize = 256 * 1024;
 /// The maximum length of a name or an address, sized for `host:port`. A DNS name is at most 253 bytes long.
 pub const MAX_TEXT_BYTES: usize = 260;
-/// A zone's name is at most as long as a member's.
+/// The maximum length of a zone name, which may be as long as a member name.
 pub const MAX_ZONE_BYTES: usize = 64;
 /// The maximum term or log index. Even at one new term per millisecond, a group would need 8900 years to reach this
 /// limit, so a larger number must be forged or corrupt. It must not reach openraft, which increments these numbers
@@ -44,11 +44,12 @@ pub const MAX_NUMBER: u64 = 1 << 48;
 /// How far a received term may be ahead of the member's own. Even an election every 100 ms for a whole day stays within
 /// this limit.
 ///
-/// Without this limit, one message could bring a whole group to [`MAX_NUMBER`], and nobody could be elected any more.
-/// With the limit, getting there takes 2^28 messages, and each new term is saved to disk before the next.
+/// Without this limit, one message could raise the whole group's term to [`MAX_NUMBER`], after which no election would
+/// be possible. With the limit, reaching that term takes 2^28 messages, and each of them costs a write to disk.
 pub const TERMS_AHEAD_MAX: u64 = 1 << 20;
 
-/// Whether a member in term `own` accepts `term` as plausible. A member that has no term yet accepts any.
+/// Returns true if `term` is at most [`TERMS_AHEAD_MAX`] ahead of this member's term `own`. Any term is accepted while
+/// `own` is still 0.
 pub(super) fn in_reach(own: u64, term: u64) -> bool {
     own == 0 || term <= own.saturating_add(TERMS_AHEAD_MAX)
 }
@@ -114,7 +115,7 @@ fn optional_to<T: Wire>(value: &Option<T>) -> Result<Option<T::Message>, CodecEr
     value.as_ref().map(T::to_proto).transpose()
 }
 
-/// `command` as JSON, if it is short enough for the log. Call this before proposing a command.
+/// Serializes `command` as JSON, and fails if it is too large for the log. Call this before proposing a command.
 pub fn command_bytes(command: &Command) -> Result<Vec<u8>, CodecError> {
     let bytes = serde_json::to_vec(command).map_err(CodecError::Command)?;
     short("a command", bytes.len(), MAX_COMMAND_BYTES)?;
@@ -252,8 +253,8 @@ impl Wire for Entry {
             }
             Payload::Membership(membership) => {
                 let membership = Membership::from_proto(membership)?;
-                // Refuse a membership whose list of voter sets is empty. It is even worse than a set with no voters,
-                // because any group of nodes would count as a quorum.
+                // Refuse a membership that has no voter sets at all, because any group of nodes would then count as a
+                // quorum. That is even more dangerous than an empty voter set.
                 if membership.get_joint_config().is_empty() {
                     return Err(CodecError::NoVoters);
                 }
@@ -299,7 +300,7 @@ impl Wire for AppendEntriesRequest<TypeConfig> {
         for entry in message.entries {
             let entry = Entry::from_proto(entry)?;
             let id = entry.log_id;
-            // Raft paper, section 5.3: a leader's log has no holes and its terms never fall.
+            // Raft paper, section 5.3: a leader's log has no holes and its terms never decrease.
             if id.index != index || id.leader_id.term < term {
                 return Err(CodecError::NotConsecutive { found: id, expected: index });
             }
@@ -326,7 +327,7 @@ pub enum AppendAnswer {
 impl From<AppendResult<TypeConfig>> for AppendAnswer {
     fn from(result: AppendResult<TypeConfig>) -> Self {
         match result {
-            // openraft accepts an append whole or not at all.
+            // There is no partial success, because openraft accepts either all entries of an append or none.
             Ok(_) => Self::Success,
             // Drop openraft's conflict hint. It only speeds up the search for the last common entry, and vipd's logs
             // are short.
@@ -435,9 +436,9 @@ impl Wire for VoteResponse<TypeConfig> {
     }
 }
 
-/// An upper bound for the number of values in `json`: each value but the first follows a comma, an opening bracket or
-/// an opening brace. The values are counted without parsing, because parsing can expand three bytes of JSON into sixty
-/// bytes of memory.
+/// Returns an upper bound on the number of values in `json`. Every value except the first follows a comma, an opening
+/// bracket or an opening brace. The values are counted without parsing, because parsing can expand three bytes of JSON
+/// into sixty bytes of memory.
 fn values(json: &[u8]) -> usize {
     let (mut count, mut in_text, mut escaped) = (1, false, false);
     for byte in json {
@@ -471,7 +472,7 @@ fn kept(ledger: &Ledger) -> Result<(), CodecError> {
 /// A whole snapshot, as a leader sends it and as the store keeps it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SnapshotPush {
-    /// The sender's vote; `None` in the store.
+    /// The vote of the leader that sent the snapshot, or `None` for a snapshot in the local store.
     pub vote: Option<Vote>,
     pub meta: SnapshotMeta,
     /// The ledger as JSON.
@@ -508,7 +509,8 @@ impl Wire for SnapshotPush {
 
     fn from_proto(message: proto::SnapshotRequest) -> Result<Self, CodecError> {
         short("a snapshot", message.data.len(), MAX_SNAPSHOT_BYTES)?;
-        // Validate the ledger now, because a parse error while the snapshot is installed would terminate this process.
+        // Validate the ledger now, because a parse error during the snapshot's installation would terminate this
+        // process.
         let ledger: Ledger = serde_json::from_slice(&message.data).map_err(CodecError::Ledger)?;
         kept(&ledger)?;
         let last_log_id: Option<LogId> = optional(message.last_log_id)?;
@@ -557,7 +559,7 @@ impl Wire for TransferLeaderRequest<TypeConfig> {
     }
 }
 
-/// The response of a transfer's target: either it starts to take over, or it says why it refuses.
+/// The target's response to a leadership transfer: it either starts to take over, or refuses with a reason.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransferAnswer {
     Accepted,

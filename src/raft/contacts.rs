@@ -22,7 +22,7 @@ pub(super) struct Contacts {
     /// When each incarnation last acknowledged an append.
     answers: Mutex<BTreeMap<Incarnation, Time>>,
     elections: Mutex<Elections>,
-    /// The newest term whose leader has asked this member to take over.
+    /// The latest term in which the leader asked this member to take over the leadership.
     asked_in: AtomicU64,
     /// A term and a deadline. Until the deadline, this member sends no appends in that term.
     silence: Mutex<(Term, Time)>,

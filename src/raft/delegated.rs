@@ -1,4 +1,4 @@
-//! Requests that one member sends to another, for an operator or for itself.
+//! Requests that one member sends to another, either on an operator's behalf or on its own.
 
 use super::Verb;
 use crate::tls::Principal;

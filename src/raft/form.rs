@@ -30,7 +30,7 @@ const FORMATION_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const START_OVER: &str = "if that does not end, run vipctl status on every member: where a group runs, empty only the data_dir of \
                           members outside it; if none runs, stop every member, empty every data_dir and start them again";
 
-/// Why this member refuses to found a group with the sender.
+/// The reasons for which this member may refuse a founder's `Form` request.
 #[derive(Debug, thiserror::Error)]
 pub enum FormError {
     #[error("the request is for another cluster, member or data directory")]
@@ -95,8 +95,8 @@ pub(super) enum Found {
     Member,
 }
 
-/// Waits until this member has discovered or founded a group. A stored founding record with an empty log means that
-/// this member crashed while founding the group, so the founding is repeated.
+/// Waits until this member has discovered or founded a group. If the store has a founding record but the log is empty,
+/// this member crashed while founding the group. It then founds the same group again.
 pub(super) async fn find_group(shared: &Shared, log_is_empty: bool) -> Result<Found, StoreError> {
     let founding = read_founding(shared);
     if let Some(founding) = founding.filter(|_| log_is_empty) {

@@ -18,15 +18,16 @@ use crate::runtime;
 /// How long the old incarnation must have been silent before it is replaced.
 const REPLACEMENT_SILENCE: Duration = Duration::from_secs(10);
 
-/// How long a member waits before it asks to join. In a new group, and after a restart, the member hears its leader
-/// within this time and need not ask.
+/// How long a member waits before it asks to join. A founding member or a restarted member normally hears from the
+/// leader within this time, and then does not need to send a join request.
 const FIRST_ASK_DELAY: Duration = Duration::from_secs(3);
 
 /// The interval between two rounds of join requests.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The timeout for one join request, so that a request lost in a partition does not hold up the next one. A timeout
-/// may interrupt the admission on the leader. The steps that are already in the log stay, and the next request resumes.
+/// The timeout for one join request, so that a request lost in a partition does not hold up the next one. A timeout may
+/// interrupt the leader while it is adding this member. In that case the next request continues from the membership
+/// changes that are already in the log.
 const ASK_DEADLINE: Duration = Duration::from_secs(3);
 
 /// How long a learner may take to catch up. This is enough because the ledger is small.
@@ -80,8 +81,8 @@ fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     }
 }
 
-/// Adds the newcomer, if this member leads and the newcomer answers at its address in the membership. `from` is the
-/// source address of the request.
+/// Handles a join request by adding the newcomer to the group. This member must be the leader, and the newcomer must
+/// answer at the address recorded in the membership. `from` is the source address of the request.
 pub(super) async fn admit(
     shared: &Arc<Shared>,
     request: proto::JoinRequest,
@@ -96,7 +97,8 @@ pub(super) async fn admit(
     let Some((_, node)) = voter.or(of_name.first()) else { return Err(JoinError::NoMember(name)) };
     let old: BTreeSet<Incarnation> = of_name.iter().map(|(id, _)| *id).filter(|id| *id != newcomer).collect();
     if old.is_empty() {
-        // An operator has added this learner, and an operator has to promote it.
+        // There is no old incarnation to replace. If an operator added this learner, the operator also has to promote
+        // it.
         return Ok(());
     }
     let Some(known) = node.member() else { return Err(JoinError::NoMember(name)) };
@@ -140,9 +142,9 @@ pub(super) async fn admit(
     Ok(())
 }
 
-/// Whether the newcomer runs a version before 0.3. A join request names no version, so the leader probes the newcomer
-/// with a join request of its own. A newcomer always refuses, and only version 0.3 and later set `by_leader` in the
-/// refusal.
+/// Returns true if the newcomer runs a version before 0.3. Join requests carry no version number, so the leader finds
+/// out by sending a join request back to the newcomer. The newcomer always refuses it, and only versions 0.3 and later
+/// set `by_leader` in the refusal.
 async fn is_before_0_3(shared: &Shared, node: &Node) -> bool {
     let request = shared.join_request(false);
     let call =
@@ -184,8 +186,8 @@ impl Shared {
     }
 }
 
-/// The leader's latest reason for refusing a join request, keyed by address. Refusals from versions before 0.3 are
-/// always included, because they do not indicate whether the sender is the leader.
+/// The leader's latest reason for refusing a join request, keyed by address. A member older than version 0.3 does not
+/// state whether it is the leader, so its refusals are always recorded.
 #[derive(Default)]
 pub(super) struct JoinRefusals(BTreeMap<String, String>);
 

@@ -37,15 +37,16 @@ use crate::proto;
 use crate::runtime;
 use crate::tls::{Principal, Wire};
 
-/// The first bytes of a lifeline. They are as long as HTTP/2's preface, and no other protocol begins with them.
+/// The preface that identifies a connection as a lifeline. It has the same length as HTTP/2's preface, and no other
+/// protocol starts with these bytes.
 pub const PREFACE: [u8; 24] = *b"LIFELINE vipd/1\r\n\r\nFIN\r\n";
 
 /// The only byte that the leader sends on a lifeline. It confirms that the leader has accepted the lifeline.
 const HELD: u8 = 6;
 
 /// The idle time before TCP sends keepalive probes. A lifeline is silent, so without probes a host that lost its power
-/// would count as connected for ever. Followers renew their lifelines before this time has passed, so the probes cannot
-/// close a needed lifeline during a network outage.
+/// would count as connected for ever. Followers replace their lifelines before the probes start. So probes lost in a
+/// network outage do not close a lifeline that is still in use.
 const KEEPALIVE_IDLE_TIME: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBES: u32 = 3;
@@ -64,10 +65,12 @@ const HELD_MAX: usize = 4;
 /// The delay before reconnecting after a lifeline has broken or failed to open.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// The pause before a refused pre-vote is repeated. The voter may not have read the FIN on its own lifeline yet.
+/// The delay before retrying a refused pre-vote. A retry can succeed, because the voter may simply not have seen the
+/// leader's FIN yet.
 const PRE_VOTE_PAUSE: Duration = Duration::from_millis(5);
 
-/// How long to ask for votes after the leader has exited. Any later election waits for the leases to expire.
+/// How long to keep requesting votes after the leader has exited. If nobody wins in this time, the next election has to
+/// wait until the leases expire.
 const CAMPAIGN_PERIOD: Duration = Duration::from_millis(100);
 
 /// How a lifeline ended.
@@ -108,7 +111,7 @@ pub async fn grasp(mut wire: Wire, greeting: Vec<u8>) -> io::Result<Held> {
     }))
 }
 
-/// The leader's side of the lifelines that other members hold.
+/// Accepts the followers' lifelines on the leader, and keeps them open.
 #[derive(Clone)]
 pub struct Lifelines(pub(super) Arc<Shared>);
 
@@ -171,7 +174,7 @@ impl Lifelines {
         None
     }
 
-    /// Holds one lifeline until its other end is gone.
+    /// Confirms a follower's lifeline, and keeps it open until the follower disconnects or the lifeline is evicted.
     pub async fn hold(self, greeted: Greeted) {
         let Greeted { mut wire, from } = greeted;
         // Duplicate the descriptor before sending `HELD`. From then on, this end sends a FIN only if the process exits.
@@ -256,7 +259,7 @@ impl Kept {
 /// The lifelines to and from this member.
 #[derive(Default)]
 pub(super) struct Registry {
-    /// The lifelines that other members hold to this member, by incarnation, the oldest first.
+    /// The incoming lifelines, grouped by the follower's incarnation. Each queue has the oldest lifeline first.
     others: Mutex<BTreeMap<Incarnation, VecDeque<oneshot::Sender<()>>>>,
     /// Whether this member holds a lifeline to its leader.
     has_own: AtomicBool,
@@ -329,8 +332,9 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     let mut not_before = (Term(0), clock::now());
     loop {
         let followed = shared.followed();
-        // Close a lifeline at its maximum age, even without a replacement. This does not count as the leader exiting.
-        // The maximum age needs no timer, because each attempt to renew the lifeline wakes this loop.
+        // Close a lifeline at its maximum age, even without a replacement. Closing it ourselves is not treated as a
+        // sign that the leader has exited. The age check needs no timer of its own, because each attempt to renew the
+        // lifeline wakes this loop.
         if followed.is_none() || line.as_ref().is_some_and(|line| clock::now() >= line.ends) {
             line = None;
         }
@@ -348,8 +352,8 @@ pub(super) async fn keep(shared: Arc<Shared>) {
             () = runtime::sleep(due.unwrap_or_default().since(clock::now())), if due.is_some() => {}
         }
         let Some(followed) = followed else { continue };
-        // Do not cancel a connection attempt when something changes, because the leader would conclude that this
-        // process has exited. The old lifeline is closed after the new one is open, and is watched until then.
+        // Do not cancel the connection attempt when Raft's state changes. The leader would see a FIN and conclude that
+        // this process has exited. Keep watching the old lifeline, and close it only once the new one is open.
         tokio::select! {
             biased;
             end = ended(&mut line) => not_before = lost(&shared, &mut line, end).await,
@@ -365,7 +369,7 @@ pub(super) async fn keep(shared: Arc<Shared>) {
     }
 }
 
-/// When to open a lifeline to the leader of `term`. A new leader gets one at once.
+/// Returns when to open the next lifeline to the leader of `term`. After a change of leader, it is due immediately.
 ///
 /// `held` contains the current lifeline's term and renewal time. `not_before` contains the term of the last attempted
 /// or lost lifeline, and the earliest time to retry. Each pair is ignored if its term differs from `term`.
@@ -415,7 +419,8 @@ impl Shared {
         let leader = metrics.current_leader.filter(|l| *l != self.me.0 && metrics.vote.committed)?;
         let (_, node) = metrics.membership_config.nodes().find(|(id, _)| **id == leader)?;
         let term = Term(metrics.vote.leader_id.term);
-        // A clone opens no lifeline. If it held one, the leader would not notice when the original's process exits.
+        // A clone must not open a lifeline. The leader would take it for the real member's, and so would not notice
+        // when the real member exits.
         if self.promise().knows_end_of(term) || self.clones.is_clone() {
             return None;
         }
@@ -452,8 +457,9 @@ impl Shared {
         }
     }
 
-    /// Quarantines this member after it has heard from a leader that it believed dead. As after a start, the member
-    /// grants no votes or pre-votes and does not campaign. The quarantine lasts for one lease plus the margin.
+    /// Quarantines this member because a leader that it believed dead has turned out to be alive. As in the quarantine
+    /// at startup, the member grants no votes or pre-votes and does not campaign. The quarantine lasts for one lease
+    /// plus the margin.
     pub(super) fn was_wrong(self: &Arc<Self>, term: Term) {
         let Some(raft) = self.raft.get() else { return };
         tracing::warn!(%term, "the leader is running: only its lifeline has ended");
@@ -462,9 +468,9 @@ impl Shared {
         runtime::spawn(quarantine::end(Arc::clone(self), until));
     }
 
-    /// Asks for votes after the delay `after`, and retries while they are refused, for [`CAMPAIGN_PERIOD`] at most.
-    /// Gives up early if this member may not campaign, its vote has changed, or it no longer believes that the leader
-    /// of `term` has exited.
+    /// Sleeps for the duration `after`, then requests votes repeatedly for up to [`CAMPAIGN_PERIOD`]. Gives up early if
+    /// this member may not campaign, its vote has changed, or it no longer believes that the leader of `term` has
+    /// exited.
     pub(super) async fn campaign(&self, term: Term, after: Duration) {
         runtime::sleep(after).await;
         let Some(raft) = self.raft.get() else { return };

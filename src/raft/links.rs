@@ -30,7 +30,7 @@ use crate::tls::{ConnectError, ExpectedPeer, Transport};
 /// delay recovery by several seconds.
 const SILENCE_LIMIT: Duration = Duration::from_millis(1000);
 
-/// How long a connection may take to open. Zones of one region are about a millisecond apart.
+/// The connect timeout. It is ample, because the latency between the zones of a region is about a millisecond.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The ages at which this member replaces the connections that it has opened.
@@ -40,10 +40,11 @@ pub struct Renewal {
     /// (`conn/caller.rs`), so that a member cannot stay connected with a revoked or expired certificate.
     pub calls: Duration,
     /// The age at which a lifeline is replaced. A stateful firewall, such as a security group, forgets an idle
-    /// connection and would then drop its FIN. That can happen after 60 s (EC2's ConnectionTrackingSpecification).
+    /// connection and would then drop its FIN. The firewall's idle timeout can be as short as 60 s (EC2's
+    /// ConnectionTrackingSpecification).
     pub lifeline: Duration,
     /// The age at which a gRPC connection or a lifeline is closed, even if no new connection could be opened. Otherwise
-    /// a peer that is no longer admitted would keep its existing connection.
+    /// a peer that can no longer authenticate could keep using its existing connection.
     pub ends: Duration,
 }
 
@@ -60,7 +61,7 @@ impl Renewal {
 /// other end allows the same grace period (`conn/caller.rs`).
 const CLOSING_AGE: Duration = Duration::from_secs(66 * 60);
 
-/// The pause after a renewal that failed.
+/// The delay before retrying a failed attempt to replace a connection.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(30);
 
 /// The timeout for a renewal, which includes opening the new connection and receiving the first response.
@@ -69,7 +70,7 @@ const RENEW_DEADLINE: Duration = Duration::from_secs(2);
 /// The largest message that a peer may send. A snapshot of the whole ledger is under 1 MiB.
 pub(super) const MESSAGE_MAX: usize = 4 * 1024 * 1024;
 
-/// Why a call to a member has no result.
+/// The ways in which a call to another member can fail.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error("\"{0}\" is not a host:port")]
@@ -102,11 +103,11 @@ impl CallError {
     }
 }
 
-/// Carries requests to one address, and the answers back.
+/// The HTTP transport that a gRPC client uses to reach one address.
 pub type Carrier =
     BoxCloneSyncService<http::Request<tonic::body::Body>, http::Response<tonic::body::Body>, tonic::Status>;
 
-/// Makes calls to one address.
+/// The gRPC client for one member's peer port.
 #[cfg(not(feature = "sim"))]
 pub(super) type Client = proto::peer_client::PeerClient<Carrier>;
 #[cfg(feature = "sim")]
@@ -114,7 +115,8 @@ pub(super) type Client = direct::Client;
 
 /// Opens connections to other members, over either the real or the simulated network.
 pub trait Dial: Send + Sync + 'static {
-    /// Returns a carrier to `member` at `address`, `host:port`. Nothing is sent before the first request.
+    /// Returns a [`Carrier`] that connects to `member` at `address` (`host:port`). Nothing is sent before the first
+    /// request.
     fn dial(&self, member: &str, address: &str) -> Result<Carrier, CallError>;
 
     /// Returns a client that calls `member` at `address`.
@@ -291,7 +293,7 @@ impl Links {
                 tracing::warn!(%member, "an old connection is closed, although no new one could be opened");
                 *slot = self.connect(member, address)?;
             } else if now >= slot.renew {
-                // If the renewal fails, it is tried again a little later.
+                // Schedule the next attempt now, in case this renewal fails.
                 slot.renew = now + RENEWAL_PAUSE;
                 runtime::spawn(self.clone().renew(member.to_owned(), address.to_owned()));
             }

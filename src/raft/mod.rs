@@ -1,4 +1,4 @@
-//! The Raft group, built on openraft. No code outside this directory names openraft or sled.
+//! The Raft group, built on openraft. No code outside this directory refers to openraft or sled.
 //!
 //! ```text
 //!   driver        --propose, transfer, change--> Group       --> openraft
@@ -105,8 +105,9 @@ pub type DelegationHandler = Box<dyn Fn(Delegated) -> BoxFuture<'static, Answer>
 pub type Verb = proto::forward_request::Verb;
 pub type Answer = proto::forward_response::Answer;
 
-/// The state that the transport and the server share. Each part keeps its fields private, and changes them only through
-/// its own methods. The methods of `Shared` connect the parts with openraft.
+/// The state shared by the outgoing transport and the peer server. Each component, such as `Contacts` or `Clones`,
+/// keeps its fields private and changes them only through its own methods. The methods of `Shared` connect these
+/// components to openraft.
 pub struct Shared {
     cluster: Name,
     name: Name,
@@ -122,13 +123,14 @@ pub struct Shared {
     events: mpsc::Sender<Event>,
     reports: Reports,
     contacts: Contacts,
-    /// The promise that this member has made to a leader, as a voter.
+    /// This member's promise to the leader not to vote for another candidate.
     promise: Mutex<Promise>,
     lifelines: Registry,
     quarantine: Quarantine,
     inclusion: removed::Inclusion,
     applied: watch::Receiver<Applied>,
-    /// Wakes [`Group::watch`] if the view has changed although openraft's state has not.
+    /// Wakes [`Group::watch`] when the `RaftView` changes for a reason outside openraft, such as news of this member's
+    /// removal.
     review: Notify,
     copies: reverted::Copies,
     clones: Clones,
@@ -171,7 +173,7 @@ impl Shared {
         self.promise.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All nodes of the membership, learners too.
+    /// Returns all nodes in the membership, including learners.
     fn nodes(&self) -> BTreeMap<Incarnation, Node> {
         let Some(raft) = self.raft.get() else { return BTreeMap::new() };
         let metrics = raft.server_metrics();
@@ -179,7 +181,7 @@ impl Shared {
         metrics.membership_config.nodes().map(|(id, node)| (Incarnation(*id), node.clone())).collect()
     }
 
-    /// The node of one incarnation in the membership.
+    /// Looks up an incarnation in the membership, and returns its node.
     fn node(&self, of: Incarnation) -> Option<Node> {
         let metrics = self.raft.get()?.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -209,14 +211,16 @@ pub struct Starting<S> {
     snapshot_every: u64,
     shared: Arc<Shared>,
     timing: Timing,
-    /// When this process began. Any lease of the previous process was granted before this time.
+    /// When this process started. The quarantine is measured from this time, because the previous process cannot have
+    /// granted a lease any later.
     began: Time,
     machine: LedgerStateMachine,
     applied: watch::Receiver<Applied>,
 }
 
 impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
-    /// Prepares this member. `dial` opens its connections, and acknowledgements go to `events`.
+    /// Prepares this member to start Raft. It connects to the other members through `dial`, and sends events such as
+    /// acknowledged appends to `events`.
     pub fn new(
         config: &Config,
         log: S,
@@ -300,12 +304,14 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         Lifelines(Arc::clone(&self.shared))
     }
 
-    /// Returns the channel that holds the reason why this member has no group yet. The caller may also set the reason.
+    /// Returns the watch channel that explains why this member has no group yet. The caller may publish its own
+    /// explanation there.
     pub fn waits(&self) -> Arc<watch::Sender<String>> {
         Arc::clone(&self.shared.waits)
     }
 
-    /// Finds or founds the group, then starts Raft. While there is no group, it waits and logs the reason.
+    /// Discovers an existing group or founds a new one, then starts Raft. While there is no group, it waits and logs
+    /// the reason.
     pub async fn start(self) -> Result<Group, StartError> {
         let (shared, mut log) = (self.shared, self.log);
         let fresh = shared.store.is_fresh();
@@ -357,7 +363,7 @@ fn settings(shared: &Shared, timing: &Timing, snapshot_every: u64) -> Result<ope
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
-        // Disabled, because a restarted leader would otherwise campaign during its quarantine (hole 2).
+        // Disabled, because a restarted leader would otherwise campaign during its quarantine (FENCING.md, hole 2).
         enable_leader_restore: Some(false),
         removed_leader_step_down: StepDownPolicy::Never,
         enable_elect: false,
@@ -393,12 +399,12 @@ impl Group {
         self.shared.quarantine.is_on()
     }
 
-    /// This member's report to the others, and their reports.
+    /// Returns this member's own report and the reports received from the other members.
     pub fn reports(&self) -> &Reports {
         &self.shared.reports
     }
 
-    /// The ledger, after each applied batch of entries.
+    /// Returns a receiver for the ledger, which is updated after each batch of entries is applied.
     pub fn applied(&self) -> watch::Receiver<Applied> {
         self.applied.clone()
     }
@@ -429,7 +435,7 @@ impl Group {
         self.pass_on(leader, &node, verb, who, deadline).await
     }
 
-    /// The other members of the group, learners too.
+    /// Returns the names of the other members, including learners.
     pub fn others(&self) -> Vec<Name> {
         self.shared.others().into_iter().filter_map(|(_, node)| node.name.parse().ok()).collect()
     }
@@ -485,7 +491,7 @@ impl Group {
         self.shared.contacts.fall_silent(term, until);
     }
 
-    /// Asks for votes after the delay `after`, because the leader of `term` has exited.
+    /// Starts a campaign because the leader of `term` has exited. `after` is the delay before the first vote request.
     pub async fn campaign(&self, term: Term, after: Duration) {
         self.shared.campaign(term, after).await;
     }
@@ -505,7 +511,7 @@ impl Group {
         change::make(&self.shared, change).await
     }
 
-    /// Why the group has not added this member yet; empty if it has.
+    /// Returns the reason why this member has not been added to the group yet, or an empty string once it has joined.
     pub fn refused(&self) -> String {
         if self.shared.clones.is_clone() {
             return self.shared.clone_reason();
@@ -518,7 +524,7 @@ impl Group {
         self.shared.clones.strays(clock::now())
     }
 
-    /// Raft's state now.
+    /// Returns the current state of Raft.
     pub fn view(&self) -> RaftView {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();

@@ -1,5 +1,5 @@
-//! openraft's calls to the other members, by gRPC. The lease counts from the moment when an append is sent, and only
-//! the response to that same append can grant it (FENCING.md, hole 4).
+//! Sends openraft's requests to the other members over gRPC. The leader's lease is measured from the time an append is
+//! sent. Only the response to that same append can grant the lease (FENCING.md, hole 4).
 
 use std::future::Future;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ use crate::mutant::{self, Mutant};
 use crate::proto;
 use crate::runtime;
 
-/// How long a candidate waits for a vote. The voter syncs its vote first, and may have an earlier sync to finish.
+/// How long a candidate waits for a vote. The timeout is long because the voter must sync its vote to disk before
+/// responding, possibly after finishing an earlier sync.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of times that an unanswered append is resent. Without a limit, a short heartbeat interval
@@ -72,8 +73,9 @@ impl Network {
         Some(self.shared.envelope(self.to))
     }
 
-    /// Builds the request for a vote. A candidate votes for itself, so it may ask only when it is free of its promise
-    /// to a leader: the promise has expired, the leader's process has exited, or the leader has asked it to campaign.
+    /// Builds a vote request. Fails while this member is bound by its promise to a leader, because campaigning means
+    /// voting for itself. The promise no longer binds once it has expired, the leader has exited, or the leader has
+    /// asked this member to campaign.
     fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
         if self.shared.copies.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
@@ -94,7 +96,8 @@ impl Network {
     }
 
     /// Checks whether a granted vote may be counted. While this member is still bound by its promise to a leader, the
-    /// vote counts only in a transfer, or if both members have seen that leader exit.
+    /// vote counts in only two cases: during a leadership transfer, or if both this member and the voter have seen that
+    /// leader exit.
     fn check_vote(&self, rpc: &VoteRequest<TypeConfig>, answer: &proto::VoteResponse) -> Rpc<()> {
         self.shared.copies.hear_saved(self.to, answer.saved, || self.shared.nodes());
         self.shared.compare_saved(answer.known);
@@ -141,7 +144,8 @@ impl Network {
         Err(unreachable(CallError::Timeout(timeout)))
     }
 
-    /// Sends an append. If the voter accepts it, the promise counts from the start of this attempt.
+    /// Sends an append once. If the follower accepts it, the resulting lease is measured from the start of this
+    /// attempt.
     async fn append_once(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
@@ -179,7 +183,7 @@ impl Network {
         Ok(response)
     }
 
-    /// Makes one call within `timeout`.
+    /// Makes one gRPC call to the member, and fails if it takes longer than `timeout`.
     async fn call<T, F, Fut>(&self, timeout: Duration, call: F) -> Rpc<T>
     where
         F: FnOnce(Client) -> Fut,
@@ -213,8 +217,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        // openraft has saved this member's vote for itself, so stop acknowledging appends from leaders of earlier
-        // terms.
+        // This member has now voted for itself, and openraft has saved the vote. Stop acknowledging appends from
+        // leaders of earlier terms.
         let term = Term(rpc.vote.leader_id.term);
         self.shared.promise().vote(term);
         self.shared.contacts.note_vote_saved(term);
@@ -243,7 +247,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if self.shared.contacts.leads() {
             return Err(unreachable("this member is transferring its leadership"));
         }
-        // Every election after a timeout begins with a pre-vote, so withholding the pre-vote delays the election.
+        // Withhold the pre-vote to give another candidate time to win. This delays our own campaign, because a campaign
+        // triggered by an election timeout always starts with a pre-vote.
         if !self.shared.contacts.may_ask_for_election(self.shared.reports.sync_time(&self.node.name)) {
             return Err(unreachable("this member waits for another candidate"));
         }

@@ -1,6 +1,6 @@
-//! After a start this member neither votes nor campaigns, because its previous process may have granted leases. The
-//! quarantine lasts until they have all expired (FENCING.md, hole 2). The member is also quarantined after it has
-//! wrongly considered a leader dead.
+//! The quarantine is a period after a restart in which this member neither votes nor campaigns. The previous process
+//! may have granted leases, and the quarantine lasts until they have all expired (FENCING.md, hole 2). The member is
+//! also quarantined after it has wrongly considered a leader dead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,7 +37,7 @@ impl Quarantine {
         self.until.store(until.as_nanos(), Ordering::Relaxed);
     }
 
-    /// Begins another quarantine now, and returns its end.
+    /// Starts a new quarantine now, and returns the time at which it expires.
     pub(super) fn begin(&self) -> Time {
         let until = clock::now() + self.length;
         self.set(until);
@@ -51,7 +51,7 @@ pub(super) async fn end(shared: Arc<Shared>, until: Time) {
         runtime::sleep(until.since(clock::now())).await;
     }
     fault!(wait "raft.quarantine.end");
-    // Another quarantine may have begun meanwhile.
+    // Leave elections disabled if a new quarantine has started in the meantime.
     if shared.quarantine.until() == until {
         shared.update_elections();
     }

@@ -1,14 +1,14 @@
-//! Whether the group has removed this member, and which names the group still knows.
+//! Tracks whether this member has been removed from the group, and which member names it should still accept.
 //!
-//! The entry that removes a voter also ends replication to it, so that member may never receive the entry. However, the
-//! removed member still reports to the others once a second. Each report identifies the newest membership that includes
-//! the reporter. If another member knows a newer committed membership without the reporter, it answers with the log
-//! position of that membership.
+//! The leader stops replicating to a voter when it removes that voter, so the voter may never receive the log entry of
+//! its own removal. It finds out through its reports instead, which it still sends once a second. Each report
+//! identifies the newest membership that includes the sender. If the receiver has a newer committed membership that
+//! excludes the sender, it responds with the log position of that membership.
 //!
-//! The ledger keeps the names of removed members, and a member with such a name is refused even if a
-//! configuration file still lists it (docs/decisions/0041). A removed name may be added again. A member that
-//! lags behind does not know that yet, and would refuse the added member, which may even be the leader. So
-//! each answer to a report also lists the members of the group.
+//! The ledger lists the names of removed members. Their messages are refused even if a configuration file still lists
+//! them (docs/decisions/0041). However, an operator may add a removed member again. A member whose log lags behind
+//! would keep refusing the re-added member, which may even be the leader by then. To prevent this, each response to a
+//! report also lists the current members of the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,8 +30,8 @@ pub(super) fn position(membership: &StoredMembership) -> u64 {
     membership.log_id().map_or(0, |id| id.index + 1)
 }
 
-/// After this time without a leader, a member outside the group ignores the ledger's list of removed names
-/// (`may_admit`). The limit is long enough for several elections.
+/// How long this member trusts the ledger's list of removed names without hearing from a leader. The limit applies only
+/// while this member is itself outside the group (see `may_admit`). It is long enough for several elections.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
 /// Tracks whether this member still belongs to the group, and stores the member lists that the others report.
@@ -39,12 +39,12 @@ const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 pub(super) struct Inclusion {
     /// The position of the newest membership that includes this member; 0 if none does.
     included_at: AtomicU64,
-    /// The position of a newer membership that excludes this member; 0 if there is none.
+    /// The position of the membership that removed this member; 0 unless this member is currently removed.
     removed_at: AtomicU64,
     rosters: Mutex<Rosters>,
 }
 
-/// The names in a membership, as another member reports them.
+/// The list of member names that another member has reported, with the position of that membership.
 #[derive(Debug)]
 struct Roster {
     position: u64,
@@ -142,15 +142,15 @@ impl Shared {
 
     /// Handles a peer's message that this member was removed by the membership at position `at`.
     ///
-    /// This member ignores the message while it leads with a valid lease, or while its vote is promised to a leader.
-    /// The message is then probably wrong: a promise implies a recent append, and a leader sends appends only to
-    /// members. If the removal did just happen, the promise soon expires, and this member accepts the answer to its
-    /// next report.
+    /// This member ignores the message while it leads with a valid lease, or while its vote is promised to a leader. In
+    /// those cases the message is probably wrong. A promise means that the leader has recently sent us an append, and
+    /// it sends appends only to members. If the removal is real, the promise soon expires, and the peer repeats the
+    /// message in response to our next report.
     pub(super) fn on_told_removed(&self, at: u64) {
         let now = clock::now();
         let leads = self.gate.current().is_some_and(|permit| now < permit.deadline());
-        // A promise ends early if both members have seen the leader exit. The answer does not say what the other member
-        // has seen, so pass `Term(0)`, which means "no exit seen".
+        // The response does not say whether the peer has seen the leader exit, so pass `Term(0)` for "no exit seen".
+        // `may_vote` releases the promise early only if both members have seen the exit.
         let bound = !self.promise().may_vote(now, Term(0));
         if leads || bound || at > MAX_NUMBER {
             tracing::debug!(at, leads, bound, "ignoring a report that the group has removed this member");
@@ -159,9 +159,9 @@ impl Shared {
         }
     }
 
-    /// Records that the membership at position `at` has removed this member, unless a newer one includes it.
-    /// From then on this member neither votes nor campaigns. It gives up the VIP once no route leads to this
-    /// member. Its data stays as it is.
+    /// Marks this member as removed by the membership at position `at`. Does nothing if a newer membership includes
+    /// this member. A removed member neither votes nor campaigns, and gives up the VIP once no route points at it. Its
+    /// data directory is left untouched.
     pub(super) fn mark_removed(&self, at: u64) {
         if !self.inclusion.exclude(at) {
             return;
@@ -177,8 +177,8 @@ impl Shared {
         self.review.notify_one();
     }
 
-    /// Switches elections on or off. They are off in quarantine (FENCING.md, hole 2), after a removal,
-    /// while the data directory is an older copy, and on a clone.
+    /// Enables or disables campaigning. This member must not campaign if it is in quarantine (FENCING.md, hole 2), has
+    /// been removed, has a rolled-back data directory, or is a clone.
     pub(super) fn update_elections(&self) {
         let quarantine_ended = !self.quarantine.is_on() || mutant::on(Mutant::QuarantineCampaign);
         let may = quarantine_ended
@@ -197,9 +197,9 @@ impl Shared {
     /// - the configuration file lists it, and the ledger does not list it as removed;
     /// - another member reports a newer membership that includes it.
     ///
-    /// A member that is outside the group and hears from no leader ignores the ledger's list of removed names. Its list
-    /// may be outdated, because a removed name can be added again. Ignoring the list is safe, because this member has
-    /// no vote.
+    /// The ledger's list of removed names is ignored if we are outside the group ourselves and have not heard from a
+    /// leader recently. Our copy of the ledger may then be stale, and still list a member that has since been added
+    /// again. Ignoring the list is safe, because we cannot vote while we are outside the group.
     pub(super) fn may_admit(&self, name: &Name) -> bool {
         let listed = self.members.iter().any(|m| m.name == *name);
         let Some(raft) = self.raft.get() else { return listed };
@@ -220,7 +220,8 @@ impl Shared {
         included || (listed && !removed) || self.inclusion.rosters().has(name, committed_at, &members)
     }
 
-    /// Keeps the newest roster of another member, and drops those of members that have left.
+    /// Stores the member list reported by the member `from`. Drops any lists reported by members that have since left
+    /// the group.
     pub(super) fn keep_roster(&self, from: Incarnation, position: u64, names: &[String]) {
         let members = self.nodes().into_keys().collect();
         let mut rosters = self.inclusion.rosters();
@@ -228,7 +229,7 @@ impl Shared {
         rosters.keep_only(&members);
     }
 
-    /// The newest membership that this member knows to be committed: its position, and the names in it.
+    /// Returns the position and the member names of the latest committed membership.
     pub(super) fn roster(&self) -> (u64, Vec<String>) {
         let Some(raft) = self.raft.get() else { return (0, Vec::new()) };
         let metrics = raft.server_metrics();
@@ -238,8 +239,9 @@ impl Shared {
         (position(committed), names.into_iter().collect())
     }
 
-    /// Returns the position of the committed membership if the member `who` has been removed from it. `known` is the
-    /// position at which that member last saw itself in the membership, or 0 if it never has.
+    /// Checks whether the member `who` has been removed. If so, returns the position of our committed membership.
+    /// `known` comes from that member's report: it is the position of the last membership that included the member, or
+    /// 0 if there is none.
     pub(super) fn removal_of(&self, who: Incarnation, known: u64) -> Option<u64> {
         let metrics = self.raft.get()?.server_metrics();
         let metrics = metrics.borrow_watched();

@@ -26,8 +26,8 @@ pub type Heard = BTreeMap<Name, (Time, proto::Member)>;
 /// packet.
 const RECENT: usize = 3;
 
-/// The size limit of a report, which the receiver keeps and repeats in every status. A report on 200 route tables
-/// (EC2's quota for a VPC) takes 11 KiB.
+/// The maximum size of a report. It is limited because the receiver stores the report and includes it in every status
+/// response. A report that covers 200 route tables (EC2's quota for a VPC) takes 11 KiB.
 pub const REPORT_MAX_BYTES: usize = 16 * 1024;
 
 /// How many list entries a report may have. The size limit alone is not enough, because an empty entry takes 3 bytes on
@@ -128,10 +128,10 @@ fn missed(report: &proto::Member) -> impl Iterator<Item = &String> {
     report.contacts.iter().filter(|contact| contact.missed).map(|contact| &contact.member)
 }
 
-/// This member's report, and the newest ones of the others.
+/// Holds this member's own report, and the latest report from each other member.
 #[derive(Debug, Default)]
 pub struct Reports {
-    /// The newest round trips to each member, in milliseconds.
+    /// The most recent round-trip times to each member, in milliseconds.
     recent: Mutex<BTreeMap<Name, VecDeque<f64>>>,
     mine: Mutex<proto::Member>,
     changed: Notify,
@@ -151,14 +151,14 @@ impl Reports {
         }
     }
 
-    /// Tells the others this member's tunnel secret. From then on they expect this member's kernel to have the relay
-    /// rules of this vipd version.
+    /// Sends this member's tunnel secret to the other members. They take the secret as a sign that this host has
+    /// installed the relay rules of this vipd version.
     pub fn publish_secret(&self, secret: Secret) {
         self.secrets.publish(secret);
         self.changed.notify_one();
     }
 
-    /// The others' reports.
+    /// Returns a receiver for the other members' latest reports.
     pub fn heard(&self) -> watch::Receiver<Heard> {
         self.heard.subscribe()
     }
@@ -195,16 +195,15 @@ impl Reports {
         let least = took.map(|took| self.least(&name, took));
         self.heard.send_modify(|heard| {
             let mut arrived = clock::now();
-            // The other member may have sent a report on its own connection while this response was in flight. Keep
-            // that report, because it may be newer. No change is lost, since the member reports again after each
-            // change.
+            // If another report from the same member arrived while our request was in flight, prefer it to this
+            // response, because it may be newer. No change is lost, since the member reports again after each change.
             let is_overtaken = |at: Time| took.is_some_and(|took| arrived.since(at) < took);
             if let Some(newer) = heard.get(&name).filter(|(at, _)| is_overtaken(*at)) {
                 (arrived, theirs) = newer.clone();
             }
             let known = heard.get(&name).map(|(_, member)| member);
-            // The sender has just lost contact with a third member, and needs to know whether we still hear that
-            // member. Exchange reports at once to find out.
+            // If the sender has just lost contact with a third member, exchange reports at once. The sender needs to
+            // know whether we can still reach that member.
             if missed(&theirs).any(|name| known.is_none_or(|known| missed(known).all(|old| old != name))) {
                 self.changed.notify_one();
             }
@@ -268,7 +267,7 @@ fn smoothed(before: Option<f64>, took: Duration) -> f64 {
     (smooth * 1000.0).round() / 1000.0
 }
 
-/// In milliseconds, rounded to a microsecond.
+/// Converts `took` to milliseconds, rounded to the nearest microsecond.
 fn millis(took: Duration) -> f64 {
     (took.as_secs_f64() * 1_000_000.0).round() / 1000.0
 }

@@ -4,10 +4,11 @@
 //! includes this member could elect a leader that lacks committed entries. So the member stays out of Raft until it has
 //! joined again with an empty directory.
 //!
-//! Each directory counts its saved changes, and the count never falls. Every message carries the sender's own count,
-//! and the highest count that the sender has heard from the receiver. If the second number exceeds the receiver's own
-//! count, the receiver knows that its directory is an older copy. Only the affected member draws that conclusion,
-//! because reordered messages could mislead the others.
+//! Each member counts the changes saved in its data directory, and this count never decreases. Every message carries
+//! two counts: `saved` is the sender's own, and `known` is the highest count that the receiver has reported to the
+//! sender. If `known` exceeds the receiver's current count, the receiver knows that its directory is an older copy. A
+//! member checks only its own directory. A drop in a peer's count proves nothing, because messages can arrive out of
+//! order.
 //!
 //! ```text
 //!   az-c  812 changes --answer to an append--> az-a  remembers 812 for that directory
@@ -18,7 +19,8 @@
 //!   az-c  abandons the directory, starts again with an empty one, and joins as a new incarnation (`join.rs`)
 //! ```
 //!
-//! The counts are kept in memory. If every member that heard the newer count has restarted since, nobody notices.
+//! The peers' counts are kept only in memory. So a rollback goes undetected if all members that knew the higher count
+//! have since restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, pending};
@@ -45,7 +47,7 @@ pub(super) const OLDER_COPY: &str = "its data directory is an older copy of itse
 /// The interval at which a member asks for permission to start over with an empty directory.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long one member may take to answer.
+/// The timeout for each request for permission to start over.
 const ASK_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The state used to detect that a data directory has been replaced by an older copy.
@@ -90,7 +92,7 @@ impl Copies {
         if known <= saved || self.is_reverted() || mutant::on(Mutant::OlderCopy) {
             return false;
         }
-        // Ignore the report while we hold a permit. Otherwise one false message could depose a valid leader.
+        // Ignore the peer's count while we hold a permit. Otherwise one false message could depose a valid leader.
         if has_permit() {
             tracing::debug!(
                 known,
@@ -143,8 +145,8 @@ enum Directory {
 }
 
 impl Shared {
-    /// Checks whether this directory is an older copy. `known` is the highest count of saved changes that another
-    /// member has heard from it.
+    /// Checks whether our data directory has been rolled back. `known` is the highest count of saved changes that a
+    /// peer has received from us.
     pub(super) fn compare_saved(&self, known: u64) {
         let has_permit = || self.gate.current().is_some_and(|permit| clock::now() < permit.deadline());
         if self.copies.compare(self.store.saved_changes(), known, has_permit) {
@@ -165,8 +167,9 @@ fn has_majority_without(
     })
 }
 
-/// Decides, on the leader, whether a member may abandon a directory that is an older copy. The other members must have
-/// a majority. Otherwise the abandoned log might hold the last copy of an entry.
+/// Runs on the leader, and decides whether a member may abandon its rolled-back data directory. This is allowed only if
+/// the other members form a majority without that member. Otherwise the abandoned log might hold the last copy of an
+/// entry.
 pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) -> Result<(), JoinError> {
     let raft = shared.raft.get().filter(|raft| raft.is_leader()).ok_or(JoinError::NotLeader)?;
     shared.is_of_this_group(request)?;
@@ -187,8 +190,8 @@ pub(super) fn allow_start_over(shared: &Shared, request: &proto::JoinRequest) ->
         "its data directory is an older copy of itself: it lacks entries that it had acknowledged. It starts over with an \
          empty directory and joins again"
     );
-    // The member itself says that it no longer uses this directory. So the new incarnation may join without the usual
-    // wait for the old one to fall silent.
+    // Let the new incarnation join without the usual wait for the old one to fall silent. The member itself has told us
+    // that it no longer uses the old directory.
     shared.contacts.forget_answer(old);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The members' tunnel secrets. They are sent in a separate field from the reports, so that they can never appear in
-//! status output.
+//! The members' tunnel secrets. They are sent alongside the reports rather than inside them, so that they can never
+//! appear in status output.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -8,7 +8,8 @@ use tokio::sync::watch;
 
 use crate::model::{Name, Secret};
 
-/// This member's secret, and the newest one of each other member. A member of version 0.3 or older has none.
+/// Holds this member's tunnel secret, and the latest secret received from each other member. Members that run version
+/// 0.3 or older have no secret.
 #[derive(Debug, Default)]
 pub struct Secrets {
     own: OnceLock<Secret>,

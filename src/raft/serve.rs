@@ -1,5 +1,5 @@
-//! The peer port, which answers the other members. Sender and receiver of a message are checked before Raft sees it
-//! (FENCING.md, hole 9). A member in quarantine votes for nobody (hole 2).
+//! Serves the other members' requests on the peer port. The sender and the intended recipient of each message are
+//! verified before Raft sees the message (FENCING.md, hole 9). A member in quarantine does not vote (hole 2).
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -82,7 +82,7 @@ impl Shared {
         }
     }
 
-    /// The message must be meant for this member's cluster.
+    /// Checks that `cluster`, the cluster name in a message, matches our own.
     fn is_ours(&self, cluster: &str) -> Result<(), Status> {
         match cluster.parse::<Name>() {
             Ok(meant) if meant == self.cluster => Ok(()),
@@ -174,8 +174,9 @@ impl PeerService {
         Ok(raft)
     }
 
-    /// Whether this member may vote at all. It must not vote in quarantine, after its removal, or while its own permit
-    /// is open. A leader closes its permit before a transfer, so it can vote for the target.
+    /// Checks whether this member may vote at all. It must not vote while in quarantine, after its removal, or while it
+    /// holds a valid permit. A leader gives up its permit before a leadership transfer, so it can still vote for the
+    /// target.
     fn may_vote(&self) -> Result<(), Status> {
         let now = clock::now();
         if now < self.0.quarantine.until() && !mutant::on(Mutant::QuarantineVote) {
@@ -192,7 +193,8 @@ impl PeerService {
         Ok(())
     }
 
-    /// Whether this member is free of its promise to a leader. In a transfer the leader itself releases the promise.
+    /// Returns true if no promise to a leader prevents this member from voting. This is always true in a leadership
+    /// transfer, because the leader itself has released the promise.
     fn is_free(&self, ended_term: u64, leadership_transfer: bool) -> bool {
         leadership_transfer || self.0.promise().may_vote(clock::now(), Term(ended_term))
     }
@@ -213,7 +215,8 @@ impl PeerService {
     fn expect_takeover(&self, request: &TransferLeaderRequest<TypeConfig>, stated_sync: Duration) {
         let target = Incarnation(*request.to_node_id());
         if target != self.0.me {
-            // A leader of version 0.2 does not send the target's sync time, so the target's own report counts too.
+            // Also use the disk sync time from the target's own report, because a leader that runs version 0.2 does not
+            // send `stated_sync`.
             let reported = self.0.node(target).map(|node| self.0.reports.sync_time(&node.name));
             self.0.contacts.note_transfer(stated_sync.max(reported.unwrap_or_default()));
         } else if self.0.contacts.note_asked_to_lead(Term(request.from_leader().leader_id.term)) {
@@ -318,8 +321,8 @@ impl Peer for PeerService {
         let mut response = if self.is_free(ended, transfer) {
             raft.vote(rpc).await.map_err(internal)?
         } else {
-            // Refuse without asking openraft. Its own lease may have been cancelled (docs/decisions/0020), so it might
-            // grant the vote.
+            // Refuse the vote here instead of passing the request to openraft. vipd may have cancelled openraft's
+            // leader lease (docs/decisions/0020), in which case openraft might grant the vote.
             let last = raft.data_metrics().borrow_watched().last_log;
             VoteResponse::new(raft.server_metrics().borrow_watched().vote, last, false)
         };
@@ -420,8 +423,8 @@ impl Peer for PeerService {
         Ok(Response::new(answer))
     }
 
-    /// Acknowledges and ignores a list of connections. A member of version 0.2 waits for the acknowledgement before it
-    /// hands over.
+    /// Acknowledges the list of connections that version 0.2 sends before a handover. The list is ignored, but the
+    /// sender waits for the acknowledgement before it hands over.
     async fn relay(&self, request: Request<proto::RelayRequest>) -> Answer<proto::RelayResponse> {
         let (principal, request) = open(request)?;
         self.admit(&principal, request.envelope.as_ref())?;

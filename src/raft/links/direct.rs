@@ -1,5 +1,6 @@
-//! Calls between virtual members. The simulated network carries the messages as values, because HTTP and gRPC's framing
-//! would take most of the simulation's time. A [`Port`] can still pass each message through the production codec.
+//! Calls between virtual members. The simulated network passes messages without serializing them, because HTTP and gRPC
+//! framing would take most of the simulation's time. A [`Port`] can still pass each message through the production
+//! codec.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::proto::peer_server::{Peer as _, PeerServer};
 use crate::raft::{PeerService, Starting};
 use crate::tls::Principal;
 
-/// Carries requests to one address, and the responses back.
+/// The simulated transport to one address. It delivers a request and returns the response.
 pub trait Exchange: Send + Sync + 'static {
     fn exchange(self: Arc<Self>, request: Request) -> BoxFuture<'static, Result<Response, Status>>;
 }
@@ -31,12 +32,12 @@ pub struct Port {
 }
 
 impl Port {
-    /// A port that hands each message to the service as it is.
+    /// Creates a port that passes each message directly to the service, without encoding it.
     pub fn plain<S>(starting: &Starting<S>) -> Self {
         Self { service: PeerService(Arc::clone(&starting.shared)), server: None }
     }
 
-    /// Encodes and decodes each request and each response, as gRPC does between real members.
+    /// Makes this port pass all messages through `server`, so that they are encoded and decoded as in production.
     pub fn behind(self, server: PeerServer<PeerService>) -> Self {
         Self { server: Some(server), ..self }
     }

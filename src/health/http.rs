@@ -37,7 +37,7 @@ const HOLD_INTERVAL: Duration = Duration::from_millis(250);
 /// The connect timeout for the idle connection that is opened after a successful probe.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The address and path for an HTTP check. Made only from an absolute `http://` URL.
+/// The address and path for an HTTP check, parsed from an absolute `http://` URL.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Target {
     host: String,
@@ -92,12 +92,12 @@ pub(super) struct HttpCheck {
     url: String,
     timeout: Duration,
     target: Result<Target, UrlError>,
-    /// True if the configuration sets `health.fall`. A refused connection then counts as one failure towards that
-    /// limit. Otherwise a refusal proves that HAProxy has died.
+    /// True if the configuration sets `health.fall`. If true, a refused connection is an ordinary failure that counts
+    /// towards `fall`. If false, a refused connection is taken as proof that HAProxy has died.
     counts_each: bool,
     held: Option<Held>,
-    /// A request on the held connection. It may outlive its probe, because cancelling the request would close the
-    /// connection, and an HAProxy at its connection limit accepts no new one.
+    /// The request in flight on the held connection. The request is not cancelled when its probe finishes, because that
+    /// would close the connection. An HAProxy at its connection limit would not accept a replacement.
     asking: Option<Pin<Box<dyn Future<Output = Option<Held>> + Send>>>,
     held_at: Option<Instant>,
 }
@@ -127,7 +127,7 @@ enum GetError {
     Request(#[source] hyper::http::Error),
 }
 
-/// Formats `error` with its source. hyper's errors say what failed, and only their sources say why.
+/// Formats `error` together with its `source()`, because hyper's own message omits the underlying cause.
 fn with_sources(error: &hyper::Error) -> String {
     error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }
@@ -201,7 +201,7 @@ impl HttpCheck {
     }
 
     /// Keeps the connection of `answer` open, or opens a new one if the server does not support keep-alive. Does
-    /// nothing if a connection is already held.
+    /// nothing if a connection is already held, or if the last attempt was less than `HOLD_INTERVAL` ago.
     async fn hold(&mut self, answer: Answer) {
         if self.held.is_some() || self.held_at.is_some_and(|at| at.elapsed() < HOLD_INTERVAL) {
             return;
@@ -239,8 +239,8 @@ impl Held {
         is_good(response.status()).then(|| Held::Kept { task, body: Some(response.into_body()), sender })
     }
 
-    /// Returns true when the server has closed the connection. Returns false if the response body is too long, so that
-    /// the connection cannot be held. Cancel-safe.
+    /// Waits until the server closes the connection, and then returns true. Returns false instead if the response body
+    /// exceeds `MAX_BODY`, in which case the caller must drop the connection. Cancel-safe.
     async fn closed(&mut self) -> bool {
         match self {
             Held::Kept { task, body, .. } => {
@@ -259,8 +259,8 @@ impl Held {
                 let _ = task.await;
                 true
             }
-            // No request was sent, so any data is a timeout response (408), after which the server closes the
-            // connection.
+            // Treat incoming data like a close. We sent no request, so the data can only be a timeout response (408),
+            // which the server sends just before it closes the connection.
             Held::Bare(stream) => {
                 let _ = stream.read(&mut [0; 64]).await;
                 true
@@ -317,8 +317,8 @@ async fn get(target: &Target) -> Result<Answer, GetError> {
         .await
         .map_err(GetError::Exchange)?;
     let request = request(target).map_err(GetError::Request)?;
-    // The task's result is not needed: if the connection breaks, the request fails. The task ends at the latest when
-    // `sender` is dropped.
+    // Ignore the task's result, because a broken connection also makes the request fail. The task does not leak: it
+    // exits when `sender` is dropped, if not before.
     let task = tokio::spawn(async move { drop(connection.await) });
     let response = sender.send_request(request).await.map_err(GetError::Exchange)?;
     Ok(Answer { response, task, sender })

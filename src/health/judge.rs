@@ -1,4 +1,5 @@
-//! Turns the probes of a check into its verdict, and combines the verdicts. It has no clock and does no IO.
+//! Turns a check's probe results into a verdict, and combines the verdicts of all checks. This module reads no clock
+//! and does no IO.
 //!
 //! Built-in and external checks use the same rules.
 
@@ -27,10 +28,11 @@ pub(super) enum Probe {
     Failed(String),
     /// A failure: a new connection got no response in time. HAProxy is either frozen or busy.
     TimedOut(String),
-    /// A failure: the check ran and gave a negative result. The cause may be one that all members share.
+    /// A failure: the check ran and gave a negative result, such as an HTTP error status. The same cause may affect all
+    /// members.
     Rejected(String),
-    /// The response is late because of load, and HAProxy is known to work. The probe counts as passed, but cannot clear
-    /// an unhealthy verdict that `Rejected` caused.
+    /// HAProxy is working, but the response is late because of load. The probe counts as passed. However, a check that
+    /// is unhealthy because of a `Rejected` probe stays unhealthy.
     Busy(String),
     /// Nothing is listening on the socket, even after an immediate retry. If the process was seen alive earlier, it has
     /// died. Otherwise it has not started yet, or the socket path is wrong.
@@ -61,7 +63,8 @@ pub(super) struct Judge {
     rise: u32,
     fall: u32,
     condition: Condition,
-    /// Counts consecutive probes: successes while the condition is `Down`, and failures while it is not.
+    /// The length of the current streak. It counts successful probes while the condition is `Down`, and failed probes
+    /// otherwise.
     run: u32,
     /// True once a probe has passed or has found a listening process.
     seen_alive: bool,
@@ -153,7 +156,7 @@ impl Judge {
         self.is_dead && self.mute.is_none() && matches!(self.condition, Condition::Down(_))
     }
 
-    /// Whether there are failures, but not yet enough for a verdict.
+    /// Returns true if the latest probes have failed, but their number has not reached `fall` yet.
     pub(super) fn is_falling(&self) -> bool {
         self.run > 0 && !matches!(self.condition, Condition::Down(_))
     }
@@ -201,9 +204,9 @@ impl Judge {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Verdict {
     pub health: Health,
-    /// True if the verdict is only weak evidence. An unresponsive runtime socket is a weak failure. A successful TCP
-    /// check is a weak pass, because the kernel accepts connections even for a frozen process. A weak failure is
-    /// ignored if another check passes with a strong verdict.
+    /// True if the verdict is only weak evidence. An unresponsive runtime socket is weak evidence of a failure, and is
+    /// ignored if another check gives strong evidence of health. A successful TCP check is weak evidence of health,
+    /// because the kernel accepts connections even for a frozen process.
     pub is_weak: bool,
 }
 
@@ -248,16 +251,16 @@ pub(super) fn combine(verdicts: &[Verdict]) -> Health {
 }
 
 /// Combines the spreads of the failing checks. A *spread* is the extra time that other members may need to detect the
-/// same failure. The shortest spread is used, because a single failure that can only be local justifies an immediate
-/// handover.
+/// same failure. It is zero for a failure that can only be local, such as a dead HAProxy. The shortest spread wins,
+/// because one local failure is enough to justify an immediate handover.
 pub(super) fn combine_spreads(
     failing: impl Iterator<Item = Duration>,
     proxies: Option<&ProxiesDown>,
 ) -> Duration {
     let shortest = failing.min().unwrap_or_default();
     if !shortest.is_zero() && proxies.is_some_and(|down| down.count > 0) {
-        // The cause may be a backend without servers. Wait longer, because each HAProxy detects that at a different
-        // time.
+        // The checks may be failing because a backend has lost all its servers. Allow at least `SERVER_SPREAD`, because
+        // each member's HAProxy detects the loss at a different time.
         shortest.max(SERVER_SPREAD)
     } else {
         shortest

@@ -1,9 +1,9 @@
 //! Checks whether HAProxy is healthy.
 //!
-//! The HTTP check sees what clients see. The runtime socket is a side channel with few connections. So a socket that
-//! does not answer is tolerated at first, provided that an HTTP check is configured and passes. If the socket stays
-//! silent, HAProxy counts as frozen even if the HTTP check passes, because another program may serve that page. If
-//! nobody listens on the socket any more, HAProxy always counts as unhealthy.
+//! The HTTP check sees what clients see, whereas the runtime socket is a side channel that allows only a few
+//! connections. An unresponsive socket is therefore tolerated for a short time, as long as an HTTP check passes. After
+//! that time, HAProxy counts as frozen. The HTTP check cannot rule that out, because another program may be serving its
+//! URL. If HAProxy stops listening on the socket, it always counts as unhealthy.
 //!
 //! ```text
 //!   RuntimeSocket --Probe--> Judge --Verdict--+
@@ -12,10 +12,10 @@
 //!   proxies::read -------------------Reading--+
 //! ```
 //!
-//! A check performs single probes, each with a deadline. The check's `Judge` counts the results and produces the
-//! verdict, without a clock or IO. Each check runs in its own task, so a hung check does not delay the others. A probe
-//! that times out while HAProxy is busy counts as passed, because after a failover the same clients would overload the
-//! next HAProxy. [`external`] adds the checks that run outside vipd.
+//! Each check sends one probe at a time, with a deadline. The check's `Judge` counts the results and produces the
+//! verdict, without a clock or IO. Each check runs in its own task, so a hung check does not delay the others. If an
+//! HTTP or TCP probe times out while HAProxy is busy, the probe counts as passed. A failover would not help, because
+//! the same clients would overload the next HAProxy. [`external`] adds the checks that run outside vipd.
 
 mod board;
 pub mod external;
@@ -63,7 +63,8 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let (tx, rx) = watch::channel(Checkup::default());
     let tx = Arc::new(tx);
     if checks.is_empty() {
-        // Keep the sender alive while there are receivers. They would see a dropped sender as a change.
+        // Keep the sender alive while there are receivers, because dropping it would wake them as if the health had
+        // changed.
         tokio::spawn(async move { tx.closed().await });
         return rx;
     }
@@ -89,8 +90,8 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     rx
 }
 
-/// Like [`spawn`], but restarts the checks when their configuration changes. The old verdict is kept until the new
-/// checks produce their first one, or for at most 5 s, so that a reload alone does not move the VIP.
+/// Like [`spawn`], but restarts the checks when their configuration changes. The old verdict stays in effect for up to
+/// 5 s while the new checks reach their first verdict. This keeps the reload itself from moving the VIP.
 pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> {
     let mut wanted = config.borrow_and_update().config.health.clone();
     let mut verdicts = spawn(&wanted);
@@ -119,7 +120,8 @@ pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> 
     rx
 }
 
-/// How long a reload waits for the first verdict of new checks: ten times the usual `interval + timeout x fall`.
+/// How long a configuration reload waits for the first verdict of the new checks. This is ten times what a verdict
+/// usually needs (`interval + timeout x fall`).
 const FIRST_VERDICT_WAIT: Duration = Duration::from_secs(5);
 
 /// The delays between connection attempts. Retries are needed because nothing may be listening for a moment while
@@ -136,7 +138,8 @@ const STIR_GAP: Duration = Duration::from_millis(20);
 /// several seconds, HAProxy's own watchdog terminates the process.
 const BUSY_MAX: Duration = Duration::from_secs(5);
 
-/// How often HAProxy's frontends and backends are read, and the shortest pause between two readings.
+/// How often the state of HAProxy's frontends and backends is read. A probe can request an earlier reading, but
+/// readings are always at least `READING_GAP` apart.
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 const READING_GAP: Duration = Duration::from_millis(100);
 
@@ -160,7 +163,7 @@ impl Check {
         }
     }
 
-    /// Returns when there is a reason to probe before the interval has passed.
+    /// Waits until the check's held connection closes, which calls for an early probe. Never returns for a TCP check.
     async fn stirred(&mut self) {
         match self {
             Check::Socket(socket) => socket.closed().await,

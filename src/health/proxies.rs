@@ -1,6 +1,6 @@
-//! Reads from HAProxy's runtime socket whether it is busy, and which frontends and backends are down.
+//! Queries HAProxy's runtime socket to learn whether HAProxy is busy, and which frontends and backends are down.
 //!
-//! Each reading has a connection of its own, so that a long answer never delays the check that notices HAProxy's death.
+//! Each query opens its own connection, so that a large response never delays the liveness check on the same socket.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,8 +25,8 @@ const MAX_ANSWER: u64 = 4 << 20;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A limit counts as reached at this percentage. It is below 100, because a reading may be taken after one client has
-/// left and before the next is accepted.
+/// A limit counts as reached when its usage is at least this percentage. The value is below 100 because even a full
+/// HAProxy briefly has a free slot whenever a client disconnects.
 const REACHED_PERCENT: u64 = 95;
 
 /// An HAProxy that is idle for less than this percentage of its time may be too busy to accept connections.
@@ -41,13 +41,13 @@ pub(super) struct Reading {
     pub load: Option<Load>,
     /// HAProxy has processor time to spare.
     pub is_idle: bool,
-    /// `None` while a server has not had its first check.
+    /// The proxies that are down. `None` until a newly started HAProxy has checked all its backend servers.
     pub down: Option<ProxiesDown>,
     /// The PID of the process that listens on the socket. After a reload, this is the newest HAProxy process.
     pub process: Option<u32>,
 }
 
-/// Why HAProxy makes clients wait. The text names the setting.
+/// The reason why HAProxy is delaying clients. The string names the HAProxy limit that has been reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Load {
     /// HAProxy or a frontend has reached its `maxconn`.
@@ -60,8 +60,8 @@ pub(super) enum Load {
 pub(super) async fn read(path: &Path) -> Option<Reading> {
     let answer = ask(path, COMMANDS).await?;
     let mut reading = parse(&answer)?;
-    // A new process reports its servers as UP until it has checked them. Until then, discard the number of proxies that
-    // are down, or this member would look healthier than the others.
+    // Do not report which proxies are down until HAProxy has checked all its servers. A new process shows unchecked
+    // servers as UP, which would make this member look healthier than the others.
     if Info(&answer).number("Uptime_sec") < FIRST_CHECKS_S {
         let servers = ask(path, SERVERS_COMMAND).await;
         if servers.is_none_or(|servers| has_unchecked_server(&servers)) {
@@ -82,16 +82,16 @@ async fn ask(path: &Path, commands: &[u8]) -> Option<String> {
     tokio::time::timeout(READ_TIMEOUT, exchange).await.ok()?
 }
 
-/// Whether any server has not finished its first check. Its `check_status` is `INI` before that check, and `* INI`
-/// during it.
+/// Returns true if any server is still waiting for its first check result. HAProxy shows the `check_status` as `INI`
+/// before the first check, and as `* INI` while that check runs.
 fn has_unchecked_server(servers: &str) -> bool {
     let mut rows = servers.lines().map(|line| line.split(','));
     let column = rows.next().and_then(|mut header| header.position(|name| name == "check_status"));
     column.is_some_and(|column| rows.any(|mut row| matches!(row.nth(column), Some("INI" | "* INI"))))
 }
 
-/// Parses the responses to `show info` and `show stat`. Each must end with an empty line, because a truncated response
-/// would hide proxies.
+/// Parses the responses to `show info` and `show stat`. Returns `None` unless both end with an empty line, because a
+/// truncated response could be missing some proxies.
 pub(super) fn parse(answer: &str) -> Option<Reading> {
     let (info, rest) = answer.split_once("\n\n")?;
     let (table, _) = rest.split_once("\n\n")?;
@@ -155,7 +155,8 @@ fn down(proxies: &[Proxy<'_>]) -> ProxiesDown {
 pub(super) struct Info<'a>(pub &'a str);
 
 impl Info<'_> {
-    /// The id of the process. `None` with `nbproc`, where several processes share the socket on purpose.
+    /// Returns HAProxy's PID. Returns `None` if `nbproc` is above 1, because several processes then share the socket by
+    /// design.
     pub(super) fn process(&self) -> Option<u32> {
         u32::try_from(self.number("Pid")).ok().filter(|pid| *pid > 0 && self.number("Nbproc") <= 1)
     }
@@ -194,8 +195,8 @@ struct Proxy<'a> {
 }
 
 impl Proxy<'_> {
-    /// Whether the proxy is down, stopped or paused. A backend that is configured without servers, such as that of a
-    /// statistics page, is `UP`.
+    /// Returns true if the proxy is down, stopped or paused. HAProxy reports a backend with no configured servers (a
+    /// statistics page, for example) as `UP`.
     fn is_down(&self) -> bool {
         matches!(self.status, "DOWN" | "STOP" | "PAUSED")
     }

@@ -14,13 +14,13 @@ use super::AGAIN_AFTER;
 use super::judge::Probe;
 use super::proxies::Info;
 
-/// Sent first on each connection. `prompt` keeps it open after an answer, and `set timeout cli` keeps HAProxy from
-/// closing it after 10 idle seconds (HAProxy's management guide, section 9.3). The new timeout of one day exceeds any
-/// probe interval.
+/// The commands that are sent first on each connection. `prompt` keeps the connection open after a response.
+/// `set timeout cli` raises the idle timeout from 10 seconds to one day, which exceeds any probe interval (HAProxy's
+/// management guide, section 9.3).
 const GREETING: &[u8] = b"prompt; set timeout cli 1d\n";
 
 /// The command that each probe sends. It needs only the lowest privilege level (`user`), and goes through HAProxy's own
-/// event loop. The answer says whether the process is an old one that is stopping.
+/// event loop. The response also shows whether the process is stopping, as the old process does after a reload.
 const QUESTION: &[u8] = b"show info\n";
 
 /// The maximum size of a response. HAProxy 2.6 sends about 3 KiB, a twentieth of this limit.
@@ -59,7 +59,7 @@ enum Exchange {
     NotHaproxy,
 }
 
-/// The meaning of the bytes that have arrived so far.
+/// The classification of a response, which may still be incomplete.
 #[derive(PartialEq, Eq, Debug)]
 enum Answer {
     Partial,
@@ -93,7 +93,7 @@ impl RuntimeSocket {
                 Ok(n) => unasked += n,
             }
             if unasked > MAX_UNASKED || held.heard.len() > MAX_ANSWER {
-                // This is not HAProxy. The next probe opens a new connection.
+                // HAProxy would never send this much, so drop the connection. The next probe opens a new one.
                 self.held = None;
                 return pending().await;
             }
@@ -119,7 +119,7 @@ impl RuntimeSocket {
                 Exchange::Stopping | Exchange::Closed => self.held = None,
             }
         }
-        // HAProxy has reloaded or died. A new connection tells which: after a reload, the new process answers.
+        // Connect again to find out whether HAProxy has reloaded or died. After a reload, the new process responds.
         let mut probe = self.open(was_held).await;
         for pause in AGAIN_AFTER {
             if matches!(probe, Probe::Passed | Probe::Mute(_) | Probe::Silent(_)) {
@@ -178,8 +178,8 @@ impl RuntimeSocket {
         }
     }
 
-    /// The result if a new connection gets no response. HAProxy limits the connections to its runtime socket, so a full
-    /// socket looks the same as a frozen process.
+    /// Returns the probe result for a new connection that gets no response. The result is inconclusive: HAProxy may be
+    /// frozen, or its runtime socket may just have reached its connection limit.
     fn full(&self, what: &str) -> Probe {
         Probe::Silent(self.says(&format!(
             "{what}: others may hold all its connections (`stats maxconn` in the section global of haproxy.cfg, 10 if not \
@@ -205,8 +205,9 @@ impl RuntimeSocket {
 }
 
 impl Held {
-    /// Sends the command, unless one is still unanswered, and reads until the answer is complete. Cancel-safe: received
-    /// bytes are kept, and the command is marked as sent before its first byte leaves.
+    /// Sends `show info` and reads the whole response. If an earlier command is still unanswered, reads its response
+    /// instead of sending again. Cancel-safe: received bytes are kept, and the command is marked as sent before the
+    /// write starts.
     async fn exchange(&mut self) -> Exchange {
         if !self.asked {
             self.asked = true;

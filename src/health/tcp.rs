@@ -1,4 +1,4 @@
-//! The TCP check: one connection, on which nothing is sent.
+//! The TCP check. Each probe opens a connection and closes it without sending data.
 //!
 //! This check proves only that a port is open, because the kernel accepts connections even for a frozen process.
 
@@ -15,8 +15,8 @@ pub(super) struct TcpCheck {
     /// `HOST:PORT`
     address: String,
     timeout: Duration,
-    /// True if the configuration sets `health.fall`. A refused connection then counts as one failure towards that
-    /// limit. Otherwise a refusal proves that HAProxy has died.
+    /// True if the configuration sets `health.fall`. If true, a refused connection is an ordinary failure that counts
+    /// towards `fall`. If false, a refused connection is taken as proof that HAProxy has died.
     counts_each: bool,
 }
 

@@ -30,11 +30,11 @@ pub struct Hello {
     pub name: Option<String>,
 }
 
-/// What vipd sends.
+/// A message from vipd to a checker.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "kebab-case")]
 pub enum Request {
-    /// Run the command once, now.
+    /// Tells the checker to run its command once, immediately.
     Run {
         name: String,
         timeout_ms: u64,
@@ -42,7 +42,7 @@ pub enum Request {
     Refuse(Refusal),
 }
 
-/// Why vipd does not accept a checker.
+/// The reason why vipd refuses a checker.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Refusal {
     /// True if the checker did not name a configured check. False if the check exists, but this checker is not allowed

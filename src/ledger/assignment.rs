@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::{Claim, REASON_CHARS};
 use crate::model::{Epoch, Name, Resource, RouteTableId, Term, WallMs};
 
-/// How many reassignments are kept, and how many resources each one names. With these limits the history adds at most
-/// 100 KiB to a snapshot.
+/// The maximum number of reassignments in the history, and of resources listed per reassignment. With these limits the
+/// history adds at most 100 KiB to a snapshot.
 const REASSIGNMENTS_KEPT: usize = 128;
 const RESOURCES_NAMED: usize = 8;
 
@@ -18,12 +18,12 @@ pub struct Assignment {
     /// The log index of the newest change; 0 before the first one.
     pub version: u64,
     pub is_zonal: bool,
-    /// The zone of each route table that belongs to exactly one zone. The ledger stores the zones so that a failover
-    /// does not have to read them from EC2.
+    /// Maps route tables to their zones. A table is listed only if it belongs to exactly one zone. The ledger stores
+    /// the zones so that a failover does not have to read them from EC2.
     pub zones: BTreeMap<RouteTableId, Name>,
     pub servers: BTreeMap<Resource, Name>,
-    /// The resources whose reassignment has not been confirmed by a read-back yet. Each maps to its previous servers,
-    /// which it may still point to.
+    /// The resources whose reassignment has not been confirmed by a read-back yet. Each value lists the resource's
+    /// previous servers, because the resource may still point to one of them.
     pub unconfirmed: BTreeMap<Resource, BTreeSet<Name>>,
     /// The term and time at which zonal routing was turned off. Set only if the latest change turned it off.
     pub ended: Option<(Term, WallMs)>,
@@ -31,8 +31,8 @@ pub struct Assignment {
     pub history: VecDeque<Reassignment>,
 }
 
-/// The zones and the servers in a log entry. They are grouped by zone and by member to save space, so that the maximum
-/// number of routes fits into one entry.
+/// The compact form of an assignment's `zones` and `servers`, for use in a log entry. Grouping the resources by zone
+/// and by member saves enough space to fit the maximum number of routes into one entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Layout {
     zones: BTreeMap<Name, Vec<RouteTableId>>,
@@ -79,12 +79,12 @@ impl Assignment {
         self.possible_resources(name).next().is_some()
     }
 
-    /// As `may_lead_to`, for route tables only.
+    /// Like `may_lead_to`, but considers only route tables.
     pub fn may_have_table(&self, name: &Name) -> bool {
         self.possible_resources(name).any(|resource| matches!(resource, Resource::Table(_)))
     }
 
-    /// As `may_lead_to`, for Elastic IPs only.
+    /// Like `may_lead_to`, but considers only Elastic IPs.
     pub fn may_have_elastic_ip(&self, name: &Name) -> bool {
         self.possible_resources(name).any(|resource| matches!(resource, Resource::ElasticIp(_)))
     }

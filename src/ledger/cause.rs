@@ -25,11 +25,11 @@ pub enum Cause {
     Ineligible,
     /// EC2 denies the owner permission to change some or all of the routes.
     Permission,
-    /// Some routes have not pointed to a serving member for several seconds, and the owner could not repair them.
+    /// For several seconds, some routes have led to no member that can serve clients. The owner could not repair them.
     Unserved,
     /// The owner is leaving the group.
     Membership,
-    /// An operator asked for it.
+    /// An operator requested the move.
     Operator,
     /// AWS has announced that it will interrupt or terminate the owner's instance.
     Notice,
@@ -48,8 +48,9 @@ impl Reason {
         Self { cause: Cause::Operator, text: ASKED.to_owned() }
     }
 
-    /// The reason for a move away from an ineligible owner. A drained or departing owner gets the specific cause
-    /// `Drain` or `Membership`, even if the move was delayed until another member could take over.
+    /// Returns the reason for a move away from an ineligible owner. The cause is `Drain` for a drained owner, and
+    /// `Membership` for an owner that is leaving the group. This holds even if the move had to wait until another
+    /// member could take over.
     pub fn ineligible(owner: &Name, why: &Ineligible) -> Self {
         let cause = match why {
             Ineligible::Drained => Cause::Drain,
@@ -94,7 +95,7 @@ impl Cause {
         }
     }
 
-    /// The reason that the ledger keeps when `owner` gives the VIP away. `why` has the details, if there are any.
+    /// Builds the reason that is recorded when `owner` hands over the VIP. `why` gives the details, and may be empty.
     pub fn reason(self, owner: &Name, why: &str) -> Reason {
         Reason { cause: self, text: self.words(owner, why) }
     }
@@ -164,7 +165,8 @@ impl Move {
     }
 }
 
-/// The metric label of a move. It comes from a small fixed set, never from the text of an operator or of HAProxy.
+/// Returns the metric label for a move. Labels come from a small fixed set, and never contain free text from an
+/// operator or from HAProxy.
 pub fn label(moved: &Move) -> &'static str {
     match moved.kind {
         Kind::First => FIRST,

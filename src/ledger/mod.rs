@@ -33,15 +33,15 @@ pub mod cause;
 #[cfg(test)]
 mod tests;
 
-/// How many past moves are kept. At one move a night they cover months, and a snapshot stays under 200 KiB.
+/// How many past moves are kept. At one move per night, this is months of history, and a snapshot stays under 200 KiB.
 pub const MOVES_KEPT: usize = 256;
 
 /// The limits on what is stored for each move: the length of the reason, and the number of request ids.
 const REASON_CHARS: usize = 300;
 pub const REQUEST_IDS_KEPT: usize = 64;
 
-/// How many names of removed members are kept; the oldest are dropped. The limit is ample, because each removal takes
-/// an operator's order and a group has only a handful of members.
+/// The maximum number of removed members that the ledger remembers. The oldest names are dropped first. The limit is
+/// ample, because only an operator can remove a member and groups are small.
 pub const REMOVED_KEPT: usize = 256;
 
 /// One entry of the log.
@@ -93,7 +93,7 @@ pub enum Command {
         term: Term,
         at: WallMs,
     },
-    /// EC2 no longer accepts calls signed under an earlier claim, because enough time has passed.
+    /// No call made under an earlier claim can still take effect, because the calls' signatures have expired.
     Calm {
         epoch: Epoch,
     },
@@ -117,10 +117,10 @@ pub enum Command {
         version: u64,
         at: WallMs,
         layout: Option<Layout>,
-        /// With single routing: the server of each Elastic IP. Empty unless every member has version 0.4.
+        /// The member that serves each Elastic IP under single routing. Empty unless every member runs version 0.4.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         elastic_ips: BTreeMap<Resource, Name>,
-        /// For each member that loses a resource, the reason.
+        /// The reasons for the reassignments, keyed by the member that loses resources.
         reasons: BTreeMap<Name, String>,
     },
     /// A read-back has confirmed that `resources` point to their assigned servers. `version` identifies the assignment.
@@ -166,8 +166,8 @@ pub struct Ledger {
     pub claim: Option<Claim>,
     /// A move that was announced and not yet made.
     pub handover: Option<Handover>,
-    /// The routes for which a call's outcome is still unknown, each with the serial of its intent. Only calls under the
-    /// newest claim are listed.
+    /// The routes that have an EC2 call with an unknown outcome. Each value is the serial number of the intent that
+    /// announced the call. Only calls under the newest claim are listed.
     #[serde(with = "pairs")]
     pub unsettled: BTreeMap<RouteKey, u64>,
     /// True if an EC2 call made under an earlier claim still has an unknown outcome.
@@ -183,8 +183,8 @@ pub struct Ledger {
     /// The names of the members in the latest Raft membership.
     #[serde(rename = "seated", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub members: BTreeSet<Name>,
-    /// The names of removed members, the newest last, at most [`REMOVED_KEPT`]. A sender with one of these names is
-    /// refused, even if a configuration file still lists it. Snapshots of older versions lack this field.
+    /// The names of the last [`REMOVED_KEPT`] removed members, oldest first. Messages from these members are refused,
+    /// even if a configuration file still lists them. Snapshots of older versions lack this field.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub removed: VecDeque<Name>,
     /// True if every member runs a version that supports zonal routing and Elastic IPs. Set only in groups that use one
@@ -202,7 +202,7 @@ pub struct Claim {
     pub term: Term,
     pub epoch: Epoch,
     pub at: WallMs,
-    /// The member of the previous claim.
+    /// The owner before this claim.
     pub previous: Option<Name>,
     pub kind: Kind,
     /// The serial number of the latest intent under this claim.
@@ -291,7 +291,7 @@ pub struct Move {
 }
 
 impl Ledger {
-    /// Sets the members. Returns whether somebody was removed.
+    /// Replaces the set of members with `now`. Returns true if any member was removed.
     pub fn set_members(&mut self, now: BTreeSet<Name>) -> bool {
         let before = std::mem::replace(&mut self.members, now);
         self.removed.retain(|name| !self.members.contains(name));
@@ -328,7 +328,7 @@ impl Ledger {
         !self.is_out_of_sync() && !self.assignment.is_zonal && self.assignment.unconfirmed.is_empty()
     }
 
-    /// The most recent owner for which a read confirmed every route.
+    /// Returns the most recent owner whose routes were all confirmed by a read-back.
     pub fn last_routed(&self) -> Option<&Name> {
         self.moves.iter().rev().find(|moved| moved.in_sync).map(|moved| &moved.to)
     }
@@ -353,8 +353,8 @@ impl Ledger {
                 // `term`, which is the term of the leader that appended the entry (Raft paper, section 5.4.2). Also
                 // ignore a duplicate claim, which can occur when commits are slow, so that the epoch does not change.
                 let again = self.claim.as_ref().is_some_and(|c| c.member == *member && c.term == *claimed);
-                // Ignore a drained member's claim. A new leader may propose a claim before it has applied the log entry
-                // that drains it.
+                // Ignore a drained member's claim. A newly elected leader may propose a claim without knowing that it
+                // is drained, because it has not applied the `Drain` entry yet.
                 let drained = self.drained.contains(member) && !mutant::on(Mutant::DrainedClaim);
                 if claimed.0 == term && !again && !drained {
                     self.claim(Epoch(index), member, *claimed, *at, routes);
@@ -377,7 +377,8 @@ impl Ledger {
                     return;
                 };
                 claim.done = true;
-                // A renewal has no move of its own, so its read-back confirms the move of the earlier claim.
+                // A renewal adds no entry to `moves`. If its read-back confirmed all routes, mark the last recorded
+                // move as in sync.
                 if claim.kind == Kind::Renewal && *in_sync {
                     self.moves.back_mut().into_iter().for_each(|last| last.in_sync = true);
                 }

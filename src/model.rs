@@ -91,22 +91,23 @@ impl WallMs {
     }
 }
 
-/// Raft's term (Raft paper, section 5.1). With `leader_id_std`, a term has at most one leader.
+/// A Raft term (Raft paper, section 5.1). vipd uses openraft's `leader_id_std` mode, in which a term has at most one
+/// leader.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Term(pub u64);
 
-/// A claim's log index. A later claim has a greater one.
+/// The log index of a claim. A later claim always has a higher epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
-/// The random Raft id of one data directory. A wiped member comes back with a new one.
+/// A member's random Raft id, which is tied to its data directory. If the directory is wiped, the member gets a new id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 
-/// The random id of one group, made at its first start.
+/// The random id of a group, generated when the group first starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub u128);
@@ -134,7 +135,7 @@ macro_rules! shown {
 shown!(Term "{}", Epoch "{}", Incarnation "{:016x}", GroupId "{:032x}");
 
 /// The maximum length of an untrusted string, in characters. It leaves room for a message that contains two lists of
-/// five member names. A longer text is either forged or too long to be useful.
+/// five members. A longer text is either forged or too long to be useful.
 pub const WORDS_MAX: usize = 400;
 
 /// Truncates untrusted text to [`WORDS_MAX`] characters, for use in an error, a response or the log.
@@ -362,7 +363,7 @@ impl Health {
         matches!(self, Health::Unhealthy(_))
     }
 
-    /// Whether the checks have no verdict.
+    /// Returns true if the checks cannot tell whether HAProxy is healthy.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Health::Unknown(_) | Health::Absent(_))
     }

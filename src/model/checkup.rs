@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::Health;
 
-/// The maximum lag between members in detecting that a backend server has gone down or recovered. HAProxy checks a
-/// server every two seconds by default, and vipd reads the result once a second.
+/// The longest time by which one member may lag behind another in noticing that a backend server is down or has
+/// recovered. HAProxy checks a server every two seconds by default, and vipd reads the result once a second.
 pub const SERVER_SPREAD: Duration = Duration::from_secs(3);
 
 /// The verdict of the health checks, and what else is known about HAProxy.
@@ -17,20 +17,20 @@ pub struct Checkup {
     /// The extra time that other members may need to detect the same failure, if it affects them too. Zero for a dead
     /// or frozen HAProxy, because that failure is local to one host.
     pub spread: Duration,
-    /// The HAProxy limit that keeps new clients waiting. A busy HAProxy counts as healthy, because a move would only
-    /// put the same load on another member.
+    /// If HAProxy is too busy to accept new clients, describes the limit that it has reached. A busy HAProxy counts as
+    /// healthy, because a move would only put the same load on another member.
     pub busy: Option<String>,
     /// A rate limit or a backend's queue delays clients. This is normal in some deployments, so it is not treated as a
     /// problem.
     pub is_throttled: bool,
     /// `None` if HAProxy's frontends and backends were not read.
     pub proxies_down: Option<ProxiesDown>,
-    /// The ids of two HAProxy processes that both accept clients, the older one first.
+    /// Set if two HAProxy processes are accepting clients at the same time. Holds their PIDs, the older process first.
     pub two_processes: Option<[u32; 2]>,
 }
 
 impl Checkup {
-    /// Whether HAProxy makes clients wait. Health checks then have to wait too.
+    /// Returns true if HAProxy is delaying clients because of load. The load delays health checks as well.
     pub fn is_loaded(&self) -> bool {
         self.busy.is_some() || self.is_throttled
     }

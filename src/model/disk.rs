@@ -10,7 +10,8 @@ pub const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// An fsync that has not completed after this time counts as hung.
 pub const STALLED_SYNC: Duration = Duration::from_secs(2);
 
-/// A disk with less free space counts as full, because any growing log file could use up the rest within moments.
+/// A disk counts as full if it has less than this much free space, which a growing log file could use up within
+/// moments.
 pub const FULL_BELOW_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A member's measurements of its disk. The default value describes a healthy disk.
@@ -49,7 +50,7 @@ impl Disk {
 }
 
 impl fmt::Display for DiskProblem {
-    /// A clause about a member, such as "its disk is full (0 KiB free)".
+    /// Formats the problem for use in a sentence about a member, such as "its disk is full (0 KiB free)".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Slow(sync) => write!(f, "its disk is slow (a sync takes {} ms)", sync.as_millis()),

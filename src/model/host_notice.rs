@@ -33,8 +33,8 @@ impl NoticeKind {
     }
 }
 
-/// How soon a host is expected to go down, ordered from best to worst. A notice moves clients only to a member with a
-/// strictly better outlook, which prevents flapping.
+/// How soon a host is expected to go down, ordered from best to worst. When a member receives a notice, its clients
+/// move only to a member with a strictly better outlook. This prevents flapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Outlook {
     #[default]

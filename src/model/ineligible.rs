@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// Why a member is ineligible. Do not reword the messages: the ledger stores them in the reasons of moves
-/// (`ledger/cause.rs`).
+/// Why a member is ineligible. Do not reword the `Display` messages, because the ledger stores them as part of a move's
+/// reason (`ledger/cause.rs`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Ineligible {
     Witness,

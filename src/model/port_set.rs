@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-/// How many of a member's ports are probed.
+/// The maximum number of ports that are probed on each member.
 pub const PORTS_MAX: usize = 8;
 
-/// At most [`PORTS_MAX`] TCP ports. A fixed array avoids allocations, because every step of the engine copies these
-/// sets.
+/// A set of at most [`PORTS_MAX`] TCP ports. Every step of the engine copies these sets, so they use a fixed array to
+/// avoid allocations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PortSet([Option<u16>; PORTS_MAX]);
 

@@ -14,13 +14,13 @@ pub use denial::{NEEDS_LOGIN, split_advice};
 /// longest route takes 92 bytes: an IPv6 VIP in a table whose id has 17 digits.
 pub const ROUTES_MAX: usize = 350;
 
-/// The maximum number of Elastic IPs in a group. Each one needs a secondary private address on every member, and a
-/// large network interface supports 15 addresses.
+/// The maximum number of Elastic IPs in a group. The limit is ample, because each Elastic IP needs a secondary private
+/// address on every member, and a large network interface supports only 15 addresses.
 pub const ELASTIC_IPS_MAX: usize = 16;
 
-/// The time limit for one read of all route tables. The adapter fails a read that takes longer, so the engine waits
-/// this long for a pending read before it starts another. The limit is generous because tables found by tag can fill
-/// many pages, which are read one after the other.
+/// The time limit for one read of all route tables. The adapter fails a read that takes longer. The engine therefore
+/// waits at most this long for a pending read before it starts a new one. The limit is generous because a search by tag
+/// can return many pages, which are fetched sequentially.
 pub const READ_DEADLINE: Duration = Duration::from_secs(30);
 
 /// The term and claim under which a request to EC2 is made. Both are appended to the request's User-Agent.
@@ -37,15 +37,16 @@ pub const ASSOCIATION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The result of one read of the route tables and the Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObservedRoutes {
-    /// The state of each VIP's route in each table that was found, and of each existing Elastic IP of the group.
+    /// The state of each managed route. There is one entry per VIP and route table, and one per Elastic IP of the
+    /// group. Tables and Elastic IPs that were not found have no entries.
     pub routes: RouteMap,
     /// The route tables in update order: first those listed in the configuration, then those found by tag.
     pub tables: Vec<RouteTableId>,
     /// The tables that are listed in the configuration but do not exist.
     pub absent: BTreeSet<RouteTableId>,
-    /// Routes that are only advertised into their table, each with its source, such as
-    /// `vgw-0a1b, a virtual private gateway`. They count as missing, because EC2 replaces only routes that CreateRoute
-    /// made. A created route takes precedence over an advertised one.
+    /// The routes that were advertised into their table rather than created with CreateRoute. Each value describes the
+    /// source, such as `vgw-0a1b, a virtual private gateway`. These routes count as missing, because EC2 cannot replace
+    /// them. A route made with CreateRoute takes precedence over an advertised one.
     pub advertised: BTreeMap<RouteKey, String>,
     /// All Elastic IPs in the region, including those that the group does not manage. Empty if the group manages none.
     pub elastic_ips: BTreeMap<AllocationId, ElasticIp>,
@@ -69,8 +70,8 @@ impl ObservedRoutes {
         (self.elastic_ips, self.own_elastic_ips) = (all, own.to_vec());
     }
 
-    /// Copies the Elastic IPs from the earlier read `before`, if this read lacks them. The stale data does not prove
-    /// where an Elastic IP is now, but still shows which ones exist and which private addresses are taken.
+    /// If reading the Elastic IPs failed, copies them from `before`, which is an earlier result. The stale data does
+    /// not prove where an Elastic IP is now, but still shows which ones exist and which private addresses are taken.
     pub fn keep_elastic_ips_of(&mut self, before: Self) {
         if self.elastic_ip_error.is_some() {
             (self.elastic_ips, self.own_elastic_ips) = (before.elastic_ips, before.own_elastic_ips);
@@ -82,7 +83,7 @@ impl ObservedRoutes {
         self.elastic_ip_error.as_deref().filter(|_| route.is_elastic())
     }
 
-    /// Whether the route's table or allocation does not exist.
+    /// Returns true if `route` refers to a route table or an Elastic IP that does not exist.
     pub fn is_absent(&self, route: &RouteKey) -> bool {
         match route {
             RouteKey::Overlay { table, .. } => self.absent.contains(table),
@@ -128,7 +129,7 @@ pub struct Destination {
     pub private_ip: Option<Ipv4Addr>,
 }
 
-/// For each route table of the VPC, the zones of the subnets that use it.
+/// Maps each route table of the VPC to the zones of the subnets that use the table.
 pub type SubnetZones = BTreeMap<RouteTableId, BTreeSet<Name>>;
 
 /// A route for a VIP in one of the VPC's unmanaged tables. vipd does not update it when the VIP moves.
@@ -195,7 +196,7 @@ pub fn create_command(table: &str, destination: &str, eni: &str) -> String {
 pub enum Outcome {
     /// EC2 made the change.
     Done { request_id: Option<String> },
-    /// Nothing was changed: either EC2 refused, or no byte of the request was sent or ever will be.
+    /// Nothing was changed. Either EC2 refused the request, or the request was never sent and will not be sent later.
     Refused(CloudError),
     /// The fence blocked the call before any part of the request was sent.
     Fenced(Fenced),
@@ -259,7 +260,7 @@ impl CloudError {
         matches!(self, CloudError::Other { code, .. } if code == "RouteAlreadyExists")
     }
 
-    /// Whether the route has to be created instead of replaced, or the other way round.
+    /// Returns true if the call tried to replace a missing route, or to create an existing one.
     pub fn is_wrong_verb(&self) -> bool {
         let is_missing = matches!(self, CloudError::NotFound { code, .. } if code == "InvalidParameterValue");
         is_missing || self.says_route_exists()

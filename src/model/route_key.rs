@@ -59,7 +59,8 @@ impl fmt::Display for RouteKey {
     }
 }
 
-/// A route table or an Elastic IP. EC2 grants permissions by resource, and all routes of a resource lead to one member.
+/// A route table or an Elastic IP. EC2 grants permissions per resource. All of vipd's routes in one resource point to
+/// the same member.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Resource {

@@ -18,7 +18,7 @@ pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 /// must not contain it.
 const SEPARATOR: &str = "; ";
 
-/// Advice after a denied call.
+/// Returns advice on how to grant the permission for a denied call.
 pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
     let caller = Caller::of(message);
     let says = |policy: &str| message.contains(policy);
@@ -50,8 +50,9 @@ pub(super) fn advice(action: &str, resource: &str, message: &str) -> String {
             "take the Deny that matches ec2:{action} out of the policies of {caller}: no Allow outweighs it"
         );
     }
-    // For a Describe call, `*` is the only resource that a policy can allow. For any other call, `*` means that EC2
-    // gave no reason. Neither the resource nor the caller is known then, so no policy statement can be suggested.
+    // A `resource` of `*` means that EC2 gave no reason for the denial. We then know neither the resource nor the
+    // caller, and cannot suggest a policy statement. Describe calls are the exception, because a policy must always
+    // allow them on `*`.
     if resource == "*" && !action.starts_with("Describe") {
         return "EC2 names no policy; vipctl iam-policy prints what the role needs".to_owned();
     }
@@ -94,7 +95,7 @@ pub(super) fn credentials(message: &str) -> (&'static str, &'static str) {
     (none, "attach an instance profile, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 }
 
-/// The caller, as the denial names it: `User: arn:aws:sts::123456789012:assumed-role/vipd/i-0a is not ...`.
+/// The IAM principal named in the error message: `User: arn:aws:sts::123456789012:assumed-role/vipd/i-0a is not ...`.
 #[derive(Default)]
 struct Caller<'a> {
     account: Option<&'a str>,

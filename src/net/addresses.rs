@@ -23,14 +23,15 @@ struct Inner {
     vips: Vec<Vip>,
     lifetime_s: u32,
     present: watch::Sender<bool>,
-    /// The interface's index when it was last found by its name. A renamed interface keeps its index and its addresses.
+    /// The interface's index at the last successful lookup by name. The index still finds the interface and its
+    /// addresses after a rename.
     last_index: AtomicU32,
 }
 
 /// The result of listing the interface's addresses.
 pub(super) struct Seen {
     pub(super) vips: BTreeSet<Vip>,
-    /// The VIPs that have no lifetime even though `lifetime_s` is set. The kernel would never expire them.
+    /// The VIPs that the kernel would never expire, even though `lifetime_s` requires a finite lifetime.
     pub(super) without_lifetime: BTreeSet<Vip>,
 }
 

@@ -8,7 +8,8 @@ use tokio::sync::mpsc;
 use crate::decide::Event;
 use crate::model::Vip;
 
-/// How often the kernel's setting is read. It is one small file in /proc, which hardly ever changes while vipd runs.
+/// How often `disable_ipv6` is polled. Each poll reads one small file in /proc, which hardly ever changes while vipd
+/// runs.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watches whether the kernel would refuse the IPv6 VIPs, and sends an event with the reason on every change.
@@ -33,7 +34,7 @@ fn exists(interface: &str) -> bool {
     std::fs::exists(format!("/proc/sys/net/ipv4/conf/{interface}")).unwrap_or(true)
 }
 
-/// The interface's `disable_ipv6`. `None` if the kernel has no IPv6.
+/// Reads the interface's `disable_ipv6` sysctl. Returns `None` if the kernel has no IPv6 support.
 fn switches(interface: &str) -> Option<String> {
     std::fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{interface}/disable_ipv6")).ok()
 }

@@ -5,9 +5,9 @@ use super::NetError;
 /// CAP_NET_ADMIN's bit in a capability mask (linux/capability.h).
 const CAP_NET_ADMIN: u32 = 12;
 
-/// Ok if this process may set addresses: its effective capabilities include CAP_NET_ADMIN (capabilities(7), `CapEff` of
-/// /proc/self/status). vipd checks this at startup, because a missing capability would otherwise go unnoticed until the
-/// first failover.
+/// Checks that this process has CAP_NET_ADMIN, which it needs to set addresses. The effective capabilities are read
+/// from `CapEff` in /proc/self/status (capabilities(7)). vipd checks this at startup, because a missing capability
+/// would otherwise go unnoticed until the first failover.
 pub fn may_configure() -> Result<(), NetError> {
     let status = std::fs::read_to_string("/proc/self/status").map_err(NetError::Capabilities)?;
     if has_net_admin(&status) { Ok(()) } else { Err(NetError::NotPermitted) }

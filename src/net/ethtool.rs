@@ -1,7 +1,7 @@
 //! Reads the statistics of a network driver, through the program `ethtool`.
 //!
-//! The kernel offers a driver's own statistics only through an ioctl, which would need unsafe code. ethtool's netlink
-//! interface has their names, but not their values.
+//! Reading the statistics directly would need unsafe code, because the kernel exposes them only through an ioctl.
+//! ethtool's netlink interface provides the names of driver statistics, but not their values.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -68,7 +68,8 @@ impl LoopGuard {
         Self { rules, lift, task }
     }
 
-    /// The rules that the kernel had when they were last listed: one per VIP and interface.
+    /// Returns a receiver for the blackhole rules that were in the kernel at the last check. There is one rule per VIP
+    /// and interface.
     pub fn rules(&self) -> watch::Receiver<Vec<(Vip, String)>> {
         self.rules.clone()
     }
@@ -224,7 +225,7 @@ impl Rules {
     }
 }
 
-/// Waits at most `wait` for a message. False if the monitor broke.
+/// Waits up to `wait` for a change notification. Returns false if the monitor socket has failed.
 async fn news(monitor: &mut Monitor, wait: Duration) -> bool {
     match tokio::time::timeout(wait, monitor.next()).await {
         Ok(Some(())) => {
@@ -255,7 +256,8 @@ fn outside(links: Vec<Link>, gateways: &BTreeSet<u32>) -> impl Iterator<Item = S
     links.into_iter().filter(move |l| !inside(l)).map(|l| l.name)
 }
 
-/// The interfaces on which packets from the VPC may arrive now. The one with the preferred default route comes first.
+/// Lists the interfaces on which packets from the VPC may arrive. The interface of the preferred default route comes
+/// first.
 pub(super) async fn outside_interfaces() -> Result<Vec<String>, NetError> {
     ask(|handle| async move {
         let (mut links, routes) = (list_links(&handle).await?, list_routes(&handle).await?);
@@ -337,7 +339,7 @@ fn table(rule: &RuleMessage) -> u32 {
     rule.attributes.iter().find_map(of).unwrap_or(u32::from(rule.header.table))
 }
 
-/// Returns the rules to add, and those to remove: unwanted ones and duplicates.
+/// Returns the rules to add and the rules to remove. A rule is removed if it is unwanted or a duplicate.
 fn compare<M>(mut wanted: BTreeSet<Rule>, found: Vec<(Rule, M)>) -> (BTreeSet<Rule>, Vec<M>) {
     let surplus = found.into_iter().filter_map(|(rule, m)| (!wanted.remove(&rule)).then_some(m)).collect();
     (wanted, surplus)

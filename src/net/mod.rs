@@ -1,5 +1,5 @@
-//! The kernel's network settings: the VIPs on the interface, the rules against loops, and the relay. No other module
-//! uses rtnetlink.
+//! Manages the kernel's network settings: the VIPs on the interface, the rules that prevent routing loops, and the
+//! relay. No other module uses rtnetlink.
 //!
 //! ```text
 //!   driver --add, remove--> Addresses --a socket per request--> kernel
@@ -37,8 +37,8 @@ pub trait Interface: Clone + Send + Sync + 'static {
     /// Adds the address, or adopts it if it exists. Taking an address needs a permit.
     fn add(&self, vip: Vip, permit: &Permit) -> impl Future<Output = Result<(), NetError>> + Send;
 
-    /// Adds the address back after the most recent owner has restarted. No permit is needed, because the routes already
-    /// point to this host.
+    /// Adds the address without a permit. The most recent owner does this after a restart, because the routes still
+    /// point to its host. Members also use this method to add the address under zonal routing.
     fn restore(&self, vip: Vip) -> impl Future<Output = Result<(), NetError>> + Send;
 
     /// Renews the kernel lifetime of an address. Ok if the address does not exist. No permit is needed, because

@@ -16,7 +16,7 @@ use crate::model::{PORTS_MAX, Vip};
 /// Each port is probed on at most two addresses: one IPv4 and one IPv6.
 pub const ADDRESSES_MAX: usize = 2 * PORTS_MAX;
 
-/// The first 32 bits of the IPv6 addresses of EC2's own services, such as the instance metadata.
+/// The 32-bit IPv6 prefix of EC2's own services, such as the instance metadata service.
 const EC2_SERVICES: [u16; 2] = [0xfd00, 0xec2];
 
 /// The interface to the kernel. [`KernelProber`] implements it.
@@ -33,8 +33,8 @@ pub trait Prober: Send + Sync + 'static {
     fn clients(&self, private_ips: Vec<IpAddr>) -> impl Future<Output = Option<Clients>> + Send;
 }
 
-/// The remote ends of the connections that have completed their handshake, grouped by local port. Connections that have
-/// just closed count too.
+/// The clients' socket addresses, grouped by the local port that they connected to. A client is listed once its
+/// handshake has completed, and is still listed just after its connection closes.
 pub type Clients = BTreeMap<u16, BTreeSet<SocketAddr>>;
 
 pub struct KernelProber {
@@ -53,13 +53,13 @@ impl Prober for KernelProber {
             None => vec![self.peer.port()..=self.peer.port()],
         };
         let Ok(network) = survey::network().await else { return Vec::new() };
-        // Prefer the addresses in `private_ips`, because traffic for an Elastic IP arrives at these secondary
-        // addresses.
         let mut served: Vec<IpAddr> =
             self.vips.iter().map(|vip| vip.ip()).chain(private_ips.clone()).collect();
         if self.haproxy_ports.is_none() {
             served = vec![self.peer.ip()];
         }
+        // Prefer the addresses in `private_ips`, because traffic for an Elastic IP arrives at these secondary
+        // addresses.
         let addresses =
             private_ips.into_iter().chain([self.peer.ip()]).chain(network.addresses.iter().copied());
         let own: Vec<IpAddr> =
@@ -86,8 +86,8 @@ impl Prober for KernelProber {
     }
 }
 
-/// Connects, and resets the connection before the last ACK of the handshake leaves. The listener never accepts it, so
-/// HAProxy has no session, no log line and no connection to a backend.
+/// Probes `address` with half a TCP handshake: sends a SYN, and answers the SYN-ACK with a reset instead of an ACK.
+/// HAProxy never sees the connection, so it creates no session, logs nothing and contacts no backend.
 async fn half_handshake(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     sockopt::set_tcp_quickack(&socket, false)?;

@@ -47,7 +47,7 @@ pub(super) fn is_tracking() -> bool {
         .is_ok_and(|count| count.trim() != "0")
 }
 
-/// How many open TCP connections to one of `vips` have a translated destination.
+/// Counts the open TCP connections to `vips` that go through destination NAT.
 pub(super) async fn count(vips: Vec<Vip>) -> io::Result<usize> {
     if nat().await? != Nat::InUse {
         return Ok(0);

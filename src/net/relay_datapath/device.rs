@@ -1,4 +1,4 @@
-//! The VXLAN device, which carries packets between the members by UDP.
+//! The VXLAN device, which carries packets between the members over UDP.
 //!
 //! To send a packet to a member, the rules route it to that member's *gateway*. The gateway is a dummy address that
 //! exists only as a route and a neighbour entry on this device. The neighbour entry holds the member's MAC address,
@@ -38,7 +38,7 @@ const DEVICE_MTU: u32 = 65_000;
 /// MTU.
 const MTU_LOCK: u32 = 1 << 2;
 
-/// VXLAN and UDP headers, and the inner Ethernet header.
+/// The combined size of the VXLAN header, the UDP header and the inner Ethernet header.
 const TUNNEL: u32 = 8 + 8 + 14;
 const IPV4: u32 = 20;
 const IPV6: u32 = 40;
@@ -280,8 +280,8 @@ where
     outcome.map_err(|error| RelayError::of_device(what, error))
 }
 
-/// The source address for packets to other members. It is the peer address if this host can bind to that. Otherwise the
-/// kernel chooses one.
+/// Returns the source address for packets to other members. This is normally the member's own peer address. If the host
+/// cannot bind to it, returns the unspecified address, so that the kernel chooses the source.
 pub(super) fn source(own: &Peer) -> IpAddr {
     let any = match own.address.ip() {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -290,7 +290,8 @@ pub(super) fn source(own: &Peer) -> IpAddr {
     UdpSocket::bind((own.address.ip(), 0)).map_or(any, |_| own.address.ip())
 }
 
-/// The largest TCP segments that fit the tunnel, given the smallest path MTU that the kernel knows for `others`.
+/// Returns the largest TCP segment sizes that fit through the tunnel. They are based on the smallest known path MTU to
+/// any member in `others`.
 pub(super) fn segments(own: &Peer, others: &BTreeSet<Peer>) -> Segments {
     let mtu = |other: &Peer| {
         let socket = UdpSocket::bind((source(own), 0)).ok()?;

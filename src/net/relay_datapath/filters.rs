@@ -33,7 +33,8 @@ const UNAPPROVED_RESET: u32 = 0x5004_0000;
 /// and HAProxy's `bind` then treat a forwarded packet like any other.
 pub(super) async fn deliver_on(interface: &str, device: &Device) -> Result<(), RelayError> {
     let target = ask(|handle| async move { find_interface(&handle, interface).await }).await?;
-    // Offsets count from the IP header, and are multiples of four.
+    // Match the frame's destination MAC address. A u32 offset is relative to the IP header, and must be a multiple of
+    // four.
     let Mac([a, b, c, d, e, f]) = device.mac;
     let keys = vec![
         key(-16, 0xffff, u32::from_be_bytes([0, 0, a, b])),
@@ -43,10 +44,10 @@ pub(super) async fn deliver_on(interface: &str, device: &Device) -> Result<(), R
     replace(device.index, INGRESS, device.port, vec![filter]).await
 }
 
-/// Installs a filter that discards outgoing resets from a VIP unless the nftables rules have approved them. Without the
-/// filter, `nft flush ruleset` would make the kernel reset active forwarded connections until the rules are restored.
-/// The filter redirects the resets to the VXLAN device, which drops them because their destination MAC address belongs
-/// to no member.
+/// Installs a filter that discards outgoing TCP resets from a VIP unless the nftables rules have approved them. The
+/// filter protects forwarded connections after `nft flush ruleset`. Without it, the kernel would answer their packets
+/// with resets until the rules are restored. To discard a reset, the filter redirects it to the VXLAN device. The
+/// device drops the frame, because the destination MAC address belongs to no member.
 pub(super) async fn guard_resets(interface: &str, device: &Device, vips: &[Vip]) -> Result<(), RelayError> {
     let index = ask(|handle| async move { find_interface(&handle, interface).await }).await?;
     let of_vip = |vip: &Vip| filter(reset_from(vip.ip()), TcMirrorActionType::EgressRedir, device.index);

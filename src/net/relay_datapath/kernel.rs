@@ -78,9 +78,9 @@ impl Relay for KernelRelay {
         let messenger = Messenger::new(&self.host, &others).map(Arc::new);
         let messenger =
             messenger.map_err(|source| RelayError::Io { what: "opening a UDP socket", source })?;
-        // Switch to the members' new secrets before loading the rules. A member that has changed its secret already
-        // drops probes that carry the old one. If those probes kept failing during a slow load of the rules, the member
-        // would count as lost and its connections would be reset.
+        // Start using the members' new secrets before loading the rules, which can be slow. Once a member has changed
+        // its secret, it drops any probe that carries the old one. If our probes kept failing until the rules were
+        // loaded, the member could count as lost and its connections would be reset.
         if self.messenger().is_some_and(|before| before.others().eq(messenger.others())) {
             self.set_messenger(Some(Arc::clone(&messenger)));
         }
@@ -190,7 +190,8 @@ impl Tables<'_> {
     }
 }
 
-/// Reads the key of an answer: a MAC address and a port, each padded to a multiple of four bytes.
+/// Parses a key of the set `HEARD`. The key consists of a MAC address and a port, each padded to a multiple of four
+/// bytes.
 fn read_key(key: &[u8]) -> Option<(Mac, u16)> {
     let &[a, b, c, d, e, f, _, _, high, low, _, _] = key else { return None };
     Some((Mac([a, b, c, d, e, f]), u16::from_be_bytes([high, low])))

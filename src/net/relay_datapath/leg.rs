@@ -1,11 +1,11 @@
-//! A *leg* is one hop through the tunnel, and tells the receiver why the packet was sent. The leg is encoded in the
-//! TTL, because a client cannot choose the TTL of a forwarded packet.
+//! A *leg* labels one hop through the tunnel, so that the receiver knows why the packet was sent. The leg is encoded in
+//! the TTL. Clients cannot forge it, because they do not control the TTL of a forwarded packet.
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// Each discriminant is the packet's TTL on arrival. The values are high because NAT may still have to route the packet
-/// to a container.
+/// Each discriminant is the packet's TTL on arrival. The values are high so that the packet survives further hops, for
+/// example when NAT routes it on to a container.
 ///
 /// nftables' `dup` statement decrements the TTL. Unless a rule sets the TTL, a forwarded packet therefore arrives with
 /// the next lower value: `AskNew` becomes `BackFromNew`, `Probe` becomes `Answer`, and so on.

@@ -4,10 +4,10 @@
 //!
 //! - *Directions* are UDP. The source MAC address says which member they are about, and the source port encodes that
 //!   member's roles.
-//! - A *release* is UDP too. It ends the owner's precedence over the host's own vipd.
-//! - A *probe* is TCP. This host's kernel forwards it to the member, whose kernel sends it back. Both treat it like a
-//!   client's packet, so it passes the same outbound firewall rules as a forwarded packet. It returns with the member's
-//!   [`Finding`]s in the source port.
+//! - A *release* is UDP too. It lets the kernel accept directions from its local vipd again.
+//! - A *probe* is TCP. This host's kernel forwards it to the member, whose kernel sends it back. Both kernels treat
+//!   the probe like a client's packet, so it is subject to the same outbound firewall rules as forwarded traffic. The
+//!   source port of the returned probe encodes the member's [`Finding`]s.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,7 +19,7 @@ use super::{Family, Host, Peer};
 use crate::decide::{Directions, HostState};
 use crate::model::{Name, Secret};
 
-/// The source port of a probe, and its destination port ("discard").
+/// The source port of a probe. `PROBED_PORT` is its destination port, the well-known "discard" port.
 pub(super) const PROBE: u16 = 1;
 const PROBED_PORT: u16 = 9;
 
@@ -38,8 +38,9 @@ impl Finding {
     pub(super) const ALL: [Self; 3] = [Self::Address, Self::Traffic, Self::Stall];
 }
 
-/// The flags that a directions message carries in its source port. A cleared bit turns the corresponding switch off.
-/// Version 0.3 ignores `NO_HOLDERS`, `AT_REST` and `HOLDS`. It has only one kind of holder, which `LIKELY` marks.
+/// The flags that a directions message carries in its source port. If the flag for a role is not set, the receiver
+/// turns that role's switch off. Version 0.3 ignores `NO_HOLDERS`, `AT_REST` and `HOLDS`. That version has only one
+/// kind of holder, and recognizes it by the `LIKELY` flag.
 pub(super) const NO_HOLDERS: u16 = 0x200;
 pub(super) const DIRECTIONS: u16 = 0x100;
 pub(super) const AT_REST: u16 = 0x80;
@@ -52,12 +53,12 @@ pub(super) const SPARE: u16 = 0x10;
 pub(super) const BY_OWNER: u16 = 0x8;
 pub(super) const NEW: u16 = 0x4;
 const LIKELY: u16 = 0x2;
-/// Version 0.3 ends its search at this member.
+/// Marks the member that is visited last in a version 0.3 search.
 const LAST: u16 = 0x1;
 pub(super) const ANY_LIKELY: u16 = NEW | LIKELY | LAST;
 
-/// The source port of the message that ends the owner's precedence. Unlike directions, this message does not refer to a
-/// particular member.
+/// The source port of a release message, which lets a kernel accept directions from its local vipd again. Unlike
+/// directions, this message does not refer to a particular member.
 pub(super) const RELEASE: u16 = 0x400;
 
 /// IP protocol numbers.
@@ -67,19 +68,20 @@ const UDP: u8 = 17;
 const IPV4_HEADER: u16 = 20;
 const UDP_HEADER: u16 = 8;
 
-/// The rest of a TCP header after the ports: sequence numbers, a header length of five words, PSH and ACK, a window, no
-/// checksum.
+/// The part of a probe's TCP header that follows the ports. It holds the sequence numbers, a header length of five
+/// words, the flags PSH and ACK, a window size, and a zero checksum.
 const TCP_HEADER_REST: [u8; 16] = [0, 0, 0, 1, 0, 0, 0, 1, 0x50, 0x18, 0xff, 0xff, 0, 0, 0, 0];
 
-/// Sends the messages of one member. A message that cannot be sent counts as lost in transit. The UDP and TCP checksums
-/// are omitted, because the messages are never delivered to a socket.
+/// Sends this member's relay messages. Send errors are ignored, as if the message had been lost in transit. The UDP and
+/// TCP checksums are omitted, because the messages are never delivered to a socket.
 #[derive(Debug)]
 pub(super) struct Messenger {
     socket: UdpSocket,
     own: Peer,
     secret: Secret,
     others: BTreeSet<Peer>,
-    /// One VIP of each IP version, because each version has its own table.
+    /// One VIP per IP version. Each message is sent to all of these, because IPv4 and IPv6 have separate nftables
+    /// tables.
     vips: Vec<IpAddr>,
 }
 
@@ -169,11 +171,12 @@ impl Messenger {
         let secret = host.secret.map(Secret::to_bytes).unwrap_or_default();
         let header = [source.port(), host.address.port(), UDP_HEADER + secret.len() as u16, 0];
         let datagram = [&header.map(u16::to_be_bytes).concat()[..], &secret].concat();
-        // Version 0.3 decrements the TTL when it sends a probe back, and the result must still be a valid `Leg`.
+        // Use `OlderSearch` as the TTL, because it is still a valid `Leg` after a decrement. Version 0.3 decrements the
+        // TTL when it sends a probe back.
         self.send(host, subject, vip, &ip_packet(source.ip(), vip, UDP, Leg::OlderSearch, &datagram));
     }
 
-    /// Sends a VXLAN header (RFC 7348, section 5) and an Ethernet frame.
+    /// Wraps `packet` in an Ethernet frame and a VXLAN header (RFC 7348, section 5), and sends it to `host`.
     fn send(&self, host: &Peer, subject: &Name, vip: IpAddr, packet: &[u8]) {
         let header = [0x0800_0000, device::NETWORK << 8].map(u32::to_be_bytes).concat();
         let ether_type = Family::of(vip).ether_type().to_be_bytes();
@@ -199,7 +202,7 @@ fn ip_packet(source: IpAddr, destination: IpAddr, protocol: u8, leg: Leg, payloa
     [&header, payload].concat()
 }
 
-/// The address at which this member reaches its own device.
+/// Returns the address that this member uses to send messages to its own VXLAN device.
 pub(super) fn own_host(own: &Peer) -> SocketAddr {
     let ip = match device::source(own) {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),

@@ -37,8 +37,8 @@ mod upkeep;
 pub use error::RelayError;
 pub use kernel::{KernelRelay, remove_all};
 
-/// How long a kernel keeps forwarding new connections after it last received directions. The host then serves new
-/// connections itself, which is necessary if vipd has stopped on all members.
+/// How long a kernel keeps forwarding new connections after it last received directions. After this time the host
+/// serves new connections itself. That fallback is needed if vipd has stopped on all members.
 pub const NEW_TARGET_LIFETIME: Duration = Duration::from_secs(5);
 
 /// How long a kernel keeps forwarding established connections after it last received directions. This is long enough
@@ -98,7 +98,8 @@ pub struct Peer {
 /// The result of one round of probes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Probes {
-    /// Each member that was probed, with the age of its newest answer. `None` if it has not answered for some seconds.
+    /// For each probed member, the age of its newest answer and the state that it reported. The value is `None` if the
+    /// member has not answered within [`ANSWER_LIFETIME`].
     pub answers: BTreeMap<Name, Option<(Duration, HostState)>>,
     /// The time since this host last received a packet directly from a client. `None` if that was more than
     /// [`TRAFFIC_LIFETIME`] ago.
@@ -113,7 +114,7 @@ pub trait Relay: Clone + Send + Sync + 'static {
     /// that another program deletes. Directions left by an earlier vipd process stay in effect.
     fn prepare(&self, others: BTreeSet<Peer>) -> impl Future<Output = Result<(), RelayError>> + Send;
 
-    /// Waits until the rules are installed or reloaded. After that, the kernel's directions may be missing or outdated.
+    /// Waits until the rules are installed or reloaded. Freshly loaded rules may have no directions, or outdated ones.
     fn reloaded(&self) -> impl Future<Output = ()> + Send;
 
     /// Sends `directions` to this host's kernel. The kernel ignores them if it has received directions from the owner
@@ -124,8 +125,8 @@ pub trait Relay: Clone + Send + Sync + 'static {
     /// required, because directions can take clients away from that host. Delivery is not guaranteed.
     fn direct(&self, host: &Name, directions: &Directions, permit: &Permit);
 
-    /// Tells the kernel of `host` to accept directions from its local vipd again. A permit is required, so that a
-    /// deposed owner cannot cancel the precedence of the new owner's directions. Delivery is not guaranteed.
+    /// Tells the kernel of `host` to accept directions from its local vipd again. A permit is required, because a
+    /// deposed owner must not release a host that the new owner is directing. Delivery is not guaranteed.
     fn release(&self, host: &Name, permit: &Permit);
 
     /// Probes all other members through the tunnel. A member's kernel answers even if vipd is not running there.

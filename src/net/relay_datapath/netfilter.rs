@@ -1,4 +1,4 @@
-//! Reads netfilter's state by netlink: tables, rules and the elements of sets. The program `nft` makes all changes.
+//! Reads netfilter's tables, rules and set elements over netlink. Changes are made only through the `nft` program.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -33,7 +33,8 @@ pub(super) const NFPROTO_UNSPEC: u8 = 0;
 const NFPROTO_IPV4: u8 = 2;
 const NFPROTO_IPV6: u8 = 10;
 
-/// The number and nftables keyword of each address family in which this or an older vipd creates tables.
+/// The address families that may contain vipd's tables, including tables left by older versions. Each entry has the
+/// family's number and its nftables keyword.
 const TABLE_FAMILIES: [(u8, &str); 4] =
     [(1, "inet"), (NFPROTO_IPV4, "ip"), (5, "netdev"), (NFPROTO_IPV6, "ip6")];
 
@@ -192,7 +193,7 @@ pub(super) fn value<'a>(attributes: &'a [u8], path: &[u16]) -> Option<&'a [u8]> 
     path.iter().try_fold(attributes, |attributes, kind| values(attributes, *kind).next())
 }
 
-/// The value of each attribute of this kind.
+/// Iterates over the values of all netlink attributes of type `kind`.
 fn values(mut attributes: &[u8], kind: u16) -> impl Iterator<Item = &[u8]> {
     let next = move || {
         let [a, b, c, d] = *attributes.first_chunk()?;
@@ -212,13 +213,13 @@ fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
     attribute
 }
 
-/// An IP address in network byte order.
+/// Parses an IP address from `bytes`, which are in network byte order.
 pub(super) fn address(bytes: &[u8]) -> Option<std::net::IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(Into::into);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(Into::into)).ok()
 }
 
-/// A socket that gets a message for each change of any rule or set.
+/// A netlink socket that is notified whenever an nftables rule or set changes.
 pub(super) struct Changes(TokioSocket);
 
 impl Changes {

@@ -1,4 +1,5 @@
-//! Generates the nftables rules. The rules change only when the members or the host's interfaces change.
+//! Generates the nftables rules. The rules depend on the members and on the host's network setup, and do not change
+//! when the VIP moves.
 //!
 //! | file | its chains |
 //! |---|---|
@@ -56,7 +57,7 @@ pub(super) struct Rules {
     pub(super) outside: Vec<String>,
     /// The interface in `outside` on which forwarded packets are delivered.
     pub(super) entry: Option<String>,
-    /// The device's MAC address, which marks the packets that came through the tunnel.
+    /// The VXLAN device's MAC address. A packet with this destination MAC address came through the tunnel.
     pub(super) mac: Mac,
     pub(super) segments: Segments,
     /// True if the host uses destination NAT. nftables' `socket` expression does not find translated connections.
@@ -65,8 +66,8 @@ pub(super) struct Rules {
     pub(super) is_tracking: bool,
 }
 
-/// Returns true if the name `interface` can safely be quoted in an nftables script. The kernel also allows names that
-/// contain quotes, but they do not occur in practice.
+/// Returns true if the name `interface` can safely be quoted in an nftables script. This rejects some names that the
+/// kernel allows, such as names with quotes, which do not occur in practice.
 pub(super) fn quotable(interface: &str) -> bool {
     interface.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c))
 }
@@ -82,18 +83,20 @@ pub(super) fn port(table: &str) -> Option<u16> {
 }
 
 impl Rules {
-    /// The IP versions that need a table: those of the VIPs, and that of the tunnel.
+    /// Returns the IP versions that need a table, which are all versions that a VIP or the tunnel uses.
     pub(super) fn families(&self) -> BTreeSet<Family> {
         self.vips.iter().map(|vip| vip.ip()).chain([self.own.address.ip()]).map(Family::of).collect()
     }
 
-    /// Replaces the rules in one transaction. The sets keep their elements, so forwarding goes on meanwhile.
+    /// Returns a script that replaces the rules in one transaction. The sets keep their elements, so forwarding is not
+    /// interrupted.
     pub(super) fn script(&self) -> String {
         self.families().into_iter().map(|family| Table::new(self, family).script()).collect()
     }
 
-    /// Adds a rule that no packet reaches. Its mere presence makes the kernel reassemble fragments before the hooks,
-    /// without tracking connections. That matters because only a packet's first fragment contains the ports.
+    /// Returns a script that makes the kernel reassemble IP fragments before the hooks run. The rules need whole
+    /// packets, because only the first fragment contains the ports. The script adds a `tproxy` rule that no packet
+    /// reaches. The mere presence of that rule enables reassembly, without enabling connection tracking.
     pub(super) fn reassembly_script(&self) -> String {
         let name = table(self.own.address.port());
         let rule = chain("reassembly", "meta l4proto tcp tproxy to :1\n");
@@ -216,8 +219,8 @@ impl<'a> Table<'a> {
         let is_from_client = format!("{ip} daddr {vips} {ttl} < {} {is_tcp}", Leg::TTLS.start());
         let stays = format!("meta protocol != @{SEARCHING} {flow} != @elsewhere");
         let mut rules = format!("{is_from_client} tcp flags & syn == 0 {stays} accept\n");
-        // SYNs cannot take the fast path with NAT, because no socket matches their destination address. They also
-        // cannot take it while a member runs version 0.3, because every handshake must then be recorded in `young`.
+        // Add a fast path for SYNs, except in two cases. With NAT, the socket lookup would never match a SYN's
+        // destination address. While a member runs version 0.3, every handshake must be recorded in the set `young`.
         if !self.rules.has_nat && !self.has_older() {
             rules += &format!(
                 "{is_from_client} tcp flags & (syn | ack) == syn {stays} iifname {outside} \
@@ -228,7 +231,7 @@ impl<'a> Table<'a> {
         rules
     }
 
-    /// The chains that restrict the tunnel to the members' kernels and their vipds.
+    /// Returns the chains that control access to the tunnel. Only the members' kernels and vipd processes may use it.
     fn tunnel_port(&self) -> String {
         let Self { ip, rules, .. } = self;
         let (mut arriving, mut leaving) = (String::new(), String::new());
@@ -245,15 +248,15 @@ impl<'a> Table<'a> {
         chain("tunnel_port", &arriving) + &chain("own_messages", &leaving)
     }
 
-    /// The rules that admit a member's frame, by rewriting its destination to the device's MAC address. The device
-    /// discards all other frames. A frame from another kernel also gets that member's MAC address as its source, so
-    /// that later rules know the sender.
+    /// Returns the rules that admit frames from members. They rewrite a frame's destination to the device's MAC
+    /// address, because the device discards all other frames. If a member's kernel forwarded the frame, they also set
+    /// the source to that member's MAC address, so that later rules can identify the sender.
     fn admission(&self, members: &str) -> String {
         let Self { ip, rules, .. } = self;
         let mut text = String::new();
-        // Accept tunnel packets only at the peer address, although the device listens on all addresses. Each member
-        // stops its unprivileged users from sending tunnel packets, but that filter covers only packets sent to a peer
-        // address.
+        // Accept tunnel packets only at the peer address, although the device listens on all addresses. Otherwise an
+        // unprivileged user on another member could inject packets. That member's outbound filter blocks such packets
+        // only if they are sent to a peer address.
         let own = device::source(&rules.own);
         if !own.is_unspecified() {
             text += &format!("{ip} daddr != {own} fib daddr type local drop\n");
@@ -313,7 +316,7 @@ fn hook(name: &str, hook: &str, priority: i32, rules: &str) -> String {
     chain(name, &format!("type filter hook {hook} priority {priority}; policy accept;\n{rules}"))
 }
 
-/// An anonymous set, or the value itself if there is only one. nftables compares a single value without a set lookup.
+/// Formats `values` as an anonymous nftables set. A single value is written without braces, which saves a set lookup.
 fn any_of<T: Ord + Display>(values: impl IntoIterator<Item = T>) -> String {
     let values: Vec<String> = BTreeSet::from_iter(values).iter().map(ToString::to_string).collect();
     match &values[..] {

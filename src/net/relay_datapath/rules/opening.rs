@@ -10,9 +10,10 @@ impl Table<'_> {
     pub(super) fn opening(&self) -> String {
         let Self { outside, flow, .. } = self;
         let mac = self.rules.mac;
-        // Adding a connection to the set `young` keeps the rest of its handshake on this host. Normally that is needed
-        // only while the host is searching. It is always needed if a member runs version 0.3, because that member may
-        // start a search at any time, and its search visits this host only once.
+        // The set `young` lists the handshakes that this host is serving, so that their remaining packets are not
+        // forwarded. A SYN that came directly from a client is normally recorded only while the host is searching. If a
+        // member runs version 0.3, every SYN is recorded. That member may start a search at any time, and its search
+        // visits this host only once.
         let is_needed = if self.has_older() { String::new() } else { format!("meta protocol @{SEARCHING} ") };
         let note = format!("update @young {{ {flow} timeout {}s }}", QUEUED_LIFETIME.as_secs());
         let opening = format!(
@@ -21,8 +22,8 @@ impl Table<'_> {
              {is_needed}delete @offered {{ {flow} }} {note} accept\n\
              ether daddr {mac} {note}\n"
         );
-        // Skip the listener check with NAT, because no socket ever matches the packet's destination. In that case only
-        // vipd can detect that HAProxy is gone.
+        // If the host uses NAT, do not check for a listener, because no socket ever matches the packet's destination.
+        // The kernel then cannot tell that HAProxy is gone, so only vipd can detect it.
         let unanswered = if self.rules.has_nat { "" } else { "goto no_listener\n" };
         let enters =
             format!("{}\nmeta protocol @{SEARCHING} jump forward_new\n{unanswered}", turn_on(ENTERED));
@@ -36,9 +37,9 @@ impl Table<'_> {
     fn forward_new(&self) -> String {
         let flow = &self.flow;
         let offers = self.each_member(|name, _| format!("meta protocol @new-{name} jump offer\n"));
-        // If the forwarded SYN matches a listener bound to the VIP, or an old socket with the same ports, add the
-        // connection to `elsewhere`. Otherwise its later packets would match that socket too, and be mistaken for local
-        // ones. `socket transparent <= 1` matches any socket.
+        // A connection that we forward may still match a local socket: either a listener bound to the VIP, or an old
+        // socket with the same ports. Its later packets would then be mistaken for local traffic. To prevent that,
+        // record the connection in the set `elsewhere`. `socket transparent <= 1` matches any socket.
         let mut offer = format!(
             "delete @young {{ {flow} }}\n\
              socket wildcard 1 goto watch\n\
@@ -63,13 +64,14 @@ impl Table<'_> {
         chain("no_listener", &format!("socket transparent <= 1 return\n{spares}"))
     }
 
-    /// The chains that detect stalled forwarding. Probes do not prove that the other member's responses reach the
-    /// clients. The only proof is the client's ACK, which arrives at this host just as its SYN did. Forwarding
-    /// therefore counts as stalled if SYNs keep arriving and none is followed by an ACK.
+    /// Returns the chains that detect stalled forwarding. A member may answer probes even though its responses do not
+    /// reach the clients. Only the client's ACK proves that a response arrived, and that ACK passes through this host
+    /// just as the SYN did. Forwarding therefore counts as stalled if SYNs keep arriving and none is followed by an
+    /// ACK.
     ///
-    /// Retransmitted SYNs are ignored, so that a single connection cannot stop the forwarding of all others. Only ports
-    /// with a listener on this host are watched, because a refused connection also produces no ACK and would look like
-    /// a stall.
+    /// Retransmitted SYNs are ignored, so that a single connection cannot stop the forwarding of all others. A refused
+    /// connection also produces no ACK, and would look like a stall. The rules therefore watch only ports that have a
+    /// local listener, unless the host uses NAT.
     fn watch_handshakes(&self) -> String {
         let flow = &self.flow;
         let (patient, waiting) = (turn_on("patient"), turn_on("waiting"));

@@ -1,8 +1,8 @@
 //! The rules for outgoing packets whose source is a VIP.
 //!
-//! The kernel responds with a reset to a packet of an unknown connection. If another member may have that connection,
-//! the rules suppress the reset and add the connection to the set `elsewhere`. The client's retransmission then starts
-//! a [search](super::search). A reset is allowed only after that search has failed.
+//! When the kernel receives a packet for an unknown connection, it sends a reset. If another member may have that
+//! connection, the rules suppress the reset and add the connection to the set `elsewhere`. The client's retransmission
+//! then starts a [search](super::search). A reset is allowed only after that search has failed.
 
 use super::super::Family;
 use super::super::device::Segments;
@@ -39,8 +39,9 @@ impl Table<'_> {
             + &self.for_local_client()
     }
 
-    /// A firewall may drop the packet of an unknown connection. The kernel then sends no reset, so no search would
-    /// start. This rule therefore adds the connection to the set `elsewhere` when its packet arrives.
+    /// Returns a rule that adds an unknown connection to the set `elsewhere` as soon as one of its packets arrives.
+    /// Normally the connection is added when the kernel tries to reset it. But if a firewall drops the packet first,
+    /// there is no reset, and a search would never start.
     pub(super) fn note_unknown(&self, vips: &str) -> String {
         let Self { ip, flow, .. } = self;
         format!(
@@ -51,8 +52,9 @@ impl Table<'_> {
         )
     }
 
-    /// The chain for outgoing SYN-ACKs. It clamps the MSS to leave room for the tunnel's headers. A SYN-ACK without a
-    /// socket carries a SYN cookie, so its connection is added to `cookies`.
+    /// Returns the chain for outgoing SYN-ACKs. It clamps the MSS to leave room for the tunnel's headers. If the
+    /// SYN-ACK carries a SYN cookie, the chain also adds the connection to the set `cookies`. Such a SYN-ACK is
+    /// recognizable because it belongs to no socket.
     fn handshake(&self, flow: &str) -> String {
         let Segments { v4, v6 } = self.rules.segments;
         let segment = if self.family == Family::V4 { v4 } else { v6 };
@@ -67,8 +69,9 @@ impl Table<'_> {
         chain("handshake", &rules)
     }
 
-    /// The chain that delivers a former owner's responses to a client on this host. It uses the loopback interface,
-    /// because IPv4 drops a packet from outside whose source is one of the host's own addresses.
+    /// Returns the chain that delivers a former owner's responses to a client on this host. The responses have the VIP
+    /// as their source, which is now a local address. The IPv4 stack drops such packets if they arrive from outside, so
+    /// the chain reinjects them through the loopback interface.
     fn for_local_client(&self) -> String {
         if self.family != Family::V4 {
             return String::new();

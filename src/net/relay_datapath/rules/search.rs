@@ -13,7 +13,7 @@
 //!
 //! A packet cannot loop, because each hop advances either to a later [`Leg`] or to a later member in name order.
 //!
-//! A host is *at rest* while its switch `SEARCHING` is off. It then starts to search for a connection only after its
+//! A host is *at rest* while its `SEARCHING` switch is off. A host at rest does not search for a connection until its
 //! kernel has tried to [reset](super::responses) that connection.
 
 use super::super::device::Mac;
@@ -41,8 +41,8 @@ impl Table<'_> {
             self.rules.mac,
             turn_on(FOLLOWING),
         );
-        // The second rule is for a local program that is connected to a former owner. Packets whose source is the VIP
-        // or a container are not forwarded, because another member could not respond to them.
+        // The second rule handles a local client that still has a connection to a former owner. Packets sent from the
+        // VIP or from a container are not forwarded, because another member could not respond to them.
         let enters = format!(
             "iifname {outside} {} goto search\n\
              iifname \"lo\" {ip} saddr != {vips} goto search\n\
@@ -83,7 +83,7 @@ impl Table<'_> {
             self.send_to_new(Leg::AskNew)
         );
         // Record the connection in `elsewhere`, so that its packets are still forwarded after `SEARCHING` turns off.
-        // Otherwise an active connection would have to be rediscovered through a suppressed reset.
+        // Otherwise forwarding would resume only after this kernel had tried to reset the connection.
         let note = format!("update @elsewhere {{ {flow} }}\n");
         let (likely, next_likely) = self.round("likely", Leg::AskLikely);
         let (holders, next_holder) = self.round("holds", Leg::AskHolder);
@@ -146,9 +146,9 @@ impl Table<'_> {
     /// Returns the chain that accepts a packet if its connection is on this host.
     ///
     /// `socket wildcard 0` also matches a listener that is bound to the VIP, so another member's packet may be accepted
-    /// by mistake. The kernel then sends a reset, and the rule that suppresses it adds the connection to `elsewhere`. A
-    /// FIN or RST is accepted even if the host has only a [trace](Table::keep_trace) of its connection. Otherwise
-    /// closing any connection would trigger a search.
+    /// by mistake. The mistake corrects itself: the rules suppress the kernel's reset and add the connection to
+    /// `elsewhere`. A FIN or RST is accepted even if the host has only a [trace](Table::keep_trace) of its connection.
+    /// Otherwise closing any connection would trigger a search.
     fn keep_own(&self) -> String {
         let flow = &self.flow;
         let translated = if self.rules.has_nat { "ct status dnat accept\n" } else { "" };
@@ -178,8 +178,8 @@ impl Table<'_> {
         )
     }
 
-    /// Copies an ICMP "too big" error to every member that may have open connections, because any of them could have
-    /// the affected one.
+    /// Returns the chain that copies an ICMP "too big" error to every member that may have open connections. The error
+    /// could be meant for any of them.
     fn copy_error(&self) -> String {
         let copies = self.each_member(|name, other| {
             let (ttl, leg, gateway) = (self.ttl, Leg::Last.ttl_before_dup(), self.gateway(other));

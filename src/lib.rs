@@ -31,7 +31,7 @@ pub mod systemd;
 pub mod tls;
 pub mod vpc;
 
-/// The messages and services of `proto/vipd/v1`, generated.
+/// The generated code for the messages and services in `proto/vipd/v1`.
 pub mod proto {
     #![allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, reason = "generated code")]
     tonic::include_proto!("vipd.v1");

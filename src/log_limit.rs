@@ -30,8 +30,9 @@ struct Window {
 }
 
 impl Refusals {
-    /// Logs a refusal as a warning, or at level debug if there were too many. The next warning says how many were
-    /// suppressed. So a flood of requests can hide other callers' attempts, but the log shows that lines are missing.
+    /// Logs a refused request as a warning, or at debug level if the rate limit is exceeded. All callers share the
+    /// limit, so a flood from one caller can hide the attempts of others. To make that gap visible, the next warning
+    /// includes the number of suppressed lines.
     pub fn log(&self, from: &dyn fmt::Display, what: fmt::Arguments<'_>) {
         match left_out(&self.refused, REFUSALS_MAX, clock::now()) {
             Some(0) => tracing::warn!(%from, "{what}"),

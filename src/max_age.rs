@@ -1,8 +1,8 @@
 //! A connection that is closed when it reaches a maximum age, regardless of what the peer does.
 //!
-//! A member limits the age of the connections that it has opened (`raft/links.rs`), and also of those that it has
-//! accepted (`conn/caller.rs`). The peer is authenticated only during the handshake. Without a limit, a peer whose
-//! certificate was revoked would keep its connection.
+//! A member limits the age of both its outgoing connections (`raft/links.rs`) and its incoming connections
+//! (`conn/caller.rs`). The peer is authenticated only during the handshake. Without a limit, a peer whose certificate
+//! was revoked would keep its connection.
 
 use std::future::Future as _;
 use std::io;
@@ -30,9 +30,9 @@ impl<W> MaxAge<W> {
         self.until.set(tokio::time::sleep(age));
     }
 
-    /// Fails once the connection is too old. Every operation calls this, not only reads: if the other end accepts no
-    /// data, HTTP/2 waits for ever to write and never reads. One timer is enough, because the same task does both the
-    /// reading and the writing.
+    /// Returns an error once the connection has expired. Checking only on reads would not be enough: if the peer stops
+    /// accepting data, HTTP/2 blocks on a write and never reads again. One timer is enough, because the same task does
+    /// both the reading and the writing.
     fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.until.as_mut().poll(cx).is_ready() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }

@@ -13,7 +13,7 @@ use prometheus::{
 /// The media type of [`Metrics::text`].
 pub const MEDIA_TYPE: &str = TEXT_FORMAT;
 
-/// The EC2 operations that vipd calls, and the outcomes that raise an alert.
+/// The EC2 operations that vipd calls. `REFUSALS` lists the outcomes that raise an alert.
 const OPERATIONS: [&str; 8] = [
     "DescribeRouteTables",
     "DescribeSubnets",
@@ -37,7 +37,7 @@ pub struct MetricsError(#[from] prometheus::Error);
 /// The ENA driver's statistics on security group connection tracking, for one interface.
 pub struct ConntrackAllowance {
     pub interface: String,
-    /// How many packets EC2 has dropped because the table was full.
+    /// The number of packets that EC2 has dropped because its connection tracking table was full.
     pub exceeded: u64,
     /// How many further connections the table can hold. Older drivers do not report it.
     pub available: Option<u64>,
@@ -72,7 +72,8 @@ pub struct Metrics {
     phases: HistogramVec,
 }
 
-/// Buckets from 1 ms to 8 s, each twice the one before. A move in one region takes 10 ms to 1 s.
+/// Returns histogram options with buckets that double from 1 ms to 8 s. This range covers a move within a region, which
+/// takes 10 ms to 1 s.
 fn histogram(name: &str, help: &str) -> Result<HistogramOpts, MetricsError> {
     Ok(HistogramOpts::new(name, help).buckets(exponential_buckets(0.001, 2.0, 14)?))
 }

@@ -1,9 +1,10 @@
-//! The VIP on this member's interface.
+//! Decides when to add the VIP to this member's interface, and when to remove it.
 //!
-//! The route decides who gets the clients' packets. The address decides only whether they are answered, so it is not a
-//! fence. Adding the address needs a permit, except when the last owner restores it after its host has restarted. A
-//! member that does not own the VIP keeps the address while a route leads here, because nobody else answers the clients
-//! behind that route. With zonal routing every member has the address, whether or not there is a leader.
+//! The routes determine which host receives the clients' packets. The address only lets a host answer those packets, so
+//! removing it is not a form of fencing. Adding the address needs a permit, except when the last owner restores it
+//! after a reboot. A member that does not own the VIP keeps the address as long as any route points at it, because no
+//! other member would answer the clients that use that route. With zonal routing every member has the address, whether
+//! or not there is a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,10 +37,10 @@ pub(super) struct Addresses {
     life: BTreeMap<Vip, Life>,
     /// When the kernel lifetimes were last renewed.
     refreshed: Option<Time>,
-    /// When zonal routing last required the addresses.
+    /// The last time at which this member needed the addresses for zonal routing.
     last_zonal: Option<Time>,
     refused: Option<Refused>,
-    /// Why the kernel would refuse the IPv6 VIPs.
+    /// The reason why IPv6 VIPs cannot be added on this host, if any.
     blocked: Option<String>,
     /// Set while this member has to give up its address, normally because another member owns the VIP.
     release: Option<Release>,
@@ -90,7 +91,8 @@ impl Release {
     }
 }
 
-/// What this process knows of an address's kernel lifetime. A lifetime that an earlier process set is unknown.
+/// The state of an address's lifetime in the kernel. Only changes made by this process are tracked, so the lifetime is
+/// unknown after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Life {
     /// This process has added the address. Its lifetime is unlimited, or is renewed regularly (`vip.lifetime_s`).
@@ -121,9 +123,10 @@ enum AddressGoal {
     HaveZonal,
     /// Keep the addresses that are present, but do not add any.
     Keep,
-    /// As `Keep`, but these addresses are added without a permit, because a route leads to them.
+    /// Like `Keep`, but also add the given addresses, because their routes point at this member. No permit is needed.
     Restore(BTreeSet<Vip>),
-    /// As `Keep`, but only until this time. The addresses serve connections that were opened here before a move.
+    /// Like `Keep`, but only until the given time. The addresses are still needed for connections that were opened
+    /// before the VIP moved away.
     Serve(Time),
     Remove,
 }
@@ -141,7 +144,7 @@ impl Addresses {
         self.first_term = self.first_term.or((term > Term(0)).then_some(term));
     }
 
-    /// Notes why the kernel would refuse the IPv6 VIPs; `None` if it would accept them.
+    /// Records why IPv6 VIPs cannot be added on this host. `why` is `None` if they can be added.
     pub(super) fn on_blocked(&mut self, why: Option<String>) {
         if why.is_none() && self.blocked.is_some() {
             // The host was repaired, so forget the earlier refusals and cancel their retry delays.
@@ -167,7 +170,7 @@ impl Addresses {
         self.attempts.insert(vip, Trying { again: now.time + ADDRESS_TIMEOUT, attempt, refusals });
     }
 
-    /// The kernel has reported its addresses.
+    /// Handles an update from the kernel. `present` is the set of VIPs that are now on the interface.
     pub(super) fn on_present(
         &mut self,
         present: BTreeSet<Vip>,
@@ -204,8 +207,8 @@ impl Addresses {
                 Attempt::Add => self.note_life(vip, Life::Lasting),
                 Attempt::Limit => {
                     self.note_life(vip, Life::Limited);
-                    // Skip the retry pause. If this member is the owner again, it must re-add the address at once to
-                    // lift the limit.
+                    // Allow the next attempt immediately. If this member becomes the owner again, it must re-add the
+                    // address without delay to cancel the expiry.
                     self.attempts.remove(&vip);
                 }
                 Attempt::Remove => {}
@@ -227,8 +230,8 @@ impl Addresses {
         }
     }
 
-    /// Handles an attempt that timed out. The timeout counts as a refusal only if the address is missing, because
-    /// otherwise clients are still served.
+    /// Handles an attempt that timed out. If the address is missing, the timeout is treated like an error from the
+    /// kernel. If the address is present, clients are still served, so the timeout does not count as a failure.
     pub(super) fn on_timed_out(&mut self, now: Now, vip: Vip, error: String) {
         if !self.present.contains(&vip) {
             return self.on_tried(now, vip, Some(error));
@@ -240,7 +243,7 @@ impl Addresses {
         }
     }
 
-    /// Takes the next step towards the goal.
+    /// Adds, renews or removes addresses as needed to reach `s.goal`.
     pub(super) fn keep(
         &mut self,
         now: Now,
@@ -265,7 +268,8 @@ impl Addresses {
                 self.restore(now, routed, out);
             }
             AddressGoal::Serve(until) => {
-                // With `vip.lifetime_s` the address needs no limit, because it expires soon after vipd stops renewing it.
+                // Set an expiry only if `vip.lifetime_s` is not configured. With that setting, the address already
+                // expires soon after vipd stops renewing it.
                 self.renew(now, s, settings, out);
                 if settings.refresh_address.is_none() {
                     self.limit(now, *until, out);
@@ -284,9 +288,9 @@ impl Addresses {
         }
     }
 
-    /// Lifts the lifetime limits that were set while this member was a former owner, so that no address expires while
-    /// routes lead here. Adding the address would lift them too, but an owner that hands over or loses its lease right
-    /// after its claim never adds it.
+    /// Cancels any expiry that this member set after it last gave up the VIP, so that no address disappears while
+    /// routes point here. Normally a new owner cancels the expiry by re-adding the address. However, it never reaches
+    /// that step if it hands over or loses its lease right after claiming the VIP.
     fn lift_limits(&mut self, out: &mut Vec<Effect>) {
         for vip in self.present.clone() {
             if self.may_be_limited(&vip) && self.life.get(&vip) != Some(&Life::Renewed) {
@@ -309,7 +313,8 @@ impl Addresses {
     fn add(&mut self, now: Now, settings: &Settings, add: impl Fn(Vip) -> Effect, out: &mut Vec<Effect>) {
         let refresh = self.is_refresh_due(now, settings);
         for vip in settings.vips.clone() {
-            // Re-add a present address if it may expire. This member may have limited its lifetime as a former owner.
+            // Also re-add an address that is present but might expire. This member may have set an expiry after it last
+            // gave up the VIP.
             let must_add = !self.present.contains(&vip) || self.may_be_limited(&vip);
             if (must_add && self.may_try(now, vip)) || refresh {
                 self.begin(now, vip, Attempt::Add);
@@ -339,9 +344,9 @@ impl Addresses {
         }
     }
 
-    /// Whether the kernel lifetime (`vip.lifetime_s`) has to be renewed now. If so, notes the renewal. The first
-    /// renewal after a start is due at once, because we do not know when the previous process last renewed the
-    /// lifetime.
+    /// Returns true if the addresses' lifetime (`vip.lifetime_s`) is due for renewal, and if so records `now` as the
+    /// time of renewal. The first renewal after a start is due at once, because we do not know when the previous
+    /// process last renewed the lifetime.
     fn is_refresh_due(&mut self, now: Now, settings: &Settings) -> bool {
         if mutant::on(Mutant::RenewAtStart) {
             self.refreshed.get_or_insert(now.time);
@@ -354,15 +359,15 @@ impl Addresses {
         due
     }
 
-    /// Returns true if `vip` may be set to expire after `relay.limit_s`. This includes an address whose lifetime is
-    /// unknown, because vipd may have limited it before a restart.
+    /// Returns true if `vip` might have an expiry from `relay.limit_s`. Also returns true if the address's lifetime is
+    /// unknown, because vipd may have set an expiry before it restarted.
     fn may_be_limited(&self, vip: &Vip) -> bool {
         self.life.get(vip) != Some(&Life::Lasting) && !mutant::on(Mutant::OwnerKeepsLimit)
     }
 
-    /// Stores `next` as the state of the release. Returns true if this member should read the routes soon, which
-    /// happens in two cases. When a release begins, a read is needed in case the new owner never reports. When a route
-    /// seems to lead here again, a second read is needed because the first may have been stale.
+    /// Stores `next` as the new [`Release`] state, and returns true if this member should read the routes soon. A read
+    /// is needed when this member starts giving up its address, in case the new owner never reports. Another read is
+    /// needed if a route appears to point here again, because that observation may be stale.
     pub(super) fn follow_release(&mut self, next: Option<Release>) -> bool {
         let before = std::mem::replace(&mut self.release, next);
         let Some(next) = &self.release else { return false };
@@ -445,7 +450,7 @@ impl Engine {
         let is_going = |vip| {
             self.addresses.attempts.get(vip).is_some_and(|t| t.attempt != Attempt::Add && now.time < t.again)
         };
-        // Check for lifetime limits only if the relay is enabled, because they are normally set for the relay.
+        // Ignore a possible expiry if the relay is disabled, because expiries are normally set only for the relay.
         let relays = !self.settings.relay_limit.is_zero();
         let is_there =
             |vip| self.addresses.present.contains(vip) && !(relays && self.addresses.may_be_limited(vip));
@@ -458,9 +463,9 @@ impl Engine {
         self.settings.refresh_address.is_some() || self.addresses.present.iter().all(is_limited)
     }
 
-    /// Returns true if zonal routing requires the address on this member, whether or not it is the owner. This applies
-    /// as soon as the local configuration selects zonal routing, for two reasons. After a restart, the ledger may not
-    /// be known yet. Also, the address has to be in place before the routing changes.
+    /// Returns true if zonal routing requires the address on this member, whether or not it is the owner. It is enough
+    /// that the local configuration selects zonal routing. We do not wait for the ledger to agree, because the address
+    /// must be in place before the mode changes, and because the ledger may not be known yet after a restart.
     pub(super) fn has_zonal_address(&self) -> bool {
         let is_wanted = self.settings.tunable.routing == Routing::Zonal && !self.is_stopping();
         let may_serve = !self.settings.tunable.own.witness && self.raft.removed.is_none();
@@ -485,7 +490,7 @@ impl Engine {
             let is_routed = release.unrouted.is_none_or(|at| now.time < at + ADDRESS_LINGER);
             let is_needed =
                 (is_routed || self.serves_late_clients()) && !mutant::on(Mutant::AddressWhileRouted);
-            // A leader without a claim is about to make one, so it keeps its address.
+            // A newly elected leader keeps its address, because it is about to claim the VIP.
             let is_claiming = matches!(self.stage, Stage::Claiming(_)) && self.raft.removed.is_none();
             let keeps = is_needed
                 || self.relay.is_closing_connections(now.time)
@@ -539,8 +544,8 @@ impl Engine {
         if (owns && !is_removed) || self.has_zonal_address() {
             return None;
         }
-        // Restart the release whenever the claim changes. If this member is catching up on the log, it may have owned
-        // the VIP between the two claims.
+        // Start a new `Release` whenever the claim changes. A member that is catching up on the log may itself have
+        // been the owner between the old claim and the new one.
         let epoch = self.ledger.claim.as_ref().map(|claim| claim.epoch);
         let before = self.addresses.release.as_ref().filter(|release| release.epoch == epoch);
         let since = before.map_or(now, |release| release.since);
@@ -552,8 +557,8 @@ impl Engine {
             return Some(Release { epoch, since: now, unrouted: None, had_address, distrust: Some(now) });
         }
         let leads_here = match distrust {
-            // For `READ_LAG` after `from`, do not trust a read that shows no route to this member. The read may not yet
-            // reflect the change that pointed the routes here.
+            // Ignore a read that shows no route to this member, unless it began at least `READ_LAG` after `from`. An
+            // earlier read may not yet reflect the change that pointed the routes here.
             Some(from) => self
                 .leads_here(since)
                 .filter(|leads| *leads || self.routes.observed_from(from + READ_LAG).is_some()),
@@ -581,14 +586,16 @@ impl Engine {
         was_added_by_hand || (is_routed_again && self.owner_has_every_route())
     }
 
-    /// Whether the owner's reports still arrive. Without an owner, nobody keeps the routes in line with the ledger.
+    /// Returns true if this member still receives the owner's reports. If the owner is gone, nobody corrects the
+    /// routes, so they may differ from the ledger.
     fn hears_owner(&self) -> bool {
         self.ledger.owner().and_then(|owner| self.peers.get(owner)).is_some_and(|owner| owner.reachable)
     }
 
-    /// Returns true if the owner may have assigned a table to this member in a log entry that has not arrived yet. That
-    /// can happen for as long as this member requests zonal routing. To rule it out, we need a report from the owner
-    /// that is newer than `last_zonal`, and we must have applied as much of the log as the owner.
+    /// Returns true if the owner may have assigned a route table to this member in a log entry that we have not applied
+    /// yet. The owner can assign tables to us as long as we request zonal routing, which we last did at `last_zonal`.
+    /// We know that we missed nothing once the owner has reported after that time and we have caught up with its
+    /// applied index.
     fn may_have_missed_assignment(&self) -> bool {
         let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner));
         let Some((owner, last_zonal)) = owner.zip(self.addresses.last_zonal) else { return false };
@@ -602,14 +609,15 @@ impl Engine {
         terms.is_some_and(|(claim, first)| claim.term >= first) && self.ledger.owner_has_every_route()
     }
 
-    /// When this member, which does not own the VIP, learned that no route leads here any more.
+    /// Returns the time at which this member learned that no route points at it any more. Applies only while the member
+    /// is giving up its address.
     pub(super) fn unrouted_since(&self) -> Option<Time> {
         self.addresses.release.as_ref()?.unrouted
     }
 
     /// Returns whether a managed route leads to this member, according to a read that began after `since`. Returns
-    /// `None` if there is no such read. A negative result also becomes `None` if the read began within `READ_LAG` of
-    /// this member's last swap, because the read may not show that swap yet.
+    /// `None` if there is no such read. A read that began within `READ_LAG` of this member's last swap may not show
+    /// that swap yet, so it yields `None` instead of `Some(false)`.
     fn leads_here(&self, since: Time) -> Option<bool> {
         let mut routes = self.routes.observed_since(since)?.routes.iter();
         if routes.any(|(route, target)| !route.is_elastic() && self.is_own(target)) {

@@ -16,10 +16,11 @@ use super::{Effect, Engine, Notice, Now};
 use crate::ledger::{Assignment, Cause, Claim, Command, Kind, Layout, Ledger, Reason};
 use crate::model::{Epoch, Name, Observed, Resource, RouteKey, RouteTableId, Routing, Time, cut};
 
-/// The maximum length of a reason. A single log entry has to hold all tables and up to one reason per member.
+/// The maximum length of the text that explains a reassignment. It is limited because a single log entry has to hold
+/// all route tables, plus up to one explanation per member.
 const REASON_MAX: usize = 200;
 
-/// The state of an owner's assignments under one claim.
+/// The state that the owner needs to keep the assignment up to date. Each claim gets a new `Assigner`.
 #[derive(Debug)]
 pub(super) struct Assigner {
     epoch: Epoch,
@@ -104,7 +105,8 @@ impl Assigner {
         Some(changes(&before, &newer.servers, me).map(|(resource, _)| resource.clone()).collect())
     }
 
-    /// Proposes a `Confirm` entry for `resources`. EC2 has shown that each of them points at its server.
+    /// Proposes a `Confirm` log entry, which records that EC2 shows each of `resources` pointing at its assigned
+    /// member.
     pub(super) fn confirm(&mut self, now: Time, resources: Vec<Resource>, out: &mut Vec<Effect>) {
         if resources.is_empty() {
             self.confirm = Proposal::new(now);
@@ -209,8 +211,9 @@ impl Engine {
     /// still editing the members' configuration files.
     fn next_routing(&self, facts: &Facts<'_>, assigner: &Assigner) -> Routing {
         let wanted = self.settings.tunable.routing;
-        // Wait up to `OWNER_WAIT` for every member to serve and for a read of the routes. Otherwise the first
-        // assignment could miss a member, or rewrite a route that is already right.
+        // Before switching to zonal routing, wait until all members are serving and the routes have been read, but no
+        // longer than `OWNER_WAIT`. Otherwise the first assignment could leave out a member, or rewrite a route that is
+        // already correct.
         let do_all_serve = self
             .standings
             .iter()
@@ -226,7 +229,8 @@ impl Engine {
         }
     }
 
-    /// The tables that have a zone, and the Elastic IPs that are ready for a server.
+    /// Returns the resources to assign: the route tables that belong to a zone, and the Elastic IPs that pass
+    /// `can_assign`.
     fn resources(
         &self,
         routing: Routing,
@@ -268,9 +272,11 @@ impl Engine {
             Some(Observed::Active(Some(eni))) => self.member_behind(eni),
             Some(_) | None => None,
         });
-        // The first server of an unassigned Elastic IP is the member with which it is currently associated.
+        // An unassigned Elastic IP is initially assigned to the member that it is associated with. If a call to move it
+        // to the owner is already under way, it is assigned to the owner instead.
         let first = if owning.swaps().record(route).has_moved() { Some(&self.settings.me) } else { shown };
-        // A read from before our claim is not current, because it may miss the previous owner's last swap.
+        // Treat a read from before our claim as stale, because it may not reflect the previous owner's last route
+        // change.
         let is_current = self.routes.observed_from(owning.since()).is_some() || self.read_error().is_some();
         let is_former =
             |name: &&Name| assignment.unconfirmed.get(&resource).is_some_and(|former| former.contains(*name));
@@ -280,8 +286,8 @@ impl Engine {
         let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
         let is_open = is_current && is_waiting && !owning.assigner().is_ordered;
         let members = self.standings.iter().map(|(name, _)| name);
-        // Do not move an Elastic IP away from its current member just because EC2 refuses that member as a target. If
-        // the Elastic IP has never left, keeping it there needs no API call.
+        // Ignore EC2's refusal of a member if the Elastic IP is still associated with that member. Leaving the address
+        // in place needs no API call, so the refusal is no reason to move it.
         let stays_at = shown.filter(|_| route.is_elastic() && !owning.swaps().record(route).is_accepted());
         let mut refused = owning.refused().of(self.now, &resource);
         refused.retain(|name| Some(name) != stays_at);
@@ -309,8 +315,8 @@ impl Engine {
         self.routes.observed_from(owning.since()).is_some_and(|observed| observed.error_of(route).is_none())
     }
 
-    /// Whether `route` is an Elastic IP that is about to get its first server. Until then the owner leaves its
-    /// association alone.
+    /// Returns true if `route` is an Elastic IP that is about to be assigned for the first time. The owner does not
+    /// change the address's association until it is assigned.
     pub(super) fn is_new_elastic_ip(&self, route: &RouteKey, owning: &Owning) -> bool {
         let has_taker = self.routing() == Routing::Single
             || self
@@ -331,8 +337,8 @@ impl Engine {
     }
 
     /// Returns the other members that run a version before 0.4. Those versions do not support assigning Elastic IPs
-    /// with single routing. A member that has not reported yet is included, unless the ledger already assigns Elastic
-    /// IPs.
+    /// with single routing. A member that has not reported yet is assumed to run an old version, unless the ledger
+    /// already has an assignment of Elastic IPs.
     fn members_without_servers(&self) -> impl Iterator<Item = &Name> {
         let is_in_use = self.ledger.assignment.has_elastic_ips();
         let others =
@@ -340,7 +346,7 @@ impl Engine {
         others.filter(move |name| !self.peers.get(*name).map_or(is_in_use, |peer| peer.assigns_elastic_ips))
     }
 
-    /// Whether the routes have to wait for the first assignment of a new group.
+    /// Returns true if the owner of a new group should delay route changes until the first assignment is made.
     pub(super) fn needs_first_assignment(&self, assigner: &Assigner) -> bool {
         let is_expected = assigner.is_first && self.settings.tunable.routing != self.routing();
         is_expected && self.now.since(assigner.since) < FIRST_ASSIGNMENT_WAIT
@@ -382,7 +388,8 @@ impl Engine {
             .any(|resource| self.ledger.server_of(resource) == Some(&self.settings.me))
     }
 
-    /// The members whose older version forces the Elastic IPs to move with every change of owner.
+    /// Returns the members whose version is too old to support assigning Elastic IPs with single routing. Until they
+    /// are upgraded, the Elastic IPs move with every change of owner.
     pub fn elastic_ips_follow_owner_for(&self) -> Vec<&Name> {
         let matters = self.routing() == Routing::Single && !self.elastic_ips().is_empty();
         self.members_without_servers().filter(|name| matters && self.peers.contains_key(*name)).collect()

@@ -32,7 +32,7 @@ pub struct PossibleServer {
     pub outlook: Outlook,
     /// Whether the member has been serving for long enough to receive resources through rebalancing.
     pub is_settled: bool,
-    /// Whether the member has failed and has not yet become settled again (see `is_settled`).
+    /// True if the member has failed recently. Cleared once `is_settled` becomes true again.
     pub has_just_failed: bool,
     /// If true, the member keeps its resources even if another member has a better `standing`.
     pub is_held: bool,
@@ -49,15 +49,16 @@ struct ServerRank {
 }
 
 impl PossibleServer {
-    /// Returns `Obstacle::Doubt` if this member has no HAProxy. Without this penalty it would outrank a serving member
-    /// that has `Doubt`, because `obstacle` is compared before `standing`.
+    /// Returns `Obstacle::Doubt` if this member has no HAProxy. The penalty is needed because ranks compare `obstacle`
+    /// before `standing`. Without it, a member with no HAProxy would outrank a working member whose obstacle is
+    /// `Doubt`.
     fn own_obstacle(&self) -> Obstacle {
         if self.standing == Standing::Absent { Obstacle::Doubt } else { Obstacle::None }
     }
 
-    /// Returns true if this member should pass its clients to a member of rank `other`, because AWS will take this
-    /// member's host down. If the other member has failed recently, the move waits until that member is settled. The
-    /// wait is skipped if this member's host has only minutes left.
+    /// Returns true if this member should hand its clients to another member because AWS is going to take this host
+    /// down. `other` is the other member's rank. If the other member has failed recently, the move waits until that
+    /// member is stable again (`is_settled`). The wait is skipped if this host will go down within minutes.
     fn leaves_before(&self, other: ServerRank) -> bool {
         let is_no_worse = other.obstacle == Obstacle::None
             && other.standing <= self.standing.max(Standing::Unknown)
@@ -73,13 +74,13 @@ pub enum Obstacle {
     None,
     /// The member is chosen only as a last resort.
     Doubt,
-    /// EC2 has refused to point the resource at the member, so the next member gets its turn.
+    /// EC2 has refused to point the resource at this member, so other members are tried first.
     Refused,
-    /// The member cannot get the resource. If it has the resource already, it may keep it.
+    /// The resource must not be moved to this member. A member that already serves the resource may keep it.
     Barred,
 }
 
-/// Resources that have the same local members.
+/// A group of resources that share the same local members, such as the route tables of one zone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pool {
     pub resources: Vec<Resource>,
@@ -102,8 +103,8 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
     let known = resources().filter_map(|resource| before.get_key_value(resource));
     let kept = known.filter(|(resource, server)| field.keeps(resource, server));
     let mut servers: Servers = kept.map(|(resource, server)| (resource.clone(), server.clone())).collect();
-    // First assign the resources that go to local members. The remaining resources are distributed by total load, which
-    // has to include these assignments.
+    // Assign resources to local members first. The second pass distributes the remaining resources by each member's
+    // total load, so it needs the results of this pass.
     for pool in pools {
         let mut shares = Shares::new(pool, field, &servers);
         shares.place();
@@ -228,8 +229,8 @@ impl<'a> Shares<'a> {
             let is_local = self.pool.locals.contains(server);
             for receiver in takers.iter().copied().filter(|taker| taker.is_settled).map(|taker| &taker.name) {
                 if !is_local || self.load(server) > self.load(receiver) + 1 {
-                    // Take resources from members of other zones first. Otherwise a local member could lose a resource
-                    // and get it back in a later round.
+                    // Prefer to move resources whose server is in another zone. Otherwise a local member could lose a
+                    // resource only to get it back in a later iteration.
                     moves.push((
                         (self.load(receiver), is_local, !self.prefers(position, receiver)),
                         position,

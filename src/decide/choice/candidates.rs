@@ -25,13 +25,13 @@ pub enum TargetFilter {
     Named(Name),
     /// Fit members that are proven to be better than the local one.
     Better(Doubts),
-    /// Members that would serve clients, even if they seem unable to change a route. EC2 may refuse a member's reads
-    /// and still accept its route changes.
+    /// Members that could serve clients, even if they seem unable to change a route. They are worth trying, because EC2
+    /// may reject a member's reads but still accept its route changes.
     Turn,
     /// Like `Turn`, but includes unhealthy members. With zonal routing, the owner may be needed only to call EC2, and
     /// not to serve clients.
     Caller,
-    /// The previous owner. The routes lead to it already, so it need not be able to change them.
+    /// The previous owner. It qualifies even without access to EC2, because the routes already point at it.
     Owner(Name),
     /// Every member that may own the VIP, unhealthy ones too.
     Any,
@@ -45,8 +45,8 @@ struct OwnerRank<'a> {
     grade: Grade,
     has_closed_port: bool,
     outlook: Outlook,
-    /// A sick disk lowers the rank, because it delays the member's election. It is not part of `grade`, because clients
-    /// are not affected.
+    /// A disk problem makes the member a worse candidate, because it can delay the member's election. Disk problems are
+    /// not part of `grade`, because they do not affect clients.
     has_sick_disk: bool,
     is_quarantined: bool,
     priority: Reverse<u32>,
@@ -106,9 +106,9 @@ impl Facts<'_> {
     pub fn place_among_followers(&self) -> usize {
         let (me, dead_leader) = (&self.members.local, self.raft.leader_name());
         let is_better = |other: &&MemberState<'_>| {
-            // Without a report from `other`, compare only priority and name. This happens if the leader dies before the
-            // followers have exchanged reports. Both values are part of the Raft membership, so all followers agree on
-            // the order.
+            // If `other` has not reported yet, compare only priority and name. Both are part of the Raft membership, so
+            // all followers agree on the order. Reports can be missing if the leader dies before the followers have
+            // exchanged any.
             if other.report.is_none()
                 && matches!(self.objections(other).first(), Some(Refusal::Unreachable(_)))
             {
@@ -120,9 +120,9 @@ impl Facts<'_> {
         self.members.others.iter().filter(|other| Some(other.name()) != dead_leader).filter(is_better).count()
     }
 
-    /// Returns true if `member` is expected to campaign. A member that cannot reach EC2, or lacks permission for a
-    /// route table, ranks lower. It still campaigns, because somebody has to lead even if EC2 refuses all members. A
-    /// member that is behind on the log also campaigns in the usual order, because it does not know that it is behind.
+    /// Returns true if `member` is expected to campaign. A member that cannot reach EC2 or lacks a permission still
+    /// campaigns, though with a worse rank, because the group needs a leader even if EC2 rejects all members. A member
+    /// whose log lags also campaigns, in the usual order, because it is unaware of the lag.
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
             Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) => true,
@@ -173,7 +173,7 @@ impl Facts<'_> {
         self.objections(member).into_iter().find(|objection| !self.tolerates(filter, member, objection))
     }
 
-    /// The objections to `member` as the next owner, the most serious first.
+    /// Returns the reasons against making `member` the next owner, starting with the most serious.
     fn objections(&self, member: &MemberState<'_>) -> Vec<Refusal> {
         let (name, report) = match possible_owner(member) {
             Ok(report) => (member.name(), report),
@@ -191,8 +191,8 @@ impl Facts<'_> {
     /// The transient objections: the member's log lags, or the member is in quarantine.
     fn unready(&self, name: &Name, report: &Peer) -> impl Iterator<Item = Refusal> {
         let lagging = too_far_behind(self.raft, report).map(|lag| Refusal::Lagging(name.clone(), lag));
-        // A member in quarantine has just started, and accepts no leadership yet (FENCING.md, hole 2). A transfer to it
-        // would waste a term.
+        // A quarantined member has just started and cannot become the leader yet (FENCING.md, hole 2). Transferring the
+        // leadership to it would waste a Raft term.
         let quarantined = report.quarantined.then(|| Refusal::Quarantined(name.clone()));
         lagging.into_iter().chain(quarantined)
     }
@@ -206,8 +206,8 @@ impl Facts<'_> {
         };
         match objection {
             Refusal::Unhealthy(..) => {
-                // A member with partial coverage is acceptable if our own coverage is partial or worse, or if the
-                // filter is `Turn`.
+                // Accept a member that serves only some clients if we are doing no better ourselves. The `Turn` filter
+                // accepts it regardless of our own state.
                 let is_enough = *filter == Turn || self.own_capability().outcome() >= Coverage::Partial;
                 matches!(filter, Any | Caller) || (member.coverage() == Coverage::Partial && is_enough)
             }

@@ -2,7 +2,7 @@
 //!
 //! The rule: the VIP goes to another member only if that member has a strictly better [`Grade`]. If we have a problem
 //! with EC2, we assume that the other member has it too, because EC2 and its policies usually fail for everybody at
-//! once. Only a successful call that the other member made after our problem began proves otherwise.
+//! once. We drop that assumption only if the other member has made a successful EC2 call since our problem began.
 
 use super::Facts;
 use super::members::MemberState;
@@ -17,7 +17,8 @@ pub enum Coverage {
     Full,
     /// The health checks are inconclusive. HAProxy is probably running.
     Unknown,
-    /// HAProxy works, but the kernel refuses some of the VIPs, or more proxies are down than on another member.
+    /// The member serves only some clients. For example, the kernel refuses some of the VIPs, or its HAProxy has more
+    /// proxies down than another member's.
     Partial,
     /// HAProxy has probably never started.
     Absent,
@@ -59,7 +60,8 @@ pub enum Access {
 pub struct Capability {
     pub coverage: Coverage,
     pub access: Access,
-    /// Whether clients' packets reach the member without any call to EC2: routes lead to it, or the packets are forwarded.
+    /// True if clients' packets would reach the member without an EC2 call, either because routes already point at it
+    /// or because another host forwards the packets.
     pub has_routes: bool,
 }
 
@@ -68,8 +70,8 @@ pub struct Capability {
 pub struct Grade {
     outcome: Coverage,
     access: Access,
-    /// Breaks the tie between members that can change no route. Their `outcome` may be `Nothing` for now, but the
-    /// healthiest one should own the VIP when EC2 is back.
+    /// Breaks ties between members that cannot change any route. Even if none of them can serve clients now, the
+    /// healthiest should be the owner when EC2 becomes available again.
     coverage: Coverage,
 }
 
@@ -94,7 +96,8 @@ impl Capability {
 pub struct Doubts {
     /// Do not move the VIP just because our health is `Unknown` or `Absent`. We may still be serving clients.
     pub health: bool,
-    /// Do not move the VIP just because EC2 has denied us a table. The policy may have been corrected since.
+    /// Do not move the VIP just because EC2 has denied us permission to change a route table. The IAM policy may have
+    /// been corrected since then.
     pub denial: bool,
 }
 
@@ -127,14 +130,14 @@ impl Facts<'_> {
         }
     }
 
-    /// Whether `other` may take over without changing a route, by receiving forwarded packets. We allow that only if the
-    /// local member serves nobody, because forwarding makes clients depend on two hosts.
+    /// Returns true if `other` may take over without changing any route, relying on forwarded packets instead. We allow
+    /// this only if the local member cannot serve any clients, because forwarding makes clients depend on two hosts.
     pub(super) fn can_replace_without_ec2(&self, other: &MemberState<'_>) -> bool {
         self.serves_nobody() && other.would_get_packets
     }
 
-    /// Returns the access to the route tables that we can assume for `peer`. If we have a problem with EC2, we assume
-    /// that `peer` has it too, unless `peer` has made a successful call since the problem began.
+    /// Estimates which route tables `peer` can change. If we have a problem with EC2, we assume that `peer` has it too,
+    /// unless `peer` has made a successful call since the problem began.
     fn proven_access(&self, peer: &Peer, doubts: Doubts) -> Access {
         if self.local.ec2_lost_at.is_some_and(|lost| peer.reached <= Some(lost + REPORT_DEADLINE)) {
             return Access::NoTable;
@@ -149,7 +152,7 @@ impl Facts<'_> {
         Capability { has_routes: self.local.has_routes, ..self.members.local.capability() }
     }
 
-    /// Whether the local member would answer no client, even if every route led here.
+    /// Returns true if the local member could not serve any clients, even if all routes pointed at it.
     pub(super) fn serves_nobody(&self) -> bool {
         self.members.local.coverage() == Coverage::Nothing
     }

@@ -13,13 +13,14 @@ use crate::mutant::{self, Mutant};
 /// The election that made the local member the leader.
 pub struct Election {
     pub at: Time,
-    /// Whether every entry that was committed before the election is applied.
+    /// True if this member has applied every entry that was committed before the election.
     pub has_applied_log: bool,
-    /// True if this process has not followed any leader since it started, as happens when the whole group restarts.
+    /// True if this process has neither followed a leader nor passed the leadership on since it started. This is the
+    /// case after a restart of the whole group.
     pub is_first_since_start: bool,
     /// Set when this member returns the leadership to an owner whose handover failed. Holds the term of that handover.
     pub gave_back: Option<Term>,
-    /// Whether configuration, orders and membership allow a claim.
+    /// False if this member is drained, is a witness, is leaving the group, or does not know its ENI.
     pub may_claim: bool,
 }
 
@@ -32,7 +33,7 @@ pub enum Elected {
         reason: String,
         to: Option<Name>,
     },
-    /// This leader would serve nobody, so it leaves the routes to the previous owner.
+    /// This leader cannot serve any clients, so it leaves the routes pointing at the previous owner.
     AwaitOwner,
 }
 
@@ -45,7 +46,8 @@ impl Facts<'_> {
             return Elected::Wait;
         }
         match self.reason_not_to_claim(election) {
-            // The rest of the log may contain a handover to this member, which affects the choice.
+            // Apply the rest of the log before declining. It may contain a handover to this member, which could change
+            // the decision.
             Some(_) if !election.has_applied_log => Elected::Wait,
             Some((reason, filter)) => Elected::Decline { reason, to: self.next_owner(&filter) },
             None if self.owner_may_return(election) && !self.has_turn() => Elected::AwaitOwner,
@@ -56,7 +58,7 @@ impl Facts<'_> {
     /// Returns the reason why this leader should not claim the VIP, and a filter for choosing the owner instead.
     /// Returns `None` if this leader should claim.
     fn reason_not_to_claim(&self, election: &Election) -> Option<(String, TargetFilter)> {
-        // In a pause the VIP stays with its owner, even if the owner is unhealthy.
+        // While the group is paused, the owner keeps the VIP even if it is unhealthy.
         if self.is_owner() && self.ledger.paused.is_some() && election.may_claim {
             return None;
         }
@@ -81,8 +83,8 @@ impl Facts<'_> {
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
-        // If our own health is unknown, prefer a healthy member, unless the previous owner handed over to us. If EC2
-        // has denied us a permission, assume that the denial still applies, because no DryRun can recheck it during a
+        // If our own health is unknown, prefer a healthy member, unless the previous owner handed over to us. Assume
+        // that any permission error from EC2 still applies, because we cannot recheck it with a DryRun call during a
         // move.
         let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
         let to = self.best_where(&filter, |member| !self.is_held_back(member))?;
@@ -120,16 +122,17 @@ impl Facts<'_> {
         self.ledger.handover.as_ref().is_some_and(is_to_us)
     }
 
-    /// Returns true if the owner has given this member a turn (`turns.rs`). This member then claims the VIP even if
-    /// other members look better, because the owner chose it using information that is not in their reports.
+    /// Returns true if the owner handed over to this member to let it try to restore service (a *turn*, see
+    /// `turns.rs`). This member then claims the VIP even if other members look better, because the owner's choice was
+    /// based on more than the members' reports.
     fn has_turn(&self) -> bool {
         let is_turn = |handover: &Handover| handover.cause() == Cause::Unserved;
         let can_help = !self.serves_nobody() || self.ledger.assignment.is_zonal;
         self.was_chosen() && can_help && self.ledger.handover.as_ref().is_some_and(is_turn)
     }
 
-    /// Whether to wait for the owner's first report. A leader waits only if it has followed no other leader since its
-    /// process started.
+    /// Returns true if this leader should wait for the owner's first report before deciding whether to claim. It waits
+    /// only after a restart (`is_first_since_start`), and for at most `OWNER_WAIT`.
     fn may_learn_of_owner(&self, election: &Election) -> bool {
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
         let is_unknown = !election.has_applied_log || owner.is_some_and(|owner| owner.report.is_none());
@@ -137,8 +140,8 @@ impl Facts<'_> {
     }
 
     /// Returns the owner if it tried to hand over to another member, but we won the election instead. Applies only to
-    /// failbacks and to handovers that an operator requested. We return the leadership only once per handover, because
-    /// the owner may be unable to win an election.
+    /// failbacks and to handovers that an operator requested. Returns `None` if we have already tried to give the
+    /// leadership back after this handover, because the owner may be unable to win an election.
     fn owner_of_failed_handover(&self, election: &Election) -> Option<&MemberState<'_>> {
         let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
         let was_optional = matches!(handover.cause(), Cause::Failback | Cause::Operator);
@@ -164,9 +167,9 @@ impl Facts<'_> {
             && self.now.since(election.at) < self.settings.election_max
     }
 
-    /// Returns true if this leader is ineligible, has no fit target yet, and should wait for a healthy member with a
-    /// slow disk. After missing a transfer, a member must acknowledge an append before it can be chosen again. A slow
-    /// disk delays that acknowledgement.
+    /// Returns true if this leader should wait for a healthy member whose disk is slow. This applies only if the leader
+    /// is ineligible and has no fit member to hand over to. A member that has missed a leadership transfer cannot be
+    /// chosen again until it acknowledges an append, and a slow disk delays that acknowledgement.
     fn expects_slow_target(&self, election: &Election) -> bool {
         let is_late = |member: &MemberState<'_>| {
             let Some(DiskProblem::Slow(sync)) = member.disk() else { return false };
@@ -187,7 +190,7 @@ impl Facts<'_> {
         self.served_last(owner).then(|| owner.clone())
     }
 
-    /// Whether `owner`, another member, served clients when it last reported.
+    /// Returns true if the last report from `owner` shows that it was serving clients. `owner` must be another member.
     fn served_last(&self, owner: &Name) -> bool {
         self.members.report_of(owner).is_some_and(|report| report.serves_some || report.answers_clients())
     }

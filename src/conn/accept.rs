@@ -31,17 +31,18 @@ use crate::tls::{ConnectError, Port, Principal, Role, Transport, Wire};
 /// which takes two round trips.
 pub const UNKNOWN_MAX: usize = 256;
 
-/// How long a handshake may take. A lost packet is sent again within one second (RFC 6298).
+/// The handshake timeout. It allows for lost packets, which TCP retransmits within one second (RFC 6298).
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The pause after accept(2) fails. If the process has no descriptors left, the next call would fail at once.
+/// The delay before retrying a failed accept(2). Without it, the loop would spin while the process is out of file
+/// descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The placeholder address under which connections to the unix socket are counted.
 const NO_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
-/// How many identified connections may wait for tonic. It takes each one at once, so the queue is normally
-/// empty.
+/// The capacity of the queue that passes identified connections to tonic. The queue is normally empty, because tonic
+/// picks up each connection immediately.
 const CALLS_MAX: usize = 16;
 
 /// The stream that tonic reads its connections from.
@@ -63,7 +64,8 @@ where
     }
 }
 
-/// Accepts connections until the process ends. `greet` identifies each one in a task of its own.
+/// Accepts connections until the process exits. For each connection, spawns a task that runs `greet` to identify the
+/// caller.
 pub(crate) async fn accept<F>(
     port: Port,
     listener: TcpListener,
@@ -81,7 +83,7 @@ pub(crate) async fn accept<F>(
         {
             oldest.abort();
         }
-        // Votes are small messages, which Nagle's algorithm would delay.
+        // Disable Nagle's algorithm, which would delay small messages such as votes.
         let _ = stream.set_nodelay(true);
         unknown.push_back(tokio::spawn(greet(stream, address)).abort_handle());
         // Yield after each connection, because each TLS handshake computes a signature on the thread that also sends
@@ -193,7 +195,7 @@ pub(crate) fn local(listener: UnixListener, authenticator: SocketAuthenticator) 
     tokio::spawn(async move {
         loop {
             let (stream, _) = next("unix socket", || listener.accept()).await;
-            // Without the credentials of the process the caller cannot be identified.
+            // Drop the connection if the peer's credentials are unavailable, because the caller cannot be identified.
             let Ok(peer) = stream.peer_cred() else { continue };
             let Some(slot) = limiter.admit(NO_ADDRESS) else { continue };
             let (authenticator, sender) = (authenticator.clone(), sender.clone());

@@ -28,7 +28,7 @@ impl<S> Layer<S> for AuthorizeLayer {
     }
 }
 
-/// Passes on requests that the caller may make. Refuses the others without reading them.
+/// Passes authorized requests to the inner service. Rejects all other requests without reading their bodies.
 #[derive(Clone, Debug)]
 pub struct Guard<S>(S, Arc<Refusals>);
 

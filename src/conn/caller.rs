@@ -1,4 +1,4 @@
-//! The caller of a request, and the connection that carries it.
+//! Types that describe the caller of a request and the caller's connection.
 
 use std::fmt;
 use std::io;
@@ -20,8 +20,8 @@ use crate::tls::Principal;
 /// age (`raft/links.rs`).
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// How long requests in flight may continue after `AGE_MAX`. The slowest request waits for a switchover
-/// (`rpc/admin_handler.rs`, 300 s).
+/// How long requests in flight may continue after `AGE_MAX`. This covers the slowest request, a switchover, which may
+/// take 300 s (`rpc/admin_handler.rs`).
 const GRACE: Duration = Duration::from_secs(360);
 
 /// How long a connection may last.
@@ -46,7 +46,8 @@ const FIRST_BYTE: Duration = Duration::from_secs(5);
 pub struct Caller {
     pub from: Origin,
     pub principal: Principal,
-    /// The slot is free again when the connection and the last of its requests have ended.
+    /// The connection's slot in the limiter. It is freed once the connection is closed and all its requests have
+    /// completed.
     pub slot: Arc<ConnectionSlot>,
 }
 
@@ -54,7 +55,7 @@ pub struct Caller {
 #[derive(Clone, Copy, Debug)]
 pub enum Origin {
     Tcp(SocketAddr),
-    /// The process at the other end of the unix socket, if the kernel reports one.
+    /// A caller on the unix socket. `pid` is its process ID, if the kernel reports it.
     Unix {
         pid: Option<i32>,
     },
@@ -70,7 +71,8 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A connection whose other end is identified. It is closed at a maximum age, even with requests in flight.
+/// A connection whose caller has been identified. It is closed when it reaches its maximum age, even if requests are in
+/// flight.
 #[derive(Debug)]
 pub(crate) struct Known<S> {
     stream: MaxAge<S>,

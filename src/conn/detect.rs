@@ -1,4 +1,4 @@
-//! Distinguishes calls from lifelines by the first bytes of a connection to the peer port.
+//! Detects whether a connection to the peer port is a gRPC connection or a lifeline, based on its first bytes.
 
 use std::io;
 use std::pin::Pin;
@@ -13,7 +13,7 @@ use crate::tls::Wire;
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// How long the first bytes may take to arrive. A member sends them at once, and TCP repeats a lost packet
+/// The timeout for receiving the preface. A member sends the preface immediately, and TCP retransmits a lost packet
 /// within one second (RFC 6298).
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -24,8 +24,8 @@ pub(crate) enum Protocol {
     Lifeline(Wire),
 }
 
-/// Reads the first 24 bytes. `None` if they belong to neither protocol, or do not arrive in time. `accept.rs` then
-/// closes the connection without an answer.
+/// Detects the protocol from the first 24 bytes. Returns `None` on a timeout or an unknown preface, in which case
+/// `accept.rs` closes the connection without responding.
 pub(crate) async fn detect(mut wire: Wire) -> Option<Protocol> {
     let mut preface = [0; 24];
     tokio::time::timeout(PREFACE_TIMEOUT, wire.read_exact(&mut preface)).await.ok()?.ok()?;
@@ -36,7 +36,7 @@ pub(crate) async fn detect(mut wire: Wire) -> Option<Protocol> {
     }
 }
 
-/// A connection that replays the preface that `detect` has consumed, so that HTTP/2 can read it.
+/// Wraps a connection and replays the preface to the HTTP/2 server, because `detect` has already consumed those bytes.
 #[derive(Debug)]
 pub(crate) struct Rewound {
     preface: [u8; 24],

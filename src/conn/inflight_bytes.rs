@@ -19,8 +19,8 @@ use tonic::codegen::http::Request;
 use super::caller::Caller;
 use super::limits::{BODY_DEADLINE, Bounds, MESSAGE_MAX_BYTES};
 
-/// Counts the bytes of one port's requests. Requests from members' addresses have a limit of their own, so
-/// that strangers cannot crowd them out.
+/// A layer that limits the in-flight request bytes on one port. Requests from members' addresses have a separate limit,
+/// so that other callers cannot crowd them out.
 #[derive(Clone, Debug)]
 pub(crate) struct InflightLimitLayer {
     members: InflightBytes,
@@ -49,7 +49,7 @@ impl<S> tower::Layer<S> for InflightLimitLayer {
     }
 }
 
-/// A service whose requests are counted.
+/// Wraps a service and counts its request bodies against the in-flight limit.
 #[derive(Clone, Debug)]
 pub(crate) struct Metered<S> {
     inner: S,
@@ -78,7 +78,7 @@ impl<S: tower::Service<Request<Body>>> tower::Service<Request<Body>> for Metered
     }
 }
 
-/// A request's body while it is received.
+/// Wraps a request body to enforce the in-flight limit and `BODY_DEADLINE` while the body is being received.
 struct Incoming {
     inner: Body,
     meter: InflightBytes,

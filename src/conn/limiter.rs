@@ -1,8 +1,8 @@
 //! Limits the number of connections on a listener, both in total and per source address. This module only counts slots.
 //! The listener is responsible for closing a connection that gets no slot.
 //!
-//! Only identified connections count here. Unidentified ones have a limit of their own (`accept.rs`), so that
-//! unfinished handshakes from a member's address do not keep that member out.
+//! A connection is counted here only after its caller has been identified. Connections that are still in the handshake
+//! have a separate limit (`accept.rs`), so they cannot use up a member's slots even if they come from its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -51,7 +51,7 @@ pub struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    /// Whether enough slots are left for operators, so that a viewer may keep this one.
+    /// Returns true if a viewer may keep this slot without using the capacity that is reserved for operators.
     pub fn leaves_room(&self) -> bool {
         let ConnectionLimits { others_total, per_other_address, half_for_operators, .. } =
             self.limiter.0.limits;

@@ -1,4 +1,4 @@
-//! The limits of the listeners, each with its reason. docs/SECURITY.md adds them up.
+//! The resource limits of the listeners, and the reason for each. See docs/SECURITY.md for the resulting totals.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,8 +8,9 @@ use super::limiter::{ConnectionLimiter, ConnectionLimits};
 use crate::dns;
 
 /// The limits of the peer port. Each member has at most two gRPC connections to each other member: the current one and
-/// its replacement. Lifelines take no slot. Dead connections are replaced within a second and closed here within 20 s.
-/// An address counts as a member's once a member's name resolves to it.
+/// its replacement. Lifelines do not count towards these limits. A peer replaces a dead connection within a second, but
+/// this side may take 20 s to close the old one. `per_member_address` applies to every IP address that a member's host
+/// name resolves to.
 pub(crate) const PEERS: ConnectionLimits = ConnectionLimits {
     others_total: 64,
     per_other_address: 16,
@@ -18,7 +19,7 @@ pub(crate) const PEERS: ConnectionLimits = ConnectionLimits {
 };
 
 /// The limits of the operators' port. Operators are few, but may share one address. Half the slots are reserved for
-/// them, so that dashboards cannot take them all.
+/// operators, so that viewers such as dashboards cannot lock them out.
 pub(crate) const OPERATORS: ConnectionLimits = ConnectionLimits {
     others_total: 64,
     per_other_address: 16,
@@ -66,7 +67,7 @@ pub(crate) const OPERATOR_BOUNDS: Bounds = Bounds {
     others_bytes: 2 * 1024 * 1024,
 };
 
-/// The longest message on any port (`raft/links.rs`).
+/// The maximum size of a gRPC message on any port (see `raft/links.rs`).
 pub(crate) const MESSAGE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// The maximum size of a request to the gRPC health and reflection services. These requests contain only one or two
@@ -77,8 +78,8 @@ pub(crate) const NAMES_MAX_BYTES: usize = 4 * 1024;
 /// The maximum size of the headers of a request. vipd's own requests have about ten short headers.
 pub(crate) const HEADERS_MAX_BYTES: u32 = 8 * 1024;
 
-/// How many streams the other end may reset before vipd has looked at them (CVE-2023-44487). Exceeding the limit closes
-/// the connection.
+/// The maximum number of streams that a client may reset before vipd has accepted them (HTTP/2 Rapid Reset,
+/// CVE-2023-44487). Exceeding the limit closes the connection.
 pub(crate) const RESETS_PENDING_MAX: usize = 20;
 
 /// How many streams vipd may reset because of protocol errors. Exceeding the limit closes the connection.
@@ -90,7 +91,7 @@ pub(crate) const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The timeout for receiving a request. The largest request (4 MiB) takes a second on a slow network.
 pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long the answer to a request may take. The slowest request is a switchover that another member has delegated
+/// The timeout for handling a request. The slowest request is a switchover that another member has delegated
 /// (`rpc/admin_handler.rs`, 300 s).
 pub(crate) const REQUEST_DEADLINE: Duration = Duration::from_secs(330);
 
@@ -98,7 +99,7 @@ pub(crate) const REQUEST_DEADLINE: Duration = Duration::from_secs(330);
 /// until the next lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a name server may take to answer.
+/// The timeout for a DNS lookup.
 const LOOK_UP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Keeps the limiter's list of the members' addresses up to date, as the membership and DNS change.
@@ -106,7 +107,8 @@ pub(crate) async fn track_member_addresses(limiter: ConnectionLimiter, peers: im
     loop {
         let mut found = Vec::new();
         for peer in &peers() {
-            // A name may have several addresses. While DNS fails, the lookup returns the last known ones.
+            // A name may resolve to several addresses. During a DNS outage, the lookup returns the last known
+            // addresses.
             let looked_up = tokio::time::timeout(LOOK_UP_DEADLINE, dns::lookup_with_port(peer)).await;
             match looked_up {
                 Ok(Ok(addresses)) => found.extend(addresses.iter().map(SocketAddr::ip)),

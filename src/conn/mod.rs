@@ -1,12 +1,13 @@
-//! How a connection comes in: accept, detect, limit, authenticate, authorize.
+//! Handles incoming connections: accepts them, detects their protocol, limits their number, and authenticates and
+//! authorizes their callers.
 //!
 //! ```text
 //!   TCP  --accept--> handshake (TLS) --> detect --> limiter --> Caller --> authorize --> rpc, raft
 //!   unix --accept--> socket (SO_PEERCRED) ------> limiter --> Caller --> authorize --> rpc
 //! ```
 //!
-//! Only the peer port needs `detect`. Lifelines leave this path there, so the limiter does not count them. `rpc`
-//! answers operators' requests.
+//! Only the peer port needs `detect`, which separates lifelines from gRPC connections. Lifelines skip the later stages,
+//! so the limiter does not count them. `rpc` handles operators' requests.
 
 pub mod accept;
 pub mod authorize;

@@ -5,7 +5,7 @@ use crate::tls::{Principal, Role};
 
 use Role::{Member, Operator, Viewer};
 
-/// Every method of every service that is served, and the roles that may call it.
+/// Every gRPC method that vipd serves, and the roles that may call it.
 pub const TABLE: &[(&str, &[Role])] = &[
     ("/vipd.v1.Admin/GetStatus", &[Operator, Viewer]),
     ("/vipd.v1.Admin/GetHistory", &[Operator, Viewer]),
@@ -13,7 +13,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/vipd.v1.Admin/TransferLeader", &[Operator]),
     ("/vipd.v1.Admin/Order", &[Operator]),
     ("/vipd.v1.Admin/GetIamPolicies", &[Operator, Viewer]),
-    // Diagnose changes nothing, but its calls to EC2 use up the request budget that the next move needs.
+    // Diagnose is read-only, but viewers may not call it. Its EC2 requests count against the API rate limit, which
+    // could delay the next move.
     ("/vipd.v1.Admin/Diagnose", &[Operator]),
     ("/vipd.v1.Peer/Hello", &[Member]),
     ("/vipd.v1.Peer/Form", &[Member]),
@@ -42,8 +43,8 @@ pub enum Denied {
     Unknown,
 }
 
-/// Checks a request that another member has delegated. `role` is the caller's role, as that member reports
-/// it. An empty role is refused. Without TLS, `rpc/delegated.rs` skips this check.
+/// Checks a request that another member has delegated. `role` is the original caller's role, as reported by the
+/// delegating member. An empty role is refused. Without TLS, `rpc/delegated.rs` skips this check.
 pub(crate) fn check_role(who: &str, role: &str, method: &'static str) -> Result<(), Denied> {
     let roles =
         TABLE.iter().find(|(listed, _)| *listed == method).map(|(_, roles)| *roles).unwrap_or_default();
@@ -58,8 +59,8 @@ fn denied(who: &str, method: &'static str, roles: &[Role]) -> Denied {
     Denied::Role { who: who.to_owned(), method, roles: roles.join(" and ") }
 }
 
-/// Whether `principal` may call the method at `path`. With `tls.insecure` nobody has a role, and everybody who reaches
-/// the port may call every method in the table.
+/// Checks that `principal` may call the method at `path`, and returns the roles that the method allows. With
+/// `tls.insecure`, TCP callers have no role, and anyone who can reach the port may call every method in `TABLE`.
 pub fn check(principal: Option<&Principal>, path: &str) -> Result<&'static [Role], Denied> {
     let listed = TABLE.iter().find(|(method, _)| *method == path);
     let (method, roles) = *listed.ok_or_else(|| Denied::NoSuchMethod(path.chars().take(200).collect()))?;

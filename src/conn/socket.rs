@@ -1,5 +1,5 @@
-//! The unix socket. Its owner and one group may open it. The kernel identifies the process at the other end
-//! (SO_PEERCRED, unix(7)).
+//! Creates the unix socket and authenticates its clients. Only the user and the group that own the socket file may
+//! connect. The kernel identifies the process at the other end (SO_PEERCRED, unix(7)).
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
@@ -38,8 +38,8 @@ pub enum SocketError {
     NotGiven { path: PathBuf, group: String, source: io::Error },
 }
 
-/// How long the user database may take to list a user's groups. After that, the user counts as not in the
-/// group.
+/// The timeout for a lookup in the user database. If a group lookup times out, the user is treated as not belonging to
+/// the group.
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The maximum number of concurrent user lookups, including those that have timed out but are still running. Each
@@ -58,8 +58,8 @@ pub struct SocketAuthenticator {
 }
 
 impl SocketAuthenticator {
-    /// Operators are root, the daemon's own user and group, and the users in `group`. The daemon's own group does not
-    /// count if it is the viewers' group.
+    /// Creates an authenticator that grants the operator role to root, to the daemon's own user, and to the users in
+    /// `group`. The daemon's own group also gets that role, unless it is the `VIEWERS` group.
     pub fn new(group: Option<&str>) -> Result<Self, SocketError> {
         let id_of = |name: &str| Group::from_name(name).ok().flatten().map(|group| group.gid);
         let group = group.map(|name| id_of(name).ok_or_else(|| SocketError::NoGroup(name.to_owned())));
@@ -107,7 +107,7 @@ pub(crate) fn listen_for_everybody(path: &Path) -> Result<UnixListener, SocketEr
     Ok(listener)
 }
 
-/// Creates a socket that only vipd's own user may open. Replaces one that an earlier process left behind.
+/// Creates a socket that only vipd's own user may open. Replaces a stale socket from an earlier process.
 fn bind(path: &Path) -> Result<UnixListener, SocketError> {
     let failed = |source| SocketError::Listen { path: path.to_owned(), source };
     if let Some(dir) = path.parent() {
@@ -124,10 +124,10 @@ fn bind(path: &Path) -> Result<UnixListener, SocketError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(failed(error)),
     }
-    // With this umask, only vipd's own user may open the socket until its group and mode are set. A umask applies to
-    // the whole process, so files that other threads create meanwhile get fewer permissions, never more. The umask
-    // leaves the owner's x bit, so that another thread can enter a directory that it creates meanwhile. On a socket,
-    // the bit grants nothing.
+    // With this umask, only vipd's own user may open the socket until its group and mode are set. The umask is
+    // process-wide, so it also affects files that other threads create meanwhile, but it can only reduce their
+    // permissions. The owner's execute bit is not masked, because a directory created by another thread would be
+    // unusable without it. The execute bit has no effect on a socket.
     let before = umask(Mode::RWXG | Mode::RWXO);
     let bound = UnixListener::bind(path);
     umask(before);
@@ -156,17 +156,18 @@ impl UserDatabase {
     }
 }
 
-/// Whether a process listens on the socket at `path`. If none does, the kernel refuses a connection at once (unix(7)).
+/// Returns true if a process is listening on the socket at `path`. Connecting to a stale socket fails immediately
+/// (unix(7)).
 fn is_in_use(path: &Path) -> bool {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let connected = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)
         .and_then(|socket| connect(&socket, &SocketAddrUnix::new(path)?));
-    // `AGAIN` means that the queue of the listening process is full.
+    // `AGAIN` means that a process is listening, but its backlog is full.
     matches!(connected, Ok(()) | Err(Errno::AGAIN))
 }
 
-/// Whether `lookup` returns true in time. The user database may be on another host, so the lookup does not
-/// run on the runtime's only thread.
+/// Returns the result of `lookup`, or false if it takes longer than `deadline`. The lookup runs on a separate thread,
+/// because querying a remote user database would block the single-threaded runtime.
 async fn is_confirmed(
     lookups: &Arc<Semaphore>,
     deadline: Duration,
@@ -175,7 +176,7 @@ async fn is_confirmed(
     let asked = async {
         let Ok(slot) = Arc::clone(lookups).acquire_owned().await else { return false };
         let answer = tokio::task::spawn_blocking(move || {
-            // The slot is held until the lookup ends, even if nobody waits for it any more.
+            // Hold the slot until the lookup returns, even if the caller has already timed out.
             let _slot = slot;
             lookup()
         });
@@ -193,8 +194,8 @@ fn set_group(path: &Path, gid: Gid, group: &str) -> Result<(), SocketError> {
     std::os::unix::fs::chown(path, None, Some(gid.as_raw())).map_err(not_given)
 }
 
-/// Whether the user database lists the process's user in the group. The kernel reports only the primary group of a
-/// process.
+/// Returns true if the user database lists `uid` as a member of `group`. The lookup is needed because `SO_PEERCRED`
+/// reports only the primary group of a process.
 fn is_listed(uid: Uid, group: Gid) -> bool {
     let Ok(Some(user)) = User::from_uid(uid) else { return false };
     let Ok(name) = std::ffi::CString::new(user.name) else { return false };

@@ -1,6 +1,7 @@
 //! Truncates the error messages in gRPC responses. gRPC sends these messages percent-encoded in headers, which are not
 //! limited by HTTP/2 flow control or by `inflight_bytes.rs`. An error may quote the client's input, and the encoding
-//! can triple its size. Without truncation, all of it would stay in memory until the client reads the response.
+//! can triple its size. Without truncation, the whole encoded message would stay in memory until the client reads the
+//! response.
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::MapOk;
@@ -49,8 +50,8 @@ where
     }
 }
 
-/// If a request fails at once, the answer has the status in its headers. If a stream fails later, the status follows in
-/// the trailers.
+/// Truncates the gRPC status message in both the headers and the trailers. The status is in the headers if the request
+/// fails immediately, and in the trailers if a stream fails later.
 fn shorten(mut answer: Response<Body>) -> Response<Body> {
     truncate_status(answer.headers_mut());
     answer.map(|body| {

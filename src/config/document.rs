@@ -1,4 +1,5 @@
-//! A configuration as keys and values that are not checked yet. `vipctl` builds, compares and writes files with it.
+//! An unvalidated configuration, stored as a tree of keys and values. `vipctl` uses it to build, compare and write
+//! configuration files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,7 +9,7 @@ use serde_json::{Map, Value};
 
 use super::{ConfigError, raw, report};
 
-/// The order in which tables are written. Others follow them.
+/// The order in which TOML tables are written. Tables that are not listed here come last.
 const TABLES: [&str; 12] =
     ["peer", "admin", "members", "vip", "aws", "raft", "health", "policy", "relay", "metrics", "log", "tls"];
 
@@ -27,7 +28,7 @@ pub struct KeyChange {
 }
 
 impl Document {
-    /// Reads any TOML. `origin` names the text in errors.
+    /// Parses any TOML document, without validating its keys. `origin` is the file name to show in errors.
     pub fn parse(bytes: &[u8], origin: &str) -> Result<Self, ConfigError> {
         raw::parse(&report::decode(bytes, origin)?)
     }
@@ -49,7 +50,7 @@ impl Document {
         }
     }
 
-    /// Sets an array of strings, unless it would be empty.
+    /// Sets `path` to an array of strings. Does nothing if `values` is empty.
     pub fn set_list(&mut self, path: &str, values: &[impl ToString]) {
         if !values.is_empty() {
             self.set(path, values.iter().map(ToString::to_string).collect::<Vec<_>>());
@@ -84,7 +85,8 @@ impl Document {
         keys.into_iter().map(change).filter(|change| change.old != change.new).collect()
     }
 
-    /// Finds the edits between this document and `edited`, and returns those that `replacement` would undo.
+    /// Returns the edits that would be lost if `edited` were overwritten with `replacement`. `self` is the original
+    /// document, before the edits.
     pub fn edits_lost(&self, edited: &Self, replacement: &Self) -> Vec<KeyChange> {
         let values = replacement.values();
         let mut edits = self.changes_to(edited);
@@ -128,7 +130,7 @@ fn flatten(path: &[&str], table: &Map<String, Value>, values: &mut BTreeMap<Stri
     }
 }
 
-/// The tables of an array of tables.
+/// Returns the elements of `value` if it is a non-empty array of TOML tables.
 fn tables_in(value: &Value) -> Option<Vec<&Map<String, Value>>> {
     value.as_array().filter(|array| !array.is_empty())?.iter().map(Value::as_object).collect()
 }
@@ -176,7 +178,8 @@ impl fmt::Display for KeyChange {
     }
 }
 
-/// The document as TOML. Every key and string is quoted as needed, so no value can add a line.
+/// Formats the document as TOML. Keys and strings are quoted and escaped as needed, so a value cannot inject extra
+/// lines.
 impl fmt::Display for Document {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_table(f, &[], &self.0)

@@ -15,7 +15,7 @@ pub enum FilterError {
     Silent(String),
 }
 
-/// The names of the levels in syslog, Python and HAProxy.
+/// Maps the level names of syslog, Python and HAProxy to their `tracing` equivalents.
 const LEVELS: [(&str, &str); 9] = [
     ("warning", "warn"),
     ("err", "error"),
@@ -30,8 +30,9 @@ const LEVELS: [(&str, &str); 9] = [
 
 /// Converts `text` to the syntax of `tracing_subscriber`. Returns `None` if `text` is blank.
 ///
-/// `tracing_subscriber` treats a misspelt level as the name of a module, and silences all other modules. So a filter
-/// that would drop vipd's own errors is refused, unless it explicitly says `off`.
+/// `tracing_subscriber` treats a misspelt level as the name of a module, and silences all other modules. To catch such
+/// typos, this function rejects a filter that would hide vipd's own errors, unless the filter explicitly uses the level
+/// `off`.
 ///
 /// # Errors
 /// The text is not a filter, or it would silence vipd by mistake.
@@ -45,7 +46,7 @@ pub fn log_filter(text: &str) -> Result<Option<String>, FilterError> {
     EnvFilter::builder().parse(&filter)?;
     let is_off =
         parts.iter().any(|part| part.rsplit('=').next().is_some_and(|l| l.eq_ignore_ascii_case("off")));
-    // `Targets` cannot parse filters for spans (`[span{field=value}]`), so those skip this check.
+    // This check is skipped for span filters (`[span{field=value}]`), because `Targets` cannot parse them.
     let drops_errors = filter
         .parse::<Targets>()
         .is_ok_and(|targets| !targets.would_enable("vipd::driver", &tracing::Level::ERROR));

@@ -65,7 +65,8 @@ struct Condition {
 const LANGUAGE: &str = "2012-10-17";
 
 impl Config {
-    /// The smallest policies for this file. They never allow deleting a route, or disassociating or releasing an address.
+    /// Returns the least-privilege IAM policies for this configuration. They never allow deleting a route, or
+    /// disassociating or releasing an Elastic IP.
     pub fn iam_policies(&self, at: &Whereabouts) -> Policies {
         let checks = self.aws.source_dest_check != SourceDestCheck::Ignore;
         let is_elastic = !self.vip.elastic_ips.is_empty();
@@ -84,7 +85,8 @@ impl Config {
                 let rest = self.routes(at).into_iter().chain(own_changes());
                 Policies { instance: policy([look].into_iter().chain(rest).collect()), routes: None }
             }
-            // The member's own interface and the Elastic IPs belong to the instance's account, whoever owns the tables.
+            // Only the route table permissions go to the assumed role. The instance role keeps the permissions for the
+            // ENIs and Elastic IPs, because those resources belong to the instance's account.
             Some(role) => {
                 let assume = statement("AssumeRole", vec!["sts:AssumeRole"], vec![role.clone()]);
                 let own = interfaces.map(|action| look([action].into_iter().chain(addresses).collect()));
@@ -119,8 +121,8 @@ impl Config {
         }
     }
 
-    /// The ARN of a resource in the instance's account. With an assumed role the account is `*`, because callers may
-    /// know only the account of the route tables.
+    /// Returns the ARN of a resource in the instance's account. If `aws.assume_role_arn` is set, the ARN uses `*` as
+    /// the account ID, because the caller might know only the account that owns the route tables.
     fn own_arn(&self, at: &Whereabouts, kind: &str, id: &str) -> String {
         self.arn(at, at.host_account.as_ref().filter(|_| self.aws.assume_role_arn.is_none()), kind, id)
     }
@@ -150,7 +152,7 @@ impl Config {
 
     fn arn(&self, at: &Whereabouts, account: Option<&String>, kind: &str, id: &str) -> String {
         let region = at.region.as_deref();
-        // A role can be assumed in its own partition only.
+        // Prefer the partition from the role's ARN, because a role cannot be assumed across partitions.
         let of_role = self.aws.assume_role_arn.as_deref().and_then(|role| role.split(':').nth(1));
         let partition = of_role.unwrap_or_else(|| partition(region));
         let (region, account) = (region.unwrap_or("*"), account.map_or("*", String::as_str));

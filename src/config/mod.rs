@@ -36,7 +36,7 @@ pub use reason::Reason;
 pub use reload::InForce;
 pub use report::{ConfigError, Mistake};
 
-/// The longest file that is accepted. A thousand route tables take 30 KiB.
+/// The maximum size of a configuration file. For comparison, a file with a thousand route tables takes 30 KiB.
 pub const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The environment variable that sets this member's name, so that all members can share one file. It takes precedence
@@ -46,7 +46,7 @@ pub const MEMBER_ENV: &str = "VIPD_MEMBER";
 /// The maximum number of entries in `health.tcp`, and likewise in `health.checks`. vipd needs one connection per entry.
 pub const MAX_CHECKS: usize = 16;
 
-/// The user of `vipd-check@.service`. It may report the results of a check that names no other user.
+/// The user that `vipd-check@.service` runs as. It is the default for `health.checks.NAME.user`.
 pub const CHECK_USER: &str = "vipd-check";
 
 /// The settings that come from environment variables.
@@ -83,7 +83,8 @@ impl Environment {
     }
 }
 
-/// The host that a configuration is for. Its TLS files can be checked only on that host.
+/// Whether a configuration is meant for this host or for another. The TLS files can be checked only on the host that
+/// uses them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Host {
     This,
@@ -102,7 +103,7 @@ pub struct Config {
     pub admin_socket: Option<PathBuf>,
     /// The group of the unix socket. Processes in this group count as operators when they connect to the socket.
     pub admin_group: Option<String>,
-    /// In the file's order. `member` is among them.
+    /// All members, including this one, in the order in which the file lists them.
     pub members: Vec<Member>,
     pub vip: VipConfig,
     pub aws: AwsConfig,
@@ -138,7 +139,7 @@ impl Config {
         self.admin_socket.as_deref().and_then(check_socket_beside)
     }
 
-    /// Whether this member votes and never owns the VIP.
+    /// Returns true if this member is a witness, which votes but never owns the VIP.
     pub fn is_witness(&self) -> bool {
         self.own().witness
     }
@@ -162,7 +163,7 @@ impl Config {
     fn load_for(path: &Path, host: Host) -> Result<Self, ConfigError> {
         let unreadable = |source| ConfigError::Unreadable { path: path.to_path_buf(), source };
         let mut text = Vec::new();
-        // Read one byte more than is allowed, so that `parse` notices a longer file.
+        // Read one byte past the limit, so that `parse` can detect an oversized file.
         File::open(path)
             .map_err(unreadable)?
             .take(MAX_FILE_BYTES + 1)
@@ -171,12 +172,13 @@ impl Config {
         Self::parse_for(&text, &path.display().to_string(), Environment::read(), host)
     }
 
-    /// Checks the text of a file. `origin` names it in errors. `env_member` is the value of `VIPD_MEMBER`; an empty one
-    /// counts as none. Reads the TLS files, but nothing else.
+    /// Parses and validates the contents of a configuration file. `origin` is the file name to show in errors.
+    /// `env_member` is the value of `VIPD_MEMBER`, where an empty string is treated as unset. The only files that this
+    /// function reads are the TLS files.
     ///
     /// # Errors
-    /// A syntax error, an unknown key or a wrong type stops the parsing, so only the first one is reported. Otherwise
-    /// all mistakes are reported in the order of the file, each with its line, column, cause and next step.
+    /// Parsing stops at the first syntax error, unknown key or wrong type, and reports only that error. If the file
+    /// parses, all validation errors are reported in file order, each with its line, column, cause and suggested fix.
     pub fn parse(text: &[u8], origin: &str, env_member: Option<String>) -> Result<Self, ConfigError> {
         let environment = Environment { member: env_member, ..Environment::default() };
         Self::parse_for(text, origin, environment, Host::This)
@@ -216,7 +218,7 @@ pub struct AwsConfig {
     pub route_tables: Vec<RouteTableId>,
     /// The tag that selects route tables, as `(key, value)`.
     pub route_table_tag: Option<(String, String)>,
-    /// `None` means that the table has no zone.
+    /// The explicitly configured zones of route tables. A value of `None` means that the table belongs to no zone.
     pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
     pub eni: Option<EniId>,
     /// The private address for each Elastic IP, in the order of `vip.elastic_ips`. If the list is empty, vipd picks
@@ -226,7 +228,7 @@ pub struct AwsConfig {
     pub assume_role_arn: Option<String>,
     /// The external ID that the role's trust policy requires of callers from another account.
     pub assume_role_external_id: Option<String>,
-    /// Whether requests to EC2 and STS go through the proxy that the environment names.
+    /// Whether requests to EC2 and STS use the proxy that is set in the environment variables.
     pub use_proxy: bool,
     pub create_missing: bool,
     /// Whether vipd reads AWS's notices for this host, such as a Spot interruption, from the instance metadata.
@@ -265,24 +267,25 @@ impl Timing {
         self.lease().saturating_sub(self.lease() / 100).saturating_sub(self.margin())
     }
 
-    /// How long a leader waits for the response to an append. The next heartbeat may leave only when that response has
-    /// arrived, so two round trips have to fit into the usable lease.
+    /// How long a leader waits for the response to an append. The next heartbeat cannot be sent until that response
+    /// arrives, so two round trips have to fit into the usable lease.
     pub fn round_trip_limit(&self) -> Duration {
         self.usable_lease() / 2
     }
 
-    /// How long a member neither votes nor campaigns after it starts. The wait is longer if the member's store records
-    /// a longer lease from before the start (FENCING.md, hole 2).
+    /// How long a member must wait after startup before it votes or campaigns. The actual wait is longer if the store
+    /// shows that the member granted a longer lease before it restarted (FENCING.md, hole 2).
     pub fn quarantine(&self) -> Duration {
         self.lease() + self.margin()
     }
 
-    /// The longest time from a silent death of the leader to the first vote request.
+    /// The worst-case delay until the first vote request if the leader dies without closing its connections.
     pub fn worst_detection(&self) -> Duration {
         self.lease() + self.election_max
     }
 
-    /// The last part of a lease, which is not used: a twentieth of it, at least 5 ms (FENCING.md, F-a).
+    /// The safety margin that the leader leaves unused at the end of a lease. It is 5 % of the lease, but at least 5 ms
+    /// (FENCING.md, F-a).
     pub fn margin(&self) -> Duration {
         (self.election_max / 20).max(Duration::from_millis(5))
     }
@@ -295,13 +298,13 @@ pub struct HealthConfig {
     /// verifies only that HAProxy responds.
     pub haproxy_serving: bool,
     pub http: Option<String>,
-    /// Each `HOST:PORT` has to accept a connection.
+    /// The `HOST:PORT` addresses for TCP health checks. All of them must accept connections.
     pub tcp: Vec<String>,
     pub interval: Duration,
     pub timeout: Duration,
     pub fall: u32,
-    /// Whether the file sets `fall` explicitly. If it does, the HTTP and TCP checks count a refused connection like any
-    /// other failure.
+    /// Whether the file sets `fall` explicitly. If it does, the HTTP and TCP checks count a refused connection as one
+    /// failure towards `fall`, instead of as proof that the service is dead.
     pub is_fall_given: bool,
     pub rise: u32,
     /// Sorted by name.
@@ -336,7 +339,7 @@ pub struct Policy {
     pub failback: bool,
     pub min_hold: Duration,
     pub on_unreachable: OnUnreachable,
-    /// How long a host that is going down waits for its last clients.
+    /// How long to wait for the remaining client connections to close when the host shuts down.
     pub shutdown_wait: Duration,
 }
 
@@ -345,7 +348,7 @@ pub struct Tls {
     pub ca: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
-    /// The lists of revoked certificates.
+    /// The path of the file with the certificate revocation lists (CRLs).
     pub crl: Option<PathBuf>,
     pub insecure: bool,
 }

@@ -118,7 +118,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// The addresses in `tcp`, each with its place in the file.
+    /// Returns the addresses in `tcp`, each with its span in the file.
     pub fn tcp_addresses(&self) -> Vec<Spanned<String>> {
         let Some(tcp) = &self.tcp else { return Vec::new() };
         match tcp.get_ref() {
@@ -208,7 +208,7 @@ pub(super) struct Log {
     pub filter: Word,
 }
 
-/// Checks the syntax first, then the shape. Reports only the first error.
+/// Parses `text` as TOML, and then deserializes it into `T`. Reports only the first error.
 pub(super) fn parse<T: DeserializeOwned>(text: &Text) -> Result<T, ConfigError> {
     let tokens = toml::Deserializer::parse(text.as_str()).map_err(|e| {
         let line = line_at(text.as_str(), e.span().unwrap_or(0..0).start);
@@ -255,8 +255,8 @@ fn mistake(text: &Text, e: &toml::de::Error, reason: Reason, label: &'static str
     ConfigError::new(vec![Mistake::new(text, reason, vec![(span, label)])])
 }
 
-/// Converts serde's error message into a reason and a label. serde reports what it expected only as text. Unrecognized
-/// text is passed on.
+/// Converts serde's error message into a reason and a label. The message has to be parsed, because serde does not
+/// expose the expected keys or type in structured form. An unrecognized message is passed through unchanged.
 fn shape(message: &str) -> (Reason, &'static str) {
     if let Some((key, expected)) =
         message.strip_prefix("unknown field `").and_then(|rest| rest.split_once("`, expected "))
@@ -278,7 +278,7 @@ fn shape(message: &str) -> (Reason, &'static str) {
     (Reason::WrongType { message }, "wrong type")
 }
 
-/// How many letters to add, drop or change to get from one word to the other (Levenshtein).
+/// Returns the Levenshtein edit distance between `a` and `b`.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.chars().count()).collect();
     for (i, x) in a.chars().enumerate() {

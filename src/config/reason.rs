@@ -1,4 +1,4 @@
-//! Everything that can be wrong with a file. `Display` gives the cause, and miette's help gives the next step.
+//! All the errors that a configuration file can have. `Display` gives the cause, and miette's `help` suggests a fix.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{AwsConfig, Config, Member, Tls, VipConfig};
 
-/// The configuration in force since the last start or reload, and the parts of the newest file that were not applied.
+/// The active configuration, and a record of any changes in the file that could not be applied.
 #[derive(Clone, Debug)]
 pub struct InForce {
     pub config: Arc<Config>,
@@ -12,7 +12,7 @@ pub struct InForce {
     pub refused: Option<String>,
     /// Keys whose new value takes effect only after a restart. `config` has the old value.
     pub restart: Vec<&'static str>,
-    /// Why vipd would not start with the files that are on the disk now.
+    /// The error that would prevent vipd from restarting with the files currently on disk, if any.
     pub start_problem: Option<String>,
 }
 
@@ -33,8 +33,8 @@ impl InForce {
     }
 }
 
-/// Returns the configuration after a reload, and the changed keys that need a restart. The pattern lists every field,
-/// without `..`, so a new key does not compile until this function handles it.
+/// Returns the configuration after a reload, and the changed keys that need a restart. `newer` is destructured without
+/// `..`, so adding a field to `Config` is a compile error until this function handles it.
 fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     let mut restart = Vec::new();
     let mut kept = |key: &'static str, same: bool| {
@@ -77,7 +77,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
     kept("vip.lifetime_s", lifetime_s == old.vip.lifetime_s);
     kept("raft", timing == old.timing);
     kept("relay.limit_s", relay_limit == old.relay_limit);
-    // A reload rereads the files, but does not change their paths.
+    // A reload rereads the TLS files, but changing their paths needs a restart.
     kept("tls.ca", ca == old.tls.ca);
     kept("tls.cert", cert == old.tls.cert);
     kept("tls.key", key == old.tls.key);

@@ -1,5 +1,5 @@
-//! How a refused file is reported: `file:line:column: cause`, the source line with the place
-//! marked, and the next step.
+//! Formats configuration errors. Each error shows `file:line:column: cause`, the highlighted source line, and a
+//! suggested fix.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -10,7 +10,8 @@ use miette::{Diagnostic, LabeledSpan, NamedSource};
 use super::MAX_FILE_BYTES;
 use super::reason::Reason;
 
-/// Longer lines are not shown. A report has to fit on a screen, and a file may be one line of 1 MiB.
+/// Source lines longer than this are omitted from error messages. An error should fit on a screen, but a single line
+/// could be as long as 1 MiB.
 const MAX_SHOWN_LINE_BYTES: usize = 400;
 
 /// An error in loading a [`Config`](super::Config). miette renders it with the offending source lines. `Display` shows
@@ -59,11 +60,11 @@ fn summary(all: &[Mistake]) -> String {
     format!("{first} (1 of {} mistakes)", all.len())
 }
 
-/// One thing that is wrong, and where.
+/// A single error in the configuration file, with its location.
 #[derive(Debug, thiserror::Error, Diagnostic)]
 #[error("{}:{line}:{column}: {reason}", text.name())]
 pub struct Mistake {
-    // Boxed to keep the error small, because it is moved through many results.
+    // Boxed to keep the error small, because many functions return it in a `Result`.
     reason: Box<Reason>,
     line: usize,
     column: usize,
@@ -90,8 +91,8 @@ impl Mistake {
         &self.help
     }
 
-    /// `places` are the byte ranges to mark, each with a label. The wrong value comes first. If `places` is empty, the
-    /// mistake is reported at the start of the file.
+    /// `places` are the byte ranges to mark, each with a label. The first range must be that of the invalid value. If
+    /// `places` is empty, the mistake is reported at the start of the file.
     pub(super) fn new(text: &Text, reason: Reason, places: Vec<Place>) -> Self {
         let help = reason.help().map(|h| h.to_string()).unwrap_or_default();
         let (line, column) = places.first().map_or((1, 1), |(span, _)| text.position(span.start));
@@ -146,7 +147,7 @@ impl Text {
     fn fits_a_screen(&self, span: &Range<usize>) -> bool {
         let Range { start, end } = self.clamp(span.clone());
         let text = self.as_str();
-        // miette shows a line before and a line after the marked ones.
+        // Check the neighbouring lines too, because miette shows one line of context on each side.
         let head = text.get(..start).unwrap_or("").rsplit('\n').take(2);
         let middle = text.get(start..end).unwrap_or("").split('\n');
         let tail = text.get(end..).unwrap_or("").split('\n').take(2);
@@ -166,7 +167,7 @@ impl miette::SourceCode for Text {
 }
 
 /// Decodes a file of at most `MAX_FILE_BYTES`. TOML requires UTF-8, but UTF-16 is accepted too if the file begins with
-/// a byte order mark, as Windows writes it.
+/// a byte order mark. Windows tools write such files.
 pub(super) fn decode(bytes: &[u8], origin: &str) -> Result<Text, ConfigError> {
     if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > MAX_FILE_BYTES {
         return Err(ConfigError::TooLong { origin: origin.to_owned() });
@@ -191,8 +192,8 @@ fn decode_utf8(bytes: &[u8], named: impl Fn(String) -> Text) -> Result<Text, Con
         Ok(text) => Ok(named(text.to_owned())),
         Err(error) => {
             let offset = error.valid_up_to();
-            // `offset` is valid in the lossy text too: that text is unchanged up to the bad byte, which becomes a
-            // replacement character.
+            // `offset` is still correct after the lossy conversion, which changes nothing before the first invalid
+            // byte. That byte becomes a replacement character.
             let text = named(String::from_utf8_lossy(bytes).into_owned());
             let reason = Reason::NotUtf8 { offset, byte: bytes.get(offset).copied().unwrap_or_default() };
             let place = (offset..offset + char::REPLACEMENT_CHARACTER.len_utf8(), "not UTF-8");

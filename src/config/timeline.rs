@@ -1,4 +1,4 @@
-//! The report of `vipd --check`: the times that follow from the configuration.
+//! Renders the output of `vipd --check`, which lists the timeouts and failover times derived from the configuration.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Config, OnQuorumLoss};
 use crate::model::CANDIDATE_STAGGER;
 
-/// How long it takes to correct a wrong route, excluding one round trip to EC2. This is R in FENCING.md, F-c.
+/// How long it takes to correct a wrong route, excluding one round trip to EC2. FENCING.md calls this time R (see F-c).
 const REPAIR_TIME: Duration = Duration::from_secs(2);
 
 enum Line {
@@ -17,8 +17,8 @@ enum Line {
 use Line::{Heading, Row};
 
 impl Config {
-    /// Renders the derived durations as aligned text, one per line, with a final newline. For round trips and fsyncs
-    /// only their number is shown, because their duration depends on the network and the disk.
+    /// Renders the derived durations as aligned text, one per line, with a final newline. Round trips and fsyncs are
+    /// shown as counts, because their duration depends on the network and the disk.
     pub fn timeline(&self) -> String {
         let mut lines = self.raft_lines();
         lines.extend(self.failover_lines());
@@ -149,7 +149,7 @@ fn count(name: &'static str, note: &str) -> Line {
     Row(name, "-".to_owned(), note.to_owned())
 }
 
-/// Milliseconds, with a fraction only if there is one.
+/// Formats `d` in milliseconds, omitting the decimals if they are zero.
 fn ms(d: Duration) -> String {
     let whole = d.as_millis();
     match d.subsec_micros() % 1000 {

@@ -24,8 +24,8 @@ impl Config {
         {
             all.push("relay.limit_s = 0 with zonal routing: a table that moves or returns resets its connections, and a zone with a dead HAProxy waits for EC2; remove relay.limit_s".to_owned());
         }
-        // A region that looks like a zone is an error, unless aws.endpoint_url is set. Then we only warn, because a
-        // private endpoint may name its regions freely.
+        // Validation rejects a region that looks like an availability zone, unless `aws.endpoint_url` is set. With a
+        // custom endpoint we only warn, because a private endpoint may use arbitrary region names.
         if let Some(zone) = &self.aws.region
             && let Some(region) = region_of_zone(zone)
         {

@@ -128,7 +128,7 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
     // With a timeout below 50 ms, every swap would time out. A timeout above a minute would hide a dead endpoint.
     let timeout_ms = c.number("aws.attempt_timeout_ms", &raw.attempt_timeout_ms, 1000, 50..=60_000);
     let reconcile_s = c.number("aws.reconcile_s", &raw.reconcile_s, 10, 1..=3600);
-    // EC2 accepts a burst of 50 changes, so more connections would never be used.
+    // Allow at most 50 connections. More would never be used, because EC2 limits a burst to 50 changes.
     let warm = c.number("aws.warm_connections", &raw.warm_connections, 0, 0..=50);
     Some(AwsConfig {
         region: region.map(String::from),
@@ -143,7 +143,8 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
         use_proxy: raw.use_proxy.as_ref().is_none_or(|v| *v.get_ref()),
         create_missing: raw.create_missing.as_ref().is_some_and(|v| *v.get_ref()),
         read_notices: raw.read_notices.as_ref().is_none_or(|v| *v.get_ref()),
-        // The source/dest check does not drop an Elastic IP's packets, so it matters only with an overlay address.
+        // Ignore EC2's source/destination check if the group has only Elastic IPs. That check drops packets for overlay
+        // addresses, but not for Elastic IPs.
         source_dest_check: if has_overlay {
             check.unwrap_or(SourceDestCheck::Verify)
         } else {
@@ -155,8 +156,8 @@ pub(super) fn aws(c: &mut Checker, table: &Table<raw::Aws>, has_overlay: bool) -
     })
 }
 
-/// Checks that the listed tables need no more routes than vipd supports. Tagged tables are counted in `doctor::ec2`,
-/// because only EC2 knows how many there are.
+/// Checks that the number of routes (listed tables times VIPs) is within vipd's limit. Tables that are selected by tag
+/// are counted in `doctor::ec2` instead, because only EC2 knows how many there are.
 pub(super) fn routes(c: &mut Checker, raw: &Raw, vip: &VipConfig, aws: &AwsConfig) {
     let (tables, vips) = (aws.route_tables.len(), vip.addresses.len());
     let max = ROUTES_MAX.saturating_sub(vip.elastic_ips.len());
@@ -203,7 +204,7 @@ fn table_zones(c: &mut Checker, raw: &raw::Aws) -> BTreeMap<RouteTableId, Option
 /// Parses `KEY=VALUE`, splitting at the first equals sign. The key may contain colons (`vipd:cluster`), and the value
 /// may contain any character.
 fn tag(c: &mut Checker, value: &Spanned<String>) -> Option<(String, String)> {
-    // EC2's limits, in characters (EC2 User Guide, "Tag restrictions").
+    // EC2 limits the length of a tag's key and value, counted in characters (EC2 User Guide, "Tag restrictions").
     let fits = |k: &str, v: &str| (1..=128).contains(&k.chars().count()) && v.chars().count() <= 256;
     let tag = value.get_ref().split_once('=').filter(|(k, v)| fits(k, v));
     if tag.is_none() {
@@ -213,7 +214,7 @@ fn tag(c: &mut Checker, value: &Spanned<String>) -> Option<(String, String)> {
     tag.map(|(k, v)| (k.to_owned(), v.to_owned()))
 }
 
-/// `arn:PARTITION:iam::ACCOUNT:role/NAME`.
+/// Checks that `value` has the form `arn:PARTITION:iam::ACCOUNT:role/NAME`.
 fn role_arn(c: &mut Checker, value: &Spanned<String>) -> Option<String> {
     let text = value.get_ref();
     let parts: Vec<&str> = text.splitn(6, ':').collect();

@@ -46,8 +46,8 @@ pub(super) fn private_ips(c: &mut Checker, list: &Words) -> Vec<Ipv4Addr> {
     addresses
 }
 
-/// Checks that `aws.private_ips`, if set, has one address per Elastic IP. Only the host can tell whether they are
-/// secondary addresses of its interface.
+/// Checks that `aws.private_ips`, if set, has one address per Elastic IP. They must also be secondary addresses of the
+/// host's interface, but that can be checked only at run time.
 pub(super) fn enough_private_ips(c: &mut Checker, raw: &Raw, vip: &VipConfig) {
     let Some(list) = inner(&raw.aws).and_then(|aws| aws.private_ips.as_ref()) else { return };
     let (private_ips, elastic_ips) = (list.get_ref().len(), vip.elastic_ips.len());

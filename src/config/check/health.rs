@@ -15,12 +15,13 @@ use crate::config::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS};
 const INTERVAL_MS: u64 = 100;
 const TIMEOUT_MS: u64 = 175;
 
-/// The defaults for external checks are longer, because each result needs a new process. That takes far longer than a
-/// request on an open connection.
+/// External checks have a longer default interval and timeout, because each run starts a new process. Starting a
+/// process takes far longer than sending a request on an open connection.
 const EXTERNAL_INTERVAL_MS: u64 = 1000;
 const EXTERNAL_TIMEOUT_MS: u64 = 2000;
 
-/// One day. The limit is high because some scripts, such as certificate or disk checks, rarely need to run.
+/// The maximum interval and timeout of an external check: one day. The limit is high because some scripts, such as
+/// certificate or disk checks, rarely need to run.
 const MAX_EXTERNAL_MS: u64 = 86_400_000;
 
 /// Checks `[health]`. `has_socket` is true if vipd has a socket on which external checks can report their results.
@@ -56,7 +57,7 @@ pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: 
     }
 }
 
-/// `rise` or `fall`.
+/// Validates a `rise` or `fall` count.
 fn count(c: &mut Checker, key: &'static str, value: &raw::Number) -> u32 {
     u32::try_from(c.number(key, value, 2, 1..=100)).unwrap_or(2)
 }
@@ -99,7 +100,7 @@ fn external_check(c: &mut Checker, name: &Spanned<String>, check: &raw::External
     {
         c.refuse(Reason::CheckUser { value: user.get_ref().clone() }, vec![(user.span(), "this user")]);
     }
-    // Below 10 ms the checker would do nothing but start processes.
+    // Require at least 10 ms. With a shorter interval, `vipctl check` would spend all its time starting processes.
     let mut time =
         |key, value, default| Duration::from_millis(c.number(key, value, default, 10..=MAX_EXTERNAL_MS));
     ExternalCheck {
@@ -112,7 +113,7 @@ fn external_check(c: &mut Checker, name: &Spanned<String>, check: &raw::External
     }
 }
 
-/// Whether `text` consists of 1 to `max` letters, digits and `signs`.
+/// Returns true if `text` has 1 to `max` characters, each of which is an ASCII letter, a digit, or listed in `signs`.
 fn is_word(text: &str, max: usize, signs: &[char]) -> bool {
     (1..=max).contains(&text.len()) && text.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(&c))
 }

@@ -1,4 +1,4 @@
-//! Checks the file's values and the relations between them, and reports everything that is wrong together.
+//! Validates the configuration's values, both individually and against each other. All errors are reported at once.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -65,7 +65,7 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
     let policy = policy(c, raw);
     zonal_holds(c, raw, vip.as_ref(), policy);
     let limit = inner(&raw.relay).map_or(&None, |relay| &relay.limit_s);
-    // The limit is a day at most. To keep connections for longer, drain the member and wait.
+    // Allow at most one day. An operator who needs to keep connections for longer can drain the member and wait.
     let relay_limit = c.number("relay.limit_s", limit, 600, 0..=86_400);
     let tls = tls::tls(c, &raw.tls, host);
     let log = log_filter(c, raw);
@@ -86,7 +86,8 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
         timing: timing?,
         health,
         policy,
-        // Only the packets of overlay addresses can be forwarded.
+        // Disable the relay if the group has only Elastic IPs, because it can forward packets only for overlay
+        // addresses.
         relay_limit: std::time::Duration::from_secs(if has_overlay { relay_limit } else { 0 }),
         tls: tls?,
         metrics_listen: listens.metrics,
@@ -243,13 +244,13 @@ fn policy(c: &mut Checker, raw: &Raw) -> Policy {
     let policy = inner(&raw.policy);
     let choices = [("hold", OnQuorumLoss::Hold), ("release", OnQuorumLoss::Release)];
     let on_quorum_loss = policy.map_or(&None, |p| &p.on_quorum_loss);
-    // A day at most. To keep the VIP in place for longer, there is `vipctl pause`.
+    // Allow at most one day. An operator can use `vipctl pause` to keep the VIP in place for longer.
     let min_hold = policy.map_or(&None, |p| &p.min_hold_s);
     let min_hold = c.number("policy.min_hold_s", min_hold, 10, 0..=86_400);
     let reactions =
         [("move", OnUnreachable::Move), ("report", OnUnreachable::Report), ("off", OnUnreachable::Off)];
     let on_unreachable = policy.map_or(&None, |p| &p.on_unreachable);
-    // A minute at most, so that the wait ends within the systemd unit's TimeoutStopSec.
+    // Allow at most one minute, so that the wait fits within the systemd unit's `TimeoutStopSec`.
     let shutdown_wait =
         c.number("policy.shutdown_wait_s", policy.map_or(&None, |p| &p.shutdown_wait_s), 30, 0..=60);
     Policy {

@@ -8,14 +8,14 @@ use crate::config::raw;
 use crate::config::reason::Reason;
 use crate::config::report::Place;
 
-/// Heartbeat, election min and max, in ms.
+/// The heartbeat interval, the minimum election timeout and the maximum election timeout, in milliseconds.
 type Profile = (u64, u64, u64);
 const PROFILES: [(&str, Profile); 3] =
     [("steady", (50, 150, 300)), ("balanced", (30, 100, 200)), ("fast", (20, 60, 120))];
 const BALANCED: Profile = (30, 100, 200);
 
-/// A minute. The longest election timeout is also the lease, so this limit bounds the wait before a failover and the
-/// quarantine after a start.
+/// The upper limit for election timeouts: one minute. The lease lasts as long as the maximum election timeout, so this
+/// limit also bounds the failover delay and the quarantine after startup.
 const MAX_ELECTION_MS: u64 = 60_000;
 
 /// Returns the Raft timings, or `None` if the heartbeat interval, the election timeouts and the lease are inconsistent.
@@ -23,7 +23,7 @@ pub(super) fn timing(c: &mut Checker, raft: Option<&raw::Raft>) -> Option<Timing
     let profile = raft.map_or(&None, |r| &r.profile);
     let profile = c.choice("raft.profile", profile, "steady, balanced, fast", &PROFILES);
     let (heartbeat, min, max) = profile.unwrap_or(BALANCED);
-    // Below 5 ms the heartbeats of a busy host are regularly late.
+    // Require at least 5 ms. With a shorter interval, a busy host would regularly send its heartbeats late.
     let heartbeat_ms = raft.map_or(&None, |r| &r.heartbeat_ms);
     let heartbeat = c.number("raft.heartbeat_ms", heartbeat_ms, heartbeat, 5..=MAX_ELECTION_MS);
     let (min, max) = election(c, raft, (min, max))?;
@@ -82,7 +82,7 @@ fn election(c: &mut Checker, raft: Option<&raw::Raft>, profile: (u64, u64)) -> O
     Some((min?, max?))
 }
 
-/// The keys that determine the timings.
+/// Returns the spans of the timing keys in `[raft]`, for highlighting in an error.
 fn places(raft: Option<&raw::Raft>) -> Vec<Place> {
     let Some(raft) = raft else { return vec![] };
     let mut places: Vec<Place> = Vec::new();

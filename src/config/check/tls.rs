@@ -1,4 +1,4 @@
-//! Checks `[tls]`: all three files are given, or `insecure = true`.
+//! Checks `[tls]`, which must either set `ca`, `cert` and `key`, or set `insecure = true`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,7 +17,7 @@ pub(super) fn tls(c: &mut Checker, table: &Table<raw::Tls>, host: Host) -> Optio
     let at = table.as_ref().map(Spanned::span);
     let raw = inner(table);
     if raw.and_then(|t| t.insecure.as_ref()).is_some_and(|v| *v.get_ref()) {
-        // Drop the paths, so that nothing suggests that the files are in use.
+        // Discard any configured paths, so that the TLS files do not appear to be in use.
         return Some(Tls { ca: None, cert: None, key: None, crl: None, insecure: true });
     }
     let Some(raw) = raw.filter(|t| t.ca.is_some() || t.cert.is_some() || t.key.is_some()) else {
@@ -58,7 +58,7 @@ fn readable(c: &mut Checker, key: &'static str, value: &Word) -> Option<PathBuf>
     let place = value.as_ref().map(|v| (v.span(), "this file")).into_iter().collect();
     let shown = path.display().to_string();
     match std::fs::metadata(&path) {
-        // A FIFO would block for ever, so it is not opened.
+        // Reject anything but a regular file before opening it, because opening a FIFO could block forever.
         Ok(meta) if !meta.is_file() => {
             c.refuse(Reason::TlsNotAFile { key, path: shown }, place);
             return None;

@@ -15,7 +15,7 @@ use crate::model::ParseError;
 /// `sun_path` holds 108 bytes, including the terminating NUL (unix(7)).
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
-/// Collects the mistakes.
+/// Validates values and collects the errors.
 pub(super) struct Checker {
     text: Text,
     mistakes: Vec<Mistake>,
@@ -111,7 +111,7 @@ impl Checker {
         address
     }
 
-    /// Accepts a `HOST:PORT` that can be dialled. Returns an IP address in its canonical spelling.
+    /// Validates a `HOST:PORT` to connect to. If the host is an IP address, it is converted to its canonical form.
     pub fn host_port(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let reachable = reachable_address(value.get_ref());
         if reachable.is_none() {
@@ -145,7 +145,8 @@ impl Checker {
         Some(text.into())
     }
 
-    /// Accepts a name that groupadd(8) accepts. Whether the group exists on this host is checked only when vipd starts.
+    /// Validates a Unix group name by the rules of groupadd(8). Whether the group exists on this host is checked only
+    /// when vipd starts.
     pub fn group(&mut self, key: &'static str, value: &Spanned<String>) -> Option<String> {
         let text = value.get_ref();
         let first = |c: char| c.is_ascii_alphabetic() || c == '_';
@@ -183,7 +184,7 @@ impl Checker {
         self.socket_path("health.haproxy_socket", &Spanned::new(value.span(), path.to_owned()))
     }
 
-    /// Accepts a URL with one of `schemes`, each of which includes its `://`.
+    /// Validates a URL, which must start with one of `schemes`. The schemes include the separator, as in `http://`.
     pub fn url(
         &mut self,
         value: &Spanned<String>,
@@ -205,7 +206,7 @@ pub fn check_socket_beside(admin: &Path) -> Option<PathBuf> {
     Some(admin.with_added_extension("check")).filter(|path| path.as_os_str().len() <= MAX_SOCKET_PATH_BYTES)
 }
 
-/// The path of a Unix socket without the prefix that HAProxy (`unix@`) or vipctl (`unix:`) writes before it.
+/// Strips the scheme prefix from the path of a Unix socket, such as HAProxy's `unix@` or vipctl's `unix:`.
 pub(super) fn without_scheme(text: &str) -> &str {
     let text = text.trim();
     let rest = UNIX_SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme));
@@ -264,7 +265,7 @@ pub fn reachable_address(text: &str) -> Option<String> {
     }
 }
 
-/// The host in a `host:port` or in a URL, without the brackets of IPv6.
+/// Returns the host part of a `host:port` or a URL. Strips the brackets from an IPv6 address.
 pub(super) fn host_of(text: &str) -> &str {
     let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or(rest);
@@ -279,7 +280,8 @@ fn is_host_port(text: &str) -> bool {
     is_dns_name(host) && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
-/// Checks a host name (RFC 1123, section 2.1). If the last label has only digits, it is a misspelt IPv4 address.
+/// Returns true if `host` is a valid host name (RFC 1123, section 2.1). A name whose last label is all digits is
+/// rejected as a mistyped IPv4 address.
 fn is_dns_name(host: &str) -> bool {
     let label = |l: &str| {
         (1..=63).contains(&l.len())

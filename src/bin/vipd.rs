@@ -56,8 +56,8 @@ struct Args {
     /// How the log is written to standard error.
     #[arg(long, value_enum, default_value_t = log::Format::Text)]
     log_format: log::Format,
-    /// Remove what forwards open connections from this host's kernel, of every vipd, and exit. Stop vipd first.
-    /// Connections that still need it are reset.
+    /// Remove the forwarding rules and devices of every vipd on this host, and exit. Stop vipd first. Connections that
+    /// still depend on forwarding are reset.
     #[arg(long)]
     remove_relay: bool,
     /// Print the manual page, for the package.
@@ -121,8 +121,8 @@ pub fn main() -> ExitCode {
             return ExitCode::from(USAGE);
         }
     };
-    // One thread is enough. The work is small, and whatever blocks runs on other threads (docs/decisions/0007).
-    // Waking another thread would cost more than the work.
+    // A single-threaded runtime is enough, because the tasks are short and all blocking work runs on other threads
+    // (docs/decisions/0007). Waking another thread for a task would cost more than running the task.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -155,7 +155,7 @@ fn exit_code(ended: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// Replaces this process with a new vipd. The process does not exit, so systemd does not count a crash.
+/// Restarts vipd with exec(3). The process does not exit, so systemd does not count the restart as a crash.
 fn start_again() -> ExitCode {
     let error = match std::env::current_exe() {
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
@@ -177,7 +177,7 @@ fn transport(config: &Config) -> Result<Transport, LoadError> {
     }
 }
 
-/// Prints to standard output. A reader that goes away early, as `head` does, is not an error.
+/// Prints `text` to standard output. A broken pipe, for example from piping into `head`, is not an error.
 fn print(text: &str) -> ExitCode {
     use std::io::Write as _;
     let mut out = std::io::stdout().lock();

@@ -1,7 +1,7 @@
 //! Exports the ENA driver's counters for security group connection tracking.
 //!
 //! An instance can track a limited number of connections. Beyond that limit, EC2 drops the packets of new connections,
-//! including those for Raft and the EC2 API. Forwarding adds entries on two hosts.
+//! including those for Raft and the EC2 API. Forwarded traffic counts against the limit on both hosts involved.
 
 use std::io::ErrorKind;
 use std::time::Duration;

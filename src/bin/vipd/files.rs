@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// has a size limit.
 const PROBLEM_MAX: usize = 400;
 
-/// Runs until the process exits.
+/// Polls the configuration and the TLS files until the process exits.
 pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_force: watch::Sender<InForce>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -42,8 +42,8 @@ pub async fn watch(path: PathBuf, credentials: Option<Arc<Credentials>>, in_forc
     }
 }
 
-/// Reloads the TLS files if they have changed. Mismatched files are ignored, because the certificate may have been
-/// replaced before its key.
+/// Reloads the TLS files if they have changed. If the certificate and the key do not match, the old pair stays in use,
+/// because a renewal may have replaced only one file so far.
 fn take_changed(credentials: &Credentials) {
     if credentials.are_outdated() && credentials.reload().is_ok() {
         tracing::info!("the TLS files have changed, and are in use");

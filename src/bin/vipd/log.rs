@@ -37,7 +37,7 @@ const ENV: &str = "VIPD_LOG";
 pub struct Filter(Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>);
 
 impl Filter {
-    /// Changes the filter, unless the environment sets it.
+    /// Changes the log filter. Does nothing if `VIPD_LOG` is set.
     pub fn set(&self, configured: Option<&str>) -> anyhow::Result<()> {
         if environment()?.is_some() {
             return Ok(());
@@ -64,7 +64,7 @@ fn tells_no_secret(of: &Metadata<'_>) -> bool {
     *of.level() < Level::TRACE || !of.target().starts_with("aws_")
 }
 
-/// Writes each event as one line, even if the event quotes external text. Line breaks are escaped.
+/// A writer that escapes line breaks, so that each log event stays on one line even if it includes external text.
 struct Lines<W>(W);
 
 impl<W: Write> Write for Lines<W> {

@@ -1,4 +1,4 @@
-//! The life of the daemon: it opens the store, listens, finds its group, and serves until it has to stop.
+//! The daemon's lifecycle: it opens the store, starts its listeners, finds its group, and serves until it is stopped.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeSet;
@@ -85,8 +85,8 @@ pub async fn run(
     let found = match stop.unless_stopped(finding).await.transpose() {
         Ok(Some(found)) => found,
         Err(error) if !error.is::<InsideTheVpc>() => return Err(error),
-        // Remove the blackhole rules that prevent routing loops. If a VIP lies inside the VPC, they would keep dropping
-        // packets for a real address.
+        // Before exiting, remove the blackhole rules that prevent routing loops. If a VIP lies inside the VPC, leftover
+        // rules would keep dropping packets for a real VPC address.
         ended => {
             host.loops.lift().await;
             return ended.map(drop);
@@ -103,7 +103,7 @@ pub async fn run(
     daemon.serve(queues, host, found, unmanaged, &mut stop).await
 }
 
-/// SIGTERM and SIGINT stop vipd. SIGPWR stops it too, and tells it that the host is going down.
+/// The signals that stop vipd: SIGTERM, SIGINT and SIGPWR. SIGPWR also indicates that the host is shutting down.
 struct StopSignals {
     power: Signal,
     terminate: Signal,
@@ -140,7 +140,8 @@ impl StopSignals {
 }
 
 async fn open_store(config: &Config, systemd: &Systemd, log_queue: &log::Queue) -> anyhow::Result<Store> {
-    // A failure is fatal only once the store is open. Until then `Store::open` returns the error, and may be retried.
+    // A storage failure aborts the process only after the store has been opened. Before that, `Store::open` returns the
+    // error, so that the call can be retried.
     let is_open = Arc::new(AtomicBool::new(false));
     let open = || {
         let (is_open, log_queue) = (Arc::clone(&is_open), log_queue.clone());
@@ -180,7 +181,7 @@ struct Daemon {
     log_queue: log::Queue,
 }
 
-/// The driver's input queues. They accept messages from the first phase on, before the driver runs.
+/// The driver's input queues. They are created early in startup, and buffer messages until the driver runs.
 struct Queues {
     events: mpsc::Receiver<Event>,
     queries: mpsc::Receiver<Query>,
@@ -232,7 +233,7 @@ impl Daemon {
         Ok((daemon, Queues { events, queries }))
     }
 
-    /// Opens all ports. A busy port stops vipd, unless it is the metrics port.
+    /// Starts all listeners. Fails if a port is already in use, except for the metrics port.
     async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
         listen::peers(&self.config, &self.transport, starting.service(), starting.lifelines()).await?;
         listen::operators(&self.config, &self.transport, self.handler.clone()).await?;
@@ -299,7 +300,7 @@ impl Daemon {
         Ok(Found { local_host, cloud, group })
     }
 
-    /// Runs `phase`, and notes whether a reload was requested meanwhile.
+    /// Runs `phase`, and sets `is_pending` if a SIGHUP requests a reload in the meantime.
     async fn defer_reloads<T>(
         &self,
         phase: impl Future<Output = T>,
@@ -428,8 +429,8 @@ impl Daemon {
     }
 }
 
-/// Returns the `StartOver` error, which restarts vipd. A pending stop signal takes precedence, because the new process
-/// would not see it.
+/// Returns the `StartOver` error, which restarts vipd. If a stop signal is pending, returns `Ok` instead so that vipd
+/// exits, because the signal would be lost in a restart.
 async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow::Result<()> {
     tracing::warn!("{StartOver}");
     log_queue.wait_until_written();
@@ -440,8 +441,9 @@ async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow
     }
 }
 
-/// Starts the probes on a thread of their own. If other work delayed a probe by 200 ms, the kernel would complete the
-/// handshake, and HAProxy would see the connection.
+/// Starts the port probes on a dedicated thread, so that other work cannot delay them. A probe aborts its TCP handshake
+/// before the final ACK, which hides the connection from HAProxy. If the probe were delayed by 200 ms, the kernel would
+/// send that ACK, and HAProxy would see the connection.
 fn start_probes(config: &Config) -> anyhow::Result<(watch::Sender<ProbePlan>, watch::Receiver<ProbeView>)> {
     let ((planned, plan), (view, found)) =
         (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));
@@ -476,16 +478,17 @@ async fn show(systemd: Systemd, mut readiness: watch::Receiver<Readiness>) {
     }
 }
 
-/// Terminates the process after a failed save, because no later data may be acknowledged (FAULTS 12).
+/// Aborts the process after a failed write to the store, because this member must not acknowledge any further data
+/// (FAULTS 12).
 fn on_fatal(cause: &str, log_queue: &log::Queue) {
     tracing::error!("the data directory cannot be written: {cause}");
     log_queue.write_last(&format!("fatal: the data directory cannot be written: {cause}"));
     std::process::abort();
 }
 
-/// Makes a panic in any task terminate the process, so that no member keeps running half alive (FAULTS 5).
+/// Installs a panic hook that aborts the whole process, so that vipd never keeps running with a dead task (FAULTS 5).
 fn die_whole(log_queue: log::Queue) {
-    // The default hook writes to standard error itself, so it would hang on a blocked log.
+    // Do not call the default hook. It writes directly to standard error, and would hang if that stream is blocked.
     std::panic::set_hook(Box::new(move |info| {
         let mut message = format!("thread '{}' {info}", std::thread::current().name().unwrap_or("<unnamed>"));
         let backtrace = Backtrace::capture();

@@ -1,4 +1,4 @@
-//! Finds out where this member runs, and connects to EC2 there.
+//! Determines this member's zone and network interface, and connects to the EC2 API in its region.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use vipd::rpc::status::LocalHost;
 use vipd::vpc::ec2::{Ec2, Request};
 use vipd::vpc::{Stamp, imds};
 
-/// A VIP lies inside the VPC (FAULTS 59). The VPC's ranges come from IMDS, or from the route tables if the
-/// configuration makes IMDS unnecessary.
+/// The error for a VIP that lies inside the VPC's address ranges (FAULTS 59). The ranges normally come from IMDS. If
+/// the configuration is complete enough to skip IMDS, they come from the route tables.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{vip} lies inside the VPC's CIDR {cidr}: EC2 delivers that by itself, and no route can change it; \
@@ -24,7 +24,7 @@ pub struct InsideTheVpc {
     cidr: String,
 }
 
-/// Finds out where this member runs. Anything that the file does not name comes from IMDS.
+/// Determines this member's zone and ENI. Values that are missing from the configuration are fetched from IMDS.
 pub async fn who_am_i(config: &Config) -> anyhow::Result<LocalHost> {
     let listed = config.members.iter().find(|m| m.name == config.member);
     let zone = listed.and_then(|m| m.zone.clone());

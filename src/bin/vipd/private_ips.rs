@@ -40,7 +40,7 @@ struct Carried {
 }
 
 impl Keeper {
-    /// Starts the task, and returns after its first result.
+    /// Spawns the background task, and waits up to `START_WAIT` for its first result.
     pub async fn start(self) {
         let (reported, mut first) = watch::channel(());
         tokio::spawn(self.run(reported));

@@ -52,8 +52,8 @@ pub fn start(config: &Config, group: &Group, gate: &Arc<Gate>) -> anyhow::Result
         haproxy_ports: || haproxy::ports(&Root::new("/")),
     };
     if own.witness || config.relay_limit.is_zero() {
-        // Publish a secret even without a relay. The other members start enforcing their secrets only after every
-        // member has published its own.
+        // Publish a tunnel secret even though this member runs no relay. The other members start checking secrets only
+        // after every member has published one.
         group.reports().publish_secret(secret);
         let kernel = rest.kernel.get_or_init(|| KernelRelay::new(host)).clone();
         tokio::spawn(async move { remove(kernel.close()).await });

@@ -24,7 +24,7 @@ pub struct Reloader {
     /// Publishes the current configuration to the engine and the health checks.
     pub in_force: watch::Sender<InForce>,
     pub cloud: Arc<Ec2>,
-    /// `None` without TLS.
+    /// The TLS credentials, or `None` if TLS is disabled.
     pub credentials: Option<Arc<Credentials>>,
     pub log: Filter,
 }
@@ -73,8 +73,8 @@ impl Reloader {
     }
 }
 
-/// Handles a SIGHUP that comes before this member belongs to a group. It logs that the file will be read later, and
-/// returns `true`.
+/// Handles a SIGHUP that arrives before this member has joined a group, by logging that the reload is deferred. Always
+/// returns `true`, meaning that a reload is pending.
 pub async fn too_early(systemd: &Systemd) -> bool {
     systemd.reloading().await;
     tracing::warn!(

@@ -21,10 +21,10 @@ use vipd::vpc::imds::ImdsError;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long vipd waits for a missing file. cloud-init or a secrets agent may write it some seconds after the package
-/// has started vipd. systemd aborts a start that takes longer than 90 s.
+/// has started vipd. The wait must stay below systemd's startup timeout of 90 s.
 const FILE_WAIT: Duration = Duration::from_secs(60);
 
-/// An error that may mean that a file has not been written yet.
+/// An error type that can indicate a missing file, which may not have been written yet.
 pub trait MissingFile: std::fmt::Display {
     fn is_missing_file(&self) -> bool;
 }
@@ -54,8 +54,8 @@ fn is_under_systemd() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
 }
 
-/// Whether a later start may succeed, because the missing file may still appear. The answer selects the exit code:
-/// systemd restarts vipd after a failure, but not after a configuration error.
+/// Returns true if restarting vipd may help, because the missing file may still appear. The caller uses this to choose
+/// the exit code: systemd restarts vipd after a general failure, but not after a configuration error.
 pub fn may_succeed_later(error: &impl MissingFile) -> bool {
     is_under_systemd() && error.is_missing_file()
 }

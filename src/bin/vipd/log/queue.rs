@@ -1,5 +1,6 @@
-//! Passes the log's lines to a thread that writes them. A write blocks when the journal stops reading, and a blocked
-//! event loop could neither vote nor take over. So a full queue drops lines, and counts them.
+//! Queues log lines for a separate writer thread. The event loop must not write them itself, because a write blocks if
+//! journald stops reading, and the member could then neither vote nor take over. For the same reason, a full queue
+//! drops new lines instead of blocking. Dropped lines are counted.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -21,9 +22,9 @@ pub struct Queue(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Signals a new line to the writer.
+    /// Wakes the writer thread when a line is queued.
     filled: Condvar,
-    /// Signals that every line is written.
+    /// Notified when all queued lines have been written.
     emptied: Condvar,
     metrics: OnceLock<Metrics>,
 }
@@ -31,15 +32,15 @@ struct Shared {
 #[derive(Default)]
 struct State {
     lines: VecDeque<Vec<u8>>,
-    /// The size of the waiting lines, and of the one that is being written.
+    /// The total size of the queued lines, including the line that is currently being written.
     bytes: usize,
     /// The number of dropped lines that `on_resumed` has not reported yet.
     dropped: u64,
 }
 
 impl Queue {
-    /// Starts the thread that writes to `sink`. That thread calls `on_resumed` with the number of dropped lines when the
-    /// sink works again.
+    /// Starts the thread that writes to `sink`. If lines were dropped, the thread passes their count to `on_resumed`
+    /// once the sink has recovered.
     pub fn start(
         sink: impl Write + Send + 'static,
         on_resumed: impl Fn(u64) + Send + 'static,
@@ -56,7 +57,8 @@ impl Queue {
         let _ = self.0.metrics.set(metrics);
     }
 
-    /// Adds the last message of the process, even if the queue is full, and flushes.
+    /// Enqueues a final `message` before the process exits, and flushes the queue. The message is accepted even if the
+    /// queue is full.
     pub fn write_last(&self, message: &str) {
         self.push(self.state(), format!("{message}\n").into_bytes());
         self.wait_until_written();

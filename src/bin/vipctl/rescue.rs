@@ -112,15 +112,16 @@ fn associate(me: &Member, allocation: &str) -> Result<String, Error> {
     ))
 }
 
-/// The command that adds the VIP to the host. `replace` also clears the limited lifetime of a former owner's address.
+/// Returns the command that adds the VIP to the host. It uses `ip address replace`, which also clears the expiry that
+/// the address may have on a former owner.
 fn add_address(me: &Member, vip: &VipRoutes) -> String {
     let interface = if me.vip_interface.is_empty() { "lo" } else { &me.vip_interface };
     let without_dad = if vip.address.contains(':') { &["nodad"][..] } else { &[] };
     in_shell(&[&["ip", "address", "replace", &vip.address, "dev", interface], without_dad].concat())
 }
 
-/// Builds the rescue script. The script continues after an error and fails at its end, so that one failing table does
-/// not block the others.
+/// Builds the rescue script. The script continues after an error, so that one failing route table does not block the
+/// others. It exits with a non-zero status if any command failed.
 fn script(me: &Member, page: &Page<'_>) -> String {
     let host = me.peer.rsplit_once(':').map_or(me.peer.as_str(), |(host, _)| host.trim_matches(['[', ']']));
     let over_ssh = page.host.iter().map(|command| format!("ssh {} sudo {command}", in_shell(&[host])));

@@ -19,8 +19,8 @@ use crate::{Output, watch};
 
 /// Show the members, the owner, the routes and the last move
 ///
-/// States: no-quorum, moving, paused, degraded, steady. It always prints what is known. Without a quorum that is the
-/// asked member's own view, and the exit code is 3. With -o json it then prints nothing else.
+/// States: no-quorum, moving, paused, degraded, steady. Without a quorum, the command prints the contacted member's own
+/// view and exits with 3. With -o json, no error message follows that view.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -29,12 +29,12 @@ Examples:
   vipctl status -o json | jq -r .owner
   vipctl status -o json | jq -r '.problem_details[].key'")]
 pub struct Arguments {
-    /// Show the status twice a second: redraw a terminal, or print one line per change into a pipe. ^C ends it
+    /// Refresh twice a second until ^C. Redraws the screen on a terminal, and otherwise prints one line per change
     #[arg(long, short)]
     watch: bool,
 }
 
-/// The known status, and why it may be incomplete.
+/// The result of a status query, which may be incomplete.
 pub struct View {
     pub status: Status,
     /// The error that prevented fetching the group's status. If it is set, `status` is only one member's view.
@@ -162,7 +162,7 @@ fn problem_lines(problems: &[Problem], width: Width) -> String {
     lines
 }
 
-/// Whether `earlier` names every member and table that `later` does.
+/// Returns true if every member and resource listed in `later` is also listed in `earlier`.
 fn covers(earlier: &Problem, later: &Problem) -> bool {
     later.members.iter().all(|name| earlier.members.contains(name))
         && later.resources.iter().all(|id| earlier.resources.contains(id))
@@ -185,7 +185,7 @@ fn headline(status: &Status, width: Width) -> String {
         named("owner", status.owner.as_deref()),
     ];
     parts.extend_from_slice(&details);
-    // A member of version 0.2 does not say whether clients are served.
+    // `clients` is empty if the member runs version 0.2, which does not report whether clients are served.
     if !status.clients.is_empty() {
         let colour = match Clients::of(status).are_served() {
             Some(true) => Tone::Good,
@@ -289,7 +289,7 @@ fn member_row(status: &Status, m: &Member) -> Vec<String> {
     ]
 }
 
-/// Notes that do not fit into a column, and that `problems` does not already report.
+/// Returns the notes about member `m` that are printed below the table. Omits anything that `problems` already reports.
 fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     let mut notes = Vec::new();
     if m.witness {
@@ -306,7 +306,8 @@ fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
     if let Some(to) = forwarding(m) {
         notes.push(format!("clients' packets enter here, and are forwarded to {to}"));
     }
-    // Ignore a lag below 100 ms, which is within the measurement error.
+    // Show how long packets kept following the old route. Values below 100 ms are within the measurement error, so they
+    // are omitted.
     if let Some(ms) = m.relay.as_ref().and_then(|relay| relay.route_lag_ms).filter(|ms| *ms >= 100) {
         let lag = Duration::from_millis(ms).as_secs_f64();
         notes.push(format!("after its last move, packets followed the old route for {lag:.1} s"));

@@ -24,7 +24,7 @@ pub struct Arguments {
     /// The new owner of the VIP
     #[arg(long, value_name = "NAME")]
     to: Option<String>,
-    /// A name without --to, as drain takes it. It is parsed only to say what is missing
+    /// A member name given without --to, as in vipctl drain NAME. It is parsed only so that the error can suggest --to
     #[arg(value_name = "NAME", hide = true)]
     bare_name: Option<String>,
     /// How long the route may take to move: 500ms, 10s, 2m

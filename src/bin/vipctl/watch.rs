@@ -15,7 +15,8 @@ use crate::reader;
 use crate::render::{self, Tone, Width, clean, dash, tone};
 use crate::status::{self, View};
 
-// Often enough to see a move happen, and rarely enough that ten watchers cost a member nothing.
+// The interval is short enough to show a move in progress, but long enough that ten watchers put negligible load on a
+// member.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The kind of output.
@@ -152,7 +153,8 @@ fn lasting(status: &Status) -> Status {
     (status.problems, status.warnings, status.problem_details) = Default::default();
     for mut problem in problems {
         problem.summary = match problem.kind() {
-            // A member of version 0.3 sends only a sentence. Remove its numbers, which may keep changing.
+            // Version 0.3 reports a problem only as free text. Strip the digits from that text, because they may change
+            // on every poll.
             problem::Kind::Other => problem.summary.replace(|c: char| c.is_ascii_digit(), ""),
             _ => format!("{} {:?} {:?}", problem.key, problem.members, problem.resources),
         };
@@ -161,7 +163,8 @@ fn lasting(status: &Status) -> Status {
     status
 }
 
-/// `steady owner=az-b leader=az-b term=7 epoch=93 members=3/3 routes=2/2`, and the problems.
+/// Formats `status` as a one-line summary, followed by any problems. For example:
+/// `steady owner=az-b leader=az-b term=7 epoch=93 members=3/3 routes=2/2`.
 fn line(status: &Status) -> String {
     let routes = || status.vips.iter().flat_map(|vip| &vip.routes);
     let in_sync = routes().filter(|route| route.in_sync).count();

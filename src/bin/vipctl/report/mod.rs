@@ -1,6 +1,7 @@
-//! `vipctl report`: one archive with what a bug report needs.
+//! `vipctl report` collects the information for a bug report into one archive.
 //!
-//! It copies no key, no credential and nothing from the data directory, and [`scrub`] filters all that it collects.
+//! The archive includes no keys, no credentials and nothing from the data directory. Everything in it is filtered
+//! through [`scrub`].
 
 mod scrub;
 
@@ -80,11 +81,11 @@ pub struct Arguments {
 #[derive(Serialize)]
 struct Page {
     archive: PathBuf,
-    /// The files that have an error in place of their content.
+    /// The files whose content could not be collected. They contain an error message instead.
     incomplete: Vec<&'static str>,
 }
 
-/// A file of the archive: its content, or why there is none.
+/// A file in the archive: its name, and either its content or an error message.
 type Part = (&'static str, Result<String, String>);
 
 pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
@@ -187,7 +188,7 @@ async fn read(path: &Path) -> Result<String, String> {
         async { tokio::fs::File::open(path).await?.take(READ_MAX_BYTES).read_to_end(&mut bytes).await };
     let read = timeout(PART_TIMEOUT, reading).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
     read.map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
-    // Remove zero bytes, so that the scrubber also recognizes the keys of a UTF-16 file.
+    // Remove NUL bytes, so that the scrubber can match its keywords even in a UTF-16 file.
     Ok(String::from_utf8_lossy(&bytes).replace('\0', ""))
 }
 

@@ -24,20 +24,22 @@ const LABELS: [&str; 14] = [
     "token",
 ];
 
-/// A `0x` number with at least this many digits is treated as a secret. A tunnel secret has 32 hexadecimal digits, but
-/// nft omits leading zeros. The numbers that a report needs are all shorter than this threshold.
+/// A `0x` number with at least this many digits is treated as a secret. The threshold is below the 32 hexadecimal
+/// digits of a tunnel secret, because nft omits leading zeros. Numbers that are useful for debugging are all shorter
+/// than the threshold.
 const SECRET_DIGITS_MIN: usize = 17;
 
-/// An access key's secret has 40 characters, and a session token or a line of a PEM file has more.
+/// The minimum length at which a base64 string is treated as a secret. An AWS secret access key has 40 characters, and
+/// session tokens and PEM lines are longer.
 const TOKEN_LENGTH_MIN: usize = 40;
 
 pub struct Scrubber {
-    /// The value of `aws.assume_role_external_id`, which no pattern can recognize.
+    /// The value of `aws.assume_role_external_id`. It is matched literally, because it has no recognizable format.
     external_id: Option<String>,
 }
 
 impl Scrubber {
-    /// `configuration` need not be valid.
+    /// Creates a scrubber that also removes the external ID found in `configuration`. The text need not be valid TOML.
     pub fn new(configuration: &str) -> Self {
         let text = without_comments(configuration);
         let value = text.split_once(EXTERNAL_ID).and_then(|(_, rest)| {

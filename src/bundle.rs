@@ -1,13 +1,13 @@
-//! A bundle: what `vipctl init` hands to one host, and `vipctl install` reads there.
+//! A bundle is the file that `vipctl init` creates for each host. `vipctl install` reads it on that host.
 //!
 //! ```text
 //!   vipd bundle 1 crc32=1c291ca3
 //!   { "member": "az-a", "group": { ... }, "ca": "-----BEGIN ...", ... }
 //! ```
 //!
-//! A bundle holds only values, never commands or configuration text, because root installs it. `vipd.toml` is generated
-//! from those values, and checked before it is written. The checksum detects damage. It does not prove who made the
-//! bundle.
+//! A bundle is installed as root, so for safety it holds only data values, never commands or raw configuration text.
+//! `vipd.toml` is generated from those values, and checked before it is written. The checksum detects damage. It does
+//! not prove who made the bundle.
 
 use std::net::Ipv4Addr;
 
@@ -24,7 +24,7 @@ pub const PEER_PORT: u16 = 7400;
 pub const ADMIN_PORT: u16 = 7401;
 const METRICS_PORT: u16 = 9407;
 
-/// The first lines of a `vipd.toml` that comes from a bundle.
+/// The comment at the top of every `vipd.toml` that is generated from a bundle.
 pub const HEADER: &str = "\
 # Written by vipctl install. To change it, edit group.toml in the directory of vipctl init.
 # Every key: /usr/share/doc/vipd/docs/CONFIGURATION.md
@@ -157,7 +157,7 @@ impl Group {
         format!("{HEADER}\n{}", self.document(member, haproxy_socket))
     }
 
-    /// The keys of [`configuration`](Self::configuration).
+    /// Like [`configuration`](Self::configuration), but returns a [`Document`] instead of text.
     pub fn document(&self, member: &Name, haproxy_socket: Option<&str>) -> Document {
         let host = self.host(member);
         let address = host.map_or(Ipv4Addr::UNSPECIFIED, |host| host.address);
@@ -189,7 +189,7 @@ impl Group {
         document
     }
 
-    /// The keys that all members have, apart from `cluster` and `[[members]]`.
+    /// Returns the settings that all members share, except for `cluster` and `[[members]]`.
     pub fn shared(&self) -> Document {
         let mut document = self.settings.clone();
         document.set_list("vip.addresses", &self.vips);

@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use crate::model::{Time, WallMs};
 
-/// The time on `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (clock_gettime(2)). So even after a
-/// suspension, this member's lease expires no later than the other members expect.
+/// The time on `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (clock_gettime(2)). This ensures
+/// that a suspend cannot make this member's lease last longer than the other members expect.
 #[cfg(not(feature = "sim"))]
 pub fn now() -> Time {
     let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -15,7 +15,7 @@ pub fn now() -> Time {
     Time::from_nanos(secs.saturating_mul(1_000_000_000).saturating_add(nanos))
 }
 
-/// The wall clock. It can jump, so no lease or timeout of the fence uses it.
+/// Returns the wall-clock time. This clock can jump, so it is never used for leases or fencing timeouts.
 #[cfg(not(feature = "sim"))]
 #[allow(clippy::disallowed_methods, reason = "the one reader of time")]
 pub fn wall() -> WallMs {
@@ -23,13 +23,14 @@ pub fn wall() -> WallMs {
     WallMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// The clock of the calling simulated member. A caller outside any member gets the simulation's true time.
+/// Returns the time on the current simulated member's clock. If called outside a simulated member, returns the
+/// simulation's true time.
 #[cfg(feature = "sim")]
 pub fn now() -> Time {
     crate::runtime::simulated::now()
 }
 
-/// The wall clock of the calling simulated member.
+/// Returns the wall-clock time of the current simulated member.
 #[cfg(feature = "sim")]
 pub fn wall() -> WallMs {
     crate::runtime::simulated::Host::with_current(|host| host.wall()).unwrap_or(WallMs(0))

@@ -1,8 +1,8 @@
 //! Lets the target of a leadership transfer take over as soon as it has synced its log to disk.
 //!
-//! openraft lets the target campaign only when the target has synced the leader's whole log, and waits one election
-//! timeout for the sync. The leader sends its request only once. Without the retries here, a member whose disk needs
-//! longer would never take over.
+//! openraft does not let the target start an election until it has synced the leader's whole log, and gives up if the
+//! sync takes longer than one election timeout. The leader sends its transfer request only once. Without the retries in
+//! this module, a member with a slow disk would never take over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +15,13 @@ use crate::clock;
 use crate::decide::timing::LONGEST_TRANSFER;
 use crate::runtime;
 
-/// The pause before each retry. With a fast disk, a new term has begun before the first retry, so openraft ignores it.
+/// The delay before each retry. With a fast disk, the retry is a no-op: a new term has already begun, so openraft
+/// ignores the request.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Resubmits the transfer request to openraft until the log is synced. A retry is as safe as a request that was delayed
-/// in the network: openraft ignores a request from a past term, and the leader that sent it opens no further permit in
-/// that term.
+/// Resubmits the transfer request to openraft until the log is synced. Retrying is safe, because a retry is equivalent
+/// to a request that was delayed in the network. openraft ignores requests from past terms, and the old leader never
+/// opens another permit in the term of the transfer.
 pub(super) async fn retry_until_synced(shared: Arc<Shared>, request: TransferLeaderRequest<TypeConfig>) {
     let Some(raft) = shared.raft.get() else { return };
     let deadline = clock::now() + LONGEST_TRANSFER;

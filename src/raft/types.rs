@@ -1,4 +1,4 @@
-//! openraft's types, with vipd's types filled in.
+//! Aliases for openraft's generic types, instantiated for vipd.
 
 use std::fmt;
 
@@ -25,7 +25,7 @@ openraft::declare_raft_types!(
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Node {
     pub name: String,
-    /// The address of its Raft port, `host:port`.
+    /// The address of the member's Raft port, `host:port`.
     pub peer: String,
     #[serde(default)]
     pub admin: Option<String>,
@@ -38,7 +38,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// `None` if the name is not valid.
+    /// Converts this node to a `Member`. Returns `None` if its name is invalid.
     pub fn member(&self) -> Option<Member> {
         Some(Member {
             name: self.name.parse().ok()?,
@@ -77,13 +77,13 @@ pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// The term and the candidate in a [`Vote`].
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-/// Voters, learners and their nodes.
+/// The sets of voters and learners, with the `Node` record of each.
 pub type Membership = openraft::Membership<u64, Node>;
-/// A membership, and the entry that wrote it.
+/// A membership, with the id of the log entry that introduced it.
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 /// The position and the membership of a snapshot.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-/// A snapshot: its meta, and the ledger as JSON.
+/// A snapshot, which consists of metadata and the ledger serialized as JSON.
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, Vec<u8>>;
 /// openraft's metrics about itself, its log and its followers.
 pub type RaftMetrics = openraft::RaftMetrics<TypeConfig>;

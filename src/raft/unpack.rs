@@ -14,13 +14,13 @@ use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 use super::codec::MAX_ENTRIES;
 use crate::proto;
 
-/// The limit for messages without log entries and without a ledger. It is a hundred times what vipd needs.
+/// The size limit for messages that carry neither log entries nor a ledger. It is a hundred times what vipd needs.
 const SHORT_MAX_BYTES: usize = 64 * 1024;
 
-/// The maximum number of fields in a message with log entries, nested fields included. It allows three fields per
-/// entry, plus the same total for memberships. A decoded field takes at most 200 bytes, so the fields of one message
-/// take at most 5 MiB. The limit also applies to a leader's response (`ANSWER`), whose fields take up to 700 bytes
-/// each, or 17 MiB in total.
+/// The maximum number of fields in a message with log entries, nested fields included. Half of this budget covers the
+/// entries, at three fields each, and the other half covers memberships. A decoded field takes at most 200 bytes, so
+/// the fields of one message take at most 5 MiB. The limit also applies to a leader's response (`ANSWER`), whose fields
+/// take up to 700 bytes each, or 17 MiB in total.
 const FIELDS_MAX: usize = 6 * MAX_ENTRIES;
 
 /// Lists the nested messages whose fields also count towards the limit. Each pair holds the field number of a nested
@@ -32,9 +32,9 @@ const ENTRY: Shape = Shape(&[(4, MEMBERSHIP)]);
 const APPEND: Shape = Shape(&[(4, ENTRY)]);
 const SNAPSHOT: Shape = Shape(&[(5, MEMBERSHIP)]);
 
-/// The shape of the leader's response to an operator's request that another member delegated. The fields of all nested
-/// lists are counted. There are lists in the status (members, routes, last move, problems), in the result of a
-/// transfer, and in orders, findings and members.
+/// The shape of the leader's response to a delegated operator request. Every nested list counts towards the field
+/// limit. Lists occur in the status (members, routes, last move, problems), and in the transfer, orders, findings and
+/// members responses.
 const ANSWER: Shape = Shape(&[
     (1, Shape(&[(7, MEMBER), (8, FLAT), (9, FLAT), (130, FLAT)])),
     (2, Shape(&[(1, FLAT)])),
@@ -69,7 +69,7 @@ fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool
     Ok(true)
 }
 
-/// Checks whether a message of this kind may be unpacked.
+/// Checks that `bytes`, an encoded message of type `T`, is within the size or field limit for that type.
 pub(super) fn check<T: 'static>(bytes: &[u8]) -> Result<(), Status> {
     let kind = TypeId::of::<T>();
     let shape = if kind == TypeId::of::<proto::AppendRequest>() {
@@ -108,7 +108,7 @@ fn is_told_to_persons(kind: TypeId) -> bool {
     .contains(&kind)
 }
 
-/// The codec of every service; `build.rs` sets it.
+/// A protobuf codec that enforces these limits. `build.rs` configures every gRPC service to use it.
 #[derive(Debug)]
 pub struct Bounded<T, U>(ProstCodec<T, U>);
 

@@ -34,8 +34,8 @@ pub trait DurableState: Send + Sync + 'static {
     fn log_is_empty(&self) -> bool;
 
     /// Returns the number of changes saved to this directory. The number decreases only if the directory is replaced by
-    /// an older copy of itself. A store that does not count its changes returns 0, so an older copy of it goes
-    /// unnoticed.
+    /// an older copy of itself. Implementations that do not count changes return 0, and therefore cannot detect that
+    /// kind of rollback.
     fn saved_changes(&self) -> u64 {
         0
     }
@@ -52,7 +52,7 @@ pub trait DurableState: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
-    /// Whether anybody waits for a save. A probe does not count.
+    /// Returns true if a caller is waiting for a save to complete. A pending disk probe does not count as a save.
     fn is_saving(&self) -> bool {
         false
     }
@@ -63,7 +63,7 @@ pub trait DurableState: Send + Sync + 'static {
     /// The group that this incarnation belongs to.
     fn group(&self) -> Option<GroupId>;
 
-    /// Joins `group`. Fails if the log already has entries of another group.
+    /// Records that this incarnation belongs to `group`. Fails if the log already has entries from a different group.
     fn set_group(&self, group: GroupId) -> BoxFuture<'_, Result<(), StoreError>>;
 
     /// Returns the founding record stored by [`set_forming`](Self::set_forming).

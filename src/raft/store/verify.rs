@@ -42,7 +42,7 @@ pub(super) fn against_mark(head: Option<&Head>, found: Found) -> Result<(), Dama
     }
 }
 
-/// Checks that the head belongs to this member.
+/// Checks that the cluster name and member name stored in `head` match `cluster` and `member`.
 pub(super) fn identity(head: &Head, dir: &Path, cluster: &Name, member: &Name) -> Result<(), StoreError> {
     for (what, found, expected) in [("cluster", &head.cluster, cluster), ("member", &head.member, member)] {
         if found != expected.as_str() {
@@ -66,11 +66,11 @@ pub(super) fn contents(core: &Core) -> Result<(), StoreError> {
         let bytes = bytes.ok_or_else(|| core.damaged(Damage::Forming))?;
         core.set_forming((!bytes.is_empty()).then_some(bytes));
     }
-    // This reads the snapshot and checks it.
+    // Load the snapshot only to validate it.
     core.snapshot().map(drop)
 }
 
-/// Removes what a crash between two writes has left behind.
+/// Removes log entries and blobs that `head` does not reference. A crash between two writes can leave them behind.
 fn sweep(core: &Core, head: &Head) -> Result<(), sled::Error> {
     if let Some(purged) = head.purged {
         remove(&core.log, core.log.range(..log_key(purged.index + 1)))?;

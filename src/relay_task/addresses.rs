@@ -11,7 +11,7 @@ use crate::runtime;
 /// The timeout of one DNS lookup.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The members' addresses as they were resolved last, each with its `host:port`.
+/// Maps each member to its `host:port` and its most recently resolved address.
 #[derive(Debug, Default)]
 pub(super) struct Addresses(BTreeMap<Name, (String, SocketAddr)>);
 
@@ -54,7 +54,7 @@ pub async fn resolve_own(host: &str) -> Option<SocketAddr> {
     found.first().copied()
 }
 
-/// All addresses of `host:port`.
+/// Resolves `host`, which has the form `host:port`. Returns an empty list if the lookup fails or times out.
 pub(super) async fn lookup(host: &str) -> Vec<SocketAddr> {
     if let Ok(address) = host.parse() {
         return vec![address];

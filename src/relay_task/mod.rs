@@ -1,11 +1,11 @@
-//! The relay's task: it applies the plan that [`decide`](crate::decide) makes, and reports what it finds.
+//! The relay task. It applies the plan from [`decide`](crate::decide), and reports probe results and connection counts.
 //!
 //! ```text
 //!   driver --RelayPlan--> task --directions, probes--> this host's kernel, and the other members' kernels
 //!          <--RelayView--      <--answers, counts-----
 //! ```
 //!
-//! Whatever goes wrong here, the VIP moves as it would without the relay.
+//! A failure in this task never blocks a move: the VIP then moves as if the relay were disabled.
 
 mod addresses;
 mod secret_file;
@@ -45,14 +45,14 @@ const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < OWNER_PRECEDENCE.as_milli
 const _: () =
     assert!(OWNER_PRECEDENCE.as_millis() + PROBE_INTERVAL.as_millis() < NEW_TARGET_LIFETIME.as_millis());
 
-/// The pause between two connection counts is at least this factor times the duration of the last count, because
-/// counting 100 000 connections is slow.
+/// After counting connections, wait at least this multiple of the time that the count took. This limits the load,
+/// because counting 100 000 connections is slow.
 const COUNT_PAUSE_FACTOR: u32 = 4;
 
 /// How often the members' names are resolved again.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pause after a set-up that failed, or after a name that was not resolved.
+/// The delay before retrying after the relay setup or a DNS lookup has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The task that runs the relay on this member.
@@ -142,12 +142,13 @@ impl<R: Relay> Task<R> {
                     Some(self.kernel.close_connections(is_wanted).await.map(|()| 0))
                 }
             };
-            // Close only once. A second pass would abort legitimate connections that were opened after the first.
+            // Close the connections only once. A second pass would abort legitimate connections that were opened after
+            // the first.
             let is_final =
                 wanted == Sockets::Ignore || (wanted == Sockets::Close && matches!(outcome, Some(Ok(_))));
             match outcome {
-                // Publish the count only if the plan still requests this operation. A change of plan cancels the
-                // closing of connections, so a count of 0 would be wrong.
+                // Discard the result if the plan has switched to another operation in the meantime. A change of plan
+                // interrupts `close_connections`, so publishing a count of 0 would be wrong.
                 Some(Ok(count)) if plan.borrow().sockets == wanted => {
                     self.view.send_modify(|view| view.connections = Some((began, count)));
                 }
@@ -160,13 +161,14 @@ impl<R: Relay> Task<R> {
         }
     }
 
-    /// Sets the relay up at the start, and whenever the members, their addresses or their secrets change.
+    /// Sets up the relay at startup, and again whenever the members, their addresses or their secrets change.
     async fn prepare(&self) {
         let (mut addresses, mut secrets) = (Addresses::default(), self.group.reports().secrets.watch());
         let (mut resolved, mut resolve_at) = (None, clock::now());
         let mut prepared = None;
         loop {
-            // With an empty data directory, leave the kernel alone. The previous process's rules may still serve clients.
+            // With an empty data directory, the members are unknown until we have joined the group. Leave the kernel's
+            // rules unchanged until then, because the previous process's rules may still be serving clients.
             let Some(members) = self.group.peer_addresses() else {
                 sleep(QUICK_INTERVAL).await;
                 continue;
@@ -193,7 +195,7 @@ impl<R: Relay> Task<R> {
         }
     }
 
-    /// Returns whether the kernel has the rules for these members.
+    /// Installs the kernel rules for `peers`. Returns true on success.
     async fn install(&self, peers: &BTreeSet<Peer>) -> bool {
         let problem = self.kernel.prepare(peers.clone()).await.err().map(|error| error.to_string());
         self.group.reports().publish_secret(self.secret);

@@ -7,7 +7,7 @@ use crate::proto;
 use crate::proto::admin_server::{Admin, AdminServer};
 use crate::tls::Principal;
 
-/// The largest request that an operator may send. Requests contain names and numbers.
+/// The maximum size of an operator's request. It can be small, because requests contain only names and numbers.
 const REQUEST_MAX: usize = 64 * 1024;
 
 /// Serves `vipd.v1.Admin`.

@@ -1,4 +1,4 @@
-//! Answers operators' requests. The driver of this member or of the leader carries them out.
+//! Handles operators' requests by passing them to the local driver or delegating them to the leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -58,7 +58,7 @@ impl Failure {
         Self::new(FailureKind::Failed, "this member is stopping", "ask another member")
     }
 
-    /// A change was sent to the leader, which did not answer.
+    /// The failure returned if the leader did not respond to a delegated change, so that the outcome is unknown.
     fn unknown(leader: &str) -> Self {
         Self::new(
             FailureKind::Failed,
@@ -106,7 +106,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
 /// checks of local files.
 const EXAMINATION_TIMEOUT: Duration = Duration::from_millis(3500);
 
-/// How long a request waits for a switchover, unless it says otherwise.
+/// How long a request waits for a switchover if it does not set `wait_ms`.
 const USUAL_WAIT: Duration = Duration::from_secs(10);
 /// The upper limit for a request's `wait_ms`. vipctl enforces the same limit.
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
@@ -148,12 +148,12 @@ fn ordered(request: &proto::OrderRequest) -> Result<Requested, Failure> {
     }
 }
 
-/// Examines this member and its surroundings. `doctor` implements it.
+/// Runs diagnostic checks on this member and its environment. Implemented by the `doctor` module.
 pub trait Examiner: Send + Sync + 'static {
     /// The smallest AWS policies that this member's configuration needs. `status` is this member's own view.
     fn iam_policies(&self, status: proto::Status) -> BoxFuture<'_, proto::IamPolicies>;
 
-    /// Finds what would make the next failover to this member fail. `status` is this member's own view.
+    /// Checks for problems that would break a failover to this member. `status` is this member's own view.
     fn examine(&self, status: proto::Status) -> BoxFuture<'_, Vec<proto::Finding>>;
 
     /// Describes what this member is waiting for, if it is not in a group yet.
@@ -173,7 +173,7 @@ pub trait Examiner: Send + Sync + 'static {
         examined: BTreeMap<String, proto::Findings>,
     ) -> proto::Diagnosis;
 
-    /// A warning for `status` that only this member knows of.
+    /// Returns a warning to add to the output of `status`. Only this member knows about the warning.
     fn local_warning(&self) -> Option<proto::Problem>;
 }
 
@@ -196,7 +196,7 @@ fn newcomer(newcomer: Option<&proto::Newcomer>, next: &str) -> Result<Member, Fa
     })
 }
 
-/// `None` if the request only lists the members.
+/// Parses the membership change in `request`. Returns `None` if the request only lists the members.
 fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>, Failure> {
     use proto::members_request::Change;
     Ok(Some(match request.change() {
@@ -248,7 +248,7 @@ pub struct AdminHandler {
     examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
     /// The caller's identity, which is sent along with requests to other members.
     who: Arc<Who>,
-    /// Limits the log lines about requests that other members delegate.
+    /// Rate-limits the log messages about requests delegated by other members.
     refusals: Arc<Refusals>,
 }
 
@@ -275,8 +275,8 @@ impl AdminHandler {
         Failure::starting(self.examiner.get().map(|examiner| examiner.waits()))
     }
 
-    /// Collects every member's examination of itself, and examines the group as a whole. Without a group, this member
-    /// examines only itself.
+    /// Asks every member to examine itself, and then checks the group as a whole. Without a group, this member examines
+    /// only itself.
     pub async fn doctor(&self) -> Result<proto::Diagnosis, Failure> {
         let group = self.group.borrow().clone();
         let Some(group) = group else { return Ok(self.examiner()?.examine_alone().await) };
@@ -343,7 +343,8 @@ impl AdminHandler {
         }
     }
 
-    /// The leader's view of the group. If the leader does not answer, this member's own view.
+    /// Returns the leader's view of the group. Returns this member's own view instead if `local` is true, or if the
+    /// leader does not respond.
     pub async fn status(&self, local: bool) -> Result<proto::Status, Failure> {
         let mut status = self.view(local).await?;
         if let Some(warning) = self.examiner.get().and_then(|examiner| examiner.local_warning()) {
@@ -367,7 +368,7 @@ impl AdminHandler {
         self.ask(|tx| Query::History(limit, tx)).await
     }
 
-    /// Asks for a switchover. The leader carries it out.
+    /// Performs a switchover. If this member is not the leader, delegates the request to the leader.
     pub async fn transfer(
         &self,
         request: proto::TransferLeaderRequest,
@@ -399,7 +400,7 @@ impl AdminHandler {
         }
     }
 
-    /// Changes the members as requested, and returns the list of members.
+    /// Applies the requested membership change, if any, and returns the list of members.
     pub async fn members(&self, request: proto::MembersRequest) -> Result<proto::Members, Failure> {
         self.members_for(request, Asked::ByAnOperator).await
     }
@@ -411,8 +412,8 @@ impl AdminHandler {
     ) -> Result<proto::Members, Failure> {
         let moved = match (self.members_here(&request).await, asked) {
             (Ok(Here::Done(members)), _) => return Ok(members),
-            // The request removes this member, which was the owner. It has handed over, so the new leader completes the
-            // removal.
+            // This member is the one being removed, and was the owner. It has now handed over the VIP, so delegate the
+            // removal itself to the new leader.
             (Ok(Here::HandedOver(moved)), _) => moved,
             (Err(Undone::NotLeader), Asked::ByAnOperator) => None,
             (Err(Undone::NotLeader), Asked::ByAMember) => return Err(Failure::no_leader()),
@@ -500,7 +501,7 @@ impl AdminHandler {
                     ..proto::Move::default()
                 };
                 let status = self.ask(Query::Status).await?;
-                // With zonal routing the Elastic IPs do not follow the owner.
+                // With zonal routing, changing the owner does not move the Elastic IPs, so do not warn about them.
                 let owner = status.owner.as_deref().filter(|_| !routes::is_zonal(&status));
                 let elastic = owner.and_then(|owner| routes::elastic_ips_move(&status, owner));
                 let warnings = resets(&status, to.as_str()).into_iter().chain(elastic).collect();
@@ -513,7 +514,7 @@ impl AdminHandler {
         }
     }
 
-    /// Answers a request that another member delegated. If this member does not lead, the request fails and is not
+    /// Answers a request that another member delegated. If this member is not the leader, the request fails and is not
     /// delegated again.
     pub async fn answer(&self, delegated: raft::Delegated) -> raft::Answer {
         if let Err(denied) = delegated::admit(&delegated, &self.refusals) {

@@ -1,4 +1,4 @@
-//! Binds vipd's TCP ports, and finds out why that fails.
+//! Binds vipd's TCP ports, and diagnoses the cause if a bind fails.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -11,12 +11,12 @@ use crate::net::survey::{self, Listener};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long vipd waits at startup for an outgoing connection to release a port. The value is above the 60 s for which a
-/// closed connection holds its port (TIME_WAIT), and below systemd's start timeout of 90 s. If startup keeps failing
-/// after this wait, the restarts are too far apart to hit the unit's start rate limit.
+/// How long vipd waits at startup for an outgoing connection to release a port. The timeout is longer than TIME_WAIT
+/// (60 s), and shorter than systemd's start timeout (90 s). The wait also spaces out repeated failed starts, so they do
+/// not hit the unit's start rate limit.
 const SOURCE_PORT_TIMEOUT: Duration = Duration::from_secs(65);
 
-/// vipd cannot listen on the address that `key` configures.
+/// The error returned if vipd cannot listen on `address`. `key` is the configuration key that sets the address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} ({key}): {}", self.explanation())]
 pub struct BindError {
@@ -29,7 +29,7 @@ pub struct BindError {
 enum Cause {
     /// Another socket listens on the port.
     Listener,
-    /// The port is in use, and nothing listens on it.
+    /// The port is in use but has no listener, so it is presumably the source port of an outgoing connection.
     SourcePort,
     Other(io::Error),
 }

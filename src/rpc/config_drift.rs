@@ -1,4 +1,5 @@
-//! Finds settings that differ between members but must be equal (FAULTS 62). Each member reports its own.
+//! Detects settings that should be identical on all members but are not (FAULTS 62). Each member includes its settings
+//! in its report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,7 +30,7 @@ pub enum Setting {
     Health,
 }
 
-/// One value that not every member has.
+/// A configuration value that some members have and others lack.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Difference {
     pub what: Setting,
@@ -78,7 +79,7 @@ impl Difference {
     }
 }
 
-/// The differences between those members that have reported.
+/// Compares the members' settings and returns the differences. Ignores members that have not sent a report.
 pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     let reported: Vec<_> =
         members.iter().filter(|m| !m.configured_vips.is_empty() || m.routing.is_some()).collect();
@@ -93,7 +94,7 @@ pub fn differences(members: &[proto::Member]) -> Vec<Difference> {
     all.extend(of(Setting::ElasticIps, &serving, |m| m.configured_elastic_ips.clone()));
     all.extend(of(Setting::Routing, &serving, |m| m.routing.iter().cloned().collect()));
     all.extend(of(Setting::Timings, &reported, timings));
-    // Members of an earlier version do not report their policy.
+    // Skip members that run an older version, which does not report `[policy]`.
     let said: Vec<_> = reported.into_iter().filter(|m| m.min_hold_s.is_some()).collect();
     all.extend(of(Setting::Policy, &said, |m| policy(m).collect()));
     all
@@ -132,7 +133,7 @@ pub fn health_settings(config: &Config) -> Vec<String> {
     all
 }
 
-/// Lists the policy key by key, so that only the keys that differ are named.
+/// Returns one string per `[policy]` key, so that only the keys that differ are reported.
 fn policy(m: &proto::Member) -> impl Iterator<Item = String> {
     let failback = m.failback.map(|on| format!("failback = {on}"));
     let min_hold = m.min_hold_s.map(|s| format!("min_hold_s = {s}"));

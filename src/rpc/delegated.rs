@@ -22,12 +22,12 @@ fn method(verb: &Verb) -> Option<&'static str> {
     }
 }
 
-/// Refuses a request that the operator's role does not allow, using the same table as the operators' port. A request
-/// that changes something is logged with the names of the operator and of the delegating member.
+/// Rejects the request unless the operator's role allows it. The access rules are the same as on the operators' port.
+/// Mutating requests are logged with the names of the operator and the delegating member.
 pub(super) fn admit(delegated: &Delegated, refusals: &Refusals) -> Result<(), Denied> {
     let Some(method) = method(&delegated.verb) else { return Ok(()) };
     let who = &delegated.who.name;
-    // Without TLS nobody has a role.
+    // Skip the role check if TLS is disabled, because callers then have no certificate to give them a role.
     if delegated.by != Principal::Unproven {
         roles::check_role(who, &delegated.who.role, method).inspect_err(|denied| {
             let why = denied.to_string();

@@ -1,4 +1,5 @@
-//! Serves `/metrics`, `/livez`, `/readyz`, `/leader`, `/server` and `/in-service` to Prometheus and to load balancers' checks.
+//! Serves `/metrics`, `/livez`, `/readyz`, `/leader`, `/server` and `/in-service` to Prometheus and to load balancer
+//! health checks.
 
 use std::time::Duration;
 
@@ -35,10 +36,10 @@ const HEADERS_MAX: usize = 32;
 /// seconds keeps its connection. A monitor with a longer interval reconnects for each scrape.
 const HEAD_DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long a connection may last, even if the other end does not read its answers.
+/// The maximum lifetime of a connection. It applies even if the client has stopped reading responses.
 const CONNECTION_MAX: Duration = Duration::from_secs(60);
 
-/// Serves the routes until the process exits.
+/// Serves the HTTP endpoints in `routes` until the process exits.
 pub(super) async fn serve(listener: TcpListener, routes: Router) {
     let limiter = ConnectionLimiter::new(LIMITS);
     loop {
@@ -67,16 +68,16 @@ pub(super) async fn serve(listener: TcpListener, routes: Router) {
     }
 }
 
-/// The state that the checks report.
+/// The member state exposed by the HTTP health check endpoints.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Readiness {
-    /// This member follows or leads a group.
+    /// True if this member is the leader or a follower in a group.
     pub ready: bool,
     pub owner: bool,
     /// A route table or an Elastic IP is assigned to this member.
     pub server: bool,
-    /// Why this member is not in service. `None` once it is, so that a rolling upgrade or replacement may go on to the
-    /// next host.
+    /// Why this member is not in service, or `None` if it is in service. A rolling upgrade or replacement waits for
+    /// `None` before it proceeds to the next host.
     pub not_in_service: Option<String>,
 }
 
@@ -92,10 +93,15 @@ impl Default for Readiness {
     }
 }
 
-/// `/livez` answers while the process runs. `/readyz` answers 200 once this member is in a group with a leader.
-/// `/leader` answers 200 on the owner only, and `/server` on each member to which routes are assigned. `/in-service`
-/// answers 200 once the member votes, has caught up and can serve. Otherwise these four answer 503. OPTIONS is answered
-/// like GET, because HAProxy's `option httpchk /leader` sends it.
+/// Builds the HTTP router. `/livez` always returns 200. The other health checks return 200 if their condition holds,
+/// and 503 otherwise:
+///
+/// - `/readyz`: this member is in a group that has a leader.
+/// - `/leader`: this member is the owner.
+/// - `/server`: routes are assigned to this member.
+/// - `/in-service`: this member is a voter, has caught up and can serve.
+///
+/// OPTIONS is handled like GET, because HAProxy's `option httpchk /leader` sends OPTIONS requests.
 pub fn router(metrics: Metrics, readiness: watch::Receiver<Readiness>) -> Router {
     let (ready, server, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
     let check =

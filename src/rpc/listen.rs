@@ -40,8 +40,8 @@ pub enum ListenError {
 
 type Layers = Stack<InflightLimitLayer, Stack<AuthorizeLayer, Stack<TruncateErrorsLayer, Identity>>>;
 
-/// The gRPC server of every port and socket. It authorizes a caller first, then counts the bytes of the request, and
-/// keeps error messages short.
+/// Builds the gRPC server used for every port and socket. Its layers authorize the caller, and then limit the request
+/// bytes held in memory. They also truncate long error messages.
 fn server(bounds: &Bounds, age: Age) -> Server<Layers> {
     Server::builder()
         .max_connection_age(age.max)
@@ -60,7 +60,7 @@ fn server(bounds: &Bounds, age: Age) -> Server<Layers> {
         .layer(InflightLimitLayer::new(bounds))
 }
 
-/// Serves the peer port: calls and lifelines.
+/// Binds and serves the peer port, which carries both gRPC calls and lifelines.
 pub async fn peers(
     config: &Config,
     transport: &Transport,
@@ -168,8 +168,8 @@ pub fn serve_operators_until(listener: TcpListener, transport: &Transport, route
     });
 }
 
-/// Serves the HTTP port, if one is configured. A member can fail over without it, so a busy port is bound later. Until
-/// then, the returned channel holds the reason why the port is not served.
+/// Serves the HTTP port, if one is configured. If the port is in use, keeps retrying in the background, because
+/// failover does not depend on this port. The returned channel holds the bind error until a retry succeeds.
 pub async fn monitors(
     config: &Config,
     metrics: Metrics,

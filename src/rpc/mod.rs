@@ -1,4 +1,4 @@
-//! Answers operators and monitors: by gRPC on a TCP port and a unix socket, and by plain HTTP.
+//! The APIs for operators (gRPC, on a TCP port and a unix socket) and for monitoring (plain HTTP).
 //!
 //! ```text
 //!   vipctl --conn--> AdminService --> AdminHandler --Query--> driver

@@ -58,7 +58,7 @@ pub struct View<'a> {
     /// When this member last received an append from another leader.
     pub leader_heard: Option<Time>,
     pub quarantined: bool,
-    /// Why the group has not added this member; empty if it has.
+    /// Why the group has not admitted this member yet. Empty once the member is admitted.
     pub not_taken_in: String,
     /// The hosts that use a member's name but do not connect from that member's address.
     pub strays: Vec<Stray>,
@@ -71,11 +71,11 @@ pub struct View<'a> {
     pub unmanaged: &'a watch::Receiver<Vec<UnmanagedRoute>>,
 }
 
-/// The maximum length of the description of an IAM denial. It has room for EC2's message (`WORDS_MAX`), the ARN, and
-/// the line to add to the policy.
+/// The maximum length of a member's `unfit` reason. It is sized for an IAM denial, which includes EC2's message
+/// (`WORDS_MAX`), the ARN, and the line to add to the policy.
 const DENIAL_MAX: usize = 1024;
 
-/// Converts a `Health` to the protocol's state and its reason.
+/// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {
     match health {
         Health::Healthy => (HealthState::Healthy, ""),
@@ -95,7 +95,7 @@ pub fn read_health(member: &proto::Member) -> Health {
     }
 }
 
-/// Reads the state of the disk from a report. `None` if the member's version reports none.
+/// Reads the state of the disk from a report. Returns `None` if the member's version of vipd does not report it.
 pub fn read_disk(member: &proto::Member) -> Option<Disk> {
     Some(Disk {
         sync: Duration::try_from_secs_f64(member.disk_sync_ms? / 1000.0).unwrap_or_default(),
@@ -104,7 +104,8 @@ pub fn read_disk(member: &proto::Member) -> Option<Disk> {
     })
 }
 
-/// Extracts a member's incarnation from its report, along with its settings from its own configuration file.
+/// Parses a member's report into its incarnation and a `Member`. The `Member` holds the settings from the sender's own
+/// configuration file.
 pub fn read_member(member: &proto::Member) -> Option<(Incarnation, Member)> {
     let id = u64::from_str_radix(&member.incarnation, 16).ok()?;
     let text = |text: &str| Some(text.to_owned()).filter(|t| !t.is_empty());
@@ -125,8 +126,8 @@ impl View<'_> {
         let d = self.engine;
         let name = &self.config.member;
         let own = self.config.own();
-        // Report the fitness, not only HAProxy's health: a member whose kernel refuses the VIP is as useless as one
-        // with a dead HAProxy.
+        // Report `fitness`, which covers more than HAProxy's health. For example, a member that cannot add the VIP to
+        // its interface is as useless as a member whose HAProxy is dead.
         let fitness = d.fitness();
         let (word, reason) = health(&fitness);
         let raft = d.raft();
@@ -164,7 +165,7 @@ impl View<'_> {
             priority: own.priority,
             lease_ms: u64::try_from(self.config.timing.lease().as_millis()).unwrap_or(u64::MAX),
             incarnation: d.incarnation().to_string(),
-            // Do not report a drain as the reason, because all members know from the ledger who is drained.
+            // Omit a drain from `not_eligible`, because all members already know from the ledger who is drained.
             not_eligible: d.ineligible_apart_from_drain().map(|why| why.to_string()).unwrap_or_default(),
             quarantined: self.quarantined,
             cloud_error: d.cut_off().unwrap_or_default().to_owned(),
@@ -231,8 +232,8 @@ impl View<'_> {
         }
     }
 
-    /// Whether every overlay address is on the interface. If no overlay address is configured: whether an Elastic IP is
-    /// assigned to this member.
+    /// Returns true if every overlay address is on the interface. If the group has only Elastic IPs, returns true if
+    /// one of them is assigned to this member.
     fn has_vip(&self) -> bool {
         let vips = &self.config.vip.addresses;
         if vips.is_empty() {
@@ -295,8 +296,8 @@ impl View<'_> {
         let mut problems = self.problems(&status, outage);
         let is_degraded = problems.iter().any(|problem| problem.severity() == Severity::Error);
         status.state = self.state(is_degraded).into();
-        // Suggest `vipctl doctor` if the first problem has no remedy. Skip this on a host outside the group, because
-        // the group's reason for refusing the host already includes the command to run.
+        // Suggest `vipctl doctor` if the first problem has no remedy. Skip this if the host is outside the group,
+        // because the group's rejection message already includes the command to run.
         if is_degraded
             && !self.is_outside()
             && let Some(first) = problems.first_mut().filter(|first| first.remedy.is_empty())
@@ -329,21 +330,23 @@ impl View<'_> {
         self.engine.has_quorum(self.now, self.leader_heard)
     }
 
-    /// Whether a member's reports arrive, which shows that its vipd is running. Always true for the local member.
+    /// Returns true if we are receiving reports from member `name`, which shows that its vipd is running. Always true
+    /// for the local member.
     fn reports(&self, name: &str) -> bool {
         let is_heard =
             self.engine.peers().iter().any(|(peer, report)| peer.as_str() == name && report.reachable);
         is_heard || name == self.config.member.as_str()
     }
 
-    /// Whether this host is outside the group: not added yet, or removed. An outside host gets no reports, so the
-    /// members' silence does not mean that they are down.
+    /// Returns true if this host has not been added to the group yet, or has been removed. Members send no reports to a
+    /// non-member, so their silence does not mean that they are down.
     fn is_outside(&self) -> bool {
         let raft = self.engine.raft();
         raft.removed.is_some() || !self.not_taken_in.is_empty() || raft.members().next().is_none()
     }
 
-    /// Why a rolling upgrade or replacement must not go on to the next host yet; `None` once this member is in service.
+    /// Returns the reason why this member is not in service, or `None` if it is in service. A rolling upgrade or
+    /// replacement must wait for `None` before it proceeds to the next host.
     pub fn not_in_service(&self) -> Option<String> {
         let cannot_start = || Some(format!("it would not start again: {}", self.start_problem?));
         self.engine.not_in_service(self.has_quorum(), self.quarantined).or_else(cannot_start)

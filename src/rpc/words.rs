@@ -1,10 +1,10 @@
-//! The states that the protocol carries as strings, here called words. Do not change the strings: `vipctl -o json`
+//! Enums for the states that the protocol encodes as strings ("words"). Do not change the strings: `vipctl -o json`
 //! prints them, and older versions send them. Code compares the enums, not the strings.
 
 use crate::proto;
 
-/// Declares an enum with the word of each variant. An unknown word, such as one from a newer version, is read as the
-/// last variant.
+/// Declares an enum whose variants convert to and from strings. An unknown string, such as one from a newer version, is
+/// parsed as the last variant.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $word:literal,)+ _ => $other:ident = $other_word:literal }) => {
         $(#[$doc])*

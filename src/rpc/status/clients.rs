@@ -15,7 +15,7 @@ pub enum Clients {
     /// Some routes, but not all, are known to fail.
     PartlyServed,
     NotServed,
-    /// No route is known to fail, but not every one is known to work.
+    /// No route is known to be failing, but we cannot confirm that all routes work.
     Unknown,
 }
 
@@ -82,10 +82,10 @@ pub(super) enum Verdict<'a> {
     PortClosed(&'a proto::Member),
     /// Like `PortClosed`, but the evidence is weak.
     PortInDoubt(&'a proto::Member),
-    /// The member does not report. Clients may still be served, because HAProxy can run without vipd.
+    /// The member is not sending reports. Clients may still be served, because HAProxy can run without vipd.
     Silent(&'a proto::Member),
-    /// The member is not eligible to own the VIP. Clients may still be served: whether EC2 drops the member's packets
-    /// depends on why the member is ineligible.
+    /// The member is not eligible to own the VIP. Clients may still be served, because ineligibility does not always
+    /// mean that EC2 drops the member's packets.
     Ineligible(&'a proto::Member),
     /// Either HAProxy has never started, or the path of its socket is wrong.
     NoSocket(&'a proto::Member),
@@ -93,7 +93,7 @@ pub(super) enum Verdict<'a> {
 }
 
 impl Verdict<'_> {
-    /// Whether the clients are known to get no answer.
+    /// Returns true if the route's clients are definitely not being served.
     pub fn is_failure(self) -> bool {
         matches!(self, Self::NoTarget | Self::Unhealthy(_) | Self::NoAddress(_) | Self::PortClosed(_))
     }
@@ -114,7 +114,7 @@ pub(super) fn judge<'a>(vip: &proto::VipRoutes, target: Target<'a>) -> Verdict<'
         Target::Unknown => return Verdict::Unknown,
     };
     let is_refused = member.refused_vips.contains(&vip.address);
-    // A member that reports `serves_some_vips` is unhealthy only for the VIPs that its kernel refuses.
+    // If `serves_some_vips` is set, treat the member as healthy for every VIP except those in `refused_vips`.
     let serves_this_vip = member.serves_some_vips && !is_refused;
     let closure = ports::closure(member).filter(|_| !mutant::on(Mutant::JudgeByPorts));
     if closure.is_some_and(|closure| closure < Closure::Unconfirmed) {

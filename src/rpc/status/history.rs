@@ -6,7 +6,7 @@ use super::View;
 use crate::ledger::{Move, Phases, Reassignment};
 use crate::proto;
 
-/// The kind of an entry that moves routes between members, and leaves the owner as it is.
+/// The `kind` of a history entry that moves routes between members without changing the owner.
 pub const REASSIGNMENT: &str = "reassignment";
 
 /// The maximum size of a history response. It is limited because any viewer may request the history. With two route
@@ -14,11 +14,12 @@ pub const REASSIGNMENT: &str = "reassignment";
 /// have used that half, older moves are sent without their request ids.
 pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
 
-/// The bytes of a field's tag and length.
+/// The encoding overhead of one protobuf field (its tag and length), in bytes.
 const FRAMED: usize = 4;
 
 impl View<'_> {
-    /// Past moves, newest first: at most `limit` (0: all), and as many as fit into an answer.
+    /// Returns up to `limit` past moves, newest first. A `limit` of 0 means no limit. The list is truncated to fit into
+    /// `HISTORY_MAX_BYTES`.
     pub fn history(&self, limit: usize) -> proto::History {
         let limit = if limit == 0 { usize::MAX } else { limit };
         let (mut left, mut for_ids) = (HISTORY_MAX_BYTES, HISTORY_MAX_BYTES / 2);
@@ -47,7 +48,7 @@ impl View<'_> {
     }
 }
 
-/// A move as operators see it: times are in milliseconds, with three decimals.
+/// Converts a move to its protobuf form. Durations are in milliseconds, with three decimals.
 pub fn a_move(m: &Move) -> proto::Move {
     #[allow(clippy::cast_precision_loss, reason = "a move takes less than 2^52 microseconds")]
     let ms = |us: u64| us as f64 / 1000.0;

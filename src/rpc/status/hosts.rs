@@ -1,5 +1,5 @@
-//! What `status` says about hosts that are not where the group expects them: clones, members that have moved, and names
-//! that do not resolve.
+//! Reports problems with the members' hosts in `status`: cloned hosts, members whose address has changed, and host
+//! names that do not resolve.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,8 +10,8 @@ use crate::proto::{self, Problem};
 use crate::raft::{Stray, StrayKind};
 
 impl View<'_> {
-    /// The hosts that connect to the local member and claim a name that belongs to another host. They go into the local
-    /// report.
+    /// Returns the duplicate hosts that the local member has seen, for its report. A duplicate host connects to us
+    /// under a member name that belongs to another host.
     pub(super) fn second_hosts(&self) -> Vec<proto::SecondHost> {
         let report = |stray: &Stray| proto::SecondHost {
             member: stray.member.clone(),
@@ -50,7 +50,7 @@ impl View<'_> {
         )
     }
 
-    /// Reports a clone of `m` that has not detected that it is a clone.
+    /// Reports a host that was cloned from `m` and still believes that it is the real member.
     fn rival(&self, m: &proto::Member) -> Option<Problem> {
         let rival =
             self.strays.iter().find(|stray| stray.member == m.name && stray.kind == StrayKind::Rival)?;

@@ -1,4 +1,4 @@
-//! AWS's notices in reports and in `status`.
+//! Converts AWS's instance notices, such as Spot interruptions, for use in member reports and in `status`.
 
 use super::problem::{Kind, Names};
 use crate::model::{HostNotice, NoticeKind, WallMs};

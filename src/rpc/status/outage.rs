@@ -1,5 +1,5 @@
-//! Finds out where each route leads. If clients get no answer, builds the problem that `status` lists first: the cause,
-//! what keeps the VIP from moving, and the next step.
+//! Detects outages by determining where each route leads. `status` lists an outage before all other problems. The
+//! message includes the cause, the reason why the VIP is not moving, and a remedy.
 
 use super::View;
 use super::clients::{JudgedRoute, Target, Verdict, judge};
@@ -40,7 +40,8 @@ impl View<'_> {
     ) -> Target<'a> {
         let ledger = self.engine.ledger();
         let has_swap_failed = self.swap_error(vip, route).is_some();
-        // While reads are failing, a route that was last seen out of sync may have been swapped without our knowledge.
+        // If reads from EC2 are failing, our view may be stale: an out-of-sync route may have been swapped after the
+        // last successful read.
         let may_be_swapped = !route.in_sync && self.engine.read_error().is_some() && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
@@ -95,7 +96,8 @@ impl View<'_> {
         members.iter().find(|m| m.eni == eni || had_it(m))
     }
 
-    /// Why this member, as the owner, could not change a route.
+    /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
+    /// owner, or if the route is in sync.
     fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&str> {
         self.engine.route_error(&key(vip, route)?).filter(|_| self.engine.is_owner() && !route.in_sync)
     }
@@ -163,8 +165,8 @@ impl View<'_> {
         })
     }
 
-    /// Extends `outage` with the obstacle that prevents the route from moving to another member. Where possible, the
-    /// remedy advises removing that obstacle instead of repairing the route's current target.
+    /// Adds to `outage` the reason why the route is not moving to another member. Where possible, the remedy explains
+    /// how to unblock the move, instead of how to repair the route's current target.
     fn with_obstacle(
         &self,
         mut outage: Problem,
@@ -187,7 +189,8 @@ impl View<'_> {
                 None if can_move && leads_to_owner => return then(outage, "no other member can serve"),
                 None => return outage,
             };
-            // If only the address is missing, keep the advice to add it, because that is as quick as a move.
+            // If the target merely lacks the VIP address, keep the `ip address add` advice too. That fix is as quick as
+            // a move.
             return if matches!(judged.verdict, Verdict::NoAddress(_)) {
                 then(outage, &step)
             } else {
@@ -198,19 +201,21 @@ impl View<'_> {
         let outage = outage.because_of_ec2(error);
         match alternative {
             Some(Alternative::Held(step)) => then(outage, &step),
-            // No step is needed: the engine hands over by itself to a member with better access to EC2.
+            // The operator need not move the VIP: the engine automatically hands over to a member with better access to
+            // EC2.
             Some(Alternative::Free(_)) | None => outage,
         }
     }
 
-    /// Returns the action that the owner cannot perform in EC2 (changing or reading the route), and the error.
+    /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
+    /// the error.
     fn ec2_error(&self, judged: &JudgedRoute<'_>) -> Option<(&'static str, &str)> {
         let swap = self.swap_error(judged.vip, judged.route).map(|error| ("change the route", error));
         let read = self.engine.read_error().filter(|_| self.engine.is_owner() && !judged.route.in_sync);
         swap.or(read.map(|error| ("read the routes", error)))
     }
 
-    /// Names a member that could serve in place of the owner, and the command that gives it the VIP.
+    /// Finds a member that could take over from the owner, and returns advice on how to move the VIP to it.
     fn alternative(&self, members: &[proto::Member]) -> Option<Alternative> {
         let ledger = self.engine.ledger();
         let is_owner = |m: &proto::Member| ledger.owner().is_some_and(|owner| owner.as_str() == m.name);
@@ -241,7 +246,7 @@ impl View<'_> {
     }
 }
 
-/// The step that gives the VIP to another member.
+/// Advice to the operator on how to move the VIP to another member.
 enum Alternative {
     /// A member could serve, but an operator's order (a pause or a drain) prevents the move.
     Held(String),

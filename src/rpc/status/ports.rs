@@ -1,4 +1,4 @@
-//! What the probes of the service ports have found.
+//! Interprets the results of the service port probes for `status`.
 
 use super::problem::{Kind, Names};
 use crate::decide::Closure;

@@ -8,8 +8,8 @@ use crate::proto::{self, Problem};
 use crate::rpc::words::words;
 
 words! {
-    /// The kinds of problem, in the order in which `status` lists them: what keeps clients from the VIP now, then what
-    /// endangers the next failover. Do not change the strings: scripts read them from each problem's `key` in the JSON.
+    /// The kinds of problem, in the order in which `status` lists them. Current outages come first, followed by risks
+    /// to the next failover. Do not change the strings: scripts read them from each problem's `key` in the JSON.
     #[derive(PartialOrd, Ord)]
     Kind {
         NotServed = "not-served",
@@ -99,7 +99,8 @@ impl Kind {
     }
 }
 
-/// The longest text that a problem quotes, in bytes: EC2's message (`WORDS_MAX`) with an ARN and an error code.
+/// The maximum length of text quoted in a problem, in bytes. It has room for EC2's message (`WORDS_MAX`), an ARN and an
+/// error code.
 const QUOTE_MAX: usize = 700;
 
 /// The maximum number of members or tables that a message lists by name. For the rest, it shows only a count.
@@ -134,7 +135,7 @@ impl Problem {
         Self { members: Names::of(members).0, ..self }
     }
 
-    /// Sets the affected resources. The reason and the remedy are those of the first one.
+    /// Sets the affected resources. The problem's reason and remedy should refer to the first resource.
     pub fn of_resources(self, resources: impl IntoIterator<Item = impl ToString>) -> Self {
         Self { resources: Names::of(resources).0, ..self }
     }
@@ -147,12 +148,12 @@ impl Problem {
         Severity::of(&self.severity)
     }
 
-    /// What is wrong, and why.
+    /// Formats the problem as `summary: reason`.
     pub fn statement(&self) -> String {
         joined(&self.summary, ": ", &self.reason)
     }
 
-    /// The remedy for all of the problem's resources.
+    /// Returns the remedy. If the remedy mentions the first resource but omits others, appends "likewise for ...".
     pub fn full_remedy(&self) -> String {
         match self.resources.as_slice() {
             [first, others @ ..]
@@ -169,8 +170,9 @@ impl Problem {
         joined(&self.statement(), "; ", &self.full_remedy())
     }
 
-    /// Whether `later` quotes the same cause. The table's id is ignored when EC2's errors are compared. Two IAM denials
-    /// match if their remedies do, because their texts name the calling instance and so differ between members.
+    /// Returns true if `later` has the same cause as this problem. EC2 errors are compared without the table id. IAM
+    /// denials also match if they have the same remedy, because their error text includes the calling instance and
+    /// therefore differs between members.
     fn explains(&self, later: &Self) -> bool {
         if self.reason.is_empty() || later.reason.is_empty() {
             return false;
@@ -202,7 +204,7 @@ fn quote(text: &str) -> String {
     }
 }
 
-/// The members or tables that a sentence is about: `az-a, az-b and az-c`.
+/// A list of member names or table ids, displayed as `az-a, az-b and az-c`.
 #[derive(Default, Debug)]
 pub struct Names(Vec<String>);
 
@@ -239,7 +241,7 @@ pub fn per_member<'a>(
     found.into_iter().map(|(problem, who)| problem.of_members(who.0)).collect()
 }
 
-/// Like `per_member`, for route tables and Elastic IPs, whose ids `id_of` returns.
+/// Like `per_member`, but for route tables and Elastic IPs. `id_of` returns the id of a resource.
 pub fn per_resource<'a, T>(
     resources: impl IntoIterator<Item = &'a T>,
     id_of: impl Fn(&T) -> &str,

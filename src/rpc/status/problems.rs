@@ -1,5 +1,5 @@
-//! Finds what is wrong with the group and its members, and what to do about it. `doctor` uses the functions that need only
-//! a status.
+//! Detects problems with the group and its members, and suggests remedies. Functions that need only a `proto::Status`
+//! are shared with `doctor`.
 
 use super::problem::{Kind, Names, per_member};
 use super::{View, notices, ports, read_disk, relay, routes, unmanaged};
@@ -17,8 +17,8 @@ pub const PROXIES_MAY_DIFFER: &str =
     "if the members' proxies differ on purpose, set health.haproxy_serving = false on every member";
 
 impl View<'_> {
-    /// Every problem and warning, the worst first. `status` must be filled in, except for its problems, warnings and
-    /// state.
+    /// Returns all problems and warnings, most serious first. The caller must have filled in every field of `status`
+    /// except the problems, the warnings and the state.
     pub(super) fn problems(&self, status: &proto::Status, outage: Option<Problem>) -> Vec<Problem> {
         let members = &status.members;
         let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_group(members)).collect();
@@ -66,7 +66,7 @@ impl View<'_> {
         (!older.is_empty()).then(|| Problem::new(Kind::OlderMembers, summary).of_members(older))
     }
 
-    /// Says why this member is not part of a working group, if it is not.
+    /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
     fn why_outside_group(&self, members: &[proto::Member]) -> Option<Problem> {
         let me = &self.config.member;
         if let Some(at) = self.engine.raft().removed {
@@ -81,7 +81,7 @@ impl View<'_> {
         (!self.has_quorum()).then(|| self.no_quorum(members))
     }
 
-    /// Says that this host is not a member yet, and how it can become one.
+    /// Builds the problem for a host that is not a member yet, with instructions for adding it.
     fn outside(&self) -> Problem {
         if !self.not_taken_in.is_empty() {
             let summary = format!("{}; until then this host is not a member", self.not_taken_in);
@@ -136,7 +136,7 @@ impl View<'_> {
                 None => Some(self.not_acknowledging(m)),
             };
         }
-        // Skip a member whose service port is unreachable, because `ports::closed_port` reports it.
+        // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
         if m.health() != HealthState::Healthy && !m.witness && ports::closure(m) != Some(Closure::Unreachable)
         {
             return Some(not_healthy(m, who));
@@ -168,8 +168,8 @@ impl View<'_> {
         let summary = format!("{who} {} not answer: {since}", who.pick("does", "do"));
         let problem = Problem::new(Kind::Silent, summary);
         if !self.has_quorum() {
-            // Do not advise replacing the host. This member may be the one that is cut off, and a replaced host loses
-            // its vote.
+            // Do not advise replacing the silent host, because a replaced host loses its vote. We have no quorum, so
+            // the fault may be on our side: the local member may be cut off.
             return problem.with_remedy("change nothing there if vipctl status on that host shows a group");
         }
         problem.with_remedy(format!(
@@ -199,7 +199,8 @@ impl View<'_> {
         Problem::new(Kind::NotAcknowledging, summary).with_remedy(remedy)
     }
 
-    /// The problem of a member's disk. `None` for a silent member, because its last report is outdated.
+    /// Returns the disk problem that `m` has reported, if any. Returns `None` if `m` has stopped sending reports,
+    /// because its last report is stale.
     fn disk_problem(&self, m: &proto::Member) -> Option<DiskProblem> {
         read_disk(m)?.problem().filter(|_| self.reports(&m.name))
     }
@@ -221,8 +222,8 @@ impl View<'_> {
         Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(disk)))
     }
 
-    /// Reports a member whose round trip reaches the limit. Its acknowledgements arrive too late to form a quorum with
-    /// the local member.
+    /// Returns a problem if the round-trip time to `m` is at least `round_trip_limit`. Acknowledgements from `m` then
+    /// arrive too late to count towards the local member's quorum.
     fn too_far(&self, m: &proto::Member) -> Option<Problem> {
         let limit = self.config.timing.round_trip_limit().as_secs_f64() * 1000.0;
         let round_trip = m.round_trip_least_ms.filter(|round_trip| *round_trip >= limit)?;
@@ -307,7 +308,7 @@ pub fn held(status: &proto::Status) -> Vec<Problem> {
     paused.into_iter().chain(waits).collect()
 }
 
-/// The members that an unfinished change has left as learners.
+/// Reports members that are stuck as learners because a membership change did not finish.
 pub fn lingering(status: &proto::Status) -> Vec<Problem> {
     per_member(&status.members, |m, _| {
         let name = &m.name;
@@ -347,7 +348,7 @@ pub(super) fn expiry(m: &proto::Member) -> Option<Problem> {
         u64::try_from(ms).ok().map(WallMs)
     };
     let until = at(m.certificate_expires.as_deref()?)?;
-    // Earlier versions do not report the start of the validity, so their certificates count as long-lived.
+    // Older versions do not report when their certificate became valid. Treat those certificates as long-lived.
     let from = m.certificate_from.as_deref().and_then(at).unwrap_or(WallMs(0));
     let (lifetime, now) = (Lifetime { from, until }, clock::wall());
     lifetime.warning(now)?;
@@ -360,7 +361,8 @@ fn second_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     Some(two_haproxys([processes.older, processes.newer], who))
 }
 
-/// Two HAProxys accept clients on one host. The older one usually has an outdated configuration.
+/// Builds the problem for a host on which two HAProxy processes are accepting clients. The older process usually has an
+/// outdated configuration.
 pub fn two_haproxys([older, newer]: [u32; 2], who: &Names) -> Problem {
     let summary = format!(
         "two HAProxy processes share the clients on {who}: process {older} was not stopped when process {newer} started"

@@ -1,5 +1,5 @@
-//! What `status` says of the relay: where traffic enters, who still serves connections from before a move, and whether
-//! the next planned move would keep the open connections.
+//! The relay section of `status`. It shows which hosts receive client traffic, which former owners still have open
+//! connections, and whether connections would survive the next planned move.
 
 use super::problem::{Kind, per_member};
 use super::{View, millis};
@@ -22,8 +22,8 @@ impl View<'_> {
         Some(self.with_own_knowledge(&self.config.member, state))
     }
 
-    /// The relay state of the member `name`. A silent member has one too, because its kernel answers our probes even if
-    /// its vipd does not report.
+    /// Returns the relay state of member `name`. The state can be available even if that member's vipd has stopped
+    /// reporting, because its kernel still answers our probes.
     pub(super) fn relay_of(
         &self,
         name: &Name,
@@ -53,7 +53,8 @@ impl View<'_> {
         }
     }
 
-    /// Why a planned move to the member `name` resets the open connections. Only the owner can tell.
+    /// Returns the reason why a planned move to `name` would reset open connections, or an empty string if they would
+    /// survive. Only the owner knows this, so all other members return `None`.
     pub(super) fn resets_connections(&self, name: &Name) -> Option<String> {
         let is_other = self.engine.is_owner() && *name != self.config.member;
         is_other.then(|| self.engine.resets_connections(name).unwrap_or_default())
@@ -78,12 +79,13 @@ pub(super) fn forwards_to(member: &proto::Member) -> Option<&str> {
     member.relay.as_ref()?.forwards_to.as_deref()
 }
 
-/// Whether `relay.limit_s` lets `owner` keep open connections when it hands over.
+/// Returns true if the relay is enabled on `owner` (`relay.limit_s` is not 0), so that connections can survive a
+/// handover.
 pub fn has_relay(members: &[proto::Member], owner: Option<&str>) -> bool {
     members.iter().any(|m| Some(m.name.as_str()) == owner && m.relay.is_some())
 }
 
-/// Whether clients' packets enter at `member`'s host, and forwarding them has failed.
+/// Returns true if `member` is receiving client traffic, but the TCP handshakes that it forwards are failing.
 pub(super) fn has_failing_handshakes(member: &proto::Member) -> bool {
     member.relay.as_ref().is_some_and(|relay| relay.handshakes_fail && relay.has_traffic)
 }
@@ -129,7 +131,7 @@ pub fn broken_paths(members: &[proto::Member], owner: Option<&str>) -> Vec<Probl
     broken.map(said).collect()
 }
 
-/// What is wrong with the relay.
+/// Returns all problems related to the relay.
 pub(super) fn problems(status: &proto::Status) -> Vec<Problem> {
     let (members, owner) = (&status.members, status.owner.as_deref());
     let mut all = lost_connections(members, owner);

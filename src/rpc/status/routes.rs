@@ -8,7 +8,7 @@ use crate::proto::{self, Problem};
 use crate::rpc::words::RouteState;
 
 impl View<'_> {
-    /// The overlay addresses, and then the Elastic IPs.
+    /// Returns the routes of every VIP. Overlay addresses come first, followed by Elastic IPs.
     pub(super) fn vips(&self) -> Vec<proto::VipRoutes> {
         let (owner, tables) =
             (self.engine.ledger().owner().map(ToString::to_string), self.engine.managed_tables());
@@ -50,7 +50,8 @@ impl View<'_> {
         let server = ledger.server_of(&key.resource());
         let wanted = server.and_then(|server| self.destination(key, server));
         let in_sync = observed.zip(wanted).is_some_and(|(observed, wanted)| observed.leads_to(key, &wanted));
-        // Show the route as unknown if the last successful read predates the newest move, and reads now fail.
+        // Show an out-of-sync route as unknown if our data is stale: reads are failing, and none has succeeded since
+        // the latest move.
         let is_outdated =
             !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
         let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
@@ -81,7 +82,7 @@ impl View<'_> {
         }
     }
 
-    /// The target that the route needs in order to reach `member`. The ENI comes from the member's newest report.
+    /// Returns the destination that would route `key` to `member`. The ENI comes from the member's newest report.
     fn destination(&self, key: &RouteKey, member: &Name) -> Option<Destination> {
         let private_ip = match key {
             RouteKey::Overlay { .. } => None,
@@ -139,7 +140,7 @@ pub fn no_routes(status: &proto::Status) -> Option<Problem> {
     })
 }
 
-/// The routes that are missing, that lead elsewhere, or that have not been read.
+/// Reports routes that are missing, point at the wrong target, or have not been read.
 pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
     let problem = |vip: &proto::VipRoutes, route: &proto::Route, tables: &Names| {
         let subject = in_words(vip, tables);
@@ -207,7 +208,7 @@ pub fn crossing(status: &proto::Status, chosen: impl Fn(&proto::Route) -> bool) 
     )
 }
 
-/// The key of a route in a status.
+/// Builds the `RouteKey` for a route listed in a status.
 pub fn key(vip: &proto::VipRoutes, route: &proto::Route) -> Option<RouteKey> {
     Some(match &vip.allocation {
         Some(allocation) => RouteKey::Elastic { allocation: allocation.parse().ok()? },
@@ -215,7 +216,8 @@ pub fn key(vip: &proto::VipRoutes, route: &proto::Route) -> Option<RouteKey> {
     })
 }
 
-/// `192.168.77.10/32 in rtb-0a and rtb-0b`, or `the Elastic IP 203.0.113.10/32 (eipalloc-01)`.
+/// Describes a VIP's routes for a message, for example `192.168.77.10/32 in rtb-0a and rtb-0b` or
+/// `the Elastic IP 203.0.113.10/32 (eipalloc-01)`.
 pub(super) fn in_words(vip: &proto::VipRoutes, tables: &Names) -> String {
     match &vip.allocation {
         Some(allocation) if *allocation == vip.address => format!("the Elastic IP {allocation}"),
@@ -224,7 +226,7 @@ pub(super) fn in_words(vip: &proto::VipRoutes, tables: &Names) -> String {
     }
 }
 
-/// The warning for a planned move that takes the Elastic IPs from `member`.
+/// Returns the warning to show when a planned move takes Elastic IPs away from `member`, or `None` if it has none.
 pub fn elastic_ips_move(status: &proto::Status, member: &str) -> Option<String> {
     let has_it =
         |vip: &&proto::VipRoutes| vip.routes.iter().any(|route| route.member.as_deref() == Some(member));

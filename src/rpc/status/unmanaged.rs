@@ -1,4 +1,4 @@
-//! Route tables of the VPC that have a route for a VIP and that vipd does not manage.
+//! Reports unmanaged route tables in the VPC that contain a route for a VIP.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use crate::proto::Problem;
 /// The maximum number of tables that a message lists by id. For the rest, it shows only a count.
 const NAMED_MAX: usize = 8;
 
-/// The problems for `status`: first the tables whose subnets cannot reach the VIP now, then those that will lose it
-/// with the next move. `members` are the members' interfaces.
+/// Returns up to two problems for `status`. The first lists the tables whose subnets cannot reach the VIP now. The
+/// second lists the tables whose subnets will lose the VIP at the next move. `owner` and `members` are ENI ids.
 pub(super) fn problems(
     routes: &[UnmanagedRoute],
     owner: Option<&str>,
@@ -48,8 +48,8 @@ fn tables(routes: &[&UnmanagedRoute]) -> String {
 }
 
 /// Returns advice on how to make vipd manage the tables. If a route leads to a non-member's interface, the advice adds
-/// that the interface may be a firewall. A route to a firewall must stay as it is, because the table behind the
-/// firewall leads to the owner.
+/// that the interface may be a firewall. A route to a firewall must stay as it is, because another table routes the
+/// traffic from the firewall to the owner.
 pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> String {
     let how = manage(routes, aws);
     let is_foreign = |target: &&str| target.starts_with("eni-") && !members.contains(target);

@@ -1,6 +1,6 @@
 //! Tasks, timers and random numbers for all code that the simulation runs. Normally they come from tokio and the
-//! kernel. With the feature `sim` they come from a virtual member (docs/decisions/0014). The calling code is the same
-//! in both builds.
+//! kernel. With the `sim` feature, the simulator provides them (docs/decisions/0014). The calling code is the same in
+//! both builds.
 
 #[cfg(not(feature = "sim"))]
 mod real;
@@ -16,7 +16,7 @@ pub use real::{Runtime, compute, random_u64, sleep, spawn, timeout};
 #[cfg(feature = "sim")]
 pub use simulated::{Runtime, compute, random_u64, sleep, spawn, timeout};
 
-/// The time limit of a [`timeout`] has passed.
+/// The error returned when a [`timeout`] expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Elapsed;
 
@@ -27,7 +27,7 @@ pub async fn until<T: Send + Sync>(
     wanted: impl FnMut(&T) -> bool + Send,
 ) {
     let wait = async {
-        // Once the sender is dropped the value cannot change, so only the limit can end the wait.
+        // If the sender is dropped, the value can never change. In that case, keep waiting until `limit` expires.
         let has_ended = value.wait_for(wanted).await.is_err();
         if has_ended {
             std::future::pending::<()>().await;

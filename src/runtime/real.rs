@@ -36,7 +36,7 @@ pub async fn timeout<F: Future + Send>(duration: Duration, work: F) -> Result<F:
     tokio::time::timeout(duration, work).await.map_err(|_| Elapsed)
 }
 
-/// A number from the kernel's generator.
+/// Returns a random number from the kernel.
 pub fn random_u64() -> u64 {
     let number = getrandom::u64();
     // getrandom(2) cannot fail once the kernel's generator is seeded.

@@ -42,8 +42,8 @@ struct Watch {
 }
 
 impl Watch {
-    /// Whether there was progress since the last ping. Before the driver starts, a working runtime is enough, because
-    /// vipd may wait indefinitely for IMDS or for the other members.
+    /// Returns true if the driver's loop has run since the last ping. Always returns true before the driver starts,
+    /// because startup may wait indefinitely for IMDS or for the other members.
     fn may_ping(&mut self, turns: u64) -> bool {
         let moved = turns == 0 || turns != self.seen;
         self.seen = turns;
@@ -59,7 +59,7 @@ pub struct Systemd {
 }
 
 impl Systemd {
-    /// Reads `NOTIFY_SOCKET` and `WATCHDOG_USEC`. The latter does not count if `WATCHDOG_PID` names another process.
+    /// Reads `NOTIFY_SOCKET` and `WATCHDOG_USEC`. Ignores `WATCHDOG_USEC` if `WATCHDOG_PID` refers to another process.
     pub fn of_environment() -> Self {
         let read = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
         let other = read("WATCHDOG_PID").is_some_and(|pid| pid != u64::from(std::process::id()));
@@ -69,12 +69,12 @@ impl Systemd {
         }
     }
 
-    /// Reports that vipd serves its ports. `systemctl start` waits for this message.
+    /// Notifies systemd that vipd is listening on its ports. `systemctl start` waits for this message.
     pub async fn ready(&self) {
         self.notify("READY=1").await;
     }
 
-    /// Reports that a reload has begun. [`ready`](Self::ready) reports its end.
+    /// Notifies systemd that a reload has begun. Call [`ready`](Self::ready) when the reload is complete.
     pub async fn reloading(&self) {
         // The timestamp lets systemd distinguish this reload from earlier ones (sd_notify(3)).
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
@@ -86,7 +86,7 @@ impl Systemd {
         self.notify("STOPPING=1\nSTATUS=stopping").await;
     }
 
-    /// One line for `systemctl status`.
+    /// Sets the status line shown by `systemctl status`.
     pub async fn status(&self, line: &str) {
         self.notify(&format!("STATUS={line}")).await;
     }
@@ -132,9 +132,9 @@ async fn send(socket: &OsString, words: &str) -> io::Result<()> {
     tokio::net::UnixDatagram::from_std(stream)?.send(words.as_bytes()).await.map(drop)
 }
 
-/// Keeps this process's memory from being paged out, because a page that has to be read back costs a failover
-/// milliseconds. Pages are locked when they are touched, so memory use does not grow. This needs permission to lock all
-/// memory (`LimitMEMLOCK=infinity`). With a smaller limit nothing is locked, because allocations beyond it would fail.
+/// Locks this process's memory into RAM, because paging it back in would delay a failover by milliseconds. Pages are
+/// locked on first access, so locking does not increase memory use. Does nothing unless the limit on locked memory is
+/// infinite (`LimitMEMLOCK=infinity`), because allocations beyond a finite limit would fail.
 pub fn lock_memory() -> io::Result<()> {
     if getrlimit(Resource::Memlock).current.is_some() {
         return Ok(());
@@ -143,8 +143,9 @@ pub fn lock_memory() -> io::Result<()> {
 }
 
 /// Disables core dumps, because this process's memory contains the private key and the AWS credentials. `RLIMIT_CORE`
-/// alone is not enough: a kernel that pipes cores to a program ignores it (core(5)). So the process is also marked as
-/// not dumpable, which keeps other processes of the same user from reading its memory (ptrace(2)).
+/// alone is not enough: the kernel ignores that limit when it pipes core dumps to a program (core(5)). We therefore
+/// mark the process as not dumpable too. This also prevents other processes of the same user from reading our memory
+/// (ptrace(2)).
 pub fn dump_no_core() -> io::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     // Skip setrlimit(2) if the limit is already 0. vipd's unit sets LimitCORE=0, and its system call filter forbids the

@@ -1,5 +1,5 @@
-//! Explains why a chain of certificates was refused. rustls decides, but its errors name neither the certificate nor the
-//! algorithm.
+//! Explains why rustls rejected a certificate chain. rustls's own errors identify neither the offending certificate nor
+//! the algorithm.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
@@ -45,7 +45,7 @@ pub enum Flaw {
 }
 
 impl Flaw {
-    /// How to correct it.
+    /// Returns advice on how to fix this flaw.
     pub(super) fn next(&self) -> &'static str {
         match self {
             Flaw::Key { .. } => {
@@ -66,7 +66,7 @@ impl Flaw {
     }
 }
 
-/// The first flaw on the path from the first certificate of `chain` to one of `roots`.
+/// Follows the issuers from the first certificate in `chain` up to one of `roots`, and returns the first flaw found.
 pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Option<Flaw> {
     let (chain, roots) = (parse_all(chain), parse_all(roots));
     let mut current = chain.first()?;
@@ -80,7 +80,7 @@ pub(super) fn flaw(role: Role, chain: &[CertificateDer<'_>], roots: &[Certificat
             return key_flaw(root, RSA_BITS_MAX_CA);
         }
         if is_issuer(&current) {
-            // The chain is complete, and its root is not trusted. The error from rustls is clear enough for that case.
+            // The chain ends in an untrusted self-signed root. The error from rustls is clear enough for that case.
             return None;
         }
         let Some(issuer) = chain.iter().find(is_issuer) else {

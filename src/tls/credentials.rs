@@ -1,4 +1,4 @@
-//! This end's certificate and key, and the CA that it trusts. A reload replaces all of them, or nothing.
+//! The local certificate and key, and the trusted CA. A reload replaces them atomically.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,19 +28,19 @@ use crate::dns;
 use crate::model::{Name, WallMs};
 
 /// The delay between the connection attempts if a name has several addresses. A member in another zone answers within a
-/// few milliseconds, so one attempt is mostly enough. All attempts fit into the 500 ms that a connection between
-/// members may take.
+/// few milliseconds, so one attempt is usually enough. All attempts fit within the 500 ms connect timeout between
+/// members.
 const STAGGER: Duration = Duration::from_millis(50);
 
-/// How many addresses of one name are tried. A member's name stands for a single host, which has one address per IP
-/// family.
+/// The maximum number of addresses to try per host name. A few are enough, because a member's host name refers to a
+/// single host, which has one address per IP family.
 const ADDRESSES_MAX: usize = 4;
 
-/// How long a refused client may take to read the reason.
+/// How long to keep a rejected client's connection open, so that the client can read the TLS alert.
 const LINGER: Duration = Duration::from_millis(500);
 
-/// The most bytes that are drained from a refused client. Before it reads the alert, a client sends less than this: its
-/// part of the handshake, and one request.
+/// The maximum number of bytes to drain from a rejected client. This covers everything that a client sends before it
+/// reads the alert: its part of the handshake, and one request.
 const LINGER_BYTES: u64 = 64 * 1024;
 
 /// The certificate, key and CA that are currently in use. A reload does not affect established connections.
@@ -75,7 +75,7 @@ impl Credentials {
         Self::load(files, Wanted::Member { cluster: cluster.clone(), name: name.clone() })
     }
 
-    /// Loads the files of an operator or a viewer. The certificate names the cluster.
+    /// Loads the TLS files of an operator or a viewer. The cluster name is taken from the certificate.
     pub fn of_person(files: Files) -> Result<Self, LoadError> {
         Self::load(files, Wanted::Person)
     }
@@ -107,7 +107,7 @@ impl Credentials {
         self.ready().material.identity.clone()
     }
 
-    /// When the certificate starts and ceases to be valid. In a chain, the latest start and the earliest end count.
+    /// Returns the start and end of the period in which every certificate in the chain is valid.
     pub fn validity(&self) -> (WallMs, WallMs) {
         let ready = self.ready();
         (ready.material.from, ready.material.until)
@@ -152,7 +152,8 @@ impl Credentials {
     pub async fn connect(&self, whom: ExpectedPeer, address: &str) -> Result<Wire, ConnectError> {
         let config = self.client(whom).map_err(|e| ConnectError::Handshake(io::Error::other(e)))?;
         let tcp = tcp(address).await?;
-        // This name is neither sent nor checked. The URI in the certificate proves who answers.
+        // This server name is a placeholder that is neither sent nor verified. The server is identified by the URI in
+        // its certificate instead.
         let name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
         let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
         Ok(Wire::Tls(Box::new(stream.map_err(ConnectError::Handshake)?.into())))
@@ -219,7 +220,7 @@ fn server(material: &Material, port: Port) -> Result<Arc<ServerConfig>, rustls::
 async fn tcp(address: &str) -> Result<TcpStream, ConnectError> {
     let addresses = dns::lookup_with_port(address).await?.into_iter();
     let stream = first_to_connect(addresses.take(ADDRESSES_MAX)).await.map_err(ConnectError::Tcp)?;
-    // Votes are small messages, which Nagle's algorithm would delay.
+    // Disable Nagle's algorithm, which would delay small messages such as votes.
     stream.set_nodelay(true).map_err(ConnectError::Tcp)?;
     Ok(stream)
 }
@@ -253,7 +254,7 @@ async fn linger(mut stream: TcpStream) {
     let _ = tokio::time::timeout(LINGER, drain).await;
 }
 
-/// How members and operators reach a member.
+/// Whether connections to a member use mutual TLS or plain TCP.
 #[derive(Clone, Debug)]
 pub enum Transport {
     /// Without TLS (`tls.insecure`).

@@ -1,4 +1,4 @@
-//! Errors of the TLS files, and of TLS connections.
+//! Errors from loading the TLS files and from establishing TLS connections.
 
 use std::io;
 use std::path::PathBuf;
@@ -57,7 +57,7 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    /// How to correct it.
+    /// Returns advice on how to fix this error.
     pub fn next(&self) -> &'static str {
         match self {
             LoadError::Unreadable { .. } => "put the PEM file there, and let the user that runs vipd read it",
@@ -108,7 +108,7 @@ impl LoadError {
     }
 }
 
-/// The duration in days, or in hours or minutes if it is short.
+/// Formats `d` in days, hours or minutes, depending on its length.
 pub(super) fn span(d: Duration) -> String {
     match d.as_secs() {
         s if s >= 2 * 86_400 => format!("{} days", s / 86_400),
@@ -118,7 +118,7 @@ pub(super) fn span(d: Duration) -> String {
     }
 }
 
-/// Why there is no connection to a member.
+/// Why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error(transparent)]
@@ -141,7 +141,7 @@ fn in_words(error: &io::Error) -> String {
     }
 }
 
-/// Which end refused the other one's certificate, and why.
+/// A certificate was rejected during the handshake, either by us or by the peer.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     /// We refused the peer's certificate.
@@ -152,7 +152,7 @@ pub enum Refusal {
     Theirs(&'static str),
 }
 
-/// Finds the refusal behind an error, if there is one.
+/// Searches `error` and its sources for a certificate rejection.
 pub fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
     let mut next = Some(error);
     // Limit the depth, in case the error sources form a cycle. tonic nests errors fewer than eight deep.
@@ -166,8 +166,8 @@ pub fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
     None
 }
 
-/// If a refused certificate caused `error`, puts the reason into the error's message, because h2 preserves only the
-/// message.
+/// If `error` was caused by a rejected certificate, rewrites its message to include the reason. This is needed because
+/// h2 preserves only the text of an error.
 pub(super) fn worded(error: io::Error) -> io::Error {
     match refusal(&error) {
         Some(refusal) => io::Error::new(error.kind(), refusal),
@@ -237,5 +237,5 @@ fn of_certificate(why: &CertificateError) -> String {
     }
 }
 
-/// The issuer has the CA's name, but the signature is not the CA's.
+/// The message for a certificate that names the trusted CA as its issuer, but whose signature does not verify.
 const NOT_SIGNED: &str = "it is of another CA of the same name, or not sound";

@@ -5,8 +5,8 @@
 //!   before its begin: NotYet      a list past its next update: ListOverdue   then once a day while it lasts
 //! ```
 //!
-//! If a certificate is valid for less than 90 days, the thresholds are fractions of its lifetime. So a one-day
-//! certificate causes no warning when it is new.
+//! If a certificate is valid for less than 90 days, the thresholds are fractions of its lifetime. This keeps a newly
+//! issued one-day certificate from triggering a warning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::clock;
 use crate::model::{Time, WallMs};
 
 /// The warning thresholds, as `(days, n)`. A warning is due once the time left is below both `days` and 1/n of the
-/// lifetime. Programs that renew certificates do so when a third is left (cert-manager, "renewBefore"; certbot, 30 of
-/// 90 days).
+/// lifetime. The first threshold matches automatic renewal tools, which renew when a third of the lifetime is left
+/// (cert-manager, "renewBefore"; certbot, 30 of 90 days).
 const WARNINGS: [(i64, i64); 3] = [(30, 3), (7, 12), (1, 90)];
 
-/// How often the dates are checked. A warning can be late by this much.
+/// How often expiry is checked. A warning can be delayed by up to this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The minimum time before a warning is repeated, even if the wall clock or the revocation lists change in between.
@@ -48,7 +48,8 @@ impl Lifetime {
         seconds(now, self.until)
     }
 
-    /// The warning that is due, identified by its threshold in days: 30, 7 or 1. `None` if there is enough time.
+    /// Returns the most urgent warning threshold that the certificate has crossed, identified by its `days` value in
+    /// `WARNINGS` (30, 7 or 1). Returns `None` if no warning is due yet.
     pub fn warning(self, now: WallMs) -> Option<i64> {
         let (whole, left) = (self.seconds(), self.seconds_left(now));
         let is_due = |(days, part): &(i64, i64)| left < (days * 86_400).min(whole / part);
@@ -87,7 +88,7 @@ fn seconds(from: WallMs, to: WallMs) -> i64 {
 /// A reason to warn an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Worry {
-    /// The certificate is not valid yet, or this clock is behind.
+    /// The certificate is not valid yet, or the local clock is behind.
     NotYet,
     /// The certificate expires soon. `days` identifies the warning threshold that it has crossed.
     Ends {

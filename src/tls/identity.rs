@@ -1,4 +1,4 @@
-//! The identity in a certificate: `spiffe://CLUSTER/ROLE/NAME`, its only URI.
+//! Identities in certificates. Each certificate contains exactly one URI, of the form `spiffe://CLUSTER/ROLE/NAME`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,7 +16,7 @@ pub enum Role {
     Member,
     /// May use every command, on the operators' port.
     Operator,
-    /// May use the commands that change nothing, on the operators' port.
+    /// May run read-only commands on the operators' port.
     Viewer,
 }
 
@@ -32,7 +32,7 @@ impl Role {
     }
 }
 
-/// The two ports. No role may use both.
+/// The two ports that accept TLS connections. Each role is allowed on only one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Port {
     Peer,
@@ -98,8 +98,8 @@ impl FromStr for Identity {
 }
 
 impl Identity {
-    /// Reads the identity from a certificate in DER. It must have exactly one URI, as an X.509-SVID has (SPIFFE,
-    /// X509-SVID section 2). With two URIs, two readers could find two different names.
+    /// Reads the identity from a DER-encoded certificate. Like an X.509-SVID, the certificate must have exactly one URI
+    /// (SPIFFE, X509-SVID section 2). With several URIs, different verifiers could disagree about the identity.
     pub fn of_certificate(der: &[u8]) -> Result<Self, IdentityError> {
         let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| IdentityError::Garbled)?;
         if !rest.is_empty() {
@@ -121,19 +121,19 @@ impl Identity {
     }
 }
 
-/// The other end of a connection.
+/// The identity of the peer on a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Principal {
-    /// Proven by a certificate of the CA.
+    /// A peer authenticated by a certificate from the trusted CA.
     Proven(Identity),
     /// A local process on the unix socket, identified by the peer credentials that the kernel reports.
     Local { role: Role, uid: u32 },
-    /// Not proven at all: `tls.insecure`.
+    /// An unauthenticated peer. This occurs only with `tls.insecure`.
     Unproven,
 }
 
 impl Principal {
-    /// `None` if the identity is unproven.
+    /// Returns the peer's role, or `None` if the peer is unauthenticated.
     pub fn role(&self) -> Option<Role> {
         match self {
             Principal::Proven(Identity { role, .. }) | Principal::Local { role, .. } => Some(*role),

@@ -24,10 +24,10 @@ use super::verify::{Issued, provider};
 use crate::config::{Tls, key_exposure};
 use crate::model::WallMs;
 
-/// The longest file that is read. A chain of ten certificates takes 20 KiB.
+/// The maximum size of a TLS file. A chain of ten certificates takes 20 KiB.
 const FILE_MAX: u64 = 1 << 20;
 
-/// The paths of the CA's certificates, of this end's certificate and key, and of the revocation lists.
+/// The paths of the TLS files: the CA certificates, our own certificate and key, and the revocation lists.
 #[derive(Clone, Debug)]
 pub struct Files {
     pub ca: PathBuf,
@@ -36,12 +36,12 @@ pub struct Files {
     pub crl: Option<PathBuf>,
 }
 
-/// Inode, length and time of the last change, for each file that exists.
+/// The inode, size and ctime of each TLS file, used to detect changes. A missing file is `None`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Version(Vec<Option<(u64, u64, i64, i64)>>);
 
 impl Files {
-    /// `None` if the configuration says `insecure`.
+    /// Returns the configured paths, or `None` if TLS is disabled (`tls.insecure`).
     pub fn of(tls: &Tls) -> Option<Self> {
         Some(Self {
             ca: tls.ca.clone()?,
@@ -87,8 +87,8 @@ impl Material {
         put_own_first(&mut chain, &key);
         let nobody = |source| LoadError::Nobody { path: files.cert.clone(), source };
         let leaf = chain.first().ok_or_else(|| nobody(IdentityError::Garbled))?;
-        // Refuse a CA certificate here, because TLS never accepts one from a peer. `openssl req -x509` makes a
-        // self-signed CA certificate.
+        // Refuse a CA certificate here, because TLS never accepts one from a peer. Users can easily configure one by
+        // mistake, because `openssl req -x509` creates a self-signed CA certificate.
         if is_ca(leaf) {
             return Err(LoadError::Ca { path: files.cert.clone() });
         }
@@ -149,7 +149,7 @@ fn trust(cas: &[CertificateDer<'_>]) -> Result<RootCertStore, rustls::Error> {
     Ok(roots)
 }
 
-/// The revocation lists in a PEM file. None if no file is configured.
+/// Reads the revocation lists from a PEM file. Returns an empty vector if no file is configured.
 fn read_crls(path: Option<&Path>) -> Result<Vec<CertificateRevocationListDer<'static>>, LoadError> {
     let Some(path) = path else { return Ok(Vec::new()) };
     objects("tls.crl", path, Wanted::List)
@@ -193,8 +193,8 @@ fn unfit_list(path: Option<&Path>, source: rustls::Error) -> LoadError {
     }
 }
 
-/// Reads the private key. The permissions are checked on the open file, because the path may name another file a moment
-/// later.
+/// Reads the private key. Checks the permissions on the open file handle instead of the path, because the file could be
+/// replaced between the check and the read.
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     let file = open("tls.key", path)?;
     let meta = file.metadata();
@@ -214,7 +214,8 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, LoadError> {
     Ok(keys.map_err(unread)?.swap_remove(0))
 }
 
-/// Reads the key. If ring cannot sign with the key, the error names the key's type, as read from the certificate.
+/// Loads the private key. If `ring` does not support the key, the error includes the key type, which is taken from the
+/// certificate.
 fn signing_key(files: &Files, chain: &[CertificateDer<'_>]) -> Result<Arc<dyn SigningKey>, LoadError> {
     provider().key_provider.load_private_key(read_key(&files.key)?).map_err(|_| match own_key_flaw(chain) {
         Some(flaw) => LoadError::Flawed { path: files.cert.clone(), flaw },
@@ -222,8 +223,8 @@ fn signing_key(files: &Files, chain: &[CertificateDer<'_>]) -> Result<Arc<dyn Si
     })
 }
 
-/// Moves this end's own certificate to the front, as TLS requires. The others may be in any order. Many CAs deliver the
-/// root first.
+/// Moves our own certificate to the front of `chain`, as TLS requires. This is needed because many CAs deliver chains
+/// with the root first. The order of the remaining certificates does not matter.
 fn put_own_first(chain: &mut [CertificateDer<'static>], key: &Arc<dyn SigningKey>) {
     let has_key = |der: &CertificateDer<'static>| {
         CertifiedKey::new(vec![der.clone()], Arc::clone(key)).keys_match().is_ok()

@@ -1,5 +1,5 @@
-//! Mutual TLS 1.3, by rustls. The URI in a certificate says who its holder is. Addresses and DNS names prove nothing
-//! here.
+//! Mutual TLS 1.3, using rustls. A peer is identified only by the URI in its certificate, never by its IP address or
+//! DNS name.
 //!
 //! ```text
 //!   ca, cert, key --Material::read: they fit, name this member, have not expired--> Credentials
@@ -8,7 +8,8 @@
 //!               '-connect(ExpectedPeer)--> a stream to the expected member, or an error
 //! ```
 //!
-//! `conn/roles.rs` decides what a principal may do. `public.rs` is the exception to all this: it is for EC2.
+//! `conn/roles.rs` decides what a principal may do. Connections to EC2 do not use mutual TLS, and are configured in
+//! `public.rs`.
 
 mod chain;
 mod credentials;

@@ -1,8 +1,8 @@
-//! Reads PEM files, and tolerates what editors, concatenation and copying do to them.
+//! A PEM parser that tolerates common damage from editing, concatenating or copying files.
 //!
-//! rustls recognises a marker only at the start of a line, and skips what it does not know. So two certificates that
-//! were joined without a newline would be read as one. Here the file is first cut into its blocks. A block that cannot
-//! be read causes an error that names its line.
+//! rustls recognises a BEGIN or END marker only at the start of a line, and silently skips unrecognised text. If two
+//! certificates were concatenated without a newline, it would read them as one. This module therefore splits the file
+//! into blocks first. If a block cannot be parsed, the error includes its line number.
 
 use std::borrow::Cow;
 
@@ -21,16 +21,16 @@ const SIGNED_DATA: [u8; 11] = [6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Block {
     pub label: String,
-    /// The line of its first marker, counted from 1.
+    /// The 1-based line number of the block's BEGIN marker.
     pub line: usize,
-    /// The block alone, with a newline after each marker.
+    /// The PEM text of this block, normalized to have a newline after each marker.
     pub text: String,
 }
 
 /// Why a file cannot be read as PEM.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PemError {
-    /// `found` is the label of the file's first block.
+    /// The file has no block of the wanted kind. `found` is the label of its first block, if any.
     #[error("has no {wanted} in PEM{}", .found.as_ref().map(|label| format!(", but a block {label}")).unwrap_or_default())]
     Absent { wanted: &'static str, found: Option<String> },
     #[error(
@@ -92,8 +92,8 @@ impl Wanted {
         }
     }
 
-    /// Returns a conversion command if `label` denotes the wanted kind of object in a format that vipd cannot read. The
-    /// caller then reports an error instead of silently skipping the block.
+    /// Recognizes the labels of unsupported certificate and key formats, and returns a command to suggest to the user.
+    /// The caller then reports an error instead of silently skipping the block.
     fn converted_by(self, label: &str) -> Option<&'static str> {
         match (self, label) {
             (Wanted::Certificate, "TRUSTED CERTIFICATE") => Some("openssl x509 -in FILE -out FILE.pem"),
@@ -133,7 +133,7 @@ pub fn certificates(bytes: &[u8]) -> Result<Vec<Block>, PemError> {
     wanted_blocks(bytes, Wanted::Certificate)
 }
 
-/// The first private key in a file, as a PEM text of its own.
+/// Returns the first private key in a file as a separate PEM block.
 pub fn private_key(bytes: &[u8]) -> Result<Block, PemError> {
     let mut all = wanted_blocks(bytes, Wanted::Key)?;
     Ok(all.swap_remove(0))
@@ -179,11 +179,11 @@ fn wanted_blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
     }
 }
 
-/// Names the binary formats in which CAs deliver certificates and keys.
+/// Detects the binary formats in which CAs deliver certificates and keys, and returns an error that names the format.
 fn binary_format(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
-    // DER begins with the SEQUENCE tag 0x30 and a length (X.690, section 8.1.3). A one-byte length indicates a key,
-    // because all other objects are too long for it. In a key, the next field is the version. PKCS #12 is recognized by
-    // the version number 3 after the length (RFC 7292, section 4).
+    // DER begins with the SEQUENCE tag 0x30 and a length (X.690, section 8.1.3). Only keys are small enough to have a
+    // one-byte length field, and their next field is a version number. PKCS #12 is recognized by the version number 3
+    // after the length (RFC 7292, section 4).
     match bytes {
         [0xfe, 0xed, 0xfe, 0xed, ..] => Some(PemError::Keystore),
         _ if is_pkcs7(bytes) => Some(PemError::Pkcs7 { form: "der" }),
@@ -207,8 +207,8 @@ fn is_bare_base64(text: &str) -> bool {
     ["LS0tLS1CRUdJTi", "MII", "MIG", "MHc"].iter().any(|start| text.trim_start().starts_with(start))
 }
 
-/// Decodes a file as UTF-8, unless it starts with a UTF-16 byte order mark, as some files saved on Windows do. A
-/// literal `\n` in text copied from JSON becomes a newline. That is safe because base64 never contains a backslash.
+/// Decodes a file as UTF-8, or as UTF-16 if it starts with a UTF-16 byte order mark (common on Windows). A literal `\n`
+/// in text copied from JSON becomes a newline. That is safe because base64 never contains a backslash.
 ///
 /// One file may mix both encodings, because PowerShell appends UTF-16 text regardless of the file's encoding. Removing
 /// the zero bytes turns all PEM blocks of a mixed file into ASCII.
@@ -228,7 +228,7 @@ fn decode(bytes: &[u8]) -> String {
     text.replace("\\r", "").replace("\\n", "\n").replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// The blocks of a text, in order.
+/// Splits `text` into its PEM blocks, in order.
 fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
     let line_of = |offset: usize| text.get(..offset).unwrap_or("").matches('\n').count() + 1;
     let mut found = Vec::new();
@@ -243,7 +243,7 @@ fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
         let end = format!("{DASHES}END {label}{DASHES}");
         let body = after_begin.split_once(&end).map(|(body, _)| body).filter(|body| !body.contains(BEGIN));
         let Some(body) = body else { return Err(PemError::NoEnd { line, label: label.to_owned() }) };
-        // Tolerate indentation, which comes from YAML, and spaces in place of newlines, which come from a shell.
+        // Tolerate lines that were indented for YAML, and newlines that a shell has turned into spaces.
         let lines: Vec<&str> = if body.contains(':') {
             body.lines().map(str::trim).collect()
         } else {
@@ -260,8 +260,8 @@ fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
     Ok(found)
 }
 
-/// Checks the text between two blocks for a damaged marker, such as one whose hyphens a word processor has turned into
-/// long dashes. Any other text is allowed.
+/// Checks the text between two blocks for a damaged marker. For example, a word processor may have turned a marker's
+/// hyphens into long dashes. Any other text is allowed.
 fn between(text: &str, from: usize, to: usize) -> Result<(), PemError> {
     let first = text.get(..from).unwrap_or("").matches('\n').count() + 1;
     let is_dash = |c: char| matches!(c, '-' | '\u{2010}'..='\u{2015}' | '\u{2212}');

@@ -14,7 +14,8 @@ pub type PublicClient = Arc<ClientConfig>;
 pub fn public_client() -> PublicClient {
     static CONFIG: LazyLock<PublicClient> = LazyLock::new(|| {
         let mut roots = RootCertStore::empty();
-        // The SDK reads the same files for STS, and logs those that it cannot read.
+        // Ignore load errors. The SDK loads the same certificate files for STS, and already logs any that it cannot
+        // read.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         #[allow(clippy::expect_used, reason = "it depends on no input")]
         let builder = ClientConfig::builder_with_provider(provider())

@@ -1,4 +1,4 @@
-//! Describes certificates and revocation lists for people and for `vipctl certs`. Nothing in them is verified here.
+//! Parses certificates and revocation lists for display and for `vipctl certs`. This module does not verify them.
 
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::certificate::X509Certificate;
@@ -9,11 +9,11 @@ use super::material::wall;
 use super::pem::{self, PemError, Wanted};
 use crate::model::WallMs;
 
-/// A certificate for people to read. Nothing in it is verified.
+/// The fields of a certificate, for display. The certificate has not been verified.
 #[derive(Clone, Debug)]
 pub struct Described {
     pub is_ca: bool,
-    /// The URI of a CA made by `vipctl certs init` has no path.
+    /// The URIs among the subject alternative names. For a CA created by `vipctl certs init`, the URI has no path.
     pub uris: Vec<String>,
     pub subject: String,
     pub issuer: String,
@@ -59,7 +59,7 @@ fn of_one(der: &[u8]) -> Result<Described, ShowError> {
     })
 }
 
-/// A revocation list for people to read.
+/// The fields of a revocation list, for display.
 #[derive(Clone, Debug)]
 pub struct DescribedList {
     pub issuer: String,
@@ -98,7 +98,7 @@ pub(super) fn next_list(der: &[u8]) -> Option<WallMs> {
     list.next_update().map(|at| wall(at.timestamp()))
 }
 
-/// The certificates that the lists in a PEM file revoke.
+/// Parses the revocation lists in a PEM file, and returns all of their entries.
 pub fn revoked(pem: &[u8]) -> Result<Vec<Revoked>, ShowError> {
     let mut all = Vec::new();
     let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;

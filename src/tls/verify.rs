@@ -24,7 +24,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// The member that should answer.
+/// The identity that a client expects the server to have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExpectedPeer {
     Member(Name),
@@ -60,7 +60,7 @@ impl From<Unwanted> for Error {
     }
 }
 
-/// Knows which certificates the CA has issued and not revoked.
+/// Verifies that a certificate was issued by a trusted CA and has not been revoked.
 #[derive(Clone, Debug)]
 pub(super) struct Issued {
     roots: Arc<RootCertStore>,
@@ -68,9 +68,9 @@ pub(super) struct Issued {
 }
 
 impl Issued {
-    /// Accepts certificates of these CAs, except those that the lists revoke. A list says nothing about another CA's
-    /// certificates, which matters during a CA rotation. A list that is past its next update stays in use. Otherwise,
-    /// forgetting to renew the list would stop the group.
+    /// Creates a verifier that accepts certificates issued by `roots`, unless they are revoked in `lists`. Certificates
+    /// from a CA that has no revocation list are accepted, which matters during a CA rotation. A list stays in use
+    /// after its `nextUpdate` time. Otherwise, forgetting to renew the list would take the group down.
     pub(super) fn new(
         roots: RootCertStore,
         lists: Vec<CertificateRevocationListDer<'static>>,
@@ -103,7 +103,8 @@ impl Issued {
     }
 }
 
-/// Checks a client: the CA has issued its certificate, for this cluster, in a role that the port accepts.
+/// Verifies client certificates. A certificate must be issued by the CA, belong to this cluster, and have a role that
+/// `port` accepts.
 #[derive(Debug)]
 pub(super) struct Clients {
     pub(super) issued: Issued,
@@ -157,7 +158,8 @@ impl ClientCertVerifier for Clients {
     }
 }
 
-/// Checks a server: the CA has issued its certificate, and it is the expected member of this cluster.
+/// Verifies server certificates. A certificate must be issued by the CA, and identify the expected member of this
+/// cluster.
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) issued: Issued,

@@ -10,7 +10,7 @@ use tokio_rustls::TlsStream;
 
 use super::error::worded;
 
-/// Either kind of connection, so that its users need not know which.
+/// A plain TCP or TLS connection. Callers can use both kinds in the same way.
 #[derive(Debug)]
 pub enum Wire {
     Plain(TcpStream),
@@ -42,7 +42,8 @@ impl AsyncRead for Wire {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Wire::Plain(tcp) => Pin::new(tcp).poll_read(cx, into),
-            // With TLS 1.3 a client learns only here that it was refused (RFC 8446, section 4.4.2.4).
+            // With TLS 1.3, a client does not learn that its certificate was rejected until its first read after the
+            // handshake (RFC 8446, section 4.4.2.4).
             Wire::Tls(tls) => Pin::new(tls).poll_read(cx, into).map_err(worded),
         }
     }

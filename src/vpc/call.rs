@@ -1,4 +1,5 @@
-//! The SDK interceptor of one request. It marks the request, puts the fence into its body, and checks the answer.
+//! A per-request SDK interceptor. It extends the User-Agent, wraps the request body in the fence, and validates the
+//! response.
 
 use std::mem;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ use crate::clock;
 /// The root element of an XML response must start within this many bytes. The XML declaration comes before it.
 const ROOT_WITHIN: usize = 512;
 
-/// The state of one request: its name, the end of its User-Agent and, if it changes a route, its fence (`Door`).
+/// The state of one request. It holds the EC2 action, the User-Agent suffix and, for a route change, the fence
+/// (`Door`).
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) action: &'static str,
@@ -44,7 +46,7 @@ pub(super) struct ClockOffset {
     signature_behind: AtomicI64,
 }
 
-/// EC2 has not answered yet, or its answer had no date.
+/// The sentinel for an unknown time or offset, for example before EC2 has sent a response with a `Date` header.
 const UNKNOWN: i64 = i64::MIN;
 
 impl Default for ClockOffset {
@@ -92,7 +94,7 @@ impl Call {
         Self { action, tail, door, signed: Arc::default(), signed_at, clock: Arc::clone(clock) }
     }
 
-    /// Whether the request was signed, which means that there were credentials.
+    /// Returns true if the request was signed, which proves that credentials were available.
     pub(super) fn signed(&self) -> bool {
         self.signed.load(Ordering::Acquire)
     }
@@ -129,8 +131,8 @@ impl Intercept for Call {
         "vipd"
     }
 
-    /// `x-amz-user-agent` is part of the signature, so it is extended before signing. `user-agent` is not (aws-sigv4
-    /// leaves it out). The SDK sends both.
+    /// Appends our suffix to `x-amz-user-agent`. This must happen before signing, because the signature covers that
+    /// header. The SDK also sends `user-agent`, which aws-sigv4 does not sign, so that header is extended later.
     fn modify_before_signing(
         &self,
         context: &mut BeforeTransmitInterceptorContextMut<'_>,

@@ -1,7 +1,8 @@
 //! Fetches credentials in the background, so that a request's timeout does not cancel the fetch.
 //!
-//! The SDK fetches them within the attempt that needs them, and a cancelled fetch starts over. With a short
-//! `aws.attempt_timeout_ms`, a new connection to STS or a `credential_process` would never complete.
+//! By default, the SDK fetches credentials as part of a request, so a timeout cancels the fetch and the next request
+//! starts from scratch. With a short `aws.attempt_timeout_ms`, a fetch that has to connect to STS or run a
+//! `credential_process` would never complete.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,7 +16,8 @@ use futures_util::future::{BoxFuture, Shared};
 use super::errors::{short, whole_chain};
 use crate::model::route::NEEDS_LOGIN;
 
-/// The timeout of one fetch, because a `credential_process` may hang. The next attempt then starts a new fetch.
+/// The timeout of one fetch. It is needed because a `credential_process` may hang. After a timeout, the next request
+/// starts a new fetch.
 const FETCH_MAX: Duration = Duration::from_secs(30);
 
 type Fetch = Shared<BoxFuture<'static, Result<Credentials, String>>>;
@@ -26,7 +28,8 @@ pub(super) struct Fetched {
     source: SharedCredentialsProvider,
     /// The fetch in progress, or a finished fetch whose result nobody has collected yet.
     current: Mutex<Option<Fetch>>,
-    /// The cause of an earlier failure. It is kept because the SDK explains an unusable profile only once.
+    /// The cause of an earlier failure. It is kept because the SDK reports the details of a broken AWS profile only on
+    /// the first failure.
     cause: Arc<Mutex<String>>,
 }
 

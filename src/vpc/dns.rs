@@ -1,4 +1,4 @@
-//! Keeps the addresses of AWS's endpoints, so that a failover does not have to ask a DNS server.
+//! Caches the IP addresses of AWS's endpoints, so that a failover does not need a DNS lookup.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError
 
 use crate::dns::{self, Unresolved};
 
-/// Looks a name up once and remembers the answer. [`refresh`](Resolver::refresh) replaces it by a newer one.
+/// A DNS resolver that caches each result until [`refresh`](Resolver::refresh) updates it.
 #[derive(Clone, Debug, Default)]
 pub struct Resolver {
     known: Arc<Mutex<BTreeMap<String, Vec<IpAddr>>>>,
@@ -37,7 +37,7 @@ impl Resolver {
 
 impl ResolveDns for Resolver {
     fn resolve_dns<'a>(&'a self, name: &'a str) -> DnsFuture<'a> {
-        // Rotate the addresses, so that an unresponsive one is tried first by only some of the connections.
+        // Rotate the addresses, so that connections do not all start with the same, possibly unresponsive, address.
         let known = self.lock().get_mut(name).map(|addresses| {
             addresses.rotate_left(1);
             addresses.clone()

@@ -1,4 +1,4 @@
-//! Route tables and network interfaces in EC2, by aws-sdk-ec2.
+//! Reads and changes EC2 route tables and network interfaces, using aws-sdk-ec2.
 
 mod addresses;
 mod zones;
@@ -51,21 +51,21 @@ const DESCRIBE_INTERFACES: &str = "DescribeNetworkInterfaces";
 /// default.
 const PAGES_MAX: usize = 100;
 /// Credentials are renewed this long before they expire. Jitter may shorten the margin by up to half. Every member
-/// calls EC2 at least once a minute, so a routine call renews them and a swap does not have to.
+/// calls EC2 at least once a minute, so the renewal happens during a routine call and does not delay a swap.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(240);
 
-/// One request that has ended, for the metrics.
+/// Describes a completed request, for the metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// EC2's name for it, such as `ReplaceRoute`.
+    /// The name of the EC2 action, such as `ReplaceRoute`.
     pub operation: &'static str,
     /// `ok`, `fenced`, or [`CloudError::label`].
     pub outcome: &'static str,
-    /// From the call to the answer or error.
+    /// The time from the start of the call until the response or error.
     pub took: Duration,
 }
 
-/// Called for each request that has ended, on the caller's task. It must not block.
+/// A callback that runs on the caller's task after each request completes. It must not block.
 pub type OnRequest = Arc<dyn Fn(Request) + Send + Sync>;
 
 /// Why an [`Ec2`] cannot be created.
@@ -78,9 +78,9 @@ pub enum ConnectError {
 /// The attributes of a network interface that a member needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EniFacts {
-    /// While it is on, EC2 drops packets from and to an overlay address.
+    /// True if the source/dest check is enabled, in which case EC2 drops packets to and from overlay addresses.
     pub source_dest_check: bool,
-    /// An interface that is attached to no instance receives nothing: a route to it is a black hole.
+    /// True if the interface is attached to an instance. A route to a detached interface is a black hole.
     pub attached: bool,
     pub zone: String,
     pub vpc: String,
@@ -101,20 +101,20 @@ pub struct InstanceEni {
 pub struct TableFacts {
     pub id: RouteTableId,
     pub vpc: String,
-    /// The account that owns it.
+    /// The AWS account that owns the table.
     pub owner: String,
     /// The VPC's own ranges, which the table routes locally.
     pub local: Vec<Cidr>,
-    /// The VIPs for which the table has only an advertised route, and what advertises it.
+    /// The VIPs that have only an advertised route in this table, each paired with the source of the advertisement.
     pub advertised: Vec<(Vip, String)>,
 }
 
-/// EC2 in one region, under one set of credentials.
+/// An EC2 client for one region and one set of credentials.
 ///
-/// Reads and swaps use one client with one set of timeouts, so that they share their warm connections. The SDK never
-/// repeats a call.
+/// Reads and swaps use one client with one set of timeouts, so that they share their warm connections. The SDK's
+/// retries are disabled.
 pub struct Ec2 {
-    /// For route tables.
+    /// The client for calls about route tables.
     client: Client,
     /// The client for calls about this member's own interface. It uses the instance's credentials, even if the tables
     /// belong to another account.
@@ -126,10 +126,10 @@ pub struct Ec2 {
     /// True if vipd assumes a role to access tables in another account. That account may name the zones differently.
     assumes_role: bool,
     tables: Mutex<Arc<Tables>>,
-    /// The VPC of the managed tables, once one has been read.
+    /// The VPC of the managed tables. It is set by the first read that finds a table.
     vpc: OnceLock<String>,
     own_vpc: OwnVpc,
-    /// `aws.eni`
+    /// The value of `aws.eni`, if configured.
     eni: Option<EniId>,
     /// Whether IMDS may be queried. False if the caller supplied the region and credentials through `with_config`.
     may_ask_imds: bool,
@@ -144,9 +144,9 @@ pub struct Ec2 {
 }
 
 impl Ec2 {
-    /// Takes the region from `config` or IMDS. The credentials come from where the AWS tools look for them:
-    /// environment, profile, web identity, container, instance. If `assume_role_arn` is set, they are used to assume
-    /// that role. The first request shows whether they work.
+    /// Creates a client for the region in `config`, falling back to the region from IMDS. Credentials come from the
+    /// default AWS provider chain: environment, profile, web identity, container, instance. If `assume_role_arn` is
+    /// set, they are used to assume that role. The credentials are not validated until the first request.
     pub async fn connect(
         config: &AwsConfig,
         cluster: &Name,
@@ -177,8 +177,8 @@ impl Ec2 {
         Ok(Ec2 { own: client(&own, config, http), may_ask_imds: true, ..ec2 })
     }
 
-    /// Uses the region and credentials of `sdk`, and its HTTP client if it has one. Its timeouts and retries are
-    /// ignored.
+    /// Creates a client with the region, credentials and HTTP client (if any) from `sdk`. The timeout and retry
+    /// settings in `sdk` are ignored.
     pub fn with_config(
         sdk: &SdkConfig,
         config: &AwsConfig,
@@ -233,7 +233,7 @@ impl Ec2 {
         Arc::clone(&self.tables.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Sets the function that is called for each request that has ended.
+    /// Sets the callback that runs after each request completes.
     pub fn on_request(mut self, f: OnRequest) -> Ec2 {
         self.on_request = f;
         self
@@ -251,8 +251,8 @@ impl Ec2 {
         self
     }
 
-    /// Makes `n` small concurrent reads (at most 64). This leaves one open connection per read, and fresh credentials.
-    /// Waits for all reads to finish, and then returns the first error, if any.
+    /// Makes `n` small concurrent reads (at most 64). This keeps one connection open per read, and keeps the
+    /// credentials fresh. Waits for all reads to finish, and then returns the first error, if any.
     pub async fn warm(&self, n: usize, stamp: Stamp) -> Result<(), CloudError> {
         let Some(filter) = self.tables_now().filters().into_iter().next() else {
             return Ok(());
@@ -263,7 +263,8 @@ impl Ec2 {
         first.map_or(Ok(()), |failure| Err(failure.error))
     }
 
-    /// Whether the last requests to EC2 and STS went through the proxy, if the environment names one for them.
+    /// Reports whether EC2 and STS are currently reached through the proxy or directly. Omits hosts for which no proxy
+    /// is configured.
     pub fn reached(&self) -> Vec<Reached> {
         self.network.reached()
     }
@@ -289,7 +290,7 @@ impl Ec2 {
         self.clock.signature_behind()
     }
 
-    /// Reads what the doctor needs to know about the route tables.
+    /// Reads the route table attributes that `vipctl doctor` needs.
     pub async fn survey(&self, stamp: Stamp) -> Result<Vec<TableFacts>, CloudError> {
         let chosen = self.tables_now();
         let found = self.in_time(self.read_by_id_and_tag(&chosen, stamp)).await?;
@@ -308,7 +309,7 @@ impl Ec2 {
         self.own_vpc.foreign()
     }
 
-    /// The VIPs' routes in those tables of the VPC that vipd does not manage.
+    /// Returns the routes for the VIPs in the VPC's unmanaged tables.
     pub async fn unmanaged_routes(&self, stamp: Stamp) -> Result<Vec<UnmanagedRoute>, CloudError> {
         let Some(vpc) = self.vpc_of_tables(stamp).await?.filter(|_| !self.vips.is_empty()) else {
             return Ok(Vec::new());
@@ -379,8 +380,8 @@ impl Ec2 {
         Ok(output.network_interfaces().iter().filter_map(one).collect())
     }
 
-    /// Switches the source/dest check of `eni` off. This is only for the member's own interface, so it needs no permit
-    /// (FENCING.md, F-a).
+    /// Disables the source/dest check on `eni`. No permit is needed, because a member only ever does this to its own
+    /// interface (FENCING.md, F-a).
     pub async fn fix_source_dest_check(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
         let call = self.call("ModifyNetworkInterfaceAttribute", stamp);
         let off = AttributeBooleanValue::builder().value(false).build();
@@ -390,9 +391,9 @@ impl Ec2 {
         self.run(&call, send).await.map(drop).map_err(|failure| failure.error)
     }
 
-    /// Asks once, by `DryRun`, whether [`fix_source_dest_check`](Self::fix_source_dest_check) would be allowed. An
-    /// endpoint that ignores `DryRun` really switches the check off. That is harmless, because the configuration asks
-    /// for it anyway.
+    /// Sends one `DryRun` request to test whether [`fix_source_dest_check`](Self::fix_source_dest_check) would be
+    /// allowed. If the endpoint ignores `DryRun`, the request actually disables the source/dest check. That is
+    /// harmless, because vipd is configured to disable the check anyway.
     pub async fn dry_run_fix(&self, eni: &EniId, stamp: Stamp) -> Result<(), CloudError> {
         let call = self.call("ModifyNetworkInterfaceAttribute", stamp);
         let off = AttributeBooleanValue::builder().value(false).build();
@@ -475,7 +476,8 @@ impl Ec2 {
         tokio::time::timeout(self.timeout, imds::vpc(None, self.eni.as_ref())).await.ok()?.ok()?
     }
 
-    /// Reads all pages of one filter. If a page is too long or too slow, it starts again with smaller pages.
+    /// Reads all tables that match `filter`, page by page. If a response is too large or times out, starts over with a
+    /// smaller page size.
     async fn read(
         &self,
         tables: &Tables,
@@ -506,7 +508,7 @@ impl Ec2 {
         Err(Failure::of(CloudError::Garbled { action: DESCRIBE, message }))
     }
 
-    /// Sends one swap, once. Returns EC2's id of the request.
+    /// Sends the request for `swap`, without retrying. Returns EC2's request id.
     async fn send(&self, swap: &Swap, dry: DryRun, call: Call) -> Result<Option<String>, Failure> {
         let id = swap.route.id();
         let (v4, v6) = match swap.route.vip() {
@@ -633,7 +635,7 @@ impl Cloud for Ec2 {
     }
 }
 
-/// `None` on the last page.
+/// Returns the pagination token for the next page, or `None` on the last page.
 fn next_token(page: &DescribeRouteTablesOutput) -> Option<&str> {
     page.next_token().filter(|token| !token.is_empty())
 }
@@ -685,7 +687,7 @@ async fn assume(
     cluster: &Name,
     member: &Name,
 ) -> SdkConfig {
-    // STS accepts 2 to 64 characters.
+    // STS requires a session name of 2 to 64 characters.
     let session: String = format!("vipd-{cluster}-{member}").chars().take(64).collect();
     let mut provider = AssumeRoleProvider::builder(role).session_name(session).configure(&own);
     if let Some(id) = external_id {

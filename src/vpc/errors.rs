@@ -1,4 +1,4 @@
-//! Translates the SDK's errors: what failed, and whether EC2 may have carried out the call.
+//! Classifies the SDK's errors by their cause, and by whether EC2 may have executed the call.
 
 use std::error::Error;
 use std::iter::successors;
@@ -17,7 +17,7 @@ use crate::decide::Fenced;
 /// The maximum length of text quoted from a response. It is enough for an EC2 error message with two ARNs.
 const TEXT_MAX: usize = 400;
 
-/// The maximum length of an IAM denial message before the resource's ARN is removed from it. It is enough for a message
+/// IAM denial messages are truncated to this length before the resource's ARN is extracted. It is enough for a message
 /// with three ARNs.
 const DENIAL_MAX: usize = 1000;
 
@@ -45,7 +45,7 @@ pub(super) enum Effect {
 }
 
 impl Failure {
-    /// A failure after EC2's answer was read completely.
+    /// Wraps an error that was detected after EC2's response had been read in full.
     pub(super) fn of(error: CloudError) -> Self {
         Self { error, effect: Effect::Unknown, is_too_long: false }
     }
@@ -55,7 +55,7 @@ impl Failure {
         self.is_too_long || matches!(self.error, CloudError::Timeout { .. })
     }
 
-    /// The label of `vipd_ec2_requests_total`.
+    /// Returns this failure's label value for the `vipd_ec2_requests_total` metric.
     pub(super) fn label(&self) -> &'static str {
         match self.effect {
             Effect::Fenced(_) => "fenced",
@@ -64,7 +64,7 @@ impl Failure {
         }
     }
 
-    /// EC2 reports a successful DryRun as an error.
+    /// Returns true if a dry run succeeded. EC2 reports that as the error `DryRunOperation`.
     pub(super) fn is_dry_run_yes(&self) -> bool {
         matches!(&self.error, CloudError::Other { code, .. } if code == "DryRunOperation")
     }
@@ -76,7 +76,7 @@ pub(super) struct Attempt<'a> {
     pub(super) action: &'static str,
     pub(super) endpoint: &'a str,
     pub(super) timeout: Duration,
-    /// The request was signed, so there were credentials.
+    /// True if the request was signed, which proves that credentials were available.
     pub(super) signed: bool,
     /// The timestamp in the request's signature, in seconds since 1970.
     pub(super) signed_at: Option<i64>,
@@ -143,13 +143,13 @@ impl Attempt<'_> {
                 CloudError::Unauthorized { action, resource, message }
             }
             "RequestTimeTooSkewed" | "RequestInTheFuture" => CloudError::Clock { action, code },
-            // The clock is one possible cause of these codes.
+            // These codes have several possible causes. Blame the clock only if it really is skewed.
             "RequestExpired" | "AuthFailure" | "SignatureDoesNotMatch" | "InvalidSignatureException"
                 if self.clock_is_off(raw) =>
             {
                 CloudError::Clock { action, code }
             }
-            // If the clocks agree, the credentials are the cause. They may have expired.
+            // Without clock skew, these codes mean that the credentials are invalid or have expired.
             "RequestExpired"
             | "AuthFailure"
             | "SignatureDoesNotMatch"
@@ -161,7 +161,7 @@ impl Attempt<'_> {
             | "MissingAuthenticationToken" => {
                 CloudError::Credentials { message: format!("{action}: {code}: {message}") }
             }
-            // ReplaceRoute answers this if the table has no such route.
+            // ReplaceRoute returns this error if the route to replace does not exist.
             "InvalidParameterValue" if message.contains("no route defined") => {
                 CloudError::NotFound { action, code, message }
             }
@@ -170,8 +170,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Whether the answer's `Date` and the time in the signature are further apart than EC2 allows. The signature's
-    /// time may differ from this machine's clock, because the SDK compensates for clock skew after the first answer.
+    /// Returns true if the skew between the response's `Date` and the signature's timestamp exceeds EC2's limit. That
+    /// timestamp may differ from the local clock, because the SDK compensates for skew after the first response.
     fn clock_is_off(&self, raw: &HttpResponse) -> bool {
         let wall = i64::try_from(clock::wall().0 / 1000).unwrap_or(i64::MAX);
         let signed_at = self.signed_at.unwrap_or(wall);
@@ -179,14 +179,14 @@ impl Attempt<'_> {
     }
 }
 
-/// The resource that IAM names in "... is not authorized to perform: ec2:ReplaceRoute on resource: ARN because ...".
-/// For reads IAM names none.
+/// Extracts the ARN from "... is not authorized to perform: ec2:ReplaceRoute on resource: ARN because ...". Returns `*`
+/// if the message has no ARN, as is the case for denied reads.
 fn resource(message: &str) -> String {
     let arn = message.split("on resource: ").nth(1).and_then(|rest| rest.split_whitespace().next());
     arn.map_or("*", |arn| arn.trim_end_matches(['.', ','])).to_owned()
 }
 
-/// EC2's codes for throttling, and those that AWS's SDKs treat as throttling for any service.
+/// Returns true if `code` is a throttling error. The list has EC2's own codes and the generic ones from AWS's SDKs.
 fn is_throttle(code: &str) -> bool {
     [
         "RequestLimitExceeded",
@@ -216,14 +216,14 @@ fn said_no<E: ProvideErrorMetadata>(error: &SdkError<E>) -> Effect {
     }
 }
 
-/// An answer's `Date`, in seconds since 1970.
+/// Parses a response's `Date` header into seconds since 1970.
 pub(super) fn date(raw: &HttpResponse) -> Option<i64> {
     let date = DateTime::from_str(raw.headers().get("date")?, Format::HttpDate).ok()?;
     Some(date.secs())
 }
 
 fn sources<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    // The limit guards against a chain of errors that loops.
+    // Limit the depth, in case the error sources form a cycle.
     successors(Some(error), |&error| error.source()).take(32)
 }
 
@@ -236,7 +236,8 @@ pub(super) fn chain(error: &(dyn Error + 'static)) -> String {
     short(&whole_chain(error))
 }
 
-/// As `chain`, but not truncated, because the SDK puts the last credentials provider and its reason at the end.
+/// Like `chain`, but without truncation. Credential errors need this, because the SDK puts the last provider's error at
+/// the very end of the text.
 pub(super) fn whole_chain(error: &(dyn Error + 'static)) -> String {
     let mut text = String::new();
     for part in sources(error).map(ToString::to_string) {

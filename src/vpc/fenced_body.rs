@@ -1,11 +1,13 @@
-//! The fence at the last point before the socket.
+//! Checks the permit at the last possible moment before a request is written to the socket.
 //!
-//! An SDK interceptor runs before DNS, TCP and TLS, so a check of the permit there may be outdated when the bytes leave
-//! (FENCING.md, hole 5). hyper's HTTP/1 client writes a request's head into its own buffer, polls the body, and only
-//! then flushes (hyper 1, `proto/h1/dispatch.rs`, `poll_write`). So if the first poll fails, not even the head leaves.
+//! Checking in an SDK interceptor is not enough. Interceptors run before DNS, TCP and TLS, so the permit may no longer
+//! be valid when the request is sent (FENCING.md, hole 5). hyper's HTTP/1 client buffers the request headers, polls the
+//! body, and only then flushes (hyper 1, `proto/h1/dispatch.rs`, `poll_write`). So if the first poll of the body fails,
+//! not even the headers are sent.
 //!
-//! With HTTP/2 the head could leave first. But vipd offers HTTP/2 only behind a proxy, and EC2 speaks HTTP/1.1.
-//! Besides, a head alone changes nothing: all parameters of an EC2 request, even its action, are in the body.
+//! With HTTP/2, the headers could be sent before the check. But vipd offers HTTP/2 only behind a proxy, and EC2 speaks
+//! HTTP/1.1. Besides, the headers alone have no effect: all parameters of an EC2 request, even its action, are in the
+//! body.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! The HTTP clients for EC2, STS and IMDS: rustls with ring, warm connections, bounded answers.
+//! The HTTP clients for EC2, STS and IMDS. They use rustls with `ring`, keep connections warm, and limit response
+//! sizes.
 
 use std::mem;
 use std::sync::{Arc, Mutex};
@@ -37,7 +38,7 @@ pub(super) const IDLE_MAX: usize = 64;
 /// that time, so one connection is always open.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// How a member reaches AWS.
+/// The DNS resolver, proxy and connection pool that a member uses to reach AWS.
 #[derive(Clone, Debug)]
 pub struct Network {
     pub(super) resolver: Resolver,
@@ -62,7 +63,8 @@ impl Network {
         bounded(self.with_proxy(direct(&self.resolver)))
     }
 
-    /// Whether the last requests to EC2 and STS went through the proxy, if one is set for them.
+    /// Reports whether EC2 and STS are currently reached through the proxy or directly. Omits hosts for which no proxy
+    /// is configured.
     pub(super) fn reached(&self) -> Vec<Reached> {
         self.proxy.as_ref().map(|proxy| proxy.reached()).unwrap_or_default()
     }
@@ -149,7 +151,8 @@ impl HttpConnector for BoundedConnector {
     }
 }
 
-/// A response from IMDS that the SDK copies into its next request. The SDK panics if the value is not valid there.
+/// A response from IMDS that the SDK copies into its next request. We validate it first, because the SDK panics on an
+/// invalid header or URL.
 #[derive(Clone, Copy, Debug)]
 enum Narrow {
     /// The session token, which the SDK puts into a header.

@@ -1,4 +1,4 @@
-//! Reads from the instance metadata service (IMDSv2) what `vipd.toml` leaves out.
+//! Queries the instance metadata service (IMDSv2) for settings that are not specified in `vipd.toml`.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
@@ -19,7 +19,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The overall timeout of a read. It covers both attempts and the pause between them.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// IMDS throttles, so there is a second attempt.
+/// Retry once, because IMDS may throttle a request.
 const ATTEMPTS: u32 = 2;
 
 /// The size limit for a list of CIDR ranges. A VPC has at most 50 IPv4 and 50 IPv6 ranges (Amazon VPC User Guide,
@@ -29,14 +29,14 @@ const RANGES_MAX_BYTES: usize = 4096;
 /// other members.
 const ANSWER_MAX_BYTES: usize = 1024;
 
-/// Where this instance runs.
+/// The region, zone and network of this instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
     pub region: String,
     pub zone: String,
     /// The primary network interface.
     pub eni: EniId,
-    /// The VPC's own ranges, IPv4 and IPv6: no VIP may lie in one.
+    /// The VPC's IPv4 and IPv6 CIDR ranges. A VIP must be outside all of them.
     pub vpc_cidrs: Vec<Cidr>,
 }
 
@@ -122,7 +122,8 @@ const ENI: Question = Question {
     key: "aws.eni (and aws.region, where the file has none)",
     max_bytes: ANSWER_MAX_BYTES,
 };
-/// The VPC's ranges are read only if IMDS is needed for another value too.
+/// The VPC's ranges have no configuration key of their own. vipd reads them only when it also needs the interface or
+/// the zone from IMDS, so the error suggests configuring the interface and the zone.
 const CIDRS: Question = Question {
     what: "the VPC's ranges",
     key: "aws.eni, and this member's zone in [[members]]",
@@ -138,12 +139,12 @@ const NOTICES: Question =
 
 const INTERFACES: &str = "/latest/meta-data/network/interfaces/macs";
 
-/// Reads where this instance runs and what its network interface is. `endpoint` replaces the address of IMDS, even if
-/// `AWS_EC2_METADATA_SERVICE_ENDPOINT` is set. Makes six requests of at most 5 s each.
+/// Reads this instance's region, zone, primary network interface and VPC ranges. `endpoint` overrides the address of
+/// IMDS, even if `AWS_EC2_METADATA_SERVICE_ENDPOINT` is set. Makes six requests of at most 5 s each.
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     let client = client(endpoint, ENI)?;
-    // Read the interface first, because IMDS is its only source. If IMDS is unreachable, the error will therefore
-    // suggest setting `aws.eni`.
+    // Read the interface first, so that the error suggests setting `aws.eni` if IMDS is unreachable. Without that
+    // setting, vipd can learn the interface only from IMDS.
     let interface = interface_path(&client).await?;
     let of_mac = |leaf: &str| format!("{interface}/{leaf}");
     let eni = ask(&client, of_mac("interface-id"), ENI).await?;
@@ -163,8 +164,8 @@ pub async fn identity(endpoint: Option<&str>) -> Result<Identity, ImdsError> {
     Ok(Identity { region, zone, eni, vpc_cidrs })
 }
 
-/// Reads the id of the primary network interface's VPC. `None` if `eni` names another interface, which may be in another
-/// VPC.
+/// Reads the VPC id of the primary network interface. Returns `None` if `eni` is a different interface, because that
+/// interface may be in a different VPC.
 pub async fn vpc(endpoint: Option<&str>, eni: Option<&EniId>) -> Result<Option<String>, ImdsError> {
     let client = client(endpoint, ENI)?;
     let interface = interface_path(&client).await?;
@@ -202,13 +203,13 @@ impl Reader {
         client(None, NOTICES).map(Self)
     }
 
-    /// `None` if the instance has no such item.
+    /// Reads the metadata at the path `item`. Returns `None` if it does not exist.
     pub(super) async fn get(&self, item: &str) -> Result<Option<String>, ImdsError> {
         if_any(&self.0, format!("/latest/meta-data/{item}"), NOTICES).await
     }
 }
 
-/// Where IMDS describes the instance's primary network interface.
+/// Returns the IMDS path of the instance's primary network interface.
 async fn interface_path(client: &Client) -> Result<String, ImdsError> {
     let mac = ask(client, "/latest/meta-data/mac".to_owned(), ENI).await?;
     if !is_mac(&mac) {
@@ -218,8 +219,8 @@ async fn interface_path(client: &Client) -> Result<String, ImdsError> {
     Ok(format!("{INTERFACES}/{mac}"))
 }
 
-/// Whether the text looks like `0e:11:22:33:44:55`. The text becomes part of a request's path, and the SDK panics on an
-/// invalid URI.
+/// Returns true if `text` is a MAC address like `0e:11:22:33:44:55`. The check is needed because the address goes into
+/// a request path, and the SDK panics on an invalid URI.
 fn is_mac(text: &str) -> bool {
     let pair = |part: &str| part.len() == 2 && part.chars().all(|c| c.is_ascii_hexdigit());
     text.split(':').count() == 6 && text.split(':').all(pair)
@@ -260,7 +261,7 @@ async fn ask(client: &Client, path: String, question: Question) -> Result<String
     })
 }
 
-/// `None` if IMDS answers 404.
+/// Reads `path` from IMDS. Returns `None` on a 404 response.
 async fn if_any(client: &Client, path: String, question: Question) -> Result<Option<String>, ImdsError> {
     fault!(wait "vpc.imds");
     match client.get(path).await {

@@ -9,7 +9,7 @@
 //!          '-dry_run------> Cloud ----> the same with DryRun: changes nothing, needs no permit
 //! ```
 //!
-//! An adapter makes one call, once, with a deadline. The engine's next step decides about a retry.
+//! Each call has a deadline, and the adapter does not retry it. The engine decides in its next step whether to retry.
 
 use std::future::Future;
 use std::sync::Arc;

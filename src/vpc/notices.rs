@@ -1,7 +1,8 @@
 //! Reads AWS's notices for this instance from the instance metadata.
 //!
-//! The paths and formats are those of the EC2 User Guide ("Spot Instance interruption notices", "EC2 instance rebalance
-//! recommendations", "View scheduled events") and of the Auto Scaling User Guide ("Retrieve the target lifecycle state").
+//! The paths and formats are documented in the EC2 User Guide ("Spot Instance interruption notices", "EC2 instance
+//! rebalance recommendations", "View scheduled events") and in the Auto Scaling User Guide ("Retrieve the target
+//! lifecycle state").
 
 use std::time::Duration;
 
@@ -71,7 +72,7 @@ struct InstanceAction {
 #[serde(rename_all = "PascalCase")]
 struct Maintenance {
     state: String,
-    /// `21 Jan 2019 09:00:43 GMT`
+    /// The earliest start time of the event, in the format `21 Jan 2019 09:00:43 GMT`.
     not_before: String,
 }
 

@@ -1,8 +1,9 @@
-//! Runs the SDK's work for a request off the event loop's thread.
+//! Polls SDK requests on a separate thread, so that they do not block the event loop.
 //!
-//! The SDK parses an answer within one poll of the request's future. Each route takes about 10 µs, so a page of large
-//! route tables could block the event loop for longer than a lease. Only the polls run on another thread. Connections
-//! and timers stay on the caller's runtime, so that later swaps are still written on the thread that closes the gate.
+//! The SDK parses a whole response in a single poll of the request's future. Parsing takes about 10 µs per route, so a
+//! page of large route tables could block the event loop for longer than a lease. Only the polling moves to another
+//! thread, while connections and timers stay on the caller's runtime. If a swap later reuses a connection, its bytes
+//! are therefore still written by the same thread that closes the gate.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -19,7 +20,7 @@ pub(super) struct Offload {
 }
 
 impl Offload {
-    /// Runs `future` to its end. The future must not block. Cancelling this call drops the future.
+    /// Runs `future` to completion. The future must not block. Cancelling this call drops the future.
     pub(super) async fn run<F>(&self, future: F) -> F::Output
     where
         F: Future<Output: Send> + Send + 'static,
@@ -45,7 +46,7 @@ impl Offload {
 }
 
 struct Task<F> {
-    /// `None` once it is cancelled.
+    /// The future being polled, or `None` after cancellation.
     future: Mutex<Option<Pin<Box<F>>>>,
 }
 

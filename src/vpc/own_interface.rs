@@ -1,4 +1,4 @@
-//! Whether EC2 delivers the VIP's packets to this member's own network interface.
+//! Monitors whether EC2 delivers the VIP's packets to this member's own network interface.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::config::{InForce, SourceDestCheck};
 use crate::decide::Event;
 use crate::model::EniId;
 
-/// How often the interface is read. A reload reads it at once.
+/// How often the interface's attributes are read. Reloading the configuration triggers an immediate read.
 const READ_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Polls the attributes of `eni` until the process exits, and reports whether this member may own the VIP.
@@ -45,8 +45,9 @@ pub async fn watch(
     }
 }
 
-/// `Some(Some(why))`: this member may not own the VIP. `Some(None)`: it may. `None`: the interface could not be
-/// read, so the earlier finding stays.
+/// Checks whether the state of `eni` prevents this member from owning the VIP. Returns `Some(Some(reason))` if the
+/// member is ineligible, and `Some(None)` if it is eligible. Returns `None` if the interface could not be read, in
+/// which case the caller keeps its previous result.
 pub async fn ineligible(
     cloud: &Ec2,
     eni: &EniId,

@@ -13,7 +13,8 @@ use aws_sdk_ec2::types::RouteTable;
 use crate::clock;
 use crate::model::{RouteTableId, Time};
 
-/// The pause before a retry, if neither EC2 nor IMDS has returned the VPC. Each attempt delays a read of the routes.
+/// The minimum delay before retrying if neither EC2 nor IMDS returned the VPC id. Retries are spaced out because each
+/// one delays a read of the routes.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// The tagged tables that vipd ignores because they are in another VPC, each with the id of that VPC.
@@ -23,7 +24,8 @@ pub type ForeignTables = BTreeMap<RouteTableId, String>;
 #[derive(Default)]
 pub(super) struct OwnVpc {
     id: OnceLock<String>,
-    /// When the VPC's id was last requested. Locked during the request, so that reads in parallel wait for the answer.
+    /// When the VPC's id was last requested. The lock is held during the request, so that concurrent reads wait for its
+    /// result.
     asked: tokio::sync::Mutex<Option<Time>>,
     foreign: Mutex<ForeignTables>,
 }
@@ -45,8 +47,9 @@ impl OwnVpc {
     }
 
     /// Removes the tables of other VPCs from `found`, except the `listed` ones. `ask` looks up this member's VPC, and
-    /// runs only if the tables span several VPCs. While the VPC is unknown, all tables stay. That is the safer error:
-    /// EC2 refuses a swap in another VPC, whereas a skipped table would keep its old route.
+    /// runs only if the tables span several VPCs. If this member's VPC is unknown, all tables are kept. Keeping too
+    /// many is safer: EC2 simply rejects a swap in another VPC, whereas a wrongly skipped table would keep its old
+    /// route.
     pub(super) async fn select(
         &self,
         found: Vec<RouteTable>,

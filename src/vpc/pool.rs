@@ -1,7 +1,7 @@
-//! The direct connections to EC2: hyper's pool, with HTTP/1.1 only.
+//! A pool of direct (unproxied) connections to EC2, built on hyper and restricted to HTTP/1.1.
 //!
-//! The SDK's own client consists of the same parts, but it always offers HTTP/2. With HTTP/2 a request can wait in a
-//! buffer after the fence has checked it (`fenced_body.rs`).
+//! The SDK's own client is built from the same components, but is unsuitable because it always offers HTTP/2. With
+//! HTTP/2 a request can wait in a buffer after the fence has checked it (`fenced_body.rs`).
 
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
@@ -47,7 +47,8 @@ impl Pool {
         let mut tcp = TcpConnector::new_with_resolver(Dns(SharedDnsResolver::new(resolver)));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        // A frozen process closes no socket, so the kernel needs a limit of its own for retransmissions.
+        // Limit how long the kernel retransmits a request. If vipd is frozen, it cannot close the socket to stop the
+        // retransmissions.
         tcp.set_tcp_user_timeout(Some(connect_timeout * 2));
         let connector = HttpsConnector::from((tcp, tls));
         let client = Client::builder(TokioExecutor::new())
@@ -102,7 +103,7 @@ fn classify(error: Error) -> ConnectorError {
     }
 }
 
-/// Gives the pool a connection when it has no idle one.
+/// Opens a new connection when the pool has no idle connection.
 #[derive(Clone, Debug)]
 struct Dialer {
     connector: HttpsConnector<TcpConnector<Dns>>,
@@ -128,8 +129,9 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// Makes the kernel drop the unacknowledged bytes when the socket is closed. Otherwise it would retransmit an abandoned call
-/// for minutes, and deliver it after a partition, when another member owns the VIP.
+/// Makes the kernel drop the unacknowledged bytes when the socket is closed. Otherwise the kernel would keep
+/// retransmitting an abandoned request for minutes. The request could then reach EC2 after a partition heals, when
+/// another member already owns the VIP.
 fn discard_on_close(connection: &Connection) -> std::io::Result<()> {
     let socket = match connection {
         MaybeHttpsStream::Http(plain) => plain.inner(),
@@ -138,7 +140,7 @@ fn discard_on_close(connection: &Connection) -> std::io::Result<()> {
     socket.set_zero_linger()
 }
 
-/// Adapts the SDK's resolver to hyper, which sets the port.
+/// Adapts the SDK's DNS resolver for hyper. The returned addresses have port 0, because hyper fills in the port.
 #[derive(Clone, Debug)]
 struct Dns(SharedDnsResolver);
 

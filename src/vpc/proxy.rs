@@ -1,11 +1,11 @@
-//! The path to EC2 and STS: through the proxy that the environment names, or directly.
+//! Chooses between two paths to EC2 and STS: the proxy configured in the environment, or a direct connection.
 //!
-//! - With `HTTPS_PROXY`, a host that is not in `NO_PROXY` is called through the proxy. If one path keeps failing, the other
-//!   is tried.
+//! - With `HTTPS_PROXY`, a host that is not in `NO_PROXY` is called through the proxy. If one path keeps failing, the
+//!   other is tried.
 //! - Everything else is called directly, and so are IMDS and a container's credentials endpoint.
 //!
-//! Many hosts set the variable for other programs, but can reach EC2 only directly. So if the proxy has not worked yet,
-//! one failure is enough to try the direct path.
+//! Many hosts set `HTTPS_PROXY` for other programs, but can reach EC2 only directly. So if no request has succeeded
+//! through the proxy yet, vipd switches to the direct path after a single failure.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,8 +29,8 @@ use super::errors::{chain, find};
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
 use crate::decide::Fenced;
 
-/// After this many consecutive failures, vipd switches away from a path that has worked. A single failure may be caused
-/// by EC2 and not by the path.
+/// The number of consecutive failures after which vipd abandons a previously working path. One failure is not enough,
+/// because EC2 itself may have caused it.
 const FAILURES_MAX: u32 = 3;
 
 /// Decides whether requests to EC2 and STS go through the proxy.
@@ -46,7 +46,7 @@ pub struct Proxy {
 struct Progress {
     proxy: String,
     way: Way,
-    /// Counts the switches of the path, so that results from an earlier path can be ignored.
+    /// Incremented each time the path changes, so that late results from an earlier path can be ignored.
     change: u32,
     has_worked: bool,
     failures: u32,
@@ -80,7 +80,7 @@ struct ByProxy {
 
 impl fmt::Debug for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The configuration may hold a password.
+        // Omit all fields, because the proxy configuration may contain a password.
         f.debug_struct("Proxy").finish_non_exhaustive()
     }
 }
@@ -118,7 +118,7 @@ impl Proxy {
         ways.iter().map(reached).collect()
     }
 
-    /// The host, and the proxy's URL without a password.
+    /// If a proxy applies to `uri`, returns the destination host and the proxy's URL (without its password).
     fn proxy_of(&self, uri: &Uri) -> Option<(String, String)> {
         let proxy = self.matcher.intercept(uri)?.uri().to_string();
         Some((uri.host()?.to_owned(), proxy.trim_end_matches('/').to_owned()))
@@ -138,7 +138,7 @@ impl Proxy {
     }
 
     /// Records the result of an attempt, and switches the path if necessary. `begun` is the state when the attempt
-    /// started. `Err` says how the path failed.
+    /// started. If the path failed, `result` holds the reason.
     fn ended(&self, host: &str, begun: &Progress, result: Result<(), String>) {
         let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(now) = ways.get_mut(host).filter(|now| now.change == begun.change) else { return };
@@ -167,7 +167,8 @@ pub(super) struct ProxyClient {
     pub(super) direct: SharedHttpClient,
     pub(super) resolver: Resolver,
     pub(super) proxy: Arc<Proxy>,
-    /// One connector for each pair of timeouts, as in the SDK's own client. Each has its own connection pool.
+    /// One connector for each combination of connect timeout and read timeout, as in the SDK's own client. Each has its
+    /// own connection pool.
     pub(super) connectors: Mutex<BTreeMap<Timeouts, SharedHttpConnector>>,
 }
 
@@ -235,8 +236,8 @@ impl HttpConnector for EitherWay {
     }
 }
 
-/// Tracks one request in flight. A request that the SDK drops after a timeout counts as a failure of the path. A
-/// request that vipd cancels earlier, because the lease has expired, does not.
+/// Tracks one request in flight. If the SDK drops the request after a timeout, that counts as a failure of the path. If
+/// vipd cancels the request earlier because the lease has expired, no failure is recorded.
 struct Attempt {
     proxy: Arc<Proxy>,
     host: String,
@@ -277,7 +278,7 @@ fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), S
     }
 }
 
-/// Wraps the error so that its chain names the proxy.
+/// Wraps `source` so that the error message includes the proxy's URL.
 fn named(proxy: String, source: ConnectorError) -> ConnectorError {
     let (is_timeout, is_user, is_io) = (source.is_timeout(), source.is_user(), source.is_io());
     let kind = source.as_other();
@@ -290,7 +291,8 @@ fn named(proxy: String, source: ConnectorError) -> ConnectorError {
     }
 }
 
-/// Whether the answer comes from the proxy and not from AWS: an HTML page, or a refusal without EC2's XML.
+/// Returns true if the response was generated by the proxy instead of AWS. A proxy's response is an HTML page or an
+/// error (403, 407 or 5xx), and has neither XML content nor an AWS request id.
 fn is_proxys(answer: &HttpResponse) -> bool {
     let kind = answer.headers().get("content-type").unwrap_or_default();
     let of_aws = answer.headers().get("x-amzn-requestid").is_some() || kind.contains("xml");

@@ -12,7 +12,7 @@ use crate::model::{EniId, Observed, RouteKey, RouteTableId, Vip};
 
 const ACTION: &str = "DescribeRouteTables";
 
-/// The VIPs' routes in the tables that were found by id and by tag.
+/// Extracts the VIPs' routes from the tables in `found`. `listed` holds the table ids from the configuration.
 pub(super) fn observed_routes(
     listed: &[RouteTableId],
     vips: &[Vip],
@@ -48,7 +48,7 @@ pub(super) fn observed_routes(
     Ok(observed)
 }
 
-/// The doctor's facts about a table.
+/// Extracts the attributes of a route table that `vipctl doctor` needs.
 pub(super) fn facts(found: &RouteTable, vips: &[Vip]) -> Option<TableFacts> {
     let local = found.routes().iter().filter(|route| route.gateway_id() == Some("local"));
     let cidrs = local.flat_map(|r| [r.destination_cidr_block(), r.destination_ipv6_cidr_block()]);
@@ -105,9 +105,9 @@ fn is_created(route: &Route) -> bool {
     matches!(route.origin(), None | Some(RouteOrigin::CreateRoute))
 }
 
-/// The VIP's route in this table. EC2 replaces only routes that CreateRoute made. So a route that is only advertised
-/// counts as missing, and the second return value says what advertises it. If a table has both kinds, the created route
-/// takes precedence.
+/// Returns the VIP's route in this table. An advertised route counts as missing, because EC2 can replace only routes
+/// made by `CreateRoute`. In that case, the second return value is the source of the advertisement. If a table has both
+/// kinds of route, the created route takes precedence.
 fn vip_route(found: &RouteTable, vip: Vip) -> (Observed, Option<String>) {
     let all = || found.routes().iter().filter(|route| leads_to(route, vip));
     match all().find(|route| is_created(route)) {
@@ -116,7 +116,7 @@ fn vip_route(found: &RouteTable, vip: Vip) -> (Observed, Option<String>) {
     }
 }
 
-/// The source of an advertised route, for people to read.
+/// Returns a human-readable description of the source of an advertised route.
 fn advertiser(route: &Route) -> String {
     let target = route.gateway_id().or(route.network_interface_id()).or(route.transit_gateway_id());
     let target = target.unwrap_or("an unnamed target");
@@ -127,7 +127,8 @@ fn advertiser(route: &Route) -> String {
     }
 }
 
-/// Whether the route's destination is the VIP. Addresses are compared as addresses, because IPv6 has many spellings.
+/// Returns true if the route's destination is the VIP. Compares parsed addresses instead of strings, because an IPv6
+/// address can be written in many ways.
 fn leads_to(route: &Route, vip: Vip) -> bool {
     let destination = match vip.ip() {
         IpAddr::V4(_) => route.destination_cidr_block(),
@@ -143,7 +144,7 @@ fn observed_route(route: &Route) -> Observed {
     let eni: Option<EniId> = route.network_interface_id().and_then(|eni| eni.parse().ok());
     match route.state() {
         None | Some(RouteState::Active) => Observed::Active(eni),
-        // "blackhole", or another state in which EC2 does not forward ("filtered").
+        // EC2 forwards no traffic in any other state, such as "blackhole" or "filtered".
         Some(_) => Observed::Blackhole(eni),
     }
 }

@@ -1,4 +1,4 @@
-//! Which route tables vipd manages, and which requests find them.
+//! Selects the route tables that vipd manages, and builds the EC2 filters that find them.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -9,27 +9,28 @@ use crate::clock;
 use crate::config::AwsConfig;
 use crate::model::{RouteTableId, Time};
 
-/// How many tables a page has. 100 is EC2's maximum. The pages get smaller after an answer that is longer than
-/// `ANSWER_MAX_BYTES`, or that does not arrive in time. A page of five tables, EC2's minimum, stays within the size
-/// limit even with 1000 IPv4 and 1000 IPv6 routes each, which are EC2's quotas for one table.
+/// The page sizes to try, in tables per page, from EC2's maximum down to its minimum. vipd switches to the next smaller
+/// size if a response exceeds `ANSWER_MAX_BYTES` or times out. The smallest page fits within that limit even if every
+/// table is at EC2's quota of 1000 IPv4 and 1000 IPv6 routes.
 pub(super) const PAGE_SIZES: [i32; 3] = [100, 25, 5];
-/// How long smaller pages stay in use. The time is limited because they take more calls, and EC2 may have been slow
-/// only briefly.
+/// How long a reduced page size stays in effect. The reduction expires because smaller pages need more calls, and EC2
+/// may have been slow only briefly.
 const SMALL_PAGES_PERIOD: Duration = Duration::from_secs(600);
 /// The maximum number of table ids in one filter. EC2 accepts up to 200 values.
 const IDS_MAX: usize = 100;
-/// vipd stops reading the whole VPC if its unmanaged tables have more routes than this, which is about 300 KiB of XML.
+/// If the unmanaged tables have more than this many routes in total (about 300 KiB of XML), vipd stops fetching all of
+/// the VPC's tables in one request.
 const UNMANAGED_ROUTES_MAX: usize = 1_000;
 
-/// The tables that are read.
+/// The configured selection of route tables, and the current strategy for reading them.
 pub(super) struct Tables {
     pub(super) listed: Vec<RouteTableId>,
     tag: Option<(String, String)>,
     /// The reduced page size, and the time at which it was reduced.
     small_pages: Mutex<Option<(i32, Time)>>,
-    /// The tables' VPC. Set once a read by id and by tag has found all tables in the same VPC.
+    /// The VPC of the managed tables. It is set once a read has shown that they are all in the same VPC.
     vpc: OnceLock<String>,
-    /// Until this time, read tables by id and tag, not the whole VPC.
+    /// Until this time, look up tables by id and by tag instead of fetching all tables in the VPC.
     avoid_vpc: Mutex<Option<Time>>,
 }
 
@@ -47,7 +48,7 @@ impl Tables {
             .map_or(largest, |(size, _)| size)
     }
 
-    /// Makes the next pages smaller, because pages of `size` are too large. False if `size` is already the smallest.
+    /// Reduces the page size after `size` has proved too large. Returns false if `size` is already the smallest.
     pub(super) fn shrink_pages(&self, size: i32) -> bool {
         let Some(next) = PAGE_SIZES.into_iter().find(|known| *known < size) else { return false };
         // A concurrent read may already have reduced the page size further, so never increase it here.
@@ -66,8 +67,8 @@ impl Tables {
         is_listed || is_tagged
     }
 
-    /// The filters that find all tables. The listed ids go into filters too, because a request by id fails if one of
-    /// the tables no longer exists.
+    /// Returns the filters that together match all managed tables. Table ids are passed as a filter too, because a
+    /// direct request by id fails entirely if one of the tables no longer exists.
     pub(super) fn filters(&self) -> Vec<Filter> {
         let by_id = self.listed.chunks(IDS_MAX).map(|ids| {
             let ids = ids.iter().map(ToString::to_string).collect();
@@ -88,8 +89,8 @@ impl Tables {
         }
     }
 
-    /// A filter for the whole VPC, if that saves a request. EC2 combines filters by AND, so no other single request
-    /// finds both the listed and the tagged tables.
+    /// Returns a filter for all tables in the VPC, if using it saves a request. Without it, selecting tables both by id
+    /// and by tag takes two requests, because EC2 combines the filters of one request with AND.
     pub(super) fn whole_vpc(&self) -> Option<Filter> {
         let takes_two_requests = self.tag.is_some() && !self.listed.is_empty();
         let avoid_until = *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner);
@@ -109,14 +110,14 @@ impl Tables {
         managed
     }
 
-    /// Stops reading the whole VPC until the tables are configured again. A VPC rarely shrinks, and each new try would
-    /// delay a read.
+    /// Disables whole-VPC reads until the configuration is reloaded. Retrying is not worthwhile, because a VPC rarely
+    /// shrinks and each failed attempt delays a read.
     pub(super) fn note_vpc_too_large(&self) {
         *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) = Some(Time::MAX);
     }
 
-    /// Stops reading the whole VPC, but only for a while. Any request can time out, so a timeout does not prove that
-    /// the VPC is too large.
+    /// Disables whole-VPC reads, but only for `SMALL_PAGES_PERIOD`. Any request can time out, so a timeout does not
+    /// prove that the VPC is too large.
     pub(super) fn note_vpc_too_slow(&self) {
         *self.avoid_vpc.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(clock::now() + SMALL_PAGES_PERIOD);
@@ -127,8 +128,8 @@ pub(super) fn of_vpc(vpc: &str) -> Filter {
     Filter::builder().name("vpc-id").values(literal(vpc)).build()
 }
 
-/// A filter value that matches only itself. `*` and `?` are wildcards, and `\` escapes them (EC2 User Guide, "Filter
-/// resources using the CLI").
+/// Escapes `value` so that an EC2 filter matches it literally. `*` and `?` are wildcards, and `\` escapes them (EC2
+/// User Guide, "Filter resources using the CLI").
 pub(super) fn literal(value: &str) -> String {
     let mut text = String::with_capacity(value.len());
     for c in value.chars() {

@@ -1,4 +1,4 @@
-//! Looks for route tables that have a route for a VIP and are not managed: their subnets lose the VIP when it moves.
+//! Looks for unmanaged route tables that contain a route for a VIP. Their subnets lose access to the VIP when it moves.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::decide::Gate;
 /// How often the owner reads the VPC's tables. Reloading the configuration triggers an immediate read.
 const READ_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The interval after a read that failed, or that found an unmanaged table.
+/// The shorter interval used if the last read failed or found a VIP route in an unmanaged table.
 const REREAD_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How soon a new owner starts its first read.
+/// How often a non-owner checks whether it has become the owner and should start reading the tables.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the tables while this member owns the VIP, until the process exits. Other members need not read them, because
-/// `status` shows the owner's view. After a failed read, the earlier result stays.
+/// Polls the VPC's tables whenever this member is the owner. Other members need not poll, because `status` shows the
+/// owner's view. If a read fails, the previous result is kept. Runs until the process exits.
 pub async fn watch(
     mut config: watch::Receiver<InForce>,
     cloud: Arc<Ec2>,

@@ -19,7 +19,7 @@ pub async fn keep(config: watch::Receiver<InForce>, cloud: Arc<Ec2>, stamp: watc
     loop {
         fault!(wait "start.warm");
         let (now, config) = (*stamp.borrow(), Arc::clone(&config.borrow().config));
-        // A witness changes no route.
+        // A witness needs no warm connections, because it never changes a route.
         let connections = if config.is_witness() { 0 } else { config.aws.warm_connections };
         cloud.refresh_addresses().await;
         if let Err(error) = cloud.warm(connections, now).await {

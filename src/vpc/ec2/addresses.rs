@@ -9,7 +9,7 @@ use super::{DESCRIBE_INTERFACES, Ec2, zones};
 use crate::model::route::{CloudError, Destination, ElasticIp, Stamp};
 use crate::model::{AllocationId, EniId};
 
-/// The private IPv4 addresses of an interface, and where it is.
+/// The private IPv4 addresses of an interface, along with its subnet, VPC and account.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InterfaceAddresses {
     pub primary: Ipv4Addr,
@@ -20,8 +20,9 @@ pub struct InterfaceAddresses {
 }
 
 impl Ec2 {
-    /// Reads the group's Elastic IPs, and any others on `interfaces`. The others show which private addresses are
-    /// taken. If `interfaces` is empty, reads the Elastic IPs of the whole region, which is slow in a large account.
+    /// Reads the group's Elastic IPs, plus any unrelated Elastic IPs on `interfaces`. The unrelated ones show which
+    /// private addresses are already in use. If `interfaces` is empty, reads the Elastic IPs of the whole region, which
+    /// is slow in a large account.
     pub async fn read_elastic_ips(
         &self,
         interfaces: &[EniId],
@@ -82,7 +83,8 @@ impl Ec2 {
         })
     }
 
-    /// The target of the default route of the interface's subnet; `None` if there is no such route.
+    /// Returns the target of the default route in the interface's subnet, or `None` if there is no active default
+    /// route.
     pub async fn default_route(
         &self,
         interface: &InterfaceAddresses,

@@ -1,9 +1,9 @@
 //! Accounts for every line of the input: a line is either *taken* (converted into vipd's configuration), or *listed* in
 //! the report with a reason. Until then the line is *open*.
 //!
-//! Listing is the default. The code that puts a value into `vipd.toml` calls [`Account::take`], and
-//! [`Account::close`] lists every line, statement and word that nobody took. So a keyword that is overlooked ends up in
-//! the report instead of being lost.
+//! Input is listed in the report by default, so an overlooked keyword is never lost silently. Code that writes a value
+//! to `vipd.toml` calls [`Account::take`]. At the end, [`Account::close`] lists every line, statement and word that was
+//! not taken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ pub struct LeftOut {
 pub struct Account {
     /// The lines that have not yet been converted or reported. Each value is the line's label for the report.
     open: BTreeMap<Place, String>,
-    /// For each converted statement, the number of its words that were used.
+    /// Maps the id of each converted statement to the number of words that the conversion used.
     taken: BTreeMap<usize, usize>,
     /// The ids of the statements that the report lists as entirely unconverted.
     listed: BTreeSet<usize>,
@@ -70,8 +70,8 @@ impl Account {
         }
     }
 
-    /// Adds a note about `statement` to the report, for a part that is dropped or a change in meaning. This does not
-    /// mark the statement as handled.
+    /// Adds a note about `statement` to the report. Use this if the conversion drops part of the statement or changes
+    /// its meaning. This does not mark the statement as handled.
     pub fn remark(&mut self, statement: &Statement, what: impl Into<String>, why: &str) {
         self.list(&statement.at, statement.at.line, what.into(), why);
     }

@@ -1,4 +1,4 @@
-//! Parses lines into nested statements: words, and the block in braces that may follow them.
+//! Parses lines into a tree of statements. Each statement is a list of words, optionally followed by a block in braces.
 
 use super::source::{Line, Place};
 
@@ -106,7 +106,7 @@ impl Parser {
         if self.outer.len() >= DEPTH_MAX {
             return Err(BlockError::TooDeep(at.clone()));
         }
-        // The keyword may be on an earlier line than its brace.
+        // Attach the block to the most recent statement, which may be on an earlier line than the opening brace.
         let owner = self.statements.pop_if(|statement| statement.block.is_none());
         let owner = owner.ok_or_else(|| BlockError::NoKeyword(at.clone()))?;
         self.outer.push((std::mem::take(&mut self.statements), owner));

@@ -1,7 +1,7 @@
 //! Converts the scripts, processes and files that a group tracks into health checks.
 //!
-//! A check becomes a built-in one only if [`probe`] knows that the two do the same. Every other check becomes an
-//! external one, with a script that the user installs.
+//! A command is converted to a built-in check only if [`probe`] recognizes it as equivalent. Everything else becomes an
+//! external check, with a script that the user installs.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -23,13 +23,15 @@ const TIME_MS: RangeInclusive<u64> = 10..=86_400_000;
 const COUNT: RangeInclusive<u64> = 1..=100;
 const BUILT_IN_MAX_MS: u64 = 60_000;
 
-/// The maximum length of a check's base name. vipd allows 63 characters, which leaves room for a suffix such as `-2`.
+/// The maximum length of a check's base name. This leaves room for a suffix such as `-2` within vipd's limit of 63
+/// characters.
 const NAME_MAX: usize = 60;
 
 /// keepalived's default interval. It is also the default timeout.
 const INTERVAL_MS: u64 = 1000;
 
-/// keepalived's trackers of processes and files cannot time out, so their checks get ample time on a busy host.
+/// The timings for checks that replace keepalived's process and file trackers. Those trackers never time out, so the
+/// timeout here is generous enough for a busy host.
 const TRACKER: Timings = Timings { interval_ms: INTERVAL_MS, timeout_ms: 5000, fall: 1, rise: 1 };
 
 const SOCKET: &str = "health.haproxy_socket takes its place. It also notices frontends that cannot serve, unless you \
@@ -38,7 +40,7 @@ const SOCKET: &str = "health.haproxy_socket takes its place. It also notices fro
                       them to get vipd's fast defaults";
 const UNPRINTABLE: &str = "it has characters that vipctl cannot print: remove them, and import again";
 
-/// The `[health]` of a group, apart from HAProxy's socket.
+/// The settings for a group's `[health]` table, except `haproxy_socket`.
 #[derive(Default)]
 pub struct Health {
     pub http: Option<String>,
@@ -56,13 +58,14 @@ pub struct Timings {
     pub rise: u64,
 }
 
-/// A `[health.checks.NAME]`.
+/// An external check, written as a `[health.checks.NAME]` table.
 pub struct External {
     pub name: String,
-    /// One printable line for `/bin/sh`.
+    /// The command for `/bin/sh`, as a single line of printable characters.
     pub command: String,
     pub timings: Timings,
-    /// The reason why the command needs privileges, if it does. In that case the user has to rewrite the command.
+    /// Set if the command needs privileges, which means that the user has to rewrite it. The value explains the
+    /// problem.
     pub obstacle: Option<String>,
 }
 
@@ -88,7 +91,7 @@ struct Tracked<'a> {
     is_reversed: bool,
 }
 
-/// The reason why a tracked block gets no check.
+/// The reason why a tracked script, process or file is not converted to a check.
 type Refusal = String;
 
 struct Converter<'a> {
@@ -101,14 +104,14 @@ struct Converter<'a> {
 /// Converts everything that the group tracks. The names of its external checks begin with `prefix`.
 pub fn health(context: &Context<'_>, prefix: &str, account: &mut Account) -> Health {
     let mut converter = Converter { context, prefix, account, health: Health::default() };
-    // Several instances of a sync group often track the same block.
+    // Cache the conversions, because several instances of a sync group often track the same block.
     let mut converted = BTreeMap::new();
     for (kind, list, keywords) in KINDS {
         for block in context.blocks {
             for entry in entries(block, &[list], converter.account) {
                 let Some(tracked) = converter.tracked(kind, keywords, entry) else { continue };
-                // For a tracked file, the generated test depends on the sign of the weight, so include the sign in the
-                // key.
+                // For a tracked file, include the weight's sign in the cache key, because the generated command depends
+                // on it.
                 let sign = matches!(kind, Kind::File).then_some(tracked.weight.signum());
                 let key = (tracked.block.id, tracked.is_reversed, sign);
                 if let Err(why) = converted.entry(key).or_insert_with(|| converter.convert(kind, tracked)) {
@@ -360,7 +363,7 @@ impl<'a> Converter<'a> {
         }
     }
 
-    /// Makes a name for a check that is valid in TOML, in a path and in the name of a unit.
+    /// Derives a unique check name from `title`. The name is valid in a TOML key, a path and a systemd unit name.
     fn unique(&self, title: &str) -> String {
         let plain = title.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' });
         let name: String = self.prefix.chars().chain(plain).take(NAME_MAX).collect();

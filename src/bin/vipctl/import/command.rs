@@ -13,8 +13,8 @@ pub enum CommandError {
     Escape(char),
 }
 
-/// Returns the program and its arguments. A backslash escapes the next character, but is an error before an ASCII
-/// letter or digit.
+/// Splits `text` into the program and its arguments. A backslash escapes the next character. Escaping an ASCII letter
+/// or digit is an error.
 pub fn split(text: &str) -> Result<Vec<String>, CommandError> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -56,7 +56,8 @@ pub fn needs_shell(text: &str) -> bool {
     BUILT_IN.contains(&first) || first.contains(['=', '(']) || bare.split_whitespace().any(is_operator)
 }
 
-/// Returns true if a shell would interpret characters in the command that [`split`] takes literally.
+/// Returns true if `text` contains unquoted shell metacharacters. Unlike a shell, [`split`] treats them as literal
+/// text.
 pub fn has_shell_characters(text: &str) -> bool {
     outside_of_quotes(text).contains(['$', '`', ';', '|', '&', '<', '>', '*'])
 }
@@ -84,7 +85,7 @@ pub fn is_printable(text: &str) -> bool {
     !text.contains(char::REPLACEMENT_CHARACTER) && crate::render::clean(text) == text
 }
 
-/// Quotes a value for an environment file of systemd.
+/// Quotes a value for a systemd environment file.
 pub fn in_environment_file(text: &str) -> String {
     let mut quoted = String::from("\"");
     for c in text.chars() {

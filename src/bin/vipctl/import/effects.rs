@@ -32,7 +32,7 @@ pub enum Effect {
     OtherRoute(String),
     ControlsHaproxy,
     ControlsKeepalived,
-    /// Looks for a process with signal 0.
+    /// The script sends signal 0 to test whether a process exists.
     Signals,
     /// The script does something that requires root. The value describes it.
     NeedsRoot(&'static str),
@@ -95,14 +95,14 @@ impl Effect {
 
 /// A command, and the scripts that it runs.
 pub struct Scripts {
-    /// The origin of each text, and the text without its comment lines.
+    /// `(origin, text)` for the command and for each script. The scripts' comment lines are stripped.
     texts: Vec<(String, String)>,
     /// The programs and scripts that could not be read.
     pub unread: Vec<String>,
 }
 
 impl Scripts {
-    /// Reads the files that the command in `line` names, and the scripts that those run or source.
+    /// Reads the files mentioned in the command in `line`. Then recursively reads any scripts that they run or source.
     pub fn read(line: &Statement, words: &[String]) -> Self {
         let command = line.words_from(1).join(" ");
         let program = words.first().filter(|path| path.starts_with('/'));
@@ -265,7 +265,7 @@ fn commands(text: &str) -> impl Iterator<Item = Vec<&str>> {
     text.split(['\n', ';', '|', '&', '(', ')']).map(base_names)
 }
 
-/// Returns the words of a command, without the directories of its paths.
+/// Splits `command` into words, and reduces each path to its base name.
 fn base_names(command: &str) -> Vec<&str> {
     words_of(command, "._-$/").filter_map(|path| path.rsplit('/').next()).collect()
 }
@@ -276,7 +276,7 @@ pub fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
     words.filter_map(|word| word.parse().ok()).collect()
 }
 
-/// Splits a text into words that consist of letters, digits and `signs`.
+/// Splits `text` into words. A word consists of ASCII letters, digits and the characters in `signs`.
 pub fn words_of<'a>(text: &'a str, signs: &'static str) -> impl Iterator<Item = &'a str> {
     text.split(move |c: char| !c.is_ascii_alphanumeric() && !signs.contains(c))
         .filter(|word| !word.is_empty())
@@ -296,15 +296,15 @@ fn is_script(path: &str) -> bool {
     SCRIPT_ENDINGS.iter().any(|ending| path.ends_with(ending))
 }
 
-/// Returns true if `path` is the AWS CLI or a system utility. The effect of these programs is evident from their
-/// arguments.
+/// Returns true if `path` is the AWS CLI or a system utility. These programs need no scan, because their arguments show
+/// what they do.
 fn is_tool(path: &str) -> bool {
     path.ends_with("/aws")
         || ["/bin/", "/sbin/", "/usr/bin/", "/usr/sbin/"].iter().any(|dir| path.starts_with(dir))
 }
 
 fn text_of(path: &str) -> Option<String> {
-    // Skip relative paths, because keepalived's working directory is not ours.
+    // Skip relative paths, because keepalived may resolve them from a different working directory.
     let found = std::fs::metadata(path).ok().filter(|_| path.starts_with('/'))?;
     // Skip empty files too. Files in /proc report a size of zero, and reading some of them would never finish.
     if !found.is_file() || !(1..=SCRIPT_MAX_BYTES).contains(&found.len()) {

@@ -1,7 +1,7 @@
 //! Finds the Elastic IPs that a group's notify scripts associate, for `vip.elastic_ips`.
 //!
-//! The search follows shell variables by their names. It runs nothing, so it considers every value that any line
-//! assigns to a variable.
+//! The search resolves shell variables without executing the script. If a variable is assigned in several places, all
+//! of its values are considered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -67,8 +67,9 @@ impl Elastic {
         self.moves_private_address && !self.changes_routes
     }
 
-    /// Whether `address` is a dummy, configured only because VRRP requires an address. No packet reaches it unless a
-    /// script routes it.
+    /// Returns true if `address` is a dummy VIP, configured only because VRRP requires one. This applies only to groups
+    /// whose scripts move an Elastic IP. In such a group, no packet reaches `address` unless a script also changes
+    /// routes.
     pub fn is_placeholder(&self, address: IpAddr) -> bool {
         let is_public_ip = |ip: &ElasticIp| matches!(ip, ElasticIp::Public(ip) if IpAddr::V4(*ip) == address);
         !self.ips.is_empty() && (!self.changes_routes || self.ips.iter().any(is_public_ip))
@@ -131,7 +132,7 @@ fn public_ips(text: &str) -> Vec<ElasticIp> {
     public.collect()
 }
 
-/// The texts that are assigned to each shell variable.
+/// All values that a script assigns to each shell variable.
 struct Variables<'a> {
     values: BTreeMap<&'a str, Vec<&'a str>>,
     arguments: &'a str,
@@ -151,7 +152,7 @@ impl<'a> Variables<'a> {
         Self { values, arguments }
     }
 
-    /// `text`, followed by the values of the variables that it names, expanded recursively.
+    /// Returns `text`, followed by the values of all variables that it references directly or indirectly.
     fn expand(&self, text: &str) -> String {
         let (mut expanded, mut waiting, mut seen) = (Vec::new(), vec![text], BTreeSet::new());
         while let Some(text) = waiting.pop() {

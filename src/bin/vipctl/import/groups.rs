@@ -11,14 +11,15 @@ use super::instances::{self, Hosts};
 use super::notify::{self, RouteTables};
 use super::source::Place;
 
-/// The first group's port for members. Each further group on the host gets a port that is 10 higher.
+/// The peer port of the first group. The port increases by 10 for each additional group on the host.
 const PORT: u16 = 7400;
 const PORTS_EACH: usize = 10;
 
 /// The maximum number of groups. Beyond this, the groups' ports would collide with the metrics ports.
 pub const GROUPS_MAX: usize = 200;
 
-/// The longest group name. `vipd@NAME` derives a user name from it, and Linux limits those to 31 characters.
+/// The maximum length of a group name. The unit `vipd@NAME` derives a user name from the group name, and Linux limits
+/// user names to 31 characters.
 const NAME_MAX: usize = 21;
 
 /// A vipd group, with the settings that could be derived from keepalived's configuration.
@@ -39,21 +40,21 @@ pub struct Group {
 
 /// The directory and the port of a group.
 pub struct Home {
-    /// `/etc/vipd` for the only group of a host, `/etc/vipd/NAME` for one of several.
+    /// The configuration directory: `/etc/vipd`, or `/etc/vipd/NAME` if the host has several groups.
     pub folder: String,
     pub port: u16,
-    /// Whether the host has several groups, so that this group runs as `vipd@NAME`.
+    /// True if the host has several groups. Each group then runs as `vipd@NAME`.
     pub is_named: bool,
 }
 
 /// The blocks that make up one group.
 pub struct Part<'a> {
     instances: Vec<&'a Statement>,
-    /// The `vrrp_sync_group`, or the only instance.
+    /// The `vrrp_sync_group` block, or the `vrrp_instance` block if the instance is not in a sync group.
     head: &'a Statement,
 }
 
-/// What the checks and the notify scripts need to know of their group.
+/// The context for converting a group's checks and notify scripts.
 pub struct Context<'a> {
     /// The file's top-level statements.
     pub file: &'a [Statement],
@@ -161,8 +162,8 @@ pub fn convert(parts: &[Part<'_>], file: &[Statement], account: &mut Account) ->
     groups
 }
 
-/// Marks an Elastic IP as unknown if several groups claim it, because they would take it from each other. That happens
-/// if one script serves several instances and chooses the address by the instance's name.
+/// Marks an Elastic IP as unknown if it was found for several groups. Otherwise the groups would compete for it. Such
+/// duplicates occur when several instances share a script that selects the address by instance name.
 fn forget_shared_allocations(groups: &mut [Group]) {
     let all: Vec<ElasticIp> = groups.iter().flat_map(|group| group.elastic_ips.clone()).collect();
     for ip in groups.iter_mut().flat_map(|group| &mut group.elastic_ips) {

@@ -12,16 +12,16 @@ use super::reasons;
 const SUBNET_PREFIX_V4: u32 = 28;
 const SUBNET_PREFIX_V6: u32 = 64;
 
-/// The priority of VRRP's address owner, which always preempts.
+/// The priority that VRRP reserves for the "address owner". An instance with this priority always preempts.
 const OWNER_PRIORITY: u32 = 255;
 
 const NO_ADDRESS: &str = "this is not an IP address";
 const ON_LO: &str = "the VIP is on lo and has no network of its own: packets follow the route";
 
-/// The hosts of a group. A multicast keepalived configuration does not list any.
+/// The hosts of a group. Empty if keepalived uses multicast, because its configuration then lists no hosts.
 #[derive(Default)]
 pub struct Hosts {
-    /// `unicast_src_ip`.
+    /// This host's address, from `unicast_src_ip`.
     pub own: Option<IpAddr>,
     /// `own` and its peers. They are sorted, because every host has to list the members in the same order.
     pub all: Vec<IpAddr>,
@@ -202,15 +202,15 @@ fn always_preempts(instance: &Statement) -> bool {
     priority == Some(OWNER_PRIORITY) || instance.all(&["state"]).iter().any(|state| state.word(1) == "MASTER")
 }
 
-/// Returns the entries of each list in `block` whose keyword is in `keywords`. The caller must mark each entry as
-/// handled in `account`.
+/// Finds the lists in `block` that start with one of `keywords`, and returns their entries. The caller must mark each
+/// entry as handled in `account`.
 pub fn entries<'a>(block: &'a Statement, keywords: &[&str], account: &mut Account) -> Vec<&'a Statement> {
     let lists = block.all(keywords);
     lists.iter().for_each(|list| account.take(list, 1));
     lists.into_iter().flat_map(Statement::inside).collect()
 }
 
-/// Parses an address and the length of its prefix. The error is the reason why vipd cannot use it.
+/// Parses `ADDRESS` or `ADDRESS/PREFIX`. On failure, returns the reason why vipd cannot use the address.
 fn address(text: &str) -> Result<(IpAddr, u32), &'static str> {
     let (ip, prefix) = text.split_once('/').map_or((text, None), |(ip, prefix)| (ip, Some(prefix)));
     let ip = ip.parse::<IpAddr>().map_err(|_| NO_ADDRESS)?.to_canonical();

@@ -42,11 +42,12 @@ use crate::render;
 
 /// Write a vipd.toml from keepalived's configuration
 ///
-/// The file says FILL IN wherever a value is missing. Every line is either taken over with the same meaning, or listed
-/// with the reason. For a check that vipd has not built in, vipctl prints the commands that install it. The instances
-/// of a vrrp_sync_group become one group with several VIPs, and each other instance becomes a group of its own. If
-/// there are several groups, each gets a directory, as the unit vipd@NAME expects it. vipctl reads the scripts to find
-/// route tables, Elastic IPs and what else they change, but runs none of them. It never overwrites a file.
+/// The file says FILL IN wherever a value is missing. Every input line is either converted with the same meaning, or
+/// listed in the report with a reason. If a check has no built-in equivalent, vipctl prints the commands that install
+/// it. The instances of a vrrp_sync_group become one group with several VIPs, and each other instance becomes a group
+/// of its own. If there are several groups, each gets a directory, as the unit vipd@NAME expects it. vipctl reads the
+/// scripts to find route tables, Elastic IPs and what else they change, but runs none of them. It never overwrites a
+/// file.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -70,7 +71,7 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
         1 => arguments.dir.join("vipd.toml"),
         _ => arguments.dir.join(&group.name).join("vipd.toml"),
     };
-    // Either all files are written or none.
+    // Check for existing files first, so that either all files are written or none.
     if let Some(path) = groups.iter().map(path_of).find(|path| path.symlink_metadata().is_ok()) {
         return Err(exists(&path));
     }
@@ -122,7 +123,7 @@ fn make_dir_of(path: &Path) -> Result<(), Error> {
     })
 }
 
-/// Returns the first part of this host's name. keepalived compares it with `@NAME`.
+/// Returns the short host name, which keepalived matches against `@NAME` conditions.
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     name.trim().split('.').next().unwrap_or_default().to_owned()

@@ -1,5 +1,5 @@
-//! Explains how to run each notify script under `vipctl follow`. Also reports the script's actions that vipd does not
-//! replace.
+//! Explains how to run each notify script under `vipctl follow`. Also reports actions in the script that have no
+//! equivalent in vipd.
 
 use super::account::Account;
 use super::blocks::Statement;
@@ -13,7 +13,7 @@ const KEYWORDS: [&str; 4] = ["notify", "notify_master", "notify_backup", "notify
 const REPLACED: &str =
     "vip.elastic_ips replaces its calls for the Elastic IP, so take them out. If the script does more,";
 
-/// The route tables that a group's notify scripts name.
+/// The route tables mentioned in a group's notify scripts.
 #[derive(Default)]
 pub struct RouteTables {
     pub ids: Vec<String>,
@@ -75,14 +75,15 @@ pub fn advise(context: &Context<'_>, elastic: &Elastic, folder: &str, account: &
     tables
 }
 
-/// Returns true if the command is one call of the AWS CLI with this action.
+/// Returns true if the command is a single AWS CLI call of `action`, such as `replace-route`.
 fn is_one_call(line: &Statement, words: &[String], action: &str) -> bool {
     let is_cli = words.first().is_some_and(|program| program.rsplit('/').next() == Some("aws"));
     let text = line.word(1);
     is_cli && words.iter().any(|word| word == action) && !command::needs_shell(text) && !text.contains(';')
 }
 
-/// Explains how to keep the notify script in `line` of `block`.
+/// Returns advice on running a notify script under `vipctl follow`. `line` is the notify statement, and `block` is the
+/// enclosing instance or sync group.
 fn follow(
     context: &Context<'_>,
     block: &Statement,
@@ -108,7 +109,7 @@ fn follow(
              {folder}/notify.conf"
         );
     }
-    // keepalived searches PATH for a bare name, and vipctl follow does not.
+    // Run a bare program name through `env`, because keepalived searches `PATH` but `vipctl follow` does not.
     let command = if program.starts_with('/') { text.to_owned() } else { format!("/usr/bin/env {text}") };
     let mut settings = format!("{variable}={}", command::in_environment_file(&command));
     if line.keyword() == "notify" {

@@ -1,4 +1,4 @@
-//! Writes the text of a `vipd.toml`, with a mark wherever a value is missing.
+//! Generates a `vipd.toml`, with a placeholder for each missing value.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,7 +6,7 @@ use super::checks::Timings;
 use super::elastic::ElasticIp;
 use super::groups::Group;
 
-/// The mark for a missing value. `vipd --check` refuses it.
+/// The placeholder for a missing value. `vipd --check` rejects it.
 pub const MARK: &str = "FILL IN";
 
 /// A key, its value and a trailing comment.
@@ -82,7 +82,8 @@ pub fn page(group: &Group) -> String {
 fn members(page: &mut String, group: &Group) {
     let (hosts, port) = (&group.hosts, group.home.port);
     let own_priority = || group.priority.map(|n| Entry("priority", n.to_string(), "this host's".to_owned()));
-    // Make the user fill in the other priorities, because the default of 100 could change keepalived's order.
+    // Make the user fill in the other hosts' priorities. With the default of 100, the hosts could rank differently than
+    // in keepalived.
     let priority_to_fill = |comment: &str| group.priority.map(|_| entry("priority", MARK, comment));
     let other_priority = || priority_to_fill("FILL IN: the number in that host's keepalived.conf");
     let missing = |what: &str, priority: Option<Entry>| {

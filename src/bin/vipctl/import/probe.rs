@@ -9,8 +9,8 @@ use super::command;
 pub enum Probe {
     /// Tests only that HAProxy's process exists.
     Haproxy,
-    /// Tests another process with signal 0, which needs the privileges of that process's user. The value is an
-    /// equivalent `pgrep` command, which needs no privileges.
+    /// Sends signal 0 to test whether a process exists. This requires the privileges of the process's owner. The value
+    /// is an equivalent `pgrep` command, which needs no privileges.
     Signal(Vec<String>),
     /// Requests a page, and fails on a status of 400 or more.
     Http(String, Target),
@@ -54,7 +54,7 @@ fn system_program(path: &str) -> &str {
         .unwrap_or(path)
 }
 
-/// Removes the redirections at the end that only discard output.
+/// Strips trailing redirections that discard output, such as `>/dev/null`.
 fn without_redirections<'a>(words: &'a [&'a str]) -> &'a [&'a str] {
     match words {
         [rest @ .., ">" | "1>" | "2>" | "&>", "/dev/null"]
@@ -69,7 +69,8 @@ fn process(program: &str, arguments: &[&str]) -> Option<Probe> {
     let is_quiet = |word: &&str| ["-q", "--quiet"].contains(word);
     let arguments: Vec<&str> = arguments.iter().copied().filter(|word| !is_quiet(word)).collect();
     let pgrep = |words: &[&str]| Probe::Signal(words.iter().map(ToString::to_string).collect());
-    // pgrep reads the name as a pattern, and sees only its first 15 characters.
+    // Convert only short, plain names, because pgrep treats the name as a regular expression, and matches only the
+    // first 15 characters of a process name.
     let is_plain = |name: &str| {
         name.len() <= 15
             && !name.starts_with('-')
@@ -178,7 +179,7 @@ fn target(host: &str, port: &str, limit_ms: Option<u64>) -> Option<Target> {
     is_host.then(|| Target { host: host.to_ascii_lowercase(), port, limit_ms })
 }
 
-/// Parses a number of seconds such as `1` or `0.2`.
+/// Parses a number of seconds, such as `1` or `0.2`, into milliseconds.
 pub fn milliseconds(seconds: &str) -> Option<u64> {
     if !seconds.chars().all(|c| c.is_ascii_digit() || c == '.') {
         return None;

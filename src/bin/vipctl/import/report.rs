@@ -24,9 +24,9 @@ struct Written {
     group: String,
     /// The instance or sync group in keepalived's configuration.
     from: String,
-    /// The lines with a missing value.
+    /// The numbers of the lines where the user has to fill in a value.
     fill_in: Vec<usize>,
-    /// The prerequisites for the group's Elastic IPs that `vipd.toml` does not cover.
+    /// What the user still has to do before the group can use its Elastic IPs.
     needs: Vec<String>,
 }
 
@@ -47,7 +47,7 @@ struct Check {
     path: String,
     script: String,
     unit: String,
-    /// Connects the unit to `vipd@GROUP`, if the host has several groups.
+    /// A systemd drop-in that points the check's unit at `vipd@GROUP`. Set only if the host has several groups.
     drop_in: Option<String>,
 }
 
@@ -63,7 +63,7 @@ impl Report {
         Self { files: Vec::new(), left_out: left_out.into_iter().map(skipped).collect(), checks: Vec::new() }
     }
 
-    /// Adds a group whose `text` was written to `path`.
+    /// Adds `group` to the report. `path` and `text` are the location and contents of its `vipd.toml`.
     pub fn add(&mut self, group: &Group, path: &Path, text: &str) {
         let marked = (1..).zip(text.lines()).skip(1).filter(|(_, line)| line.contains(MARK));
         self.files.push(Written {

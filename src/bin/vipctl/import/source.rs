@@ -85,7 +85,7 @@ struct Reader<'a> {
 }
 
 struct Parameter {
-    /// The lines of the value. Most have one.
+    /// The parameter's value, split into lines. Most values are a single line.
     value: Vec<String>,
     /// The lines that define the parameter. They are marked as converted when the parameter is first used.
     unused: Vec<Place>,
@@ -158,8 +158,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Evaluates a line's conditions and parameters, and returns what is left of the line. A multi-line parameter is
-    /// expanded onto the front of `lines`.
+    /// Evaluates a line's conditions and parameters, and returns what is left of the line. If a parameter expands to
+    /// several lines, they are pushed onto the front of `lines` instead.
     fn evaluated(&mut self, mut line: Line, lines: &mut VecDeque<Line>) -> Result<Option<Line>, SourceError> {
         for _ in 0..ROUNDS_MAX {
             let text = line.text.trim();
@@ -203,7 +203,7 @@ impl Reader<'_> {
         Ok((!text.is_empty()).then_some(Line { text, ..line }))
     }
 
-    /// Replaces the first parameter in the text. A parameter that is not defined stays, because it may be a shell
+    /// Substitutes the first parameter in `text`. An undefined parameter is left unchanged, because it may be a shell
     /// variable.
     fn replaced(&mut self, text: &str) -> Replaced {
         for (start, _) in text.match_indices('$') {
@@ -256,7 +256,7 @@ fn definition(text: &str) -> Option<(&str, &str)> {
     (!name.is_empty() && name.chars().all(is_name)).then_some((name, value.trim()))
 }
 
-/// Reads the value that begins with `first`. Each of its lines but the last ends with a backslash.
+/// Reads a parameter's value. `first` is its first line, and a trailing backslash continues the value on the next line.
 fn parameter(at: &Place, first: &str, lines: &mut VecDeque<Line>) -> Parameter {
     let mut unused = vec![at.clone()];
     let Some(first) = first.strip_suffix('\\') else {
@@ -276,7 +276,8 @@ fn parameter(at: &Place, first: &str, lines: &mut VecDeque<Line>) -> Parameter {
     Parameter { value, unused }
 }
 
-/// Returns the pattern of an `include`. The variants of the keyword differ only in the errors that keepalived reports.
+/// Returns the glob pattern if `text` is an `include` line. Variants such as `includer` are treated alike, because they
+/// differ only in which errors keepalived reports.
 fn included(text: &str) -> Option<&str> {
     let (keyword, pattern) = text.trim().split_once(char::is_whitespace)?;
     let variants = ["include", "includer", "includem", "includew", "includeb", "includea"];

@@ -1,4 +1,4 @@
-//! Writes shell commands that do what keepalived's built-in trackers of processes and files do.
+//! Generates shell commands that emulate keepalived's built-in process and file trackers.
 
 use super::account::Account;
 use super::blocks::Statement;

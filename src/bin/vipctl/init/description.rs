@@ -26,7 +26,7 @@ const HEADER: &str = "\
 
 pub struct Description {
     path: PathBuf,
-    /// The file with the operator's comments and layout.
+    /// The parsed file, in a form that preserves the operator's comments and layout.
     text: DocumentMut,
     document: Document,
 }
@@ -51,7 +51,8 @@ impl Description {
     /// Returns `known`, overridden by the file's values. The values that were discovered in AWS are kept.
     pub fn setup(&self, known: &Setup) -> Result<Setup, Error> {
         let setup = parse(self.document.clone(), known).map_err(|why| unusable(&self.path, &why))?;
-        // Report a mistyped key now. Otherwise its value would seem to be missing, and get a default.
+        // Report a mistyped key now. Otherwise the intended key would appear to be unset, and would get a default
+        // value.
         for error in setup.group.hosts.iter().filter_map(|host| setup.group.check(&host.name).err()) {
             let is_typo =
                 |reason: &Reason| matches!(reason, Reason::UnknownKey { .. } | Reason::WrongType { .. });
@@ -71,12 +72,12 @@ impl Description {
     }
 }
 
-/// The text of a new file.
+/// Returns the text of a new `group.toml`.
 pub fn text(setup: &Setup) -> String {
     format!("{HEADER}\n{}", document(setup))
 }
 
-/// The keys that describe `setup`.
+/// Converts `setup` to the keys and values of `group.toml`.
 pub fn document(setup: &Setup) -> Document {
     let group = &setup.group;
     let entry = |host: &Host| {
@@ -150,7 +151,7 @@ fn parse(mut rest: Document, known: &Setup) -> Result<Setup, String> {
     Ok(setup)
 }
 
-/// The host of an entry in `[[members]]`, and the port of its `peer`.
+/// Parses a `[[members]]` entry. Returns the host and its peer port.
 fn host(mut entry: Document) -> Result<(Host, u16), String> {
     let name: Name =
         take::<Option<Name>>(&mut entry, "name")?.ok_or("an entry of [[members]] has no name")?;
@@ -220,7 +221,8 @@ fn update_members(item: &mut Item, old: &[Value], new: &[Value]) {
     *item = Item::ArrayOfTables(tables);
 }
 
-/// Sets `item` to `new`. Keeps its trailing comment, and the comments inside an array that is only appended to.
+/// Sets `item` to `new`, preserving its trailing comment. If `new` only appends to an array, the comments inside the
+/// array are preserved too.
 fn update_value(item: &mut Item, old: &[Value], new: &Value) {
     let parse = |value: &Value| toml_value(value).parse::<toml_edit::Value>().ok();
     let added = new.as_array().and_then(|new| new.strip_prefix(old));

@@ -25,13 +25,13 @@ pub struct Vpc {
     cli: Cli,
     pub id: String,
     pub region: Option<String>,
-    /// The account of the route tables.
+    /// The AWS account that owns the route tables.
     pub account: Option<String>,
-    /// The account of the hosts. In a shared VPC it differs from that of the tables.
+    /// The AWS account that owns the hosts. In a shared VPC it differs from `account`.
     pub host_account: Option<String>,
-    /// The zone of each host in the VPC. A witness may be elsewhere.
+    /// The zone of each host in the VPC. A witness outside the VPC has no entry.
     pub zones: BTreeMap<Ipv4Addr, String>,
-    /// The tables that subnets use.
+    /// The route tables that are in use by subnets.
     pub route_tables: Vec<RouteTableId>,
     pub cidrs: Vec<IpNet>,
     /// The destinations of all routes, excluding default routes.
@@ -152,7 +152,8 @@ pub fn find(hosts: &[(Ipv4Addr, bool)], vpc: Option<&str>, cli: &Cli) -> Result<
         interfaces.iter().map(|one| (one.private_ip_address, one.availability_zone.clone())).collect();
     let routes = || tables.iter().flat_map(|table| &table.routes);
     let local = routes().filter(|route| route.gateway_id.as_deref() == Some("local"));
-    // Skip tables that only a gateway uses, because they accept no destination outside the VPC.
+    // Skip route tables that are associated only with a gateway. Such tables do not accept a destination outside the
+    // VPC, so they cannot hold a VIP's route.
     let is_used =
         |table: &&Table| table.associations.iter().any(|association| association.gateway_id.is_none());
     let region = zones.values().find_map(|zone| Some(region_of_zone(zone)?.to_owned()));

@@ -1,4 +1,4 @@
-//! Checks the Elastic IPs of a set-up.
+//! Checks the Elastic IPs in a group's configuration.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! The directory of a group.
+//! Writes the files in a group's directory.
 //!
 //! | file | made |
 //! |---|---|
@@ -44,7 +44,8 @@ pub fn has_ca(dir: &Path) -> bool {
     dir.join(CA_CERT).exists()
 }
 
-/// Writes everything but the record of this run. `description` is the text of `group.toml`.
+/// Writes the group's files, except for the run history, which `History::write` saves. `description` is the text of
+/// `group.toml`.
 pub fn write(
     dir: &Path,
     setup: &Setup,
@@ -68,7 +69,7 @@ pub fn write(
         let pair = ca.issue(&identity, None)?;
         issue::keep_copy(dir, &identity, &pair).map(|()| pair)
     };
-    // Resolve symbolic links first, so that a link into a repository is not replaced by a file.
+    // Resolve symlinks first. `group.toml` may be a link into a repository, and must not be replaced by a regular file.
     let path = dir.join(description::FILE);
     let path = path.canonicalize().unwrap_or(path);
     if std::fs::read_to_string(&path).ok().as_deref() != Some(description) {

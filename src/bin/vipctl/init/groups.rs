@@ -27,9 +27,9 @@ const RISK: &str = "so open connections may hang when the VIP moves. Test a move
 
 #[derive(Serialize)]
 pub struct Review {
-    /// `None` if the rules or the service's ports are not known.
+    /// Whether the security groups track client connections. `None` if their rules or the service ports are unknown.
     pub tracks_clients: Option<bool>,
-    /// `None` if the rules are not known.
+    /// Whether the outbound rules allow forwarding. `None` if the rules are unknown.
     pub allows_forwarding: Option<bool>,
     pub offer: Option<Offer>,
     #[serde(skip)]
@@ -135,7 +135,7 @@ fn without_rules(setup: &Setup, why: &str, init: &str) -> Review {
     Review { tracks_clients: None, allows_forwarding: None, offer, warnings: vec![warning] }
 }
 
-/// A warning for each kind of forwarded traffic that the outbound rules drop.
+/// Returns a warning for each kind of forwarded traffic that is blocked by the outbound rules.
 fn forwarding_obstacles(setup: &Setup, servers: &[Server<'_>]) -> Vec<String> {
     let families = everywhere_by_family(setup);
     let clients = setup.clients.iter().map(|cidr| cidr.0);
@@ -174,8 +174,8 @@ fn forwarding_obstacles(setup: &Setup, servers: &[Server<'_>]) -> Vec<String> {
 }
 
 impl Server<'_> {
-    /// Returns true if all service ports will be open to the network `everywhere`. Considers both the existing rules
-    /// and the rules that `aws.sh` adds.
+    /// Returns true if all service ports will be open to `everywhere`, which is `0.0.0.0/0` or `::/0`. Considers both
+    /// the existing rules and the rules that `aws.sh` adds.
     fn admits_everywhere(&self, setup: &Setup, everywhere: IpNet) -> bool {
         let is_open = |port: &u16| {
             let rules = self.groups.iter().flat_map(|group| &group.inbound);

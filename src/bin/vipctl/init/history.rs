@@ -20,21 +20,21 @@ use crate::error::{Error, Kind};
 use crate::new_file::replace;
 use crate::render;
 
-/// The file in which version 0.3 stores the group's configuration. Each run still writes this file, and picks up any
-/// manual edits to it.
+/// The file in which version 0.3 stores the group's configuration. Each `init` run still writes this file, and picks up
+/// any manual edits to it.
 pub const SETUP: &str = "setup.json";
 const FIRST: &str = "state/first.json";
 const LAST: &str = "state/last.json";
 const PENDING: &str = "state/pending.json";
 const UNPRUNED: &str = "state/unpruned.json";
 
-/// What one run has put into the bundles.
+/// The record of one `init` run, including the configuration that it wrote to the bundles.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Run {
     pub setup: Setup,
     /// The checksum of the revocation list.
     pub crl: u32,
-    /// The operator's steps for rolling out this set-up. Some may be unfinished.
+    /// The operator's steps for rolling out this configuration. Some may be unfinished.
     #[serde(default)]
     steps: Vec<Step>,
 }
@@ -52,15 +52,16 @@ impl Run {
 
 pub struct History {
     pub setup_json: Option<Setup>,
-    /// The group's oldest known configuration. A host without an installation record is assumed to have been installed
-    /// with this configuration. Version 0.3 does not write that record.
+    /// The group's oldest known configuration. `vipctl install` uses it as the baseline for detecting local edits if a
+    /// host has no `vipd.toml.installed`. Version 0.3 does not write that file.
     pub first: Option<Group>,
     pub last: Option<Run>,
     /// The latest run that the operator appears to have started rolling out.
     pub done: Option<Run>,
-    /// Earlier descriptions whose resources remain in AWS until `aws.sh --prune` has run.
+    /// Earlier configurations whose resources remain in AWS until `aws.sh --prune` has run.
     pub unpruned: Vec<Setup>,
-    /// Whether `aws.sh` has ever run, judging by the `aws.added` file that it writes.
+    /// True if `aws.added` exists, which shows that `aws.sh` has run. Runs of the version 0.3 script are not detected,
+    /// because it does not write that file.
     pub has_run_script: bool,
     /// Whether `init` is adopting a running group. This is assumed if the first run finds an existing CA from
     /// `vipctl certs`.
@@ -118,8 +119,8 @@ impl History {
     }
 }
 
-/// Reconstructs the last run of version 0.3. The group is read from a bundle, because the operator may have edited
-/// `setup.json` since that run.
+/// Reconstructs the record of the last run, for a directory written by version 0.3. The group is read from a bundle,
+/// because the operator may have edited `setup.json` since that run.
 fn from_bundles(dir: &Path, setup: &Setup) -> Run {
     let bundle =
         |host: &Host| Bundle::read(&std::fs::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok();

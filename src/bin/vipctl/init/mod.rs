@@ -1,4 +1,4 @@
-//! `vipctl init`: everything for a group, made on the operator's machine.
+//! `vipctl init` generates all the files that a group needs. It runs on the operator's machine.
 //!
 //! ```text
 //!   group.toml, arguments, EC2 --setup--> Setup --files--> CA, bundles, aws.sh
@@ -40,10 +40,10 @@ use crate::{Output, certs, iam_policy, render};
 
 /// Prepare or change a group: a CA, a bundle for each host, and a script for AWS
 ///
-/// Run it on your own machine, not on a member. It changes nothing in AWS. With the AWS CLI and credentials it finds the
-/// hosts' zones and the VPC's route tables, proposes a VIP, and checks the security groups. It writes the result to
-/// group.toml. To change the group, edit that file or name further values, and run it again: it prints the steps that are
-/// needed. If nothing has changed, they renew the certificates.
+/// Run it on your own machine, not on a member. It changes nothing in AWS. With the AWS CLI and credentials it finds
+/// the hosts' zones and the VPC's route tables, proposes a VIP, and checks the security groups. It writes the result to
+/// group.toml. To change the group, edit that file or name further values, and run it again: it prints the steps that
+/// are needed. If nothing has changed, the steps renew the certificates.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -60,7 +60,7 @@ pub struct Arguments {
     /// The VIP, outside the VPC's CIDRs [default: an address that no route table has]
     #[arg(long = "vip", value_name = "ADDRESS", value_parser = vip)]
     vips: Vec<Vip>,
-    /// A route table of the clients [default: all of the VPC that subnets use]
+    /// A route table of the clients [default: all of the VPC's tables that are in use by subnets]
     #[arg(long = "route-table", value_name = "ID")]
     route_tables: Vec<RouteTableId>,
     /// An Elastic IP for clients on the internet. Without --vip and --route-table the group has only Elastic IPs
@@ -76,7 +76,7 @@ pub struct Arguments {
     /// Where the clients are; 0.0.0.0/0 is the internet [default for a VIP: the VPC's CIDRs]
     #[arg(long, value_name = "CIDR")]
     clients: Vec<Cidr>,
-    /// From where operators use vipctl over the network, as drill does. It also issues an operator's certificate
+    /// A network from which operators run vipctl, for example for a drill. Also issues an operator's certificate
     #[arg(long, value_name = "CIDR")]
     operators: Vec<Cidr>,
     /// The VPC, if several have hosts with these addresses
@@ -126,14 +126,14 @@ struct Page<'a> {
     setup: &'a Setup,
     #[serde(skip_serializing_if = "Option::is_none")]
     security_groups: Option<&'a Review>,
-    /// What differs from the last run.
+    /// The configuration keys that have changed since the last run.
     changes: Vec<KeyChange>,
     warnings: Vec<String>,
     /// Steps from earlier runs that must be complete before `next`. The operator may already have done them.
     if_unfinished: Vec<String>,
     next: Vec<String>,
-    /// The steps to use instead of `next` if the previous run has already been rolled out. This is set only if `next`
-    /// repeats the previous run's steps, which happens when `aws.sh` has not run in between.
+    /// An alternative to `next` that omits the previous run's steps. If `aws.sh` has not run since then, `next` repeats
+    /// those steps, although the operator may have done them by other means. `None` if the two lists are equal.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_if_done: Option<Vec<String>>,
     #[serde(skip)]
@@ -230,8 +230,8 @@ fn survey(
     (review, vpc.ok().filter(|_| last.is_some()).and_then(|vpc| setup.owner(&vpc)))
 }
 
-/// Returns the group's directory, which is `--dir` or defaults to the group's name. If neither `--dir` nor `--cluster`
-/// is given and the default directory is missing, a group in the current directory is used instead.
+/// Returns the group's directory: `--dir`, or by default a directory named after the group. If the default directory is
+/// missing, falls back to the current directory, provided that it contains a group. `--cluster` disables this fallback.
 fn directory(arguments: &Arguments) -> PathBuf {
     let usual = PathBuf::from(arguments.cluster.as_ref().map_or(DEFAULT_CLUSTER, Name::as_str));
     let here = Path::new(".");

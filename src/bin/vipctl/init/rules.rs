@@ -24,7 +24,7 @@ pub struct GroupReference {
     pub group_id: String,
 }
 
-/// One rule. Its prefix lists are not read, so they count as allowing nothing.
+/// A security group rule. Prefix lists are not resolved, and are treated as empty.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Rule {
@@ -68,7 +68,7 @@ impl<'a> Allowed<'a> {
         }
     }
 
-    /// Whether a rule names exactly this network.
+    /// Returns true if a rule's CIDR is exactly `network`.
     pub fn names(&self, network: IpNet) -> bool {
         self.networks.contains(&network)
     }

@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::iam_policy::{self, Grant};
 use crate::render;
 
-/// How many characters, without white space, IAM allows for all inline policies of a role.
+/// IAM's limit on the total size of a role's inline policies, in characters. White space does not count.
 const INLINE_POLICY_MAX: usize = 10_240;
 
 /// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
@@ -63,7 +63,7 @@ pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Resul
     Ok(format!("{}{variables}\n{}", head(setup, purpose), include_str!("aws.sh")))
 }
 
-/// `aws-undo.sh`.
+/// Returns the text of `aws-undo.sh`.
 pub fn undo(setup: &Setup) -> String {
     let purpose = "# Removes from AWS what aws.sh has added, as aws.added lists it. Stop vipd on all hosts first.\n\
                    # With --dry-run it only prints the list.";
@@ -111,7 +111,7 @@ fn widened(config: &Config, earlier: &[&Setup]) -> Config {
     wide
 }
 
-/// Something that the script provides.
+/// An item that `aws.sh` has to set up in AWS.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Need {
     Host {

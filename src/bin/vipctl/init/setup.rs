@@ -1,4 +1,4 @@
-//! Decides what the group looks like, from its description, the arguments and the VPC.
+//! Builds the group's configuration from `group.toml`, the command-line arguments and the VPC.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,7 +21,7 @@ use crate::error::{Error, Kind};
 /// comes first.
 const PROPOSALS: [&str; 4] = ["192.168.77.10/32", "172.29.77.10/32", "100.77.77.10/32", "10.77.77.10/32"];
 
-/// The description of a group, with what was found in AWS.
+/// A group's configuration, including the values that were discovered in AWS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Setup {
@@ -31,7 +31,7 @@ pub struct Setup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
     pub vpc: Option<String>,
-    /// The account of the route tables.
+    /// The AWS account that owns the route tables.
     pub account: Option<String>,
     /// The account of the hosts and the Elastic IPs. Set only if it differs from `account`, as in a shared VPC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -193,7 +193,7 @@ impl Setup {
         });
     }
 
-    /// Whether the description or the options name something that has to be looked up in AWS.
+    /// Returns true if the configuration or `arguments` contain a value that has to be looked up in AWS.
     fn has_news_for_aws(&self, last: Option<&Self>, arguments: &Arguments) -> bool {
         let Some(Self { group: old, vpc, region, .. }) = last else { return true };
         let group = &self.group;
@@ -274,7 +274,8 @@ impl Setup {
         ))
     }
 
-    /// `az-a` for a host in eu-west-1a, and `az-a-2` for the second one there. `host-1` if the zone is not known.
+    /// Generates an unused member name. The first host in eu-west-1a is named `az-a`, and the second `az-a-2`. If the
+    /// zone is unknown, the names are `host-1`, `host-2` and so on.
     fn free_name(&self, vpc: Option<&Vpc>, address: Ipv4Addr) -> Result<Name, Error> {
         let letter = vpc.and_then(|vpc| vpc.zones.get(&address)?.chars().last());
         let candidates = (1..=self.group.hosts.len() + 1).map(|number| match (letter, number) {
@@ -359,7 +360,7 @@ impl Setup {
         warnings
     }
 
-    /// The option that is still needed.
+    /// Returns the first required command-line option whose value is still missing.
     fn missing(&self) -> Option<&'static str> {
         let needs = [
             (self.has_overlay() && self.group.vips.is_empty(), "--vip ADDRESS"),
@@ -428,7 +429,7 @@ impl Setup {
     }
 }
 
-/// Whether the address may belong to somebody on the internet.
+/// Returns true if `ip` is outside the private ranges, and so may be in use on the internet.
 fn is_public(ip: IpAddr) -> bool {
     let reserved =
         ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "198.18.0.0/15", "fc00::/7"];

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 use vipd::bundle::Host;
 
-/// `via` is the address of the member that gets the request.
+/// One step of a rollout. A `via` field holds the address of the member on which `vipctl` is run.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     /// A dry run of the installation on these hosts. It fails if a bundle would undo a local edit.
@@ -64,7 +64,7 @@ impl Step {
         }
     }
 
-    /// `dir` is the group's directory, quoted for a shell.
+    /// Returns the shell command for this step. `dir` is the group's directory, quoted for a shell.
     pub fn command(&self, dir: &str) -> String {
         let install = |host: &Host, options: &str| {
             format!("{} install{options} - < {dir}/{}.bundle", vipctl(host.address), host.name)
@@ -103,7 +103,8 @@ fn admit(via: Ipv4Addr, new: &Host, port: u16, old: Option<&Host>) -> String {
     }
 }
 
-/// Stops a former member. The command succeeds for a dead host too, because a removed vipd does no harm.
+/// Returns the command that stops vipd on a removed member. The command succeeds even if the host is unreachable,
+/// because it is harmless to leave a removed member running.
 fn stop(Host { name, address, .. }: &Host) -> String {
     format!("(ssh {address} sudo systemctl disable --now vipd || echo stop {name} if it still runs)")
 }

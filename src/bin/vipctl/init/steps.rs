@@ -18,7 +18,7 @@ use crate::error::{Error, Kind};
 
 pub struct Planner<'a> {
     pub history: &'a History,
-    /// The member to which the routes lead, if that is known.
+    /// The member that the routes currently point to, if known.
     pub owner: Option<&'a Name>,
     /// The time of the latest certificate revocation for each member.
     pub revocations: BTreeMap<Name, WallMs>,
@@ -44,8 +44,8 @@ impl Planner<'_> {
         if provided.any(|setup| !script::covers(&now.setup, setup)) {
             steps.push(Step::Prune);
         }
-        // Check the hosts for local edits first. The script replaces the IAM policy, so a table that was added only on
-        // the hosts would lose its permission.
+        // Check the hosts for local edits before `aws.sh` replaces the IAM policy. If a route table was added directly
+        // to a host's `vipd.toml`, the new policy would not cover it.
         if !self.history.has_run_script && !staying.is_empty() && steps.iter().any(Step::runs_script) {
             steps.insert(0, Step::Preview(staying));
         }
@@ -105,7 +105,7 @@ fn members(old: &Group, new: &Group, asked: Option<&Host>) -> Vec<Step> {
     steps
 }
 
-/// Whether `old` has this member at the same address.
+/// Returns true if `host` is a member of `old`, with the same name and address.
 fn stays(host: &Host, old: &Group) -> bool {
     old.host(&host.name).is_some_and(|known| known.address == host.address)
 }
@@ -146,7 +146,7 @@ pub fn restart_keys(old: &Group, new: &Group) -> BTreeSet<&'static str> {
     new.hosts.iter().filter(|host| stays(host, old)).filter_map(of).flatten().collect()
 }
 
-/// What the operator has to know about the steps from `old` to `new`. `dir` is quoted for a shell.
+/// Returns warnings for the operator about the migration from `old` to `new`. `dir` is quoted for a shell.
 pub fn warnings(old: &Group, new: &Group, owner: Option<&Name>, dir: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     let keys = Vec::from_iter(restart_keys(old, new)).join(", ");

@@ -1,4 +1,4 @@
-//! Finds out what zonal routing will do with each route table.
+//! Determines which member will serve each route table under zonal routing.
 
 use serde::{Deserialize, Serialize};
 use vipd::bundle::Host;

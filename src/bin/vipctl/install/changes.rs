@@ -20,7 +20,8 @@ impl Change {
         Self { path: path.into(), bytes: text.into(), mode: 0o644, group: None }
     }
 
-    /// A copy of the file at `path`, with its mode and group, under that name plus `suffix`. `None` if it is blank.
+    /// Returns a change that backs up the file at `path`, preserving its mode and group. The backup's name is `path`
+    /// plus `suffix`. Returns `None` if the file is missing, unreadable or contains only comments.
     pub fn copy_of(path: &Path, suffix: &str) -> Option<Self> {
         let mut copy = Self::public(path, "").undoing().filter(|_| !is_blank(path))?;
         copy.path.as_mut_os_string().push(suffix);
@@ -80,7 +81,7 @@ pub fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Re
 
 /// Copies of the new files in a private directory, so that they can be checked before anything changes.
 pub struct Stage {
-    /// Each file's real path, and that of its copy.
+    /// `(real path, staged path)` for each file.
     paths: Vec<(PathBuf, PathBuf)>,
     _dir: TempDir,
 }

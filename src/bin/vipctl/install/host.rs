@@ -1,4 +1,4 @@
-//! Checks this host for an installation, and starts vipd on it.
+//! Runs the pre-installation checks on this host, and starts vipd.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
@@ -45,7 +45,7 @@ pub async fn check(bundle: &Bundle) -> Result<Network, Error> {
     Ok(network)
 }
 
-/// The group that may read the member's key.
+/// Returns the id of the Unix group that may read the member's private key.
 pub fn key_group() -> Result<u32, Error> {
     let missing =
         || Error::new(Kind::Refused, "this host has no group vipd-tls", "install the package of vipd first");
@@ -56,7 +56,7 @@ pub fn group_id(name: &str) -> Option<u32> {
     run("getent", &["group", name]).ok()?.split(':').nth(2)?.parse().ok()
 }
 
-/// Fails if HAProxy would not answer at the VIPs. Returns warnings.
+/// Fails if HAProxy would not accept connections to the VIPs. Less serious findings are returned as warnings.
 pub fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
     let root = Root::new("/");
     let mut warnings = Vec::new();
@@ -97,7 +97,7 @@ pub async fn haproxy_socket(named: Option<&str>) -> Result<String, Error> {
     } else {
         problems.join("; ")
     };
-    // Debian has the first directory, and RHEL only the second.
+    // Suggest a directory that exists. Debian has `/run/haproxy`, but RHEL has only `/var/lib/haproxy`.
     let dir = if std::path::Path::new("/run/haproxy").is_dir() { "/run/haproxy" } else { "/var/lib/haproxy" };
     let line = format!("stats socket {dir}/admin.sock group haproxy mode 660 level user");
     let next = format!("start HAProxy with this line in its section global: {line}");
@@ -150,8 +150,8 @@ pub fn restore(was_running: bool) {
     let _ = run("systemctl", &[if was_running { "start" } else { "stop" }, "vipd"]);
 }
 
-/// Clears the unit's failures, because systemd refuses to start a unit after a crash loop. An error only means that
-/// systemd has not loaded the unit yet.
+/// Resets the unit's failed state, because systemd refuses to start a unit after a crash loop. Errors are ignored: they
+/// only mean that systemd has not loaded the unit yet.
 fn forget_failures() {
     let _ = run("systemctl", &["reset-failed", "vipd"]);
 }

@@ -1,4 +1,4 @@
-//! The `vipd.toml` that this host has, and what was edited in it since the last installation.
+//! Reads this host's `vipd.toml`, and detects local edits made since the last installation.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use crate::error::{Error, Kind};
 
 pub const CONFIGURATION: &str = "/etc/vipd/vipd.toml";
 
-/// The path of an unedited copy of the last `vipd.toml` that `vipctl install` wrote.
+/// The path where `vipctl install` saves a pristine copy of the `vipd.toml` that it writes.
 pub const RECORD: &str = "/etc/vipd/vipd.toml.installed";
 
 pub struct Installed {
-    /// `None` if vipd would refuse the file.
+    /// The validated configuration, or `None` if vipd would reject the file.
     pub config: Option<Config>,
-    /// The error says why the file is not TOML.
+    /// The parsed TOML document, or the parse error.
     document: Result<Document, String>,
     /// The configuration before any local edits, if it is known.
     original: Option<Document>,
@@ -67,8 +67,9 @@ impl Installed {
         self.document.as_ref().map(|document| document.changes_to(wanted)).unwrap_or_default()
     }
 
-    /// Returns the local edits that installing `wanted` would undo. Without `may_discard`, a lost edit or an unparsable
-    /// file is an error. If the original configuration is unknown, every value counts as an edit.
+    /// Returns the local edits that installing `wanted` would undo. Unless `may_discard` is set, fails if there are any
+    /// such edits or if the file cannot be parsed. If the original configuration is unknown, every value counts as an
+    /// edit.
     pub fn edits_lost(&self, wanted: &Document, may_discard: bool) -> Result<Vec<KeyChange>, Error> {
         let original = self.original.clone().unwrap_or_default();
         let lost = self.document.as_ref().map(|document| original.edits_lost(document, wanted));
@@ -96,8 +97,8 @@ impl Installed {
         self.config.clone().is_none_or(differs) || original.is_some_and(differs)
     }
 
-    /// The suffix for the file's backup. An edited file gets a timestamp, so that the next installation does not
-    /// overwrite its backup.
+    /// Returns the file name suffix for the backup of `vipd.toml`. If the file has local edits, the suffix includes a
+    /// timestamp, so that the next installation does not overwrite the backup.
     pub fn suffix_of_copy(&self) -> String {
         if self.is_untouched {
             return ".old".to_owned();

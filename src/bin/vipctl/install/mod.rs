@@ -28,7 +28,8 @@ use crate::{Output, duration, render};
 
 const SOCKET_KEY: &str = "health.haproxy_socket";
 
-/// The path and text of a drop-in that removes HAProxy's user group from the unit. A witness does not have that group.
+/// The path and text of a systemd drop-in for witnesses. It removes `haproxy` from the unit's supplementary groups,
+/// because that Unix group may not exist on a witness.
 const WITNESS_DROP_IN: (&str, &str) = (
     "/etc/systemd/system/vipd.service.d/witness.conf",
     "[Service]\nSupplementaryGroups=\nSupplementaryGroups=vipd-tls\n",
@@ -54,7 +55,7 @@ pub struct Arguments {
     /// Replace vipd.toml and the CA too, and keep copies. It restarts vipd only if a reload is not enough
     #[arg(long)]
     replace_all: bool,
-    /// Go on although edits that were made on this host are lost
+    /// Proceed even if local edits on this host would be lost
     #[arg(long, requires = "replace_all")]
     discard_edits: bool,
     /// Check everything and show what would change, but change nothing
@@ -72,9 +73,9 @@ pub struct Arguments {
 struct Page {
     member: String,
     dry_run: bool,
-    /// What changes in an existing vipd.toml.
+    /// The keys that change in the existing `vipd.toml`.
     changes: Vec<KeyChange>,
-    /// The edits on this host that are lost.
+    /// The local edits that the installation discards.
     discarded: Vec<KeyChange>,
     written: Vec<PathBuf>,
     /// `start`, `reload` or `restart`.
@@ -104,7 +105,7 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
         _ => {
             let plan =
                 write_configuration(&bundle, installed.as_ref(), arguments, &network, &mut page).await?;
-            // A vipd that has no group yet defers reloads, so it needs a restart to apply any changed file.
+            // vipd defers reloads until it has joined a group. Until then, only a restart applies changed files.
             let is_stale = running.as_ref().map_or(!plan.files.is_empty(), Running::awaits_restart);
             Plan { needs_restart: plan.needs_restart || is_stale, ..plan }
         }
@@ -118,8 +119,8 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
         }
         changes::apply(&plan.files, || host::activate(verb)).inspect_err(|_| host::restore(was_running))?;
     }
-    // Print the summary before the wait. JSON is printed afterwards, because it must be a single value that includes
-    // the wait's result.
+    // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
+    // the wait fails.
     if output == Output::Table {
         render::print(&summary(&page))?;
     }
@@ -226,8 +227,8 @@ fn refuse_losing_a_ca(path: &Path, bundled: &str) -> Result<(), Error> {
     ))
 }
 
-/// Checks that each TLS path in `config` is a TLS file in `/etc/vipd`, or is already used by `installed`. Otherwise a
-/// bundle could make root overwrite arbitrary files.
+/// Validates the TLS paths in `config`, so that a bundle cannot make root overwrite arbitrary files. Each path must be
+/// in `/etc/vipd` and have a TLS extension such as `.pem`. Paths that `installed` already uses are also allowed.
 fn check_tls_paths(config: &Config, installed: Option<&Config>) -> Result<(), Error> {
     let paths = |config: &Config| {
         let tls = config.tls.clone();

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// `systemctl reload` returns before new health checks have a result.
 const PROOF_PERIOD: Duration = Duration::from_secs(3);
 
-/// A vipd that belongs to a group.
+/// A handle to the local vipd. It exists only if vipd is running and has joined a group.
 pub struct Running {
     client: Client,
     status: Status,
@@ -30,7 +30,7 @@ impl Running {
         Some(Self { client, status })
     }
 
-    /// Whether an earlier reload found changed keys that only a restart applies.
+    /// Returns true if an earlier reload found configuration changes that require a restart.
     pub fn awaits_restart(&self) -> bool {
         self.status.members.iter().any(|m| m.name == self.status.seen_by && !m.restart_for.is_empty())
     }

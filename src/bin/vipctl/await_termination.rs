@@ -18,8 +18,9 @@ use crate::{Output, duration, idle, in_service, status};
 
 /// Wait until Auto Scaling terminates this host, and no client needs it any more
 ///
-/// Run it on the host, and complete the termination hook when it returns. Without a notice it waits for ever. It fails
-/// if vipd does not answer, so start it again then. It does not wait if every other host leaves too.
+/// Run it on the host, and complete the termination hook when it returns. It waits indefinitely for the termination
+/// notice. If vipd does not respond, the command fails and should be run again. It does not wait for clients if all
+/// other hosts are leaving too.
 #[derive(Args)]
 #[command(after_help = "\
 Example:

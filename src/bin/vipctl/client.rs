@@ -1,9 +1,10 @@
 //! Finds a member that answers.
 //!
-//! The endpoints are tried in order. A member counts as reached when it has *answered*, not when the connection was
-//! accepted, because the kernel accepts for a frozen process too. So each member is first asked for its own view
-//! (`StatusRequest.local`). That request is cheap for the member, and `status` shows this view if the leader does not
-//! answer. A request that changes something is then sent once, to that one member.
+//! The endpoints are tried in order. An accepted connection does not prove that a member is alive, because the kernel
+//! also accepts connections for a frozen process. So vipctl first requests the member's local status
+//! (`StatusRequest.local`), and waits for a response. That request is cheap for the member. The local status is also
+//! the fallback for `vipctl status` if the leader does not respond. A mutating request is sent only once, and only to
+//! the chosen member.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ const LONGEST_TRY: Duration = Duration::from_secs(2);
 // timeout could become too short.
 const MOST_ENDPOINTS: usize = 64;
 
-/// The endpoints, checked but not yet connected to.
+/// A list of validated endpoints. Creating a `Client` does not open a connection.
 pub struct Client {
     targets: Vec<Target>,
     timeout: Duration,
@@ -42,7 +43,7 @@ pub struct Client {
 struct Target {
     name: String,
     endpoint: Endpoint,
-    /// With TLS: this end's credentials, and `host:port`.
+    /// The client's TLS credentials and the member's `host:port`. `None` if the endpoint does not use TLS.
     secure: Option<(Arc<Credentials>, String)>,
 }
 
@@ -52,17 +53,17 @@ impl Target {
     }
 }
 
-/// A member that has answered.
+/// A connection to a member that has responded.
 pub struct Session {
     admin: AdminClient<Channel>,
     /// The endpoint as the operator wrote it.
     pub endpoint: String,
-    /// The member's own view at the time it was reached. `None` if the member returned none.
+    /// The local status that the member returned when vipctl connected, if any.
     pub local: Option<Status>,
 }
 
 impl Client {
-    /// Checks the endpoints and reads the certificates. Every error here is wrong usage.
+    /// Validates the endpoints and loads the certificates. All failures are reported as usage errors.
     pub fn new(global: &Global) -> Result<Self, Error> {
         let names: Vec<&str> = global.endpoints.iter().map(|e| e.trim()).filter(|e| !e.is_empty()).collect();
         if names.is_empty() {
@@ -100,8 +101,9 @@ impl Client {
         Instant::now() + (self.timeout / 2).min(LONGEST_TRY)
     }
 
-    /// Connects to the first member that answers within its share of the timeout and has a majority. If no member has a
-    /// majority, uses the first that answered. If no member answers, the error lists the cause for each endpoint.
+    /// Connects to the first member that responds and has a quorum. Each endpoint gets a share of the timeout. If no
+    /// member has a quorum, falls back to the first member that responded. If no member responds, the error lists the
+    /// cause for each endpoint.
     pub async fn connect(&self, deadline: Instant) -> Result<Session, Error> {
         self.connect_to(deadline, Session::has_majority).await
     }
@@ -116,8 +118,8 @@ impl Client {
         deadline: Instant,
         is_wanted: impl Fn(&Session) -> bool,
     ) -> Result<Session, Error> {
-        // Divide the timeout into one share per endpoint plus one, so that time is left for the request itself even
-        // after the last endpoint.
+        // Split the timeout into equal shares: one for each endpoint, and one extra. The extra share leaves time for
+        // the actual request, even if only the last endpoint responds.
         let shares = u32::try_from(self.targets.len()).unwrap_or(u32::MAX).saturating_add(1);
         let share = (self.timeout / shares).min(LONGEST_TRY);
         let (mut tried, mut second_choice) = (Vec::new(), None);
@@ -167,7 +169,7 @@ impl Session {
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
-    /// The member's own view, which it returns without asking another member.
+    /// Fetches the member's local status. The member responds without contacting other members.
     pub async fn own_status(&mut self, deadline: Instant) -> Result<Status, Error> {
         let call = self.admin.get_status(StatusRequest { local: true });
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
@@ -191,7 +193,7 @@ impl Session {
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
-    /// Asks for a switchover, once. The request is never repeated, and never sent to another member.
+    /// Requests a switchover. The request is never retried, on this member or any other.
     pub async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest,
@@ -204,7 +206,7 @@ impl Session {
         })
     }
 
-    /// Gives an order, once. The request is never repeated, and never sent to another member.
+    /// Sends an order, such as drain or pause. The request is never retried, on this member or any other.
     pub async fn order(&mut self, request: OrderRequest, deadline: Instant) -> Result<StandingOrders, Error> {
         let call = self.admin.order(request);
         answer(deadline, call).await.map_err(|none| none.of_a_change(&self.endpoint))
@@ -218,7 +220,7 @@ impl Session {
         answer(deadline, call).await.map_err(|none| none.of_a_question(&self.endpoint))
     }
 
-    /// Asks for a change of the members, once. The request is never repeated, and never sent to another member.
+    /// Requests a membership change. The request is never retried, on this member or any other.
     pub async fn change_members(
         &mut self,
         request: MembersRequest,
@@ -229,7 +231,7 @@ impl Session {
     }
 }
 
-/// Why there is no result.
+/// The reason why a request failed.
 enum NoResult {
     /// The member answered with an error.
     Answered(tonic::Status),
@@ -255,7 +257,7 @@ impl NoResult {
         }
     }
 
-    /// The error for a request that changes something. Without a response the outcome is unknown, because the member
+    /// Builds the error for a failed mutating request. Without a response the outcome is unknown, because the member
     /// may have made the change.
     fn of_a_change(self, endpoint: &str) -> Error {
         let next = "see vipctl history -n 1 and vipctl status before you ask again";
@@ -281,14 +283,15 @@ async fn answer<T>(
 ) -> Result<T, NoResult> {
     match timeout_at(deadline, call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
-        // A status with a source is a transport error that tonic created locally, not the member's response.
+        // If `status.source()` is set, the status is a local transport error from tonic, not a response from the
+        // member.
         Ok(Err(status)) if status.source().is_some() => Err(NoResult::Broken(why_broken(&status))),
         Ok(Err(status)) => Err(NoResult::Answered(status)),
         Err(_) => Err(NoResult::TimedOut),
     }
 }
 
-/// Connects and asks for the member's own view. Any answer shows that the member is alive, even a refusal.
+/// Connects and requests the member's local status. Even an error response shows that the member is alive.
 async fn reach(target: &Target) -> Result<Session, String> {
     let mut admin = AdminClient::new(channel(target).await?);
     let local = match admin.get_status(StatusRequest { local: true }).await {
@@ -302,7 +305,7 @@ async fn reach(target: &Target) -> Result<Session, String> {
     Ok(Session { admin, endpoint: target.name.clone(), local })
 }
 
-/// Reads your certificate, and the CA that must have issued the members' certificates.
+/// Loads the user's certificate and key, and the CA for verifying members' certificates.
 fn tls(global: &Global) -> Result<Arc<Credentials>, Error> {
     let lacks = |what: &str| {
         let cause = format!("https needs {what}");

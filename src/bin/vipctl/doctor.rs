@@ -21,13 +21,13 @@ const DEFAULT_CONFIG: &str = "/etc/vipd/vipd.toml";
 ///
 /// Each member examines itself: its EC2 permissions (by DryRun), the source/dest check, the route tables, the VIP's
 /// address, the clock, sysctls, HAProxy's bind lines, network agents, and its scheduling priority. Each member also
-/// connects to the others' service ports, which shows a host firewall. The group as a whole is checked too.
+/// connects to the others' service ports, to detect a host firewall. The group as a whole is checked too.
 ///
 /// Each finding has a level. ok: all is well. warn: something is wrong or could not be verified. fail: the next
-/// failover would fail, at least one to that member. The exit code is 1 if there is a fail.
+/// failover would fail, at least if that member is its target. The exit code is 1 if any finding has the level fail.
 ///
-/// Only a few DryRuns are made, because failovers need EC2's budget: four tables per member, every 15 seconds, and
-/// never near a move. Older results are shown with their age.
+/// DryRuns are limited, because they use up EC2 request capacity that failovers need. Each member checks at most four
+/// tables every 15 seconds, and none close to a move. Older results are shown with their age.
 ///
 /// If this host's vipd does not answer, vipctl examines its configuration and the host, and exits with 5.
 #[derive(Args)]
@@ -37,7 +37,7 @@ Examples:
   vipctl doctor --all
   vipctl doctor -o json | jq '.findings[] | select(.level != \"ok\")'")]
 pub struct Arguments {
-    /// List the checks that have passed too. Output to a pipe always has them
+    /// Also list the checks that passed. Piped output always includes them
     #[arg(long)]
     all: bool,
     /// The file to examine if vipd does not answer. For root and the default endpoint it is /etc/vipd/vipd.toml
@@ -48,7 +48,7 @@ pub struct Arguments {
 #[derive(Serialize)]
 struct Page<'a> {
     cluster: &'a str,
-    /// The worst level.
+    /// The most severe level among the findings.
     verdict: &'a str,
     findings: &'a [Finding],
     /// The connection error, if vipd was unreachable.
@@ -59,7 +59,8 @@ struct Page<'a> {
 pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Error> {
     let client = Client::new(global)?;
     let deadline = client.deadline();
-    // Only root may conclude that vipd is stopped. Other users may be unable to open the socket of a running vipd.
+    // Only root can safely assume that an unreachable vipd is stopped. Other users may simply lack permission to
+    // open its socket.
     let is_local_root = global.endpoints == [DEFAULT_ENDPOINT] && rustix::process::geteuid().is_root();
     let default_config = is_local_root.then_some(Path::new(DEFAULT_CONFIG));
     let (diagnosis, error) =
@@ -121,7 +122,8 @@ fn together<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<(&'a Finding
     all
 }
 
-/// Problems come first, each with its reason and what to do. With `lists_passed` the other checks follow, one per line.
+/// Formats the diagnosis as text. Problems come first, each with an explanation and a fix. If `lists_passed` is set,
+/// the checks that passed follow, one per line.
 fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
     let width = Width::of_stdout();
     let [fail, warn, ok] = [Level::Fail, Level::Warn, Level::Ok].map(|level| count(diagnosis, level));

@@ -33,9 +33,9 @@ pub struct Arguments {
     force: bool,
     /// Then wait until the member serves no connection any more, and show how many are left
     ///
-    /// After a planned move the former owner goes on serving its connections, for relay.limit_s at most. What is open
-    /// then is reset. It also waits while clients' packets still follow the old routes to the member. With zonal routing
-    /// there is no limit.
+    /// After a planned move the former owner keeps serving its connections for up to relay.limit_s, and then resets any
+    /// that remain. With zonal routing there is no time limit. The command also waits until client packets stop
+    /// following the old routes to the member.
     #[arg(long)]
     until_idle: bool,
 }
@@ -49,7 +49,8 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
         return order::give(client, output, request, Some(wait), &words).await;
     }
     let orders = order::ask(client, request, Some(wait)).await?;
-    // JSON is printed only after the wait, because the output must be a single value that includes the wait's result.
+    // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
+    // the wait fails.
     if output == Output::Table {
         order::show(output, &orders, &words)?;
     }

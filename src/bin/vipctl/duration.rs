@@ -1,4 +1,4 @@
-//! Times on the command line: a whole number and its unit.
+//! Parses durations on the command line: a whole number and its unit.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub enum Wrong {
     TooLong,
 }
 
-/// Reads `500ms`, `5s` or `2m`: more than 0, at most an hour.
+/// Parses a duration such as `500ms`, `5s` or `2m`. It must be greater than zero and at most one hour.
 pub fn parse(text: &str) -> Result<Duration, Wrong> {
     let end_of_number = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(end_of_number);

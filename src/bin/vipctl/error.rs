@@ -64,7 +64,8 @@ impl Error {
         Self { kind, cause: cause.into(), next: next.into() }
     }
 
-    /// The error that a member answered with: its `Failure`, or the bare status if it sent none.
+    /// Converts a member's gRPC error. Uses the `Failure` in the status details if there is one, and otherwise the
+    /// status code and message.
     pub fn from_status(endpoint: impl Display, status: &tonic::Status) -> Self {
         if let Some(failure) = Failure::decode(status.details()).ok().filter(|f| !f.cause.is_empty()) {
             return Self::new(Kind::parse(&failure.kind), failure.cause, failure.next);
@@ -94,13 +95,13 @@ impl Error {
         }
     }
 
-    /// The cause and the next step, for people.
+    /// Formats the cause and the suggested next step as human-readable text.
     pub fn in_words(&self, width: Width) -> String {
         let cause = width.paragraph(&format!("{} ", tone(Tone::Bad, "error:")), &render::clean(&self.cause));
         cause + &width.paragraph(&format!("{} ", tone(Tone::Bold, "next:")), &render::clean(&self.next))
     }
 
-    /// One line of JSON.
+    /// Formats the error as one line of JSON.
     pub fn as_json(&self) -> String {
         let json = serde_json::to_string(&Envelope { error: self }).unwrap_or_default();
         format!("{json}\n")

@@ -10,16 +10,17 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::render::{self, Column, Tone, clean, dash, ms, tone};
 
-/// Show past moves, newest first, and where the time of each went
+/// Show past moves, newest first, with the duration of each phase
 ///
 /// The moves come from the asked member's copy of the log. The first line names that member. If it has no quorum, a
 /// second line warns that newer moves may be missing. With -o json only the list is printed. If there are many moves
-/// and many route tables, the older moves are shown without EC2's request ids. request_ids_left_out is their number.
+/// and many route tables, the older moves are shown without EC2's request ids. The field request_ids_left_out counts
+/// the omitted ids.
 ///
 /// With zonal routing, a reassignment is listed whenever route tables or Elastic IPs go to another member.
 ///
-/// The new owner measures the times. A failover counts from the last message of the old owner. So does a switchover,
-/// whose last message comes after the old owner's verdict on HAProxy and after the end of its own calls to EC2.
+/// The new owner times each move, starting from the old owner's last message. In a switchover, the old owner sends that
+/// message only after it has judged HAProxy's health and finished its own EC2 calls.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -43,8 +44,8 @@ pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Resu
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns a header that names the member that supplied the moves. The header warns if the member has no quorum,
-/// because the member's copy of the log may then lack newer moves.
+/// Returns a header showing which member supplied the history. The header warns if the member has no quorum, because
+/// the member's copy of the log may then lack newer moves.
 fn seen_by(member: Option<&Status>) -> String {
     let Some(member) = member else { return String::new() };
     let name = clean(&member.seen_by);

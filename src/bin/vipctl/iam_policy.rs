@@ -17,10 +17,11 @@ use crate::{Global, render};
 
 /// Print the smallest AWS policy for this configuration, as JSON
 ///
-/// A member makes it, because it knows its region, account and ENIs. With --config it is made from a file, and what
-/// neither the file nor an option says becomes a `*`. So do the ENIs, also while a member's is not known. IAM can limit
-/// ReplaceRoute to route tables, by ARN or by tag, but not to single routes. So whoever has the role can change any route
-/// of those tables. The policy never contains DeleteRoute.
+/// By default a running member generates the policy, because it knows the region, account and ENIs. With --config the
+/// policy is generated from a file, and any value not given in the file or as an option becomes `*`. The ENIs become
+/// `*` with --config, or while any member's ENI is unknown. IAM can limit ReplaceRoute to route tables, by ARN or by
+/// tag, but not to single routes. So whoever has the role can change any route of those tables. The policy never
+/// contains DeleteRoute.
 ///
 /// With aws.assume_role_arn there are two roles. Then an object with both policies is printed, or one policy with
 /// --role.
@@ -106,7 +107,7 @@ pub async fn run(global: &Global, arguments: Arguments) -> Result<ExitCode, Erro
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns warnings that the policy from a running member may be incomplete. `status` is that member's local status.
+/// Returns warnings if `policies` may be incomplete. `status` is the local status of the member that generated them.
 fn caveats(status: Option<&Status>, policies: &IamPolicies) -> String {
     let Some(status) = status else { return String::new() };
     let matters = |difference: &Difference| matches!(difference.what, Setting::Tables | Setting::ElasticIps);
@@ -129,7 +130,7 @@ fn caveats(status: Option<&Status>, policies: &IamPolicies) -> String {
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }
 
-/// The group's `vipd.toml` in `dir` or a directory below it.
+/// Finds and loads the `vipd.toml` for `cluster`. Searches `dir` and its immediate subdirectories.
 fn file_of(dir: &Path, cluster: &str) -> Option<(PathBuf, Config)> {
     let of_groups = dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     [dir.to_owned()].into_iter().chain(of_groups).find_map(|dir| {
@@ -139,7 +140,8 @@ fn file_of(dir: &Path, cluster: &str) -> Option<(PathBuf, Config)> {
     })
 }
 
-/// Looks for the group's `vipd.toml` under `dir`. Returns its path if the file needs a policy other than `in_force`.
+/// Looks for the group's `vipd.toml` under `dir`, and derives the IAM policies from it. Returns the file's path if
+/// those policies differ from `in_force`.
 fn file_with_another_policy(dir: &Path, cluster: &str, in_force: &IamPolicies) -> Option<PathBuf> {
     let (file, config) = file_of(dir, cluster)?;
     let of_file = texts(&config.iam_policies(&Whereabouts::default())).ok()?;
@@ -147,7 +149,7 @@ fn file_with_another_policy(dir: &Path, cluster: &str, in_force: &IamPolicies) -
     (essence(&of_file) != essence(in_force)).then_some(file)
 }
 
-/// One action on one resource that a policy allows.
+/// A single permission in a policy: one action on one resource.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct Grant {
     action: String,
@@ -158,7 +160,8 @@ pub struct Grant {
 type Condition = BTreeMap<String, BTreeMap<String, String>>;
 
 impl Grant {
-    /// Removes the region, the account and the interface id from the resource. Only a running member knows them.
+    /// Strips the region, account and interface id from the resource's ARN. Only a running member knows these values,
+    /// so they must be ignored when comparing its live policy with a policy derived from a file.
     fn anywhere(self) -> Self {
         let resource = self.resource.rsplit(':').next().unwrap_or_default();
         let resource =

@@ -15,10 +15,10 @@ use crate::{render, status};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often progress is written into a file or a pipe.
+/// The interval between progress lines when the output is a file or a pipe.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The wait fails if no member with a quorum has answered for this long.
+/// How long to keep polling without a response from a member that has a quorum. After this time the wait fails.
 const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 
 /// vipd resets the remaining connections when `relay.limit_s` expires. Connections that were last seen within this many
@@ -54,9 +54,10 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
                 if is_zonal(&view.status) && !found.reachable && !has_counted {
                     return Err(uncounted(member));
                 }
-                // A connection count of zero may be premature, because a member that has just started does not know the
-                // other members' connections yet. A former owner's count is complete once it has removed the VIP from
-                // its host. With zonal routing, the count is complete once it reports `counted`.
+                // Do not trust a connection count of zero until counting is complete. If the polled member has just
+                // started, it does not know the other members' connections yet. With single routing, counting is
+                // complete once the drained member has removed the VIP from its host. With zonal routing, it is
+                // complete once the drained member reports `counted`.
                 let is_counting = |relay: &RelayState| {
                     if is_zonal(&view.status) { !relay.counted } else { found.vip_local }
                 };
@@ -143,8 +144,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Prints progress. On a terminal each line overwrites the previous one. Elsewhere a line is printed when the
-    /// obstacle changes, or after `PROGRESS_INTERVAL`.
+    /// Prints progress. On a terminal each line overwrites the previous one. In a file or pipe, a line is printed only
+    /// when `obstacle` changes, or after `PROGRESS_INTERVAL`.
     fn tell(&mut self, obstacle: Obstacle, line: &str) {
         let is_known =
             self.told.is_some_and(|(told, at)| told == obstacle && at.elapsed() < PROGRESS_INTERVAL);

@@ -16,8 +16,9 @@ use crate::{Output, duration};
 
 /// Succeed once the asked member votes, has caught up, can serve the VIP and could start again
 ///
-/// Run it on a host that was replaced or upgraded, before the next host goes: until then the group may not lose another
-/// member. Otherwise it says what is lacking and exits 4. /in-service on the metrics port answers the same.
+/// Run it after replacing or upgrading a host, before you move on to the next host. Until it succeeds, the group must
+/// not lose another member. If the member is not in service, the command prints the reason and exits 4. /in-service on
+/// the metrics port gives the same result.
 #[derive(Args, Default)]
 #[command(after_help = "\
 Examples:
@@ -31,7 +32,7 @@ pub struct Arguments {
     /// Ask only whether the member votes, even if it cannot serve
     #[arg(long)]
     pub votes: bool,
-    /// How long to wait for it, also for vipd to start: 500ms, 30s, 5m
+    /// How long to keep retrying, including the time for vipd to start: 500ms, 30s, 5m
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub wait: Option<Duration>,
 }
@@ -80,13 +81,13 @@ pub async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, 
     Ok(members.into_iter().map(|m| m.name.clone()).collect())
 }
 
-/// The member's own view. If the member has none yet, the error says why.
+/// Returns the member's local status. If the member has no status yet, the error explains why.
 pub async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status, Error> {
     if let Some(status) = session.local.take() {
         return Ok(status);
     }
     session.status(deadline).await.map_err(|error| match error.kind {
-        // The member belongs to no group yet.
+        // Here `NoQuorum` means that the member has not joined a group yet.
         Kind::NoQuorum => Error { kind: Kind::Refused, cause: format!("not in service: {error}"), ..error },
         _ => error,
     })

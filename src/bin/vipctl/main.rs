@@ -1,4 +1,5 @@
-//! vipctl, the operators' program. It asks any member, prints the answer, and reports the result by its exit code.
+//! vipctl, the command-line tool for operators. It sends a request to any member, prints the response, and reports the
+//! outcome in its exit code.
 //!
 //! ```text
 //! main (arguments) -> client (which member answers) -> a command (what to ask) -> render (how it looks)
@@ -88,7 +89,7 @@ pub struct Global {
     #[arg(env = "VIPCTL_ENDPOINTS", hide_env_values = true)]
     #[arg(default_value = DEFAULT_ENDPOINT)]
     pub endpoints: Vec<String>,
-    /// The CA that issued the members' certificates, PEM. https:// needs it and the next two options
+    /// The CA that issued the members' certificates, PEM. An https:// endpoint needs --ca, --cert and --key
     #[arg(long, value_name = "FILE", global = true, env = "VIPCTL_CA", hide_env_values = true)]
     pub ca: Option<PathBuf>,
     /// Your certificate, an operator's or a viewer's, PEM
@@ -120,7 +121,7 @@ pub struct Global {
     pub timeout: Duration,
 }
 
-/// Output for people or for programs.
+/// The output format: human-readable text or JSON.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
     Table,
@@ -163,7 +164,7 @@ fn main() -> ExitCode {
         Err(wrong) => return wrong_usage(&usage::as_in_help(wrong)),
     };
     let output = cli.global.output;
-    // There is one connection at a time, so a second thread would have nothing to do.
+    // A single-threaded runtime is enough, because vipctl talks to one member at a time.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

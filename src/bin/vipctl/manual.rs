@@ -1,4 +1,4 @@
-//! `vipctl manual`, for the package
+//! `vipctl manual` generates the man pages for the package.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -30,14 +30,14 @@ pub struct Arguments {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// List the members, and who of them votes
+    /// List the members, and show which of them vote
     #[command(after_help = "Example:\n  vipctl member list -o json | jq '.members[] | select(.voter)'")]
     List,
     /// Add a new member as a learner: it receives the log and does not vote
     ///
-    /// Start its vipd before or meanwhile. Its file must list all members and itself. The command returns when the new
-    /// member has the log. It is refused (exit 4) if another member has this name or address, or if the new member does
-    /// not appear within --wait.
+    /// Start the new member's vipd before or while this command runs. Its vipd.toml must list all members, including
+    /// itself. The command returns when the new member has the log. It is refused (exit 4) if another member has this
+    /// name or address, or if the new member does not appear within --wait.
     #[command(after_help = "Example:\n  vipctl member add az-d --peer 10.0.4.10:7400 --wait 1m")]
     Add {
         /// The new member, as its own vipd.toml names it
@@ -82,7 +82,7 @@ Examples:
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
         wait: Duration,
     },
-    /// Put a new member in the place of an old one, in one change
+    /// Replace an old member with a new one, in a single change
     ///
     /// This is add, promote and remove together, but the number of voters never changes. Without NEW the member keeps
     /// its name and gets another address. Its old process must not run any more.
@@ -111,7 +111,7 @@ Examples:
     },
 }
 
-/// The properties of a new member, until its own file reports them.
+/// The initial settings of a new member. They apply until the member reports the settings from its own `vipd.toml`.
 #[derive(Args)]
 struct New {
     /// The address at which the other members reach it

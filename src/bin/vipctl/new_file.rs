@@ -13,7 +13,7 @@ pub fn exists(path: &Path) -> Error {
     Error::new(Kind::Refused, cause, "move it away, or name another place")
 }
 
-/// Writes a file that is not there yet.
+/// Creates a new file. Fails if `path` already exists.
 pub fn create(path: &Path, content: impl AsRef<[u8]>, mode: u32) -> Result<(), Error> {
     let failed = |error: std::io::Error| match error.kind() {
         ErrorKind::AlreadyExists => exists(path),

@@ -12,8 +12,8 @@ use crate::order::{self, Order};
 
 /// Keep the VIP where it is, until resume
 ///
-/// The VIP does not move because of health or failback, nor for an operator without --force. A failover from a dead
-/// leader still happens, and an owner whose vipd is stopped still hands over.
+/// Health checks and failback no longer move the VIP, and manual moves need --force. A failover from a dead leader
+/// still happens, and an owner whose vipd is stopped still hands over.
 #[derive(Args)]
 #[command(after_help = "Example:\n  vipctl pause")]
 pub struct Arguments {}

@@ -30,8 +30,8 @@ pub async fn while_read(command: impl Future<Output = Result<ExitCode, Error>>) 
     }
 }
 
-/// Returns when the last reader of the pipe on standard output has closed it. The kernel reports that at once
-/// (poll(2)), whereas the next write may be days away.
+/// Waits until the read end of the standard output pipe is closed. poll(2) reports this immediately. Waiting for a
+/// write to fail instead could take days.
 async fn pipe_closed() {
     let out = std::io::stdout();
     let is_pipe = rustix::fs::fstat(&out).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_fifo());

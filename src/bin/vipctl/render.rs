@@ -1,7 +1,7 @@
 //! Formats the output: paragraphs, tables, waterfalls and colours.
 //!
-//! `tone` marks a colour by one zero-width character on either side of the text, so that columns are measured
-//! correctly. When the text is printed, each mark becomes an escape sequence, or nothing.
+//! `tone` colours text by enclosing it in zero-width marker characters, which do not affect column widths. When the
+//! text is printed, the markers are converted to escape sequences, or removed if colour is disabled.
 
 use std::io::{ErrorKind, IsTerminal as _, Write};
 use std::os::fd::AsFd;
@@ -51,7 +51,8 @@ pub fn tone(tone: Tone, text: &str) -> String {
     }
 }
 
-/// Text from the network, on one line and without control characters.
+/// Sanitizes text from the network for display. Replaces newlines and other control characters with spaces, and removes
+/// colour markers.
 pub fn clean(text: &str) -> String {
     let ours = |c: char| c == END || TONES.iter().any(|(_, mark, _)| *mark == c);
     text.chars().filter(|c| !ours(*c)).map(|c| if c.is_control() { ' ' } else { c }).collect()
@@ -67,7 +68,7 @@ pub fn dash(text: &str) -> String {
 #[derive(Clone, Copy, Debug)]
 pub struct Width(Option<usize>);
 
-/// Ends a line in the middle of a command, so that the command can still be pasted into a shell.
+/// The shell's line continuation. It is appended where a command is wrapped, so that the command can still be pasted.
 const CONTINUED: &str = " \\";
 
 impl Width {
@@ -108,7 +109,7 @@ impl Width {
         wrapped
     }
 
-    /// A [`table`] whose last column is text, which wraps.
+    /// Like [`table`], but wraps the text in the last column to fit the terminal.
     pub fn table(self, columns: &[Column], mut rows: Vec<Vec<String>>) -> String {
         let Some((Column(head, _), others)) = columns.split_last() else { return String::new() };
         let texts: Vec<String> = rows.iter_mut().map(|row| row.pop().unwrap_or_default()).collect();
@@ -133,7 +134,7 @@ impl Column {
     }
 }
 
-/// A table without borders, two spaces between columns, ending in a newline.
+/// Formats a borderless table with two spaces between columns. The result ends in a newline.
 pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -163,7 +164,7 @@ pub fn ms(value: f64) -> String {
     }
 }
 
-/// The kind of a move: failover, switchover, first or reassignment. A failover stands out.
+/// Formats the move's kind: `failover`, `switchover`, `first` or `reassignment`. A failover gets the warning colour.
 pub fn move_kind(m: &Move) -> String {
     tone(if m.kind == ledger::Kind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
 }
@@ -204,7 +205,8 @@ pub fn move_in_words(m: &Move) -> String {
 // The width of a full bar. Together with the phase's name and duration, a line of the waterfall is 68 columns wide.
 const BAR_WIDTH: usize = 46;
 
-/// One line for each phase that took place. Its bar starts where the phase began, and is as long as it took.
+/// Draws a waterfall chart with one bar for each phase of the move. A bar's offset shows when the phase began, and its
+/// length shows the duration.
 pub fn waterfall(m: &Move) -> String {
     let Some(p) = &m.phases_ms else {
         return String::new();
@@ -263,7 +265,7 @@ fn as_json<T: Serialize>(
     Ok(format!("{text}\n"))
 }
 
-/// Prints to standard output, in colours on a terminal.
+/// Prints to standard output, using colour if it is a terminal.
 pub fn print(text: &str) -> Result<(), Error> {
     let out = std::io::stdout();
     print_bytes(paint(text, AutoStream::choice(&out)).as_bytes())
@@ -285,7 +287,7 @@ pub fn print_bytes(bytes: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// Prints to standard error, in colours on a terminal.
+/// Prints to standard error, using colour if it is a terminal.
 pub fn complain(text: &str) {
     let err = std::io::stderr();
     let text = paint(text, AutoStream::choice(&err));
@@ -293,12 +295,13 @@ pub fn complain(text: &str) {
     let _ = err.lock().write_all(text.as_bytes());
 }
 
-/// Prints an error's JSON. If that fails, only the exit code reports the error.
+/// Writes `text` to standard output, ignoring write failures. If a JSON error report is lost this way, the exit code
+/// still signals the error.
 pub fn say_last(text: &str) {
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
 }
 
-/// `1 connection`, `87 connections`
+/// Formats a connection count, such as `1 connection` or `87 connections`.
 pub fn connections(count: u64) -> String {
     format!("{count} connection{}", if count == 1 { "" } else { "s" })
 }
@@ -324,7 +327,7 @@ pub fn redraw(page: &str) -> Result<(), Error> {
     const WRAP: &str = "\x1b[?7h";
     let page = match rustix::termios::tcgetwinsize(std::io::stdout()) {
         Ok(size) if size.ws_row > 0 => within(page, size.ws_row.into()),
-        // The height of the window is not known.
+        // Do not truncate the page if the window's height is unknown.
         Ok(_) | Err(_) => page.to_owned(),
     };
     let page = paint(&page, AutoStream::choice(&std::io::stdout()));

@@ -9,7 +9,7 @@ use vipd::model::WallMs;
 use crate::error::{Error, Kind};
 use crate::new_file::{create, exists};
 
-/// The CA's certificate and key, in its directory.
+/// The file names of the CA's certificate and key.
 pub const CA_CERT: &str = "ca.pem";
 pub const CA_KEY: &str = "ca.key";
 
@@ -19,7 +19,7 @@ pub const CRL: &str = "crl.pem";
 /// The subdirectory of the CA's directory that holds a copy of each issued certificate.
 pub const ISSUED: &str = "issued";
 
-/// A certificate is valid from an hour ago, because a member's clock may be behind this host's.
+/// Certificates are backdated by one hour, because a member's clock may be behind this host's.
 const BACKDATED_MS: u64 = 3_600_000;
 
 pub const DAY_MS: u64 = 86_400_000;
@@ -30,9 +30,9 @@ pub fn moment(at: WallMs) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-/// Returns the number of whole days left before `until`, or a negative number if that time has passed. The instant
-/// `until` itself counts as expired. This makes a new 90-day certificate show 89 days consistently, even in the
-/// millisecond in which it was issued.
+/// Returns the number of whole days left before `until`, or a negative number if that time has been reached. One
+/// millisecond is subtracted before rounding down. Otherwise a new 90-day certificate would show either 90 or 89 days,
+/// depending on whether the clock had advanced since it was issued.
 pub fn days_left(until: WallMs) -> i64 {
     let now = vipd::clock::wall().0;
     let ms = i64::try_from(until.0.abs_diff(now)).unwrap_or(i64::MAX);
@@ -60,8 +60,8 @@ pub fn failed(error: &rcgen::Error) -> Error {
     )
 }
 
-/// Writes a key and its certificate, or neither. Existing files are not touched: an overwritten key is lost, and every
-/// member that uses it needs a new one.
+/// Writes both a key and its certificate, or neither. Fails if either file exists, because an overwritten key cannot be
+/// recovered, and every member that relies on it would need a new key.
 pub fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), Error> {
     for (path, _) in [key, cert] {
         if path.symlink_metadata().is_ok() {
@@ -75,7 +75,7 @@ pub fn write_pair(key: (&Path, &str), cert: (&Path, &str)) -> Result<(), Error> 
     })
 }
 
-/// Makes a directory for keys, which only this user may open.
+/// Creates a directory for keys. Only the current user can access the directory.
 pub fn make_dir(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);

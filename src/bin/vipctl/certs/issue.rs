@@ -21,8 +21,8 @@ const PERSON_DAYS: u32 = 90;
 /// Issue a certificate and its key
 ///
 /// The files are NAME.pem and NAME.key for a member, and operator-NAME.pem and operator-NAME.key for an operator. A
-/// viewer's are named likewise. To renew a certificate, issue it again into another directory (--out), and put both files
-/// in the place of the old ones. vipd notices that within five seconds.
+/// viewer's are named likewise. To renew a certificate, issue it again into another directory (--out), and replace both
+/// old files with the new ones. vipd picks them up within five seconds.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -39,10 +39,10 @@ pub struct Arguments {
     /// The directory with ca.pem and ca.key
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// The directory for the two files; without it, that of --dir
+    /// The directory for the certificate and the key [default: the same as --dir]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// How many days the certificate is valid, at most as long as the CA [default: a member's as long as the CA, others 90]
+    /// Validity in days, capped at the CA's expiry [default: the maximum for a member, otherwise 90]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
     days: Option<u32>,
     /// The cluster, if ca.pem does not name it (certs init writes it there)
@@ -126,16 +126,16 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Keeps a copy of a new certificate in the CA's directory, so that it can be revoked by its holder's name.
+/// Keeps a copy of a new certificate in the CA's directory, so that `certs revoke` can find it by the holder's name.
 pub fn keep_copy(dir: &Path, identity: &Identity, pair: &Pair) -> Result<(), Error> {
     let name = format!("{}.{}.{}.pem", identity.role.label(), identity.name, vipd::clock::wall().0);
     make_dir(&dir.join(ISSUED))?;
     new_file::replace(&dir.join(ISSUED).join(name), pair.cert.as_bytes(), 0o644, None)
 }
 
-/// The CA in a directory.
+/// A CA, loaded from its directory.
 pub struct Ca {
-    /// The cluster that the CA is for, if `certs init` made it.
+    /// The cluster name in the CA's certificate. `certs init` includes this name, but other CAs may lack it.
     pub cluster: Option<Name>,
     pub subject: String,
     pub issuer: Issuer<'static, KeyPair>,
@@ -205,7 +205,8 @@ impl Ca {
         Ok(Pair { cert: certificate.pem(), key: key.serialize_pem(), until })
     }
 
-    /// The cluster that certificates are issued for.
+    /// Returns the cluster name for new certificates, taken from the CA or from `asked`. Fails if the two conflict, or
+    /// if neither provides a name.
     pub fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
         let file = dir.join(CA_CERT);
         match (&self.cluster, asked) {

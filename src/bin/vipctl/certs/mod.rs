@@ -15,9 +15,9 @@ use crate::error::Error;
 
 /// Make a CA and certificates for members, operators and viewers, and show what they contain
 ///
-/// A certificate names its holder by one URI. The holder of spiffe://CLUSTER/member/NAME may speak Raft on the peer
-/// port, that of spiffe://CLUSTER/operator/NAME may run every command, and that of spiffe://CLUSTER/viewer/NAME those that
-/// change nothing. Keep ca.key on no member: whoever has it can pass for anybody.
+/// A certificate identifies its holder by a URI of the form spiffe://CLUSTER/ROLE/NAME. The role is member, operator or
+/// viewer. A member may speak Raft on the peer port, an operator may run every command, and a viewer may run only
+/// read-only commands. Never store ca.key on a member: whoever has the key can impersonate anybody.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:

@@ -20,9 +20,9 @@ const ROLES: [&str; 3] = ["member", "operator", "viewer"];
 
 /// Revoke certificates: writes crl.pem, for tls.crl of every member
 ///
-/// Name a holder to revoke all of its certificates that the CA's directory has. Certificates that are already in the list
-/// stay there. Once a member has the list, it refuses a revoked certificate, and closes its open connections within an
-/// hour. A holder who stays needs a new certificate.
+/// Name a holder to revoke all of that holder's certificates in the CA's directory. Earlier revocations stay in the
+/// list. Once a member has the list, it rejects revoked certificates, and within an hour it closes open connections
+/// that use them. A holder who still needs access needs a new certificate.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -30,7 +30,8 @@ Examples:
   vipctl certs revoke member az-c --dir edge
   vipctl certs revoke old/az-b.pem old/az-c.pem --dir pki")]
 pub struct Arguments {
-    /// member, operator or viewer, and a name; or certificates' files. Without any, the list is only signed again, or created
+    /// A role (member, operator or viewer) and a name, or certificate files. If omitted, the list is only created or
+    /// re-signed
     #[arg(value_name = "ROLE NAME | FILE")]
     files: Vec<PathBuf>,
     /// The directory with ca.pem and ca.key, where crl.pem is written
@@ -101,7 +102,7 @@ fn summary(list: &List, dir: &Path) -> String {
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }
 
-/// The certificates that the CA has issued, as found in `dir` and `issued/`, without duplicates.
+/// Returns the certificates issued by `ca`, without duplicates. Searches `dir` and its `issued/` subdirectory.
 fn issued_by(ca: &Ca, dir: &Path) -> Vec<Described> {
     let entries =
         [dir.to_owned(), dir.join(ISSUED)].into_iter().filter_map(|dir| dir.read_dir().ok()).flatten();
@@ -164,7 +165,8 @@ fn entry(one: Revoked) -> RevokedCertParams {
     }
 }
 
-/// Reads the certificates that the list already revokes. An unreadable list is an error, so that no revocation is lost.
+/// Reads the existing entries of the revocation list at `path`. An unreadable list is an error, because overwriting it
+/// would lose revocations.
 fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
     let refused = |why: String, next| Error::new(Kind::Refused, format!("{}: {why}", path.display()), next);
     let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \

@@ -56,7 +56,7 @@ impl CheckCommand {
         Ok(Self { program, arguments: words.collect(), child: None })
     }
 
-    /// Dropping the future kills the command.
+    /// Runs the command once, with `limit` as its timeout. Dropping the future kills the command.
     pub async fn run(&mut self, limit: Duration) -> Outcome {
         let mut output = Output::default();
         let Err(failure) = self.try_run(limit, &mut output).await else { return Outcome::Passed };
@@ -104,7 +104,7 @@ impl CheckCommand {
     }
 }
 
-/// Looks for `program` as execvp(3) does.
+/// Returns true if `program` is an executable file. Searches `PATH` as execvp(3) does.
 fn can_be_run(program: &OsStr) -> bool {
     let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
     if program.as_encoded_bytes().contains(&b'/') {
@@ -137,7 +137,7 @@ impl Drop for ProcessGroup {
 struct Output(Vec<u8>);
 
 impl Output {
-    /// Reads everything, so that the command never blocks in a write. Cancel-safe.
+    /// Reads until EOF, so that the command never blocks on a full pipe. Cancel-safe.
     async fn read_to_end(&mut self, pipe: &mut pipe::Receiver) {
         let mut chunk = [0; OUTPUT_MAX_BYTES];
         while let Ok(length @ 1..) = pipe.read(&mut chunk).await {
@@ -157,7 +157,7 @@ impl Output {
         self.0.extend(chunk.iter().take(length.min(room)));
     }
 
-    /// The first line that is not empty. Monitoring plugins and curl put the cause there.
+    /// Returns the first non-empty line, which is where monitoring plugins and curl print the cause of a failure.
     fn first_line(&self) -> Option<String> {
         String::from_utf8_lossy(&self.0)
             .lines()

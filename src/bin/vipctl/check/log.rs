@@ -1,7 +1,7 @@
 //! Prints a line when the check begins to pass or to fail, and when vipd cannot be reached.
 //!
-//! A thread does the writing. If the journal stalls, lines are dropped, because a checker that blocked on its log would
-//! stop reporting, and its member would become unhealthy.
+//! A separate thread writes the lines. If the journal stalls, lines are dropped. Blocking on the log instead would stop
+//! the checker from reporting, which would make the member unhealthy.
 
 use std::sync::mpsc::{SyncSender, sync_channel};
 
@@ -34,7 +34,7 @@ enum Line {
     Stderr(String),
 }
 
-/// A change of the outcome as JSON.
+/// The JSON record that is printed when the check's outcome changes.
 #[derive(Serialize)]
 struct Change<'a> {
     name: &'a str,

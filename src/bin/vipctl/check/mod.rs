@@ -1,5 +1,6 @@
-//! `vipctl check` is the checker of one external check. It runs the command whenever vipd asks, and sends back the
-//! outcome. vipd keeps the timings and counts the results (`health/external/`).
+//! `vipctl check` is the *checker*: the process that runs one external health check for vipd. It runs the command on
+//! each request from vipd, and sends back the outcome. vipd schedules the runs and counts the results
+//! (`health/external/`).
 
 mod command;
 mod log;
@@ -25,8 +26,8 @@ use crate::error::{Error, Kind};
 /// The delay between connection attempts. A freshly started vipd gives its checkers five seconds to connect.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The checker gives up after this many "permission denied" errors in a row. A single denial proves nothing, because
-/// vipd creates the socket first and opens it to other users afterwards.
+/// The checker gives up after this many "permission denied" errors in a row. A single error may be transient, because
+/// vipd sets the socket's permissions only after creating it.
 const DENIALS_MAX: u32 = 10;
 
 /// Run a command as a health check of this host's member
@@ -142,7 +143,8 @@ impl Checker {
                 Request::Run { name, timeout_ms } => (name, Duration::from_millis(timeout_ms)),
                 Request::Refuse(refusal) => return Err(Disconnect::Refused(refusal)),
             };
-            // Remember the name, so that a reconnect asks for the same check even if a reload adds a second one.
+            // Remember the check's name for reconnects. Omitting the name would be ambiguous if a reload added a second
+            // check.
             let name = self.name.insert(name);
             let outcome = tokio::select! {
                 outcome = self.command.run(timeout) => outcome,

@@ -1,4 +1,4 @@
-//! Infers the likely cause of a drill's failed connections from how they failed.
+//! Infers the likely cause of a drill's connection failures from their symptoms.
 
 use serde::Serialize;
 
@@ -40,7 +40,7 @@ const SERVICE: Cause = Cause {
                   compare the members' HAProxy logs.",
 };
 
-/// What is known about a move apart from its connections.
+/// Additional facts about a move that help to explain its connection failures.
 #[derive(Clone, Copy, Default)]
 pub struct Circumstances {
     /// Whether new connections still got no response after traffic had switched to the new routes.
@@ -59,7 +59,8 @@ pub fn of(seen: &Seen, circumstances: Circumstances) -> Vec<Cause> {
     if seen.held_unanswered > 0 || seen.new_failed + seen.held_broken == 0 {
         return Vec::new();
     }
-    // Check forwarding before the symptoms, because a blocked tunnel drops packets just as a security group does.
+    // Blame broken forwarding first. A blocked tunnel drops packets just as a security group does, so the symptoms
+    // alone would point to the wrong cause.
     if circumstances.lacks_forwarding {
         return vec![NOT_FORWARDED];
     }

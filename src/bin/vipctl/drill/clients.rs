@@ -34,7 +34,7 @@ const KEEPALIVE: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Frontend {
     pub address: SocketAddr,
-    /// What to GET. `None`: only connect.
+    /// The path for HTTP GET requests. If `None`, the clients only open TCP connections.
     pub path: Option<PathAndQuery>,
 }
 
@@ -42,12 +42,12 @@ pub struct Frontend {
 pub struct Seen {
     pub new_answered: u64,
     pub new_failed: u64,
-    /// The failed new connections whose SYN got no response.
+    /// The number of new connections that failed because their SYN got no response.
     pub new_unanswered: u64,
-    /// The longest time from a SYN to the answer.
+    /// The slowest response time of a new connection, measured from its SYN.
     pub slowest_ms: f64,
     pub held_kept: u64,
-    /// The held connections that the service closed cleanly, for instance after its own timeout.
+    /// The number of held connections that the service closed cleanly, for instance after its own timeout.
     pub held_closed: u64,
     pub held_broken: u64,
     /// The number of held connections that were reset.
@@ -188,7 +188,7 @@ impl Seen {
 }
 
 impl Frontend {
-    /// Opens a connection, and returns how long its answer took.
+    /// Opens one connection, and sends a request if `path` is set. Returns the elapsed time.
     pub async fn try_once(&self) -> Result<Duration, Failure> {
         let began = Instant::now();
         let stream = self.connect().await?;

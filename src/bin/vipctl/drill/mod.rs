@@ -39,11 +39,12 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Move the VIP away and back, and show what a client sees
 ///
-/// Run it on a client's host, with an operator's certificate. It opens 50 connections a second and holds 10, as further
-/// clients of the real service. It exits with 1 if one of them fails, hangs or is reset, and names the likely cause.
+/// Run it on a client's host, with an operator's certificate. It opens 50 new connections a second to the real service,
+/// and keeps 10 more open. It exits with 1 if any connection fails, hangs or is reset, and names the likely cause.
 ///
-/// With zonal routing it drains the member that serves this host, and undrains it again, also after an error or ^C. A move
-/// of an Elastic IP resets all connections, so it needs --force, and only has to arrive.
+/// With zonal routing it drains the member that serves this host, and undrains it again, also after an error or ^C. A
+/// move of an Elastic IP resets all connections, so it needs --force. Such a move passes if traffic reaches the new
+/// member.
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -76,7 +77,7 @@ pub struct Arguments {
     force: bool,
 }
 
-/// One move, and what became of the clients.
+/// One move of the drill, and its effect on the clients' connections.
 #[derive(Serialize)]
 struct Leg {
     #[serde(rename = "move")]
@@ -104,7 +105,7 @@ struct Drill<'a> {
     output: Output,
     frontend: Frontend,
     is_elastic_ip: bool,
-    /// The members for which the group has reported that forwarding does not work.
+    /// The members whose forwarding does not work, according to the group's status.
     without_forwarding: Vec<String>,
     wait: Duration,
     force: bool,
@@ -157,7 +158,7 @@ fn vip(status: &Status, arguments: &Arguments) -> Result<(IpAddr, bool), Error> 
     })
 }
 
-/// `None` for an Elastic IP that the group has not read yet.
+/// Returns the IP address of `vip`. Returns `None` for an Elastic IP that the group has not yet looked up in EC2.
 fn address_of(vip: &VipRoutes) -> Option<IpAddr> {
     vip.address.parse::<Vip>().ok().map(|vip| vip.ip())
 }
@@ -178,7 +179,7 @@ fn check_options(status: &Status, arguments: &Arguments) -> Result<(), Error> {
 }
 
 impl Drill<'_> {
-    /// Checks that the drill would measure something. Returns the owner.
+    /// Checks the drill's preconditions, and returns the name of the current owner.
     async fn check(&self, status: &Status) -> Result<String, Error> {
         let refused = |cause: String, next| Err(Error::new(Kind::Refused, cause, next));
         let own = vipd::net::survey::network().await.map(|network| network.addresses).unwrap_or_default();
@@ -221,7 +222,7 @@ impl Drill<'_> {
         }
     }
 
-    /// The drill with single routing: two transfers of the leadership.
+    /// Runs the drill for single routing: transfers the leadership to another member, and then back.
     async fn there_and_back(
         &self,
         status: &Status,
@@ -276,14 +277,14 @@ impl Drill<'_> {
     }
 
     async fn likely_causes(&self, moved: &Move, seen: &Seen, has_followed: bool) -> Vec<Cause> {
-        // The move of an Elastic IP is expected to break connections.
+        // Report no cause, because moving an Elastic IP is expected to break connections.
         if self.is_elastic_ip {
             return Vec::new();
         }
         let is_unreachable = has_followed
             && seen.new_unanswered > 0
             && matches!(self.frontend.try_once().await, Err(Failure::Unanswered));
-        // With zonal routing, each end of a move may list several members.
+        // With zonal routing, `from` and `to` may each be a comma-separated list of members.
         let mut members = moved.from.iter().chain([&moved.to]).flat_map(|names| names.split(','));
         let lacks_forwarding = members.any(|name| self.without_forwarding.iter().any(|other| other == name));
         causes::of(seen, Circumstances { is_unreachable, lacks_forwarding })

@@ -16,14 +16,14 @@ use crate::error::{Error, Kind};
 use crate::order::{self, Order};
 use crate::status::{self, View};
 
-/// How long the drain request may stay pending at the leader. The time is short, so that the drain cannot take effect
-/// after the undrain that follows ^C.
+/// How long the drain request may stay pending at the leader. On ^C the drill undrains the member. This timeout is
+/// short so that a pending drain cannot take effect after that undrain.
 const DRAIN_WAIT: Duration = Duration::from_secs(3);
 
 /// How long to keep retrying the undrain. This is long enough for a leader election to complete.
 const UNDRAIN_WAIT: Duration = Duration::from_secs(30);
 
-/// How long after `policy.min_hold_s` the leader may take to give routes back.
+/// How long to wait for the routes to move back, in addition to `policy.min_hold_s`.
 const RETURN_MARGIN: Duration = Duration::from_secs(3);
 
 /// How often the status is read while routes move.
@@ -55,8 +55,9 @@ pub async fn run(
     })
 }
 
-/// Returns the member that serves this host, which is the member to drain. The group does not know which route table
-/// this host uses. If `from` is not given and several members serve, this sends traffic to see which one receives it.
+/// Returns the member to drain: the one that serves this host. The group cannot identify that member, because it does
+/// not know this host's route table. If there are several candidates and `from` is not given, the drill sends traffic
+/// to see which member receives it.
 async fn serving_member(drill: &Drill<'_>, status: &Status, from: Option<String>) -> Result<String, Error> {
     let routes = routes(drill, status);
     // Do not use a member that an operator has drained, because the drill's undrain would cancel that drain.
@@ -150,8 +151,8 @@ impl Drain<'_> {
         let resources = self.own_routes(self.before);
         let to = self.servers_of(&resources, &after);
         let moved = reassignment(self.member.to_owned(), to, resources);
-        // Discard the reported lag, which may be from an earlier move. A member measures the lag only when it stops
-        // being the owner.
+        // Discard the route lag that the member reports, because it may be from an earlier move. Only a former owner
+        // measures the route lag, and the drained member may not have been the owner.
         let until_routed = async {
             drill.until_packets_leave(self.member).await;
             None
@@ -171,7 +172,7 @@ impl Drain<'_> {
         if drill.is_elastic_ip {
             let _ = order::ask(drill.client, self.request(Order::Rebalance), None).await;
         }
-        // Move the leadership back too, because the tables without a zone follow the leader.
+        // Move the leadership back too, because the leader serves the route tables that belong to no single zone.
         if self.before.owner.as_deref() == Some(member) && drained.owner != self.before.owner {
             drill.transfer(Some(member.to_owned()), false).await?;
         }
@@ -195,8 +196,8 @@ impl Drain<'_> {
             return Ok(None);
         }
         let moved = reassignment(self.servers_of(&resources, drained), member.to_owned(), resources);
-        // Wait for packets to arrive at `member`. Waiting for them to stop at its substitute would not work, because
-        // the substitute has clients of its own.
+        // Detect the move by waiting for packets to arrive at `member`. We cannot wait for the substitute to go idle,
+        // because it has clients of its own.
         let until_routed = async {
             self.until(STATUS_INTERVAL, |status| has_traffic(status, member)).await;
             sleep(LEAD_OUT).await;
@@ -216,7 +217,8 @@ impl Drain<'_> {
         }
     }
 
-    /// The route tables, or the Elastic IP, that are assigned to the member.
+    /// Returns the route tables assigned to the member. If the drill tests an Elastic IP, the result lists the Elastic
+    /// IP instead of tables.
     fn own_routes(&self, status: &Status) -> Vec<String> {
         let own =
             routes(self.drill, status).iter().filter(|route| route.member.as_deref() == Some(self.member));

@@ -1,4 +1,4 @@
-//! `vipctl follow` runs keepalived's notify scripts beside vipd. It asks a member several times a second. [`states`]
+//! `vipctl follow` runs keepalived's notify scripts beside vipd. It polls a member several times a second. [`states`]
 //! finds out what has changed, and [`scripts`] runs the scripts. A queue connects the two, so that polling continues
 //! while a script runs.
 
@@ -30,9 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The state becomes FAULT if the member has not responded for this long. A restart of vipd fits within this limit.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
-/// The capacity of the queue of state changes whose scripts have yet to run. A member remembers 256 moves, and each
-/// move causes at most one state change. If the queue is full, polling pauses until a script has exited. Moves during
-/// that pause are reported afterwards, but a short FAULT is missed.
+/// The maximum number of state changes that can be queued for the scripts. This is enough for a member's whole history
+/// of 256 moves, because each move causes at most one state change. If the queue is full, polling pauses until a script
+/// has exited. Moves during that pause are reported afterwards, but a short FAULT is missed.
 const WAITING_MAX: usize = 256;
 
 /// Run scripts when a member gets or loses the VIP, as keepalived does
@@ -60,7 +60,7 @@ pub struct Arguments {
     /// The command for the change to FAULT
     #[arg(long, value_name = "COMMAND", env = "VIPCTL_NOTIFY_FAULT", hide_env_values = true)]
     notify_fault: Option<String>,
-    /// The name after INSTANCE [default: the group's name]
+    /// The instance name to pass to the --notify command [default: the group's name]
     #[arg(long, value_name = "NAME", env = "VIPCTL_NOTIFY_INSTANCE", hide_env_values = true)]
     instance: Option<String>,
     /// Call the command with the word GROUP and this name. The priority is then 0
@@ -73,7 +73,7 @@ pub struct Arguments {
     limit: Duration,
 }
 
-/// One change as JSON.
+/// The JSON record for one state change.
 #[derive(Serialize)]
 struct Change<'a> {
     r#type: &'a str,
@@ -109,7 +109,7 @@ fn scripts(arguments: &Arguments) -> Result<Scripts, Error> {
         ("--notify-fault", Some(State::Fault), &arguments.notify_fault),
     ];
     for (option, state, command) in given {
-        // An empty variable counts as not set.
+        // Treat an empty environment variable as unset.
         if let Some(command) = command.as_ref().filter(|command| !command.is_empty()) {
             scripts.add(option, state, command)?;
         }
@@ -124,7 +124,7 @@ struct Follower<'a> {
     arguments: Arguments,
 }
 
-/// The answer of the member.
+/// The result of polling the member once.
 struct Seen {
     cluster: String,
     priority: u32,
@@ -133,7 +133,7 @@ struct Seen {
 }
 
 impl Follower<'_> {
-    /// Returns only if the output can no longer be written.
+    /// Polls the member and reports its state changes. Returns only if a change can no longer be printed or queued.
     async fn follow(&self) -> Error {
         let mut states = States::default();
         let mut session = None;
@@ -144,8 +144,9 @@ impl Follower<'_> {
         loop {
             let mut answers = false;
             let changes = match self.look(&mut session, &states).await {
-                // Ignore an epoch older than the last reported one: the member has just started, and has not read its
-                // log yet. If the epoch stays older, the member has lost its data or belongs to another group.
+                // If the epoch has gone backwards, assume that the member has just restarted and has not read its log
+                // yet. Ignore such responses for up to `SILENCE_LIMIT`. If they persist, the member has lost its data
+                // or belongs to another group.
                 Ok(seen) if states.are_newer(seen.observation) && heard.elapsed() < SILENCE_LIMIT => {
                     Vec::new()
                 }
@@ -201,8 +202,8 @@ impl Follower<'_> {
         let status = session.own_status(deadline).await?;
         let own = status.members.iter().find(|member| member.name == status.seen_by);
         let is_current = own.is_some_and(|own| is_current(&status, own));
-        // `has_vip` distinguishes the real owner from a restarted member whose log is stale. This works only for an
-        // overlay address with single routing.
+        // A restarted member with a stale log may wrongly report itself as the owner. `has_vip` detects this, because
+        // the real owner has the VIP on its host. That test does not work with zonal routing or with an Elastic IP.
         let is_telling = !is_zonal(&status) && status.vips.first().is_none_or(|vip| vip.allocation.is_none());
         let has_vip = is_telling && own.is_some_and(|own| own.vip_local);
         let observation =
@@ -231,7 +232,7 @@ impl Follower<'_> {
         };
         let change = Change { r#type: kind, name, state: state.word(), priority };
         match self.output {
-            // keepalived writes the same line into its notify_fifo.
+            // Use the same line format as keepalived's `notify_fifo`.
             Output::Table => {
                 render::print(&format!("{kind} \"{}\" {} {priority}\n", render::clean(name), state.word()))?
             }

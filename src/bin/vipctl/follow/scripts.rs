@@ -1,4 +1,4 @@
-//! Runs the scripts for a change, one after the other, without a shell and for a limited time.
+//! Runs the notify scripts for each state change. The scripts run sequentially, without a shell and with a timeout.
 
 use std::io;
 use std::path::Path;
@@ -25,7 +25,7 @@ struct Script {
     arguments: Vec<String>,
 }
 
-/// A change for which scripts have to run, with keepalived's four arguments.
+/// A queued state change, with the four arguments that keepalived passes to a notify script.
 pub struct Call {
     pub state: State,
     pub four: [String; 4],
@@ -131,7 +131,7 @@ async fn stop(child: &mut Child) {
     let Some(group) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
     let _ = kill_process_group(group, Signal::TERM);
     let _ = timeout(GRACE, child.wait()).await;
-    // The script has ended, but its children may not have.
+    // Send SIGKILL even if the script has exited, because its children may still be running.
     let _ = kill_process_group(group, Signal::KILL);
     let _ = child.wait().await;
 }

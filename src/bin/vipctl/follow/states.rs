@@ -12,7 +12,7 @@ pub enum State {
 }
 
 impl State {
-    /// Returns the word that keepalived uses.
+    /// Returns keepalived's name for the state.
     pub fn word(self) -> &'static str {
         match self {
             Self::Master => "MASTER",
@@ -35,20 +35,20 @@ pub struct Observation {
     pub has_vip: bool,
 }
 
-/// A past move, seen from the followed member.
+/// A past move. `to_it` is true if the VIP moved to the member that `vipctl follow` is polling.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Passed {
     pub epoch: u64,
     pub to_it: bool,
 }
 
-/// Remembers what was reported last.
+/// Tracks the last reported state, in order to detect changes.
 #[derive(Default, Debug)]
 pub struct States {
     told: Option<Observation>,
     /// Whether the epoch in `told` is a valid baseline for detecting missed moves. It is valid if every move up to that
-    /// epoch has been reported or predates this process. A new host, for instance, starts without a baseline. It later
-    /// learns of all past moves under its name, and these must not be reported as missed.
+    /// epoch has been reported or predates this process. A new host, for instance, starts without a baseline. Its log
+    /// later fills with old moves that involve its member name. Those moves must not be reported as missed.
     has_base: bool,
 }
 
@@ -74,8 +74,8 @@ impl States {
     pub fn changes(&mut self, now: Observation, moves: &[Passed]) -> Vec<State> {
         let base = self.base().filter(|epoch| *epoch <= now.epoch);
         self.has_base = base.is_some() || (now.is_current && now.epoch > 0);
-        // The member's log names it as the owner, but that log may be stale: after a start, another member may have
-        // taken over.
+        // Distrust MASTER from a member that has not caught up. Its log may be stale after a restart, and another
+        // member may have taken over.
         let is_doubtful = now.state == State::Master && !now.is_current;
         let Some(told) = self.told else {
             let state = if is_doubtful && !now.has_vip { State::Backup } else { now.state };
@@ -101,7 +101,8 @@ impl States {
         }
         let state = if is_doubtful { last } else { now.state };
         if last != state {
-            // The fault is what made the member lose the VIP. Report only FAULT, not BACKUP and then FAULT.
+            // If the member lost the VIP and is now faulty, report only FAULT instead of BACKUP followed by FAULT. The
+            // fault is assumed to have caused the move.
             changes.pop_if(|lost| *lost == State::Backup && state == State::Fault);
             changes.push(state);
         }
@@ -109,7 +110,7 @@ impl States {
         changes
     }
 
-    /// Notes that the member does not answer. Returns FAULT, unless that was already the state.
+    /// Records that the member is unresponsive. Returns FAULT, or `None` if the state was already FAULT.
     pub fn silent(&mut self) -> Option<State> {
         let epoch = self.told.map_or(0, |told| told.epoch);
         let now = Observation { state: State::Fault, epoch, is_current: false, has_vip: false };

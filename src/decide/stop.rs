@@ -207,8 +207,10 @@ impl Engine {
         has_to_move && self.standings.has_substitute_for(me)
     }
 
-    /// Returns true if the host is shutting down but should wait for its remaining clients. It waits only if another
-    /// member that can serve is staying up. An owner whose handover has failed waits too, because a retry may succeed.
+    /// Returns true if the host is shutting down but should wait for its remaining clients. The wait lets them move
+    /// to another member, so it is skipped if no such member stays up.
+    ///
+    /// An owner whose handover has failed waits too, because a retry may succeed.
     fn serves_last_clients(&self) -> bool {
         let Some(stopping) = self.stopping.filter(|stopping| stopping.what == Stop::Host) else {
             return false;

@@ -6,7 +6,7 @@ use crate::proto;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
     Ok,
-    /// Something is wrong or could not be verified, but the next failover is not known to fail.
+    /// Something is wrong or could not be verified, but the next failover may still succeed.
     Warn,
     /// The next failover would fail. The problem may be limited to failovers to this member.
     Fail,

@@ -278,8 +278,8 @@ pub fn locked_memory(root: &Root) -> Finding {
         line.split_whitespace().next()?.parse::<u64>().ok()
     };
     match (of("VmLck:"), of("VmRSS:")) {
-        // VmLck can exceed VmRSS: all mapped memory counts as locked, although most of it was never touched (mlock2(2),
-        // MCL_ONFAULT).
+        // `locked` can exceed `resident`. Every mapped page counts as locked, but it becomes resident only when it is
+        // first used (mlock2(2), MCL_ONFAULT).
         (Some(locked), Some(resident)) if locked >= resident => {
             Finding::ok(check, format!("locked; {} MiB are resident", resident / 1024))
         }

@@ -160,7 +160,7 @@ impl Shared {
             incarnation: self.me.0,
             group: self.store.group().map(|g| g.to_bytes()).unwrap_or_default(),
             members: form::list(&self.members),
-            // Use the log instead of openraft's membership, because members send `Hello` before Raft runs.
+            // Members exchange `Hello` before Raft has started, so only the stored log can show that a group exists.
             founded: !self.store.log_is_empty(),
         }
     }

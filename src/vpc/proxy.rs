@@ -266,7 +266,8 @@ impl Drop for Attempt {
     }
 }
 
-/// Whether the path worked, judging by `answer`. `None` if the fence stopped the request.
+/// Whether the path worked, judging by `answer`. `None` if the fence stopped the request, which proves nothing about
+/// the path.
 fn verdict(answer: &Result<HttpResponse, ConnectorError>) -> Option<Result<(), String>> {
     match answer {
         Ok(answer) if is_proxys(answer) => {

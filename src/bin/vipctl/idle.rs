@@ -56,8 +56,8 @@ async fn watch(client: &Client, member: &str, progress: &mut Progress) -> Result
                 }
                 // Do not trust a connection count of zero until counting is complete. If the polled member has just
                 // started, it does not know the other members' connections yet. With single routing, counting is
-                // complete once the drained member has removed the VIP from its host. With zonal routing, it is
-                // complete once the drained member reports `counted`.
+                // complete once the drained member has removed the VIP from its host. With zonal routing, the
+                // drained member sets `counted` in its report after it has listed its open connections.
                 let is_counting = |relay: &RelayState| {
                     if is_zonal(&view.status) { !relay.counted } else { found.vip_local }
                 };

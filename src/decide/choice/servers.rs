@@ -5,7 +5,7 @@
 //! | a move costs | nothing: open connections are forwarded | seconds, and every open connection |
 //! | it leaves a member whose vipd is silent or stops | at once | when the member's service port closes, or after [`UNATTENDED_LIMIT`] |
 //! | it returns by itself | yes | only with `policy.failback`, to balance the load (rule 3) |
-//! | it may go to | any member | any member. With single routing only the owner, unless the owner cannot receive it |
+//! | it may go to | any member | any member. With single routing, it goes to the owner if the owner can receive it |
 //!
 //! [`UNATTENDED_LIMIT`] is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
 

@@ -140,7 +140,8 @@ impl StandingRecord {
     }
 }
 
-/// The records of all voters except witnesses. The map is left empty while no decision depends on the standings.
+/// The records of all voters except witnesses. They are kept only when a decision needs them: with zonal routing, with
+/// Elastic IPs, or during a failure of the local health check.
 #[derive(Debug, Default)]
 pub struct Standings {
     records: BTreeMap<Name, StandingRecord>,

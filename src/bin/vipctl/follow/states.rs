@@ -47,7 +47,7 @@ pub struct Passed {
 pub struct States {
     told: Option<Observation>,
     /// Whether the epoch in `told` is a valid baseline for detecting missed moves. It is valid if every move up to that
-    /// epoch has been reported or predates this process. A new host, for instance, starts without a baseline. Its log
+    /// epoch has been reported or predates this process. On a new host the flag starts as false. That host's log
     /// later fills with old moves that involve its member name. Those moves must not be reported as missed.
     has_base: bool,
 }

@@ -1,9 +1,8 @@
 //! The record of earlier `init` runs. The current run compares it with the new configuration to plan the operator's
 //! steps.
 //!
-//! `init` cannot query the hosts, so the only step that it can verify is `aws.sh`. That script deletes
-//! `state/pending.json` when it runs, and `aws.sh --prune` also deletes `state/unpruned.json`. For all other steps,
-//! `init` can only print reminders.
+//! `init` can tell whether `aws.sh` has run, because the script deletes `state/pending.json`. `aws.sh --prune` also
+//! deletes `state/unpruned.json`. `init` cannot query the hosts, so it only prints reminders for all other steps.
 
 use std::io::ErrorKind;
 use std::path::Path;

@@ -133,7 +133,7 @@ struct Page<'a> {
     if_unfinished: Vec<String>,
     next: Vec<String>,
     /// An alternative to `next` that omits the previous run's steps. If `aws.sh` has not run since then, `next` repeats
-    /// those steps, although the operator may have done them by other means. `None` if the two lists are equal.
+    /// those steps, although the operator may have done them by other means. `None` if it would equal `next`.
     #[serde(skip_serializing_if = "Option::is_none")]
     next_if_done: Option<Vec<String>>,
     #[serde(skip)]

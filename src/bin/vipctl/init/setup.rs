@@ -305,7 +305,7 @@ impl Setup {
             );
             return Err(Error::new(Kind::Usage, cause, next));
         }
-        // Apply the defaults only the first time, so that a list stays empty if the user has emptied it.
+        // Propose tables and a VIP only the first time, so that a list stays empty if the user has emptied it.
         let is_first = last.is_none_or(|last| !last.has_overlay());
         if is_first && !self.has_tables() {
             self.group.route_tables.clone_from(&vpc.route_tables);

@@ -13,8 +13,8 @@
 //!
 //! A packet cannot loop, because each hop advances either to a later [`Leg`] or to a later member in name order.
 //!
-//! A host is *at rest* while its `SEARCHING` switch is off. A host at rest does not search for a connection until its
-//! kernel has tried to [reset](super::responses) that connection.
+//! A host is *at rest* while its `SEARCHING` switch is off. A host at rest lets a packet of an unknown connection reach
+//! its kernel. The rules [suppress the kernel's reset](super::responses), and search when the client retransmits.
 
 use super::super::device::Mac;
 use super::super::leg::Leg;

@@ -35,7 +35,7 @@ pub struct PossibleServer {
     /// True if the member has failed recently. Cleared once `is_settled` becomes true again.
     pub has_just_failed: bool,
     /// If true, the member keeps its resources even if another member has a better `standing`.
-    pub is_held: bool,
+    pub is_pinned: bool,
 }
 
 /// A member's rank for one resource. Fields are compared in order, and lower is better.
@@ -49,11 +49,11 @@ struct ServerRank {
 }
 
 impl PossibleServer {
-    /// Returns `Obstacle::Doubt` if this member has no HAProxy. The penalty is needed because ranks compare `obstacle`
+    /// Returns `Obstacle::LastResort` if this member has no HAProxy. The penalty is needed because ranks compare `obstacle`
     /// before `standing`. Without it, a member with no HAProxy would outrank a working member whose obstacle is
-    /// `Doubt`.
+    /// `LastResort`.
     fn own_obstacle(&self) -> Obstacle {
-        if self.standing == Standing::Absent { Obstacle::Doubt } else { Obstacle::None }
+        if self.standing == Standing::Absent { Obstacle::LastResort } else { Obstacle::None }
     }
 
     /// Returns true if this member should hand its clients to another member because AWS is going to take this host
@@ -73,7 +73,7 @@ impl PossibleServer {
 pub enum Obstacle {
     None,
     /// The member is chosen only as a last resort.
-    Doubt,
+    LastResort,
     /// EC2 has refused to point the resource at this member, so other members are tried first.
     Refused,
     /// The resource must not be moved to this member. A member that already serves the resource may keep it.
@@ -168,7 +168,7 @@ impl<'a> Field<'a> {
         };
         let is_refused =
             (self.obstacle)(resource, server) == Obstacle::Refused && best.obstacle < Obstacle::Refused;
-        let gives_way = !member.is_held && member.standing.gives_way_to(best.standing);
+        let gives_way = !member.is_pinned && member.standing.gives_way_to(best.standing);
         !(is_refused || gives_way || self.has_successor(resource, member))
     }
 }

@@ -7,7 +7,7 @@
 use std::cmp::Reverse;
 
 use super::Facts;
-use super::capability::{Access, Coverage, Doubts, Grade};
+use super::capability::{Access, Coverage, Grade, Tolerated};
 use super::members::MemberState;
 use crate::decide::{Peer, RaftView, Refusal};
 use crate::model::{DiskProblem, Health, Name, Outlook};
@@ -24,7 +24,7 @@ pub enum TargetFilter {
     /// The member that an operator named, if it is fit.
     Named(Name),
     /// Fit members that are proven to be better than the local one.
-    Better(Doubts),
+    Better(Tolerated),
     /// Members that could serve clients, even if they seem unable to change a route. They are worth trying, because EC2
     /// may reject a member's reads but still accept its route changes.
     Turn,
@@ -92,7 +92,7 @@ impl Facts<'_> {
     pub(super) fn is_target(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
         let is_meant = match filter {
             TargetFilter::Named(named) | TargetFilter::Owner(named) => member.name() == named,
-            TargetFilter::Better(doubts) => self.advantage_of(member, *doubts).is_some(),
+            TargetFilter::Better(tolerated) => self.advantage_of(member, *tolerated).is_some(),
             TargetFilter::Fit
             | TargetFilter::Turn
             | TargetFilter::Caller

@@ -93,7 +93,7 @@ impl Capability {
 
 /// Marks which of the local member's problems are too uncertain to justify moving the VIP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Doubts {
+pub struct Tolerated {
     /// Do not move the VIP just because our health is `Unknown` or `Absent`. We may still be serving clients.
     pub health: bool,
     /// Do not move the VIP just because EC2 has denied us permission to change a route table. The IAM policy may have
@@ -112,11 +112,11 @@ pub enum Advantage {
 impl Facts<'_> {
     /// Returns the advantage that `other` has over the local member, or `None` if no advantage is proven. This
     /// implements the rule in the module docs.
-    pub(super) fn advantage_of(&self, other: &MemberState<'_>, doubts: Doubts) -> Option<Advantage> {
+    pub(super) fn advantage_of(&self, other: &MemberState<'_>, tolerated: Tolerated) -> Option<Advantage> {
         let ours = self.own_capability();
         let proven = Capability {
-            coverage: proven_coverage(other.coverage(), ours.coverage, doubts),
-            access: self.proven_access(other.last_report()?, doubts).max(other.access),
+            coverage: proven_coverage(other.coverage(), ours.coverage, tolerated),
+            access: self.proven_access(other.last_report()?, tolerated).max(other.access),
             has_routes: self.can_replace_without_ec2(other),
         };
         if proven.grade() >= ours.grade() {
@@ -138,11 +138,11 @@ impl Facts<'_> {
 
     /// Estimates which route tables `peer` can change. If we have a problem with EC2, we assume that `peer` has it too,
     /// unless `peer` has made a successful call since the problem began.
-    fn proven_access(&self, peer: &Peer, doubts: Doubts) -> Access {
+    fn proven_access(&self, peer: &Peer, tolerated: Tolerated) -> Access {
         if self.local.ec2_lost_at.is_some_and(|lost| peer.reached <= Some(lost + REPORT_DEADLINE)) {
             return Access::NoTable;
         }
-        if !doubts.denial && self.local.permissions.are_granted_to(peer) {
+        if !tolerated.denial && self.local.permissions.are_granted_to(peer) {
             return Access::AllTables;
         }
         self.local.permitted
@@ -167,8 +167,8 @@ impl Facts<'_> {
 /// Returns the coverage to assume for the other member in a comparison. A member of unknown health counts as better
 /// only if we serve no clients at all. While our own health is in doubt, no member's coverage counts as better than
 /// ours.
-fn proven_coverage(theirs: Coverage, ours: Coverage, doubts: Doubts) -> Coverage {
-    let ours_is_in_doubt = doubts.health && matches!(ours, Coverage::Unknown | Coverage::Absent);
+fn proven_coverage(theirs: Coverage, ours: Coverage, tolerated: Tolerated) -> Coverage {
+    let ours_is_in_doubt = tolerated.health && matches!(ours, Coverage::Unknown | Coverage::Absent);
     let theirs_is_in_doubt = theirs == Coverage::Unknown && ours != Coverage::Nothing;
     if ours_is_in_doubt || theirs_is_in_doubt { theirs.max(ours) } else { theirs }
 }

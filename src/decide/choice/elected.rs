@@ -2,7 +2,7 @@
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::Doubts;
+use super::capability::Tolerated;
 use super::members::MemberState;
 use crate::decide::elections::transfer_delay;
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
@@ -86,7 +86,7 @@ impl Facts<'_> {
         // If our own health is unknown, prefer a healthy member, unless the previous owner handed over to us. Assume
         // that any permission error from EC2 still applies, because we cannot recheck it with a DryRun call during a
         // move.
-        let filter = TargetFilter::Better(Doubts { health: self.was_chosen(), denial: false });
+        let filter = TargetFilter::Better(Tolerated { health: self.was_chosen(), denial: false });
         let to = self.best_where(&filter, |member| !self.is_held_back(member))?;
         Some((self.reason_to_prefer(&to, &filter).text, filter))
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::{Advantage, Coverage, Doubts, Grade};
+use super::capability::{Advantage, Coverage, Grade, Tolerated};
 use super::failback::FailbackTimer;
 use super::members::MemberState;
 use super::stranded::RouteState;
@@ -117,9 +117,9 @@ impl Facts<'_> {
     /// better at serving clients. Better access to EC2 is not enough, because we can still hand over later without
     /// calling EC2.
     fn is_worth_a_move(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
-        let TargetFilter::Better(doubts) = filter else { return true };
+        let TargetFilter::Better(tolerated) = filter else { return true };
         let is_needed_here = self.has_elastic_ips(self.me()) && self.ledger.assignment.unconfirmed.is_empty();
-        !is_needed_here || self.advantage_of(member, *doubts) == Some(Advantage::Coverage)
+        !is_needed_here || self.advantage_of(member, *tolerated) == Some(Advantage::Coverage)
     }
 
     /// Returns a filter that matches the members that would be better owners. Returns `None` if there is no reason to
@@ -132,7 +132,10 @@ impl Facts<'_> {
             return None;
         }
         let asks_again = self.local.doubts_denial && !mutant::on(Mutant::DoubtOldDenial);
-        Some(TargetFilter::Better(Doubts { health: true, denial: asks_again || tenure.retries_denied_table }))
+        Some(TargetFilter::Better(Tolerated {
+            health: true,
+            denial: asks_again || tenure.retries_denied_table,
+        }))
     }
 
     /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
@@ -146,7 +149,7 @@ impl Facts<'_> {
     /// The reason that the ledger stores for a handover. `to` is the target, and `filter` is the filter that chose it.
     pub(super) fn reason_to_prefer(&self, to: &Name, filter: &TargetFilter) -> Reason {
         let advantage = match (filter, self.members.get(to)) {
-            (TargetFilter::Better(doubts), Some(to)) => self.advantage_of(to, *doubts),
+            (TargetFilter::Better(tolerated), Some(to)) => self.advantage_of(to, *tolerated),
             _ => None,
         };
         match advantage {

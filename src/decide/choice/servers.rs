@@ -67,10 +67,10 @@ impl Facts<'_> {
                 outlook: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
                 is_settled: is_settled && !self.is_paused(),
                 has_just_failed: record.has_failed() && !is_settled && !mutant::on(Mutant::SettledFirst),
-                is_held: self.is_paused() && record.stays_in_pause(),
+                is_pinned: self.is_paused() && record.stays_in_pause(),
             };
-            let is_held = server.is_held || self.keeps_elastic_ips(name, record);
-            for_elastic_ips.push(PossibleServer { is_held, ..server.clone() });
+            let is_pinned = server.is_pinned || self.keeps_elastic_ips(name, record);
+            for_elastic_ips.push(PossibleServer { is_pinned, ..server.clone() });
             for_tables.push(server);
         }
         PossibleServers { for_tables, for_elastic_ips }
@@ -129,7 +129,7 @@ impl Facts<'_> {
         let obstacle = |table: &Resource, name: &Name| match resources.states.get(table) {
             Some(state) if state.refused.contains(name) && !is_returning(table, state) => Obstacle::Refused,
             _ if zones.get(table).is_some_and(|pool| self.is_cut_off_from(name, &pool.locals)) => {
-                Obstacle::Doubt
+                Obstacle::LastResort
             }
             _ => Obstacle::None,
         };
@@ -172,7 +172,7 @@ impl Facts<'_> {
                 Some(state) if state.barred.contains(name) => Obstacle::Barred,
                 Some(state) if state.refused.contains(name) => Obstacle::Refused,
                 _ if self.members.get(name).and_then(MemberState::last_report).is_some_and(is_denied) => {
-                    Obstacle::Doubt
+                    Obstacle::LastResort
                 }
                 _ => Obstacle::None,
             }
@@ -204,7 +204,7 @@ impl Facts<'_> {
                 let server =
                     servers.get(address).and_then(|name| members.iter().find(|member| member.name == *name));
                 let is_lost = |member: &PossibleServer| {
-                    !member.is_held && self.is_silent(&member.name) && member.standing == Standing::Out
+                    !member.is_pinned && self.is_silent(&member.name) && member.standing == Standing::Out
                 };
                 if server.is_none_or(is_lost) {
                     servers.insert(address.clone(), self.me().clone());

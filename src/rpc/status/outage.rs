@@ -158,11 +158,21 @@ impl View<'_> {
             }
             Verdict::NoAddress(m) => at(m, "which lacks the address").with_remedy(format!(
                 "run there: ip address add {} dev {}",
-                judged.vip.address, self.config.vip.interface
+                judged.vip.address,
+                self.vip_interface_of(m)
             )),
             Verdict::Silent(m) => at(m, "which is silent"),
             Verdict::Ineligible(m) => at(m, "which may not own").because(&m.not_eligible),
         })
+    }
+
+    /// The interface on which `member` configures the VIP. Falls back to the local one if the reported name is unsafe
+    /// in a shell command, or if it is missing, as it is before version 0.4.
+    fn vip_interface_of(&self, member: &proto::Member) -> String {
+        let name = &member.vip_interface;
+        let is_plain =
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
+        if is_plain { name.clone() } else { self.config.vip.interface.clone() }
     }
 
     /// Adds to `outage` the reason why the route is not moving to another member. Where possible, the remedy explains

@@ -145,6 +145,17 @@ fn a_route_to_another_member_is_judged_by_that_member() {
 }
 
 #[test]
+fn the_remedy_names_the_interface_of_the_routed_member() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0b")]);
+    for (reported, expected) in [("ens5", "dev ens5"), ("", "dev lo"), ("$(id)", "dev lo")] {
+        scene.say("az-b", proto::Member { vip_interface: reported.into(), ..standby("az-b") });
+        let line = scene.first_line("not-served");
+        assert!(line.contains(expected), "{line}");
+    }
+}
+
+#[test]
 fn a_read_from_before_a_move_is_no_outage() {
     let mut scene = Scene::of_three();
     scene.follow_az_b();

@@ -49,7 +49,7 @@ struct ServerRank {
 }
 
 impl PossibleServer {
-    /// Returns `Obstacle::LastResort` if this member has no HAProxy. The penalty is needed because ranks compare `obstacle`
+    /// Returns `LastResort` if this member has no HAProxy. The penalty is needed because ranks compare `obstacle`
     /// before `standing`. Without it, a member with no HAProxy would outrank a working member whose obstacle is
     /// `LastResort`.
     fn own_obstacle(&self) -> Obstacle {

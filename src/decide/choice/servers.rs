@@ -30,7 +30,7 @@ pub struct ResourceState {
     /// The members that EC2 has rejected as this resource's target at least twice in a row. A member stays in the set
     /// for `TARGET_RETRY` (30 s) after the last rejection. Errors are counted only if the target may have caused them
     /// (`swaps/refusals.rs`). For an Elastic IP, the set also includes the assigned server if vipd cannot even attempt
-    /// the association (see `Engine::is_undeliverable`).
+    /// the association.
     pub refused: BTreeSet<Name>,
     /// The members that have no free secondary address for this Elastic IP.
     pub barred: BTreeSet<Name>,

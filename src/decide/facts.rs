@@ -174,7 +174,11 @@ impl Engine {
             self.routes.observed_since(owning.since()).filter(|observed| observed.error_of(route).is_none());
         match observed.map(|observed| observed.routes.get(route)) {
             Some(Some(Observed::Active(Some(eni)))) => {
-                self.member_behind(eni).map_or(Target::Outside, Target::Member)
+                // An Elastic IP stays with a silent server. If that server has never reported to us, an unknown
+                // interface is presumably its own. The assignment probes the address, and moves it if nobody answers.
+                let server = self.server_of(route);
+                let presumed = (route.is_elastic() && self.interface_of(server).is_none()).then_some(server);
+                self.member_behind(eni).or(presumed).map_or(Target::Outside, Target::Member)
             }
             Some(_) => Target::Outside,
             None => Target::OneOf(self.earlier_servers(route).collect()),

@@ -244,7 +244,7 @@ impl Engine {
         Some(Destination { eni: self.interface_of(member)?.clone(), private_ip })
     }
 
-    fn interface_of(&self, member: &Name) -> Option<&EniId> {
+    pub(super) fn interface_of(&self, member: &Name) -> Option<&EniId> {
         if *member == self.settings.me { &self.settings.eni } else { &self.peers.get(member)?.eni }.as_ref()
     }
 

@@ -228,3 +228,27 @@ fn a_detour_reaches_the_only_healthy_member_behind_a_cut() {
         assert_eq!(w.transfers().first(), hears_b.then_some(&C));
     }
 }
+
+#[test]
+fn an_elastic_ip_on_an_unreported_server_starts_no_turn() {
+    for is_open in [true, false] {
+        let known = group();
+        let mut w = World::restarted_without(&["b"], |setup| {
+            zonal(setup);
+            setup.elastic_ips = allocations().into();
+        });
+        (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
+        let of_b = RouteKey::Elastic { allocation: allocations()[0].clone() };
+        w.ledger.assignment.unconfirmed.insert(of_b.resource(), [name("c")].into());
+        w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
+        w.event(Event::PrivateIps(Ok(private_ips("a").into())));
+        let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
+        let ports = [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open) })].into();
+        w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+        w.run(secs(1));
+        reports(&mut w, "c", |_| {});
+        w.lead(2);
+        w.run_with(&[C], secs(8));
+        assert_eq!((servers(&w).as_str(), w.transfers()), (if is_open { "bc" } else { "ac" }, vec![]));
+    }
+}

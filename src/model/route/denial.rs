@@ -14,8 +14,8 @@ pub fn split_advice(text: &str) -> (&str, Option<&str>) {
 /// by its text, because the SDK exposes a credential provider's error only as a string.
 pub const NEEDS_LOGIN: &str = "for which a person has to log in";
 
-/// Separates the cause from the advice in an error message. The message is split at the last occurrence, so the advice
-/// must not contain it.
+/// Separates the cause from the advice in an error message. The message is split at the last occurrence, so everything
+/// before that is shown as the cause.
 const SEPARATOR: &str = "; ";
 
 /// Returns advice on how to grant the permission for a denied call.

@@ -40,8 +40,9 @@ impl PastOwner {
 #[derive(Debug, Default)]
 pub struct PastOwners {
     records: BTreeMap<Name, PastOwner>,
-    /// When the current owner took over. `None` unless that move was a failback.
-    failback_at: Option<Time>,
+    /// The target and the time of the last recorded move, if that move was a failback. The target may no longer be the
+    /// owner, because a member that catches up does not record the moves that it missed.
+    last_failback: Option<(Name, Time)>,
     /// When this process learned of the last two moves, the older one first.
     moves_learned: [Option<Time>; 2],
 }
@@ -87,10 +88,11 @@ impl PastOwners {
         }
         let was_wanted =
             matches!(cause, Some(Cause::Operator | Cause::Drain | Cause::Stop | Cause::Membership));
-        let was_on_probation = self.failback_at.is_some_and(|at| now.since(at) < PROBATION);
+        let was_on_probation =
+            self.last_failback.as_ref().is_some_and(|(to, at)| to == from && now.since(*at) < PROBATION);
         record.failed_failbacks =
             if was_on_probation && !was_wanted { record.failed_failbacks.saturating_add(1) } else { 0 };
-        self.failback_at = (cause == Some(Cause::Failback)).then_some(now);
+        self.last_failback = (cause == Some(Cause::Failback)).then(|| (moved.to.clone(), now));
     }
 
     /// Resets the failed turns once all clients are served. The next outage will have a new cause, so every member gets

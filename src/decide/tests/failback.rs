@@ -175,6 +175,28 @@ fn a_failback_that_fails_waits_twice_as_long_each_time() {
 }
 
 #[test]
+fn a_failed_failback_delays_no_other_member() {
+    let mut w = b_is_better();
+    w.peer("b", |p| p.applied = u64::MAX);
+    let failback = Command::Handover {
+        from: name("a"),
+        to: name("c"),
+        term: Term(2),
+        reason: Cause::Failback.words(&name("a"), "why"),
+        cause: None,
+        at: w.wall(),
+    };
+    w.follow(3, Some(C));
+    w.apply(Term(2), &failback);
+    w.claimed_by("c", 3, &[]);
+    // The VIP goes from c to b while a is cut off, so a learns of that move only in a later term.
+    w.follow(5, None);
+    w.claimed_by("b", 4, &[]);
+    w.lead(6);
+    assert_eq!(until_transfer(&mut w), 10);
+}
+
+#[test]
 fn an_operators_move_does_not_delay_the_next_failback() {
     let mut w = b_is_better();
     w.peer("b", |p| p.applied = u64::MAX);

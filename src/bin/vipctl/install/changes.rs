@@ -1,5 +1,6 @@
 //! Writes an installation's files, and rolls all of them back on failure.
 
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -23,7 +24,7 @@ impl Change {
     /// Returns a change that backs up the file at `path`, preserving its mode and group. The backup's name is `path`
     /// plus `suffix`. Returns `None` if the file is missing, unreadable or contains only comments.
     pub fn copy_of(path: &Path, suffix: &str) -> Option<Self> {
-        let mut copy = Self::public(path, "").undoing().filter(|_| !is_blank(path))?;
+        let mut copy = Self::public(path, "").undoing().ok()?.filter(|_| !is_blank(path))?;
         copy.path.as_mut_os_string().push(suffix);
         Some(copy)
     }
@@ -40,10 +41,23 @@ impl Change {
         !is_blank(&self.path)
     }
 
-    /// Returns a change that would restore the file to its current state, or `None` if it is missing or unreadable.
-    fn undoing(&self) -> Option<Self> {
-        let (bytes, file) = (std::fs::read(&self.path).ok()?, std::fs::metadata(&self.path).ok()?);
-        Some(Self { path: self.path.clone(), bytes, mode: file.mode() & 0o7777, group: Some(file.gid()) })
+    /// Returns a change that would restore the file to its current state, or `None` if it is missing.
+    fn undoing(&self) -> Result<Option<Self>, Error> {
+        let path = self.path.clone();
+        match std::fs::read(&path).and_then(|bytes| Ok((bytes, std::fs::metadata(&path)?))) {
+            Ok((bytes, file)) => {
+                Ok(Some(Self { path, bytes, mode: file.mode() & 0o7777, group: Some(file.gid()) }))
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error) => Err(Error::new(
+                Kind::Failed,
+                format!(
+                    "{} cannot be read, so a failed installation could not restore it: {error}",
+                    path.display()
+                ),
+                "make the file readable or move it away, then run the command again",
+            )),
+        }
     }
 
     fn write(&self) -> Result<(), Error> {
@@ -57,13 +71,13 @@ impl Change {
 pub fn is_blank(path: &Path) -> bool {
     match std::fs::read_to_string(path) {
         Ok(text) => text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        Err(error) => error.kind() == ErrorKind::NotFound,
     }
 }
 
 /// Writes the files and calls `then`. Restores the old files if anything fails.
 pub fn apply(changes: &[Change], then: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
-    let undoings: Vec<Option<Change>> = changes.iter().map(Change::undoing).collect();
+    let undoings: Vec<Option<Change>> = changes.iter().map(Change::undoing).collect::<Result<_, _>>()?;
     let Err(mut error) = changes.iter().try_for_each(Change::write).and_then(|()| then()) else {
         return Ok(());
     };
@@ -116,5 +130,22 @@ impl Stage {
             message.replace(&*copy.to_string_lossy(), &format!("the new {}", real.display()))
         };
         self.paths.iter().fold(message.to_owned(), rename)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_file_stops_the_installation_before_any_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let (new, unreadable) = (dir.path().join("new"), dir.path().join("unreadable"));
+        // Not even root can read a link to itself.
+        std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
+        let changes = [Change::public(&new, "a"), Change::public(&unreadable, "b")];
+        let error = apply(&changes, || Err(Error::new(Kind::Failed, "vipd did not start", ""))).unwrap_err();
+        assert!(unreadable.is_symlink() && !new.exists());
+        assert!(error.cause.contains("unreadable cannot be read"), "{}", error.cause);
     }
 }

@@ -86,19 +86,40 @@ const NETWORK: [&str; 3] = ["etc/systemd/network", "run/systemd/network", "usr/l
 fn lo_of_networkd(root: &Root) -> Option<String> {
     let files = root.merged(&NETWORK.map(str::to_owned), ".network").into_iter();
     let mut files = files.map(|file| (root.with_drop_ins(&file, &NETWORK), file));
-    let values = |text: &str, key: &str| -> Vec<String> {
-        text.lines().filter_map(|line| Some(line.trim().strip_prefix(key)?.trim().to_owned())).collect()
-    };
     // The first file that matches an interface is the one that counts (systemd.network(5)).
-    let (text, file) = files.find(|(text, _)| {
-        let names = values(text, "Name=");
-        // `Name=*` also matches `lo`, unless a `Type=` line restricts the match to network cards.
-        let all = values(text, "Type=").is_empty();
-        names.iter().flat_map(|names| names.split_whitespace()).any(|name| name == "lo" || name == "*" && all)
-    })?;
-    let keeps = values(&text, "KeepConfiguration=").pop();
-    let keeps = keeps.is_some_and(|value| ["static", "yes", "true", "on", "1"].contains(&value.as_str()));
+    let (text, file) = files.find(|(text, _)| matches_lo(text))?;
+    let keeps = values(&text, "[Network]", "KeepConfiguration=").pop();
+    let keeps = keeps.is_some_and(|value| ["static", "yes", "true", "on", "1"].contains(&value));
     (!keeps).then_some(file)
+}
+
+/// Returns true if a `.network` file selects `lo` by name or by type, and excludes it by neither.
+fn matches_lo(text: &str) -> bool {
+    let selects = |key: &str, of_lo: &str| {
+        let list = values(text, "[Match]", key).join(" ");
+        let is_listed = list.split([' ', '\t', '!']).any(|pattern| pattern == of_lo || pattern == "*");
+        // A list that starts with `!` names the interfaces to exclude.
+        if list.starts_with('!') {
+            is_listed.then_some(false)
+        } else {
+            (!list.is_empty()).then_some(is_listed)
+        }
+    };
+    let verdicts = [selects("Name=", "lo"), selects("Type=", "loopback")];
+    verdicts.contains(&Some(true)) && !verdicts.contains(&Some(false))
+}
+
+/// Returns the values that a `.network` file assigns to `key` in `section`.
+fn values<'a>(text: &'a str, section: &str, key: &str) -> Vec<&'a str> {
+    let (mut current, mut found) = ("", Vec::new());
+    for line in text.lines().map(str::trim) {
+        if line.starts_with('[') {
+            current = line;
+        } else if current == section {
+            found.extend(line.strip_prefix(key).map(str::trim));
+        }
+    }
+    found
 }
 
 /// Warns that systemd-networkd manages `lo`. In that case systemd 257 removes every address that it did not add itself,

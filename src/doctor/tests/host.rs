@@ -248,6 +248,16 @@ fn fault_78_a_network_agent_matters_on_an_eni_and_is_never_to_be_switched_off() 
     );
     assert_eq!(manages("[Match]\nName=ens5\n").level, Level::Ok);
     assert_eq!(manages("[Match]\nName=*\nType=!loopback\n").level, Level::Ok);
+    for (conditions, level) in [
+        ("Name=*\nType=ether", Level::Ok),
+        ("Name=!ens5 lo", Level::Ok),
+        ("Driver=ena", Level::Ok),
+        ("Name=*\nType=loopback", Level::Warn),
+        ("Type=loopback", Level::Warn),
+        ("Name=lo\n[Route]\nType=blackhole", Level::Warn),
+    ] {
+        assert_eq!(manages(&format!("[Match]\n{conditions}\n")).level, level, "{conditions}");
+    }
 }
 
 /// The advice names this file. netplan writes the other one, below /run, at each boot.

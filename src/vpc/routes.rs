@@ -83,7 +83,8 @@ pub(super) fn unmanaged(found: &RouteTable, vips: &[Vip]) -> Vec<UnmanagedRoute>
             return Some(UnmanagedRoute { table, vip, destination: range.to_string(), target });
         };
         let route = Some(route).filter(|route| !leads_through(route))?;
-        let target = route.network_interface_id().or(route.gateway_id()).unwrap_or("nothing").to_owned();
+        let gateway = route.gateway_id().or(route.nat_gateway_id()).or(route.vpc_peering_connection_id());
+        let target = route.network_interface_id().or(gateway).unwrap_or("an unknown target").to_owned();
         Some(UnmanagedRoute { table, vip, destination: vip.to_string(), target })
     };
     vips.iter().copied().filter_map(of_vip).collect()

@@ -241,6 +241,7 @@ async fn a_table_of_the_vpc_that_is_not_managed_is_found_by_its_route_for_the_vi
         table("rtb-0f", &firewall),
         table("rtb-0g", &(range("0.0.0.0/0", "nat-0a") + &range("192.168.0.0/16", "eni-0a"))),
         table("rtb-0h", &(range("0.0.0.0/0", "eni-0a") + &range("192.168.0.0/16", "tgw-0a"))),
+        table("rtb-0i", &range("192.168.77.10/32", "nat-0a")),
     ];
     let fake = Fake::start(move |asked: &Asked| match asked.field("Filter.1.Name") {
         "vpc-id" => tables(&all, ""),
@@ -257,7 +258,12 @@ async fn a_table_of_the_vpc_that_is_not_managed_is_found_by_its_route_for_the_vi
         let vip = "192.168.77.10/32";
         assert_eq!(
             found,
-            [("rtb-0c", vip, "eni-0b"), ("rtb-0e", vip, "vgw-0a"), ("rtb-0g", "192.168.0.0/16", "eni-0a")]
+            [
+                ("rtb-0c", vip, "eni-0b"),
+                ("rtb-0e", vip, "vgw-0a"),
+                ("rtb-0g", "192.168.0.0/16", "eni-0a"),
+                ("rtb-0i", vip, "nat-0a")
+            ]
         );
     }
     let asked = fake.asked();

@@ -16,9 +16,9 @@ use crate::model::{Name, Term, Time};
 pub struct FailedTurns {
     pub count: u32,
     pub last: Time,
-    /// True if the member's only failure is that it was the target of a handover and did not get elected. The cause may
-    /// have been a broken link to the outgoing owner, so a handover from a different owner may well succeed.
-    pub is_one_miss: bool,
+    /// True if the member has failed as the owner. False if it has only missed handovers, by not getting elected. A miss
+    /// says little about the member, because the outgoing owner's links may be at fault.
+    pub has_owned: bool,
 }
 
 #[derive(Debug, Default)]
@@ -32,8 +32,8 @@ struct PastOwner {
 
 impl PastOwner {
     fn fail_turn(&mut self, now: Time) {
-        self.failed_turns =
-            FailedTurns { count: self.failed_turns.count.saturating_add(1), last: now, is_one_miss: false };
+        self.failed_turns.count = self.failed_turns.count.saturating_add(1);
+        self.failed_turns.last = now;
     }
 }
 
@@ -62,7 +62,6 @@ impl PastOwners {
         if let Some(missed) = known.handover.as_ref().filter(|handover| handover.to != new.member) {
             let record = self.records.entry(missed.to.clone()).or_default();
             record.fail_turn(now);
-            record.failed_turns.is_one_miss = record.failed_turns.count == 1;
             if missed.cause() == Cause::Failback {
                 record.failed_failbacks = record.failed_failbacks.saturating_add(1);
             }
@@ -85,6 +84,7 @@ impl PastOwners {
         let was_powerless = matches!(cause, Some(Cause::Ec2 | Cause::Permission)) && !had_routes;
         if was_powerless || cause == Some(Cause::Unserved) {
             record.fail_turn(now);
+            record.failed_turns.has_owned = true;
         }
         let was_wanted =
             matches!(cause, Some(Cause::Operator | Cause::Drain | Cause::Stop | Cause::Membership));

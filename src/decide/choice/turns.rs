@@ -141,7 +141,7 @@ impl Facts<'_> {
 
     fn has_waited(&self, name: &Name, is_costly: bool) -> bool {
         let failed = self.past_owners.failed_turns(name);
-        let backoff = if is_costly && !failed.is_one_miss { COSTLY_TURN_RETRY } else { FREE_TURN_RETRY };
+        let backoff = if is_costly && failed.has_owned { COSTLY_TURN_RETRY } else { FREE_TURN_RETRY };
         self.now.since(failed.last) >= backoff.after(failed.count) || mutant::on(Mutant::TurnBackoff)
     }
 

@@ -188,6 +188,20 @@ fn a_member_that_missed_one_handover_gets_its_turn_soon() {
 }
 
 #[test]
+fn missed_handovers_alone_get_the_short_backoff() {
+    let mut w = after_failover();
+    w.peer("c", |p| p.applied = u64::MAX);
+    for wait in [5, 10, 20, 40] {
+        let began = w.now;
+        refuse_swaps(&mut w, &["rtb-2"], secs(60));
+        assert_eq!((w.transfers(), w.now.since(began).as_secs()), (vec![C], wait));
+        // c does not win the election, and a is elected again.
+        w.forget();
+        w.lead(w.view.term.0 + 2);
+    }
+}
+
+#[test]
 fn failed_turns_are_forgotten_once_clients_are_served() {
     let mut w = after_failover();
     refuse_swaps(&mut w, &["rtb-2"], secs(6));

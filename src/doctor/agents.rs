@@ -93,20 +93,16 @@ fn lo_of_networkd(root: &Root) -> Option<String> {
     (!keeps).then_some(file)
 }
 
-/// Returns true if a `.network` file selects `lo` by name or by type, and excludes it by neither.
+/// Returns true if a `.network` file matches interfaces by name or by type, and `lo` meets those conditions.
 fn matches_lo(text: &str) -> bool {
-    let selects = |key: &str, of_lo: &str| {
-        let list = values(text, "[Match]", key).join(" ");
-        let is_listed = list.split([' ', '\t', '!']).any(|pattern| pattern == of_lo || pattern == "*");
-        // A list that starts with `!` names the interfaces to exclude.
-        if list.starts_with('!') {
-            is_listed.then_some(false)
-        } else {
-            (!list.is_empty()).then_some(is_listed)
-        }
+    let includes = |list: &str, word: &str| {
+        let is_listed = list.split([' ', '\t', '!']).any(|pattern| pattern == word || pattern == "*");
+        // A leading `!` inverts the list.
+        list.is_empty() || is_listed != list.starts_with('!')
     };
-    let verdicts = [selects("Name=", "lo"), selects("Type=", "loopback")];
-    verdicts.contains(&Some(true)) && !verdicts.contains(&Some(false))
+    let [names, types] = ["Name=", "Type="].map(|key| values(text, "[Match]", key).join(" "));
+    let has_condition = !names.is_empty() || !types.is_empty();
+    has_condition && includes(&names, "lo") && includes(&types, "loopback")
 }
 
 /// Returns the values that a `.network` file assigns to `key` in `section`.

@@ -253,6 +253,7 @@ fn fault_78_a_network_agent_matters_on_an_eni_and_is_never_to_be_switched_off() 
         ("Name=!ens5 lo", Level::Ok),
         ("Driver=ena", Level::Ok),
         ("Name=*\nType=loopback", Level::Warn),
+        ("Name=!ens5", Level::Warn),
         ("Type=loopback", Level::Warn),
         ("Name=lo\n[Route]\nType=blackhole", Level::Warn),
     ] {

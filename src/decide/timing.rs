@@ -137,7 +137,7 @@ pub(super) const FREE_TURN_RETRY: Backoff =
 
 /// Replaces [`FREE_TURN_RETRY`] if the move would disrupt clients that are still being served, or if the member reports
 /// that it cannot reach EC2. The shorter backoff still applies if there is evidence that the member can restore
-/// service, or if the member has only missed handovers.
+/// service, and after a missed handover.
 pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
 
 /// If a member gets its routes back but loses them again within this time, the failback counts as failed. Losing them

@@ -7,18 +7,41 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::decide::RaftView;
+use crate::decide::backoff::Backoff;
 use crate::decide::timing::PROBATION;
 use crate::ledger::{Cause, Ledger, Move};
 use crate::model::{Name, Term, Time};
 
-/// How many times a member was given a turn as the owner (`turns.rs`) and failed, and when it last failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+/// A member's failed attempts to restore service (`turns.rs`).
+#[derive(Clone, Copy, Debug, Default)]
 pub struct FailedTurns {
-    pub count: u32,
-    pub last: Time,
-    /// True if the member has failed as the owner. False if it has only missed handovers, by not getting elected. A miss
-    /// says little about the member, because the outgoing owner's links may be at fault.
-    pub has_owned: bool,
+    /// The member owned the VIP, and could not restore service.
+    pub as_owner: Failures,
+    /// The member was the target of a handover, and was not elected. A miss says little about the member, because the
+    /// outgoing owner's links may be at fault.
+    pub missed: Failures,
+}
+
+impl FailedTurns {
+    pub fn count(&self) -> u32 {
+        self.as_owner.count.saturating_add(self.missed.count)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Failures {
+    count: u32,
+    last: Time,
+}
+
+impl Failures {
+    fn record(&mut self, now: Time) {
+        *self = Self { count: self.count.saturating_add(1), last: now };
+    }
+
+    pub(super) fn allow_retry(&self, now: Time, backoff: Backoff) -> bool {
+        now.since(self.last) >= backoff.after(self.count)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -28,13 +51,6 @@ struct PastOwner {
     failed_turns: FailedTurns,
     /// The number of consecutive failed failbacks to this member.
     failed_failbacks: u32,
-}
-
-impl PastOwner {
-    fn fail_turn(&mut self, now: Time) {
-        self.failed_turns.count = self.failed_turns.count.saturating_add(1);
-        self.failed_turns.last = now;
-    }
 }
 
 #[derive(Debug, Default)]
@@ -59,9 +75,12 @@ impl PastOwners {
         if new.epoch <= old.epoch || new.term < term {
             return;
         }
-        if let Some(missed) = known.handover.as_ref().filter(|handover| handover.to != new.member) {
+        // Several claims may be applied together, so the target may have owned the VIP before the present owner.
+        let has_claimed =
+            |name: &Name| newer.moves.iter().any(|moved| moved.epoch > old.epoch && moved.to == *name);
+        if let Some(missed) = known.handover.as_ref().filter(|handover| !has_claimed(&handover.to)) {
             let record = self.records.entry(missed.to.clone()).or_default();
-            record.fail_turn(now);
+            record.failed_turns.missed.record(now);
             if missed.cause() == Cause::Failback {
                 record.failed_failbacks = record.failed_failbacks.saturating_add(1);
             }
@@ -83,8 +102,7 @@ impl PastOwners {
         record.lost = Some(now);
         let was_powerless = matches!(cause, Some(Cause::Ec2 | Cause::Permission)) && !had_routes;
         if was_powerless || cause == Some(Cause::Unserved) {
-            record.fail_turn(now);
-            record.failed_turns.has_owned = true;
+            record.failed_turns.as_owner.record(now);
         }
         let was_wanted =
             matches!(cause, Some(Cause::Operator | Cause::Drain | Cause::Stop | Cause::Membership));
@@ -118,7 +136,7 @@ impl PastOwners {
     }
 
     pub fn has_failed_turns(&self) -> bool {
-        self.records.values().any(|record| record.failed_turns.count > 0)
+        self.records.values().any(|record| record.failed_turns.count() > 0)
     }
 
     pub fn failed_turns(&self, name: &Name) -> FailedTurns {

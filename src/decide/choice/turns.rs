@@ -31,14 +31,23 @@ enum Prospect {
 /// An outage, as the owner sees it.
 struct Outage<'a> {
     stranded: Vec<&'a RouteState<'a>>,
-    /// True if a turn would also move routes that still work, either directly or through forwarding.
-    is_partial: bool,
+    /// The routes that follow the owner and still work, either directly or through forwarding.
+    working: Vec<&'a RouteState<'a>>,
     /// True if the next owner would only make the EC2 calls. No route would lead to it, so it need not be able to serve
     /// clients.
     only_calls: bool,
 }
 
 impl Outage<'_> {
+    fn is_partial(&self) -> bool {
+        !self.working.is_empty()
+    }
+
+    /// Returns true if a turn for `member` would move a route that still works.
+    fn moves_working_route(&self, member: &Name) -> bool {
+        self.working.iter().any(|state| state.target != Target::Member(member))
+    }
+
     fn filter(&self) -> TargetFilter {
         if self.only_calls { TargetFilter::Caller } else { TargetFilter::Turn }
     }
@@ -112,13 +121,13 @@ impl Facts<'_> {
             stranded.retain(|state| is_half_done && !state.is_at_server());
         }
         let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
-        let is_partial = served.iter().chain(forwarded).any(|state| state.follows_owner);
+        let working = served.iter().chain(forwarded).filter(|state| state.follows_owner).copied().collect();
         // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The
         // other members probably have the same trouble with EC2. If one of them can reach EC2, it gets the VIP anyway,
         // because `advantage_of` ranks it above us.
         stranded
             .retain(|state| !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)));
-        Outage { stranded, is_partial, only_calls: self.only_calls(routes) }
+        Outage { stranded, working, only_calls: self.only_calls(routes) }
     }
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
@@ -130,19 +139,22 @@ impl Facts<'_> {
     /// Returns the member that is most likely to restore service. Ties go to the member with the fewest failed turns.
     fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
         self.best_by(&outage.filter(), |member| {
-            let is_held_back = outage.is_partial && self.hold_left(member.name()).is_some();
+            let is_held_back = outage.is_partial() && self.hold_left(member.name()).is_some();
             let prospect = self.prospect(member, outage).filter(|_| !is_held_back)?;
             let is_cut_off = member.last_report()?.cut_off.is_some();
-            let is_costly = prospect == Prospect::Open && (outage.is_partial || is_cut_off);
+            let is_costly =
+                prospect == Prospect::Open && (outage.moves_working_route(member.name()) || is_cut_off);
             let failed = self.past_owners.failed_turns(member.name());
-            self.has_waited(member.name(), is_costly).then_some((prospect, failed.count))
+            self.has_waited(member.name(), is_costly).then_some((prospect, failed.count()))
         })
     }
 
     fn has_waited(&self, name: &Name, is_costly: bool) -> bool {
         let failed = self.past_owners.failed_turns(name);
-        let backoff = if is_costly && failed.has_owned { COSTLY_TURN_RETRY } else { FREE_TURN_RETRY };
-        self.now.since(failed.last) >= backoff.after(failed.count) || mutant::on(Mutant::TurnBackoff)
+        let backoff = if is_costly { COSTLY_TURN_RETRY } else { FREE_TURN_RETRY };
+        let is_due = failed.as_owner.allow_retry(self.now, backoff)
+            && failed.missed.allow_retry(self.now, FREE_TURN_RETRY);
+        is_due || mutant::on(Mutant::TurnBackoff)
     }
 
     /// Returns how likely `member` is to restore at least one stranded route. Returns `None` if it cannot restore any,
@@ -152,7 +164,7 @@ impl Facts<'_> {
         // If we cannot reach EC2, accept even a member of unknown health. Helping the stranded clients is worth that
         // risk.
         let tolerated = if self.local.ec2_lost_at.is_some() { Coverage::Unknown } else { Coverage::Full };
-        if outage.is_partial && coverage > self.members.local.coverage().max(tolerated) {
+        if outage.is_partial() && coverage > self.members.local.coverage().max(tolerated) {
             return None;
         }
         let would_answer = |state: &&&RouteState<'_>| {
@@ -210,7 +222,7 @@ impl Facts<'_> {
                 member.last_report().is_some_and(|report| report.healthy_peers.iter().any(is_beyond_reach));
             hears_more
                 && self.hold_left(member.name()).is_none()
-                && self.has_waited(member.name(), outage.is_partial)
+                && self.has_waited(member.name(), outage.is_partial())
         };
         self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
     }

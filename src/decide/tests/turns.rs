@@ -202,6 +202,46 @@ fn missed_handovers_alone_get_the_short_backoff() {
 }
 
 #[test]
+fn a_missed_handover_does_not_lengthen_the_long_backoff() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, &["rtb-2"], secs(6));
+    w.lead(w.view.term.0 + 2);
+    refuse_swaps(&mut w, &["rtb-2"], secs(11));
+    c_fails_its_turn(&mut w);
+    let began = w.now;
+    refuse_swaps(&mut w, &["rtb-2"], secs(610));
+    assert_eq!(w.now.since(began).as_secs(), 600);
+}
+
+#[test]
+fn a_turn_is_free_if_the_working_routes_lead_to_its_target() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, ALL_TABLES, secs(6));
+    w.cloud.routes.insert(route("rtb-1"), at("eni-c"));
+    w.peer("c", |p| (p.applied, p.eni, p.has_addresses) = (u64::MAX, Some(eni("eni-c")), true));
+    c_fails_its_turn(&mut w);
+    let began = w.now;
+    refuse_swaps(&mut w, ALL_TABLES, secs(60));
+    assert_eq!(w.now.since(began).as_secs(), 10);
+}
+
+#[test]
+fn claims_that_are_applied_together_show_no_missed_handover() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.hand_over("b", "c", 1);
+    let claim = Command::Claim { member: name("c"), term: Term(2), at: w.wall(), routes: [].into() };
+    w.index += 1;
+    w.ledger.apply(w.index, 2, &claim);
+    w.claimed_by("b", 3, &[]);
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    w.lead(4);
+    refuse_swaps(&mut w, ALL_TABLES, secs(6));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
 fn failed_turns_are_forgotten_once_clients_are_served() {
     let mut w = after_failover();
     refuse_swaps(&mut w, &["rtb-2"], secs(6));

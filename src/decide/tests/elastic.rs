@@ -251,6 +251,15 @@ fn an_operator_can_bring_the_elastic_ip_to_the_owner() {
 }
 
 #[test]
+fn an_elastic_ip_leaves_a_drained_member_that_still_serves_it() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    assert_eq!(w.associations(), 0);
+    w.apply(Term(2), &Command::Drain { member: name("b") });
+    w.run(ms(100));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own() }], at("eni-a"));
+}
+
+#[test]
 fn elastic_ips_follow_the_owner_while_a_member_has_version_0_3() {
     let w = after_b(false, |peer| peer.assigns_elastic_ips = false);
     assert_eq!((w.associations(), w.ledger.assignment.version), (1, 0));

@@ -139,15 +139,19 @@ impl Facts<'_> {
         election.is_first_since_start && self.now.since(election.at) < OWNER_WAIT && is_unknown
     }
 
-    /// Returns the owner if it tried to hand over to another member, but we won the election instead. Applies only to
-    /// failbacks and to handovers that an operator requested. Returns `None` if we have already tried to give the
-    /// leadership back after this handover, because the owner may be unable to win an election.
+    /// Returns the owner if it tried to hand over to another member, but we won the election instead. Applies only if
+    /// clients would gain nothing from our claim: the handover was a failback or an operator's request, or it was a
+    /// turn and we have already failed ours. Returns `None` if we have already tried to give the leadership back after
+    /// this handover, because the owner may be unable to win an election.
     fn owner_of_failed_handover(&self, election: &Election) -> Option<&MemberState<'_>> {
         let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
-        let was_optional = matches!(handover.cause(), Cause::Failback | Cause::Operator);
+        let gains_nothing = match handover.cause() {
+            Cause::Unserved => self.past_owners.failed_turns(me).as_owner.count > 0,
+            cause => matches!(cause, Cause::Failback | Cause::Operator),
+        };
         let is_bystander = handover.from != *me && handover.to != *me;
         let is_new = election.gave_back != Some(handover.term) && !mutant::on(Mutant::GiveBack);
-        let is_failed = was_optional && is_bystander && is_new && self.served_last(&handover.from);
+        let is_failed = gains_nothing && is_bystander && is_new && self.served_last(&handover.from);
         self.members.get(&handover.from).filter(|owner| is_failed && owner.is_voter)
     }
 

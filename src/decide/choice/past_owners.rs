@@ -30,7 +30,7 @@ impl FailedTurns {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Failures {
-    count: u32,
+    pub count: u32,
     last: Time,
 }
 

@@ -39,19 +39,24 @@ const ALL_TABLES: &[&str] = &["rtb-1", "rtb-2"];
 
 /// c takes its turn, moves no route, and gives the VIP back.
 fn c_fails_its_turn(w: &mut World) {
+    c_hands_its_turn_to(w, "a");
+}
+
+/// c takes its turn, moves no route, and hands over. a wins the election, whoever the target is.
+fn c_hands_its_turn_to(w: &mut World, target: &str) {
     let term = w.view.term.0 + 1;
     w.follow(term, Some(C));
     w.claimed_by("c", term, &[]);
     let reason = Cause::Unserved.words(&name("c"), "refused");
-    let back = Command::Handover {
+    let handover = Command::Handover {
         from: name("c"),
-        to: name("a"),
+        to: name(target),
         term: Term(term),
         reason,
         cause: None,
         at: w.wall(),
     };
-    w.apply(Term(term), &back);
+    w.apply(Term(term), &handover);
     w.lead(term + 1);
 }
 
@@ -239,6 +244,17 @@ fn claims_that_are_applied_together_show_no_missed_handover() {
     w.lead(4);
     refuse_swaps(&mut w, ALL_TABLES, secs(6));
     assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn a_member_that_has_failed_its_turn_does_not_take_a_missed_one() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, &["rtb-2"], secs(6));
+    w.peer("c", |p| (p.applied, p.has_addresses) = (u64::MAX, true));
+    w.forget();
+    c_hands_its_turn_to(&mut w, "b");
+    w.acknowledge_by(C);
+    assert_eq!((w.claims(), w.transfers()), (0, vec![C]));
 }
 
 #[test]

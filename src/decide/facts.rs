@@ -146,7 +146,7 @@ impl Engine {
         }
         let state = |route: RouteKey| RouteState {
             server: self.server_of(&route),
-            target: self.target_of(&route, owning),
+            target: self.target_of(&route, facts, owning),
             may_be_right: owning.swaps().record(&route).progress() == Some(Progress::Contradicted),
             follows_owner: !self.ledger.assignment.servers.contains_key(&route.resource()),
             is_throttled: owning.swaps().record(&route).is_throttled(),
@@ -166,7 +166,7 @@ impl Engine {
     /// Returns where `route` leads, which we normally assume to be its assigned server. That assumption fails if EC2
     /// has not accepted the route's swap yet, or if a read contradicts an accepted swap. In both cases we use the
     /// latest read made since our claim.
-    fn target_of(&self, route: &RouteKey, owning: &Owning) -> Target<'_> {
+    fn target_of(&self, route: &RouteKey, facts: &Facts<'_>, owning: &Owning) -> Target<'_> {
         if matches!(owning.swaps().record(route).progress(), None | Some(Progress::Accepted)) {
             return Target::Member(self.server_of(route));
         }
@@ -174,10 +174,12 @@ impl Engine {
             self.routes.observed_since(owning.since()).filter(|observed| observed.error_of(route).is_none());
         match observed.map(|observed| observed.routes.get(route)) {
             Some(Some(Observed::Active(Some(eni)))) => {
-                // An Elastic IP stays with a silent server. If that server has never reported to us, an unknown
-                // interface is presumably its own. The assignment probes the address, and moves it if nobody answers.
+                // An unknown interface presumably belongs to a server that has never reported to us. If nobody hears
+                // that server, a wrong guess ends with `UNATTENDED_LIMIT`. If another member hears it, do not guess:
+                // that member knows the interface, and should get a turn.
                 let server = self.server_of(route);
-                let presumed = (route.is_elastic() && self.interface_of(server).is_none()).then_some(server);
+                let is_silent = self.interface_of(server).is_none() && !facts.members.is_still_heard(server);
+                let presumed = (route.is_elastic() && is_silent).then_some(server);
                 self.member_behind(eni).or(presumed).map_or(Target::Outside, Target::Member)
             }
             Some(_) => Target::Outside,

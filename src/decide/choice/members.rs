@@ -143,6 +143,11 @@ impl<'a> Members<'a> {
         self.iter().map(move |observer| self.contact(observer.name(), name))
     }
 
+    /// Whether some member still gets reports from `name`, although another one has lost contact with it.
+    pub fn is_still_heard(&self, name: &Name) -> bool {
+        self.contacts_with(name).any(|contact| contact.serves.is_some())
+    }
+
     /// Whether any member reaches a service port of `name`.
     pub fn answers_probes(&self, name: &Name) -> bool {
         self.contacts_with(name).any(|contact| contact.ports.is_any_open())

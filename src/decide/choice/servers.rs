@@ -146,7 +146,7 @@ impl Facts<'_> {
     fn is_cut_off_from(&self, name: &Name, locals: &[Name]) -> bool {
         locals.iter().any(|local| {
             let contact = self.members.contact(name, local);
-            let is_alive = self.members.contacts_with(local).any(|contact| contact.serves.is_some());
+            let is_alive = self.members.is_still_heard(local);
             contact.is_missed && contact.serves.is_none() && is_alive && !mutant::on(Mutant::AvoidCut)
         })
     }

@@ -230,8 +230,8 @@ fn a_detour_reaches_the_only_healthy_member_behind_a_cut() {
 }
 
 #[test]
-fn an_elastic_ip_on_an_unreported_server_starts_no_turn() {
-    for is_open in [true, false] {
+fn an_unreported_server_starts_a_turn_only_if_another_member_hears_it() {
+    for (is_open, is_heard) in [(true, false), (false, false), (true, true)] {
         let known = group();
         let mut w = World::restarted_without(&["b"], |setup| {
             zonal(setup);
@@ -246,9 +246,11 @@ fn an_elastic_ip_on_an_unreported_server_starts_no_turn() {
         let ports = [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open) })].into();
         w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
         w.run(secs(1));
-        reports(&mut w, "c", |_| {});
+        let contact = Contact { serves: is_heard.then_some(true), ..Contact::default() };
+        reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
         w.lead(2);
         w.run_with(&[C], secs(8));
-        assert_eq!((servers(&w).as_str(), w.transfers()), (if is_open { "bc" } else { "ac" }, vec![]));
+        assert_eq!(servers(&w), if is_open { "bc" } else { "ac" });
+        assert_eq!(w.transfers().first(), is_heard.then_some(&C));
     }
 }

@@ -97,7 +97,6 @@ impl Story {
             Self::HaproxyDiesBehindCut | Self::HaproxyRecoversAtOnce | Self::OnlyTheUnhealthyCalls => {
                 &[Routing::Zonal]
             }
-            Self::HaproxysRestart => &[Routing::Single],
             _ => &[Routing::Single, Routing::Zonal],
         };
         routings.iter().map(move |routing| plan(self, *routing))
@@ -381,17 +380,18 @@ impl World {
         self.expect_no_reset((2 * faults as u32, 0))
     }
 
-    /// HAProxy is restarted on each owner in turn, so the last one has only recent owners to turn to.
+    /// HAProxy is restarted on each server of one table in turn, so the last one has only recent servers to turn to.
     async fn haproxys_restart(&mut self) -> Result<Budget, Broken> {
         for _ in 0..4 {
-            let seat = self.permitted().expect("an owner");
+            let seat = self.around.ec2.routes().values().find_map(seat_behind).expect("a server");
             self.seats[seat].set_health(Health::Unhealthy(KILLED.to_owned()));
             self.is_served_after(Duration::from_millis(500)).await?;
             self.wait(1).await;
             self.act(Act::Well { seat });
             self.wait(1).await;
         }
-        Ok((4, 0))
+        // A table may return to its zone afterwards.
+        Ok((4 + u32::from(self.routing == Routing::Zonal), 0))
     }
 
     /// The host loses its power as soon as its vipd has exited.

@@ -1,10 +1,11 @@
 //! Asks whether vipd's moves were needed. From the beginning of a trouble it follows two sets of clients: the real ones, and
 //! those of a group that does nothing, whose routes stay frozen. Clients have a zone, and share its cuts.
 //!
-//! Exempt are what operators order, including `policy.failback`, and two cases in which vipd cannot know better:
+//! Exempt are what operators order, including `policy.failback`, and three cases in which vipd cannot know better:
 //!
 //! - Without forwarding (`relay.limit_s = 0`), clients of an overlay address notice every move.
 //! - A member whose links to all others fail looks like a lost host.
+//! - Nothing checks the HAProxy of a member whose vipd stays down, so its Elastic IPs may leave after `STAYS_WITHOUT_VIPD`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,10 +26,15 @@ pub const TRUTH: &str = "status tells the truth";
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
+/// For so long an Elastic IP must stay on a host whose vipd is down.
+const STAYS_WITHOUT_VIPD: Duration = Duration::from_secs(30);
+
 /// The clients of one route.
 #[derive(Debug)]
 struct Followed {
     frozen_at: usize,
+    /// When vipd last ran on that host.
+    attended_at: Duration,
     /// Whether the frozen clients have been served all the time.
     would_be_served: bool,
     /// Where EC2 last showed the route, and how often that has changed.
@@ -51,7 +57,14 @@ impl World {
             let at = seat_behind(&seen)?;
             Some((
                 route,
-                Followed { frozen_at: at, would_be_served: true, shown_at: Some(at), moves: 0, harm: None },
+                Followed {
+                    frozen_at: at,
+                    attended_at: true_now(),
+                    would_be_served: true,
+                    shown_at: Some(at),
+                    moves: 0,
+                    harm: None,
+                },
             ))
         };
         self.comparison = Some(Comparison {
@@ -80,7 +93,13 @@ impl World {
                 self.reaches(route, followed.frozen_at) && self.accepts(followed.frozen_at);
             let has_moved = std::mem::replace(&mut followed.shown_at, shown_at) != shown_at;
             followed.moves += u32::from(has_moved);
+            if self.seats[followed.frozen_at].living.is_some() {
+                followed.attended_at = true_now();
+            }
             if has_moved && route.is_elastic() {
+                let is_exempt =
+                    followed.harm.is_none() && true_now() > followed.attended_at + STAYS_WITHOUT_VIPD;
+                followed.would_be_served &= !is_exempt;
                 followed
                     .harm
                     .get_or_insert_with(|| format!("at {:?} its move resets its clients", true_now()));

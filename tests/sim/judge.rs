@@ -8,7 +8,7 @@ use vipd::runtime::simulated::true_now;
 use crate::elastic;
 use crate::invariants::served::{Server, served};
 use crate::kernels::Packet;
-use crate::seat::{Seat, eni, seat_behind};
+use crate::seat::{Seat, TABLES, eni, seat_behind};
 use crate::stories::Broken;
 use crate::world::World;
 
@@ -52,11 +52,8 @@ impl World {
     }
 
     /// Waits until the clients have been served for `rest` on end, and the VIP has not moved. Until then all outages
-    /// together must be shorter than `within`. A group without a sound majority may never rest.
+    /// together must be shorter than `within`.
     pub async fn comes_to_rest(&mut self, rest: Duration, within: Duration) -> Result<(), Broken> {
-        if !(0..self.seats.len()).any(|seat| self.has_majority(seat, None)) {
-            return Ok(());
-        }
         let (mut outage, changes) = (Outage::begin(self, within), self.around.ec2.changes());
         while true_now() < outage.last_seen.max(self.moved_at()) + rest {
             self.pass(true_now() + JUDGE_EVERY).await;
@@ -176,6 +173,14 @@ impl World {
     fn servers(&self, lost: Option<usize>) -> Vec<Server> {
         let vips: Vec<Vip> = self.around.setup.vips().iter().map(|vip| vip.parse().expect("a VIP")).collect();
         let tables: Vec<_> = self.around.ec2.routes().keys().map(RouteKey::resource).collect();
+        let has_zone = |table| self.around.setup.layout.zone_of_table(table).is_some();
+        let are_all_assigned = self.routing == Routing::Zonal && (0..TABLES.len()).all(has_zone);
+        let calls_for = |caller: usize| {
+            let only_calls = are_all_assigned && !self.around.setup.is_witness(caller);
+            let targets =
+                (0..self.seats.len()).filter(|to| only_calls && self.around.wires.is_sound(caller, *to));
+            targets.map(|to| self.around.names[to].clone()).collect()
+        };
         let server = |seat: &Seat| Server {
             name: self.around.names[seat.index].clone(),
             eni: eni(seat.index),
@@ -184,6 +189,7 @@ impl World {
             may_own: self.around.wires.hears(seat.index)
                 && !self.has_foreign_ip(seat.index)
                 && self.has_majority(seat.index, lost),
+            calls_for: calls_for(seat.index),
             is_known: seat.health == Health::Healthy,
             refused: vips.iter().filter(|vip| seat.interface.refuses(**vip)).copied().collect(),
             tables: tables

@@ -1,6 +1,7 @@
 //! Clients are served: each managed route leads to a member that serves, if any member can. It can if it may change that
 //! table, or if the route leads to it already and it may change others. All VIPs have one owner: a member that can have
-//! only some of them counts if none can have all. Asked a bounded time after the last fault.
+//! only some of them counts if none can have all. If no route follows the owner, one member may change the table
+//! and another one serve it. Asked a bounded time after the last fault.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +17,8 @@ pub struct Server {
     /// Its daemon could come to own: it hears the others, and has sound links to a majority with working disks.
     /// Every member votes by then, and no order forbids it.
     pub may_own: bool,
+    /// The members at which it could point a route without serving itself. It needs their reports, and so a sound link.
+    pub calls_for: BTreeSet<String>,
     /// Its daemon can tell that HAProxy answers. A member that cannot tell need not own while another one could.
     pub is_known: bool,
     /// Addresses that its kernel refuses.
@@ -50,13 +53,20 @@ pub fn served(servers: &[Server], routes: &RouteMap) -> Result<(), String> {
         let one_has_all =
             servers.iter().any(|s| s.could_own() && s.refused.is_empty() && !s.tables.is_empty());
         let one_is_known = servers.iter().any(|s| s.could_own() && s.is_known && !s.tables.is_empty());
+        let has_caller = |target: &Server| {
+            servers.iter().any(|s| {
+                s.may_own && s.calls_for.contains(&target.name) && s.tables.contains(&route.resource())
+            })
+        };
         let could = |s: &&Server| {
             let has_address = if one_has_all {
                 s.refused.is_empty()
             } else {
                 route.vip().is_none_or(|vip| !s.refused.contains(&vip))
             };
-            let is_reached = s.tables.contains(&route.resource()) || (leads_to(s) && !s.tables.is_empty());
+            let is_reached = has_caller(s)
+                || s.tables.contains(&route.resource())
+                || (leads_to(s) && !s.tables.is_empty());
             s.could_own() && (s.is_known || !one_is_known) && has_address && is_reached
         };
         if let Some(better) = servers.iter().find(could) {
@@ -83,6 +93,7 @@ mod tests {
             answers,
             addresses: one(has_address).and_then(|r| r.vip()).into_iter().collect(),
             may_own: true,
+            calls_for: BTreeSet::new(),
             is_known: true,
             refused: BTreeSet::new(),
             tables: one(may_change).map(|r| r.resource()).into_iter().collect(),
@@ -101,6 +112,8 @@ mod tests {
         assert!(!holds(&[server("0a", true, false, true), well()]), "it lacks the address");
         let denied = server("0b", true, false, false);
         assert!(holds(&[server("0a", false, true, true), denied]), "nobody else may change the table");
+        let caller = Server { calls_for: ["0b".to_owned()].into(), ..server("0a", false, true, true) };
+        assert!(!holds(&[caller, server("0b", true, false, false)]), "one can call, and the other serve");
         let mut restarted = server("0a", true, false, false);
         restarted.tables.insert(route("rtb-2", VIP).resource());
         let all = [restarted, server("0b", true, false, false)];

@@ -108,8 +108,11 @@ impl World {
     }
 
     /// The members of a zone share its tables evenly, and a table without a zone leads to the owner. An Elastic IP may be at any
-    /// member. With single routing, the owner has one of them.
+    /// member. With single routing, the owner has one of them. The owner is a member that can serve everything.
     fn is_home(&self, owner: usize) -> Result<(), String> {
+        if !self.around.setup.may_serve(owner) {
+            return Err(format!("the owner {owner} cannot receive every Elastic IP"));
+        }
         if self.routing == Routing::Single {
             let routes = self.around.ec2.routes();
             let mut servers = routes

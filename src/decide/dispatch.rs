@@ -185,6 +185,7 @@ impl Engine {
         }
         self.routes.on_observed(asked, observed.clone());
         let fixes = self.fixes(&observed);
+        self.routes.set_wrong(&observed, &fixes);
         let all_right = in_sync(&fixes, &observed);
         if self.has_unasked_table() {
             self.zones.read_again();

@@ -127,6 +127,9 @@ pub struct Peer {
     pub reached: Option<Time>,
     /// Why the peer cannot reach EC2; `None` if it can.
     pub cut_off: Option<String>,
+    /// The routes that needed a correction when the peer read them, at the time `reached`. Each comes with the
+    /// interface to which it led.
+    pub wrong_routes: BTreeMap<RouteKey, Option<EniId>>,
     /// The resources that the peer has permission to change, and when EC2 confirmed each permission (on the local
     /// clock).
     pub allowed: BTreeMap<Resource, Time>,

@@ -10,8 +10,9 @@ use super::choice::{Facts, Local};
 use super::owning::Owning;
 use super::swaps::plan::is_missing;
 use super::swaps::record::Progress;
+use super::timing::READ_LAG;
 use super::{Engine, Peer, Role, Stage};
-use crate::model::{EniId, Incarnation, Member, Name, Observed, RouteKey};
+use crate::model::{EniId, Incarnation, Member, Name, Observed, RouteKey, Time};
 
 impl Engine {
     pub(super) fn facts(&self) -> Facts<'_> {
@@ -141,6 +142,7 @@ impl Engine {
         if owning.swaps().unconfirmed().next().is_none()
             && has_addresses
             && facts.coverage_of_checks() < Coverage::Absent
+            && !self.is_any_reported_wrong(owning)
         {
             return Vec::new();
         }
@@ -165,10 +167,10 @@ impl Engine {
 
     /// Returns where `route` leads, which we normally assume to be its assigned server. That assumption fails if EC2
     /// has not accepted the route's swap yet, or if a read contradicts an accepted swap. In both cases we use the
-    /// latest read made since our claim.
+    /// latest read made since our claim. While our own reads fail, we also believe the reads of the other members.
     fn target_of(&self, route: &RouteKey, facts: &Facts<'_>, owning: &Owning) -> Target<'_> {
         if matches!(owning.swaps().record(route).progress(), None | Some(Progress::Accepted)) {
-            return Target::Member(self.server_of(route));
+            return self.reported_target(route, owning).unwrap_or(Target::Member(self.server_of(route)));
         }
         let observed =
             self.routes.observed_since(owning.since()).filter(|observed| observed.error_of(route).is_none());
@@ -185,6 +187,28 @@ impl Engine {
             Some(_) => Target::Outside,
             None => Target::OneOf(self.earlier_servers(route).collect()),
         }
+    }
+
+    fn is_any_reported_wrong(&self, owning: &Owning) -> bool {
+        let is_wrong = |route: &RouteKey| {
+            self.reported_target(route, owning).is_some_and(|to| to != Target::Member(self.server_of(route)))
+        };
+        self.peers.values().flat_map(|peer| peer.wrong_routes.keys()).any(is_wrong)
+    }
+
+    /// Returns where another member has seen `route` lead, if we cannot read the route ourselves. That member's read
+    /// must be newer than our last one, and too late to show the route as it was before our claim or our last swap.
+    fn reported_target(&self, route: &RouteKey, owning: &Owning) -> Option<Target<'_>> {
+        self.read_error_of(route)?;
+        let last_change = owning.swaps().record(route).ended().unwrap_or(owning.since());
+        let is_current = |at: Time| {
+            let own_read = self.routes.observed_since(at).filter(|read| read.error_of(route).is_none());
+            at >= last_change + READ_LAG && own_read.is_none()
+        };
+        let peers = self.peers.values().filter(|peer| peer.reachable && peer.reached.is_some_and(is_current));
+        let newest = peers.max_by_key(|peer| peer.reached)?;
+        let member = newest.wrong_routes.get(route)?.as_ref().and_then(|eni| self.member_behind(eni));
+        Some(member.map_or(Target::Outside, Target::Member))
     }
 
     pub(super) fn member_behind(&self, eni: &EniId) -> Option<&Name> {
@@ -209,7 +233,7 @@ impl Engine {
 /// Read access for `status` and the driver.
 impl Engine {
     /// The move that this owner would make now if `policy.min_hold_s` did not delay it.
-    pub fn waits(&self, now: crate::model::Time) -> Option<Waits> {
+    pub fn waits(&self, now: Time) -> Option<Waits> {
         let Stage::Owning(owning) = &self.stage else { return None };
         let facts = Facts { now, ..self.facts() };
         match facts.as_owner(&self.tenure(owning, self.route_states(&facts, owning))) {

@@ -11,14 +11,19 @@ use super::timing::{
 use super::{Effect, Engine, Now, Stage};
 use crate::ledger::Ledger;
 use crate::model::route::{CloudError, Destination, ObservedRoutes, ROUTES_MAX, Swap};
-use crate::model::{EniId, Name, Resource, RouteKey, RouteTableId, Time};
+use crate::model::{EniId, Name, Observed, Resource, RouteKey, RouteTableId, Time};
 use crate::mutant::{self, Mutant};
+
+/// The maximum number of wrong routes in a report. A few are enough, because any one of them can start a turn.
+const WRONG_REPORTED_MAX: usize = 16;
 
 /// What this member knows of the managed routes.
 #[derive(Debug)]
 pub(super) struct Routes {
     /// The newest successful read, and when it began.
     observed: Option<(Time, ObservedRoutes)>,
+    /// The routes that need a swap according to that read, each with the interface to which it leads.
+    wrong: BTreeMap<RouteKey, Option<EniId>>,
     /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
     /// move.
     moved: Time,
@@ -40,6 +45,7 @@ impl Routes {
     pub(super) fn new(now: Time) -> Self {
         Self {
             observed: None,
+            wrong: BTreeMap::new(),
             moved: now,
             swapped: now,
             asked: None,
@@ -142,6 +148,15 @@ impl Routes {
         (self.observed, self.read_error) = (Some((asked, observed)), None);
     }
 
+    pub(super) fn set_wrong(&mut self, observed: &ObservedRoutes, fixes: &[(RouteKey, Fix)]) {
+        let target = |route: &RouteKey| match observed.routes.get(route) {
+            Some(Observed::Active(eni)) => eni.clone(),
+            Some(Observed::Blackhole(_) | Observed::Missing) | None => None,
+        };
+        let wrong = fixes.iter().filter(|(_, fix)| matches!(fix, Fix::Swap(_))).take(WRONG_REPORTED_MAX);
+        self.wrong = wrong.map(|(route, _)| (route.clone(), target(route))).collect();
+    }
+
     pub(super) fn on_read_failed(&mut self, error: &CloudError) {
         self.read_error = Some(error.to_string());
     }
@@ -164,6 +179,13 @@ impl Engine {
     /// Whether [`observed`](Self::observed) was read after the newest move that the ledger shows.
     pub fn is_observed_current(&self) -> bool {
         self.routes.observed_since(self.routes.moved).is_some()
+    }
+
+    /// Returns the routes that need a correction according to this member's latest read. Returns none if that read
+    /// has failed, or if routes have moved since.
+    pub fn wrong_routes(&self) -> impl Iterator<Item = (&RouteKey, &Option<EniId>)> {
+        let is_current = self.is_observed_current() && self.read_error().is_none();
+        self.routes.wrong.iter().filter(move |_| is_current)
     }
 
     /// When the read in progress began.
@@ -264,21 +286,21 @@ impl Engine {
         )
     }
 
-    /// Returns the action that each managed route needs, according to `observed`.
+    /// Returns the action that each managed route needs, according to `observed`. Only the owner acts on the result. The
+    /// other members compare the routes with the ledger, and report the wrong ones.
     pub(super) fn fixes(&self, observed: &ObservedRoutes) -> Vec<(RouteKey, Fix)> {
-        let is_decided = |route: &RouteKey| match &self.stage {
-            Stage::Owning(o) => {
-                !self.needs_first_assignment(o.assigner()) && !self.is_new_elastic_ip(route, o)
-            }
-            _ => false,
-        };
         // A new table is normally left alone until it is assigned a server. Skip that wait if there are more than
         // `ROUTES_MAX` routes, because the excess tables are never assigned one.
         let all_fit =
             observed.tables.len() * self.settings.vips.len() + self.elastic_ips().len() <= ROUTES_MAX;
         let destination = |route: &RouteKey| {
-            self.destination(route, self.server_of(route))
-                .filter(|_| is_decided(route) && !(all_fit && self.is_new_table(route)))
+            let Stage::Owning(o) = &self.stage else {
+                return self.destination(route, self.ledger.server_of(&route.resource())?);
+            };
+            let is_undecided = self.needs_first_assignment(o.assigner())
+                || self.is_new_elastic_ip(route, o)
+                || (all_fit && self.is_new_table(route));
+            self.destination(route, self.server_of(route)).filter(|_| !is_undecided)
         };
         plan(
             observed,

@@ -6,7 +6,7 @@ use super::Driver;
 use crate::clock;
 use crate::decide::timing::REPORT_TIMEOUT;
 use crate::decide::{Closure, Contact, Event, Peer, Ports, RelayReport};
-use crate::model::{Name, Resource, Routing};
+use crate::model::{EniId, Name, Resource, RouteKey, Routing};
 use crate::net::Interface;
 use crate::net::ports::ADDRESSES_MAX;
 use crate::proto;
@@ -42,6 +42,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),
                 reached: member.cloud_seen_ms.map(|ms| at.before(Duration::from_millis(ms))),
                 cut_off: Some(member.cloud_error.clone()).filter(|why| !why.is_empty()),
+                wrong_routes: member.wrong_routes.iter().filter_map(read_wrong_route).collect(),
                 allowed: rights(member)
                     .filter(|(_, right)| right.allowed)
                     .map(|(table, right)| (table, at.before(Duration::from_millis(right.age_ms))))
@@ -96,6 +97,14 @@ fn read_contact(contact: &proto::Contact) -> Option<(Name, Contact)> {
     let read =
         Contact { is_missed: contact.missed, serves: contact.serves, has_failed: contact.failed, ports };
     Some((contact.member.parse().ok()?, read))
+}
+
+fn read_wrong_route(wrong: &proto::WrongRoute) -> Option<(RouteKey, Option<EniId>)> {
+    let route = match wrong.resource.parse().ok()? {
+        Resource::Table(table) => RouteKey::Overlay { table, vip: wrong.address.parse().ok()? },
+        Resource::ElasticIp(allocation) => RouteKey::Elastic { allocation },
+    };
+    Some((route, wrong.target.parse().ok()))
 }
 
 fn read_relay(relay: &proto::RelayState) -> RelayReport {

@@ -61,6 +61,7 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
     let parts = report.rights.len()
         + report.second_hosts.len()
         + report.contacts.len()
+        + report.wrong_routes.len()
         + unreached
         + lists.map(Vec::len).iter().sum::<usize>();
     let bytes = report.encoded_len();

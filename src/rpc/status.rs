@@ -216,6 +216,7 @@ impl View<'_> {
             failure_spread_ms: Some(millis(d.checkup().spread)),
             host_stopping: d.is_host_stopping(),
             assigns_elastic_ips: true,
+            wrong_routes: d.wrong_routes().map(routes::wrong_route).collect(),
             contacts: d.contacts().into_iter().map(contact).collect(),
             service_ports: d.service_ports().iter().map(ToString::to_string).collect(),
             closed_port: d.closed_port().map(|(port, _)| port.into()),

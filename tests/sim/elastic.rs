@@ -1,4 +1,4 @@
-//! Elastic IPs: the addresses that receive them, and two stories.
+//! Elastic IPs: the addresses that receive them, and three stories.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -78,6 +78,23 @@ impl World {
         }
     }
 
+    /// The owner serves the Elastic IPs and loses EC2. Somebody then points a route at a member without the address,
+    /// which only the followers can see.
+    pub async fn owner_cannot_read(&mut self) -> Result<(), Broken> {
+        let owner = self.until_home().await?;
+        self.pass(true_now() + READ_LAG).await;
+        self.around.ec2.lose_for_long(owner);
+        let blind_for = self.rng.random_range(Duration::ZERO..Duration::from_secs(40));
+        self.pass(true_now() + blind_for).await;
+        self.act(Act::RouteByHand { table: 0, seat: (owner + 1) % self.seats.len() });
+        if self.all_are_answered() {
+            return Err(("the wrong route causes an outage", format!("{:?}", self.around.ec2.routes())));
+        }
+        self.begin_comparison();
+        self.until_served().await?;
+        self.end_comparison(|route| u32::from(!route.is_elastic()))
+    }
+
     /// A foreign Elastic IP takes a secondary address of a follower that cannot read that. Then the Elastic IP for which
     /// that address is meant needs another member.
     pub async fn foreign_ip(&mut self) -> Result<(), Broken> {
@@ -100,6 +117,13 @@ impl World {
 #[test]
 fn lagging_reads_repeat_no_association() {
     hold(8, &plan(Notice::AssociationsLag));
+}
+
+#[test]
+fn a_route_is_repaired_although_the_server_of_the_elastic_ips_cannot_read_it() {
+    let mut plan = plan(Notice::OwnerCannotRead);
+    plan.conditions.iter_mut().for_each(|conditions| conditions.setup.vips = 2);
+    hold(8, &plan);
 }
 
 #[test]

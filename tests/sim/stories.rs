@@ -52,8 +52,9 @@ pub enum Notice {
     Zonal(crate::zonal::Story),
     /// A trouble in which a move may harm (`needless_moves.rs`).
     Needless(crate::needless_moves::Story),
-    /// These two are in `elastic.rs`.
+    /// These three are in `elastic.rs`.
     AssociationsLag,
+    OwnerCannotRead,
     ForeignIp,
     /// These seven are in `choice.rs`.
     Pauses,
@@ -204,6 +205,7 @@ impl World {
             Notice::Zonal(story) => self.zonal(story).await,
             Notice::Needless(story) => self.needless(story).await.map(|()| None),
             Notice::AssociationsLag => self.associations_lag().await.map(|()| None),
+            Notice::OwnerCannotRead => self.owner_cannot_read().await.map(|()| None),
             Notice::ForeignIp => self.foreign_ip().await.map(|()| None),
             Notice::Pauses => self.pauses().await.map(|()| None),
             Notice::PolicyIsCorrected => self.policy_is_corrected().await.map(|()| None),

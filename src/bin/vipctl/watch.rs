@@ -136,6 +136,7 @@ fn lasting(status: &Status) -> Status {
         member.applied = 0;
         member.lag = 0;
         member.cloud_seen_ms = None;
+        member.wrong_routes.clear();
         member.round_trip_ms = None;
         member.round_trip_least_ms = None;
         member.disk_sync_ms = None;
@@ -304,6 +305,7 @@ mod tests {
             failure_spread_ms: Some(500),
             host_stopping: false,
             assigns_elastic_ips: true,
+            wrong_routes: Vec::new(),
             contacts: Vec::new(),
             service_ports: Vec::new(),
             closed_port: None,

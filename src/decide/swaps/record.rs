@@ -300,7 +300,8 @@ impl RouteRecord {
         self.written.as_ref().is_some_and(|written| written.before.as_ref() == shown)
     }
 
-    pub(super) fn ended(&self) -> Option<Time> {
+    /// When the last call finished, or the route was reassigned.
+    pub fn ended(&self) -> Option<Time> {
         match self.call {
             Call::Ended(at) => Some(at),
             Call::None | Call::InFlight => None,

@@ -242,6 +242,25 @@ fn the_leadership_returns_to_the_member_that_serves_the_elastic_ip() {
 }
 
 #[test]
+fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wrong() {
+    for is_wrong in [true, false] {
+        let mut w = served_by_b(|peer| peer.health = Health::Unhealthy("down".into()));
+        w.settle();
+        w.looks_fail(secs(15), &unreachable());
+        let (reached, wrong) =
+            (Some(w.now), is_wrong.then(|| (RouteKey::Elastic { allocation: own() }, None)));
+        w.peer("c", |peer| {
+            (peer.assigns_elastic_ips, peer.reached) = (true, reached);
+            (peer.eni, peer.private_ips) =
+                (Some(eni("eni-c")), [(own(), Ipv4Addr::new(10, 0, 3, 11))].into());
+            peer.wrong_routes.extend(wrong);
+        });
+        w.looks_fail(secs(6), &unreachable());
+        assert_eq!(w.transfers().first(), is_wrong.then_some(&C));
+    }
+}
+
+#[test]
 fn an_operator_can_bring_the_elastic_ip_to_the_owner() {
     let mut w = served_by_b(|peer| peer.quarantined = true);
     assert_eq!(w.associations(), 0);

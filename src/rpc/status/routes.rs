@@ -3,7 +3,7 @@
 use super::View;
 use super::problem::{Kind, Names, per_resource};
 use crate::model::route::{Destination, create_command};
-use crate::model::{AllocationId, Name, Observed, RouteKey, Routing, Vip};
+use crate::model::{AllocationId, EniId, Name, Observed, RouteKey, Routing, Vip};
 use crate::proto::{self, Problem};
 use crate::rpc::words::RouteState;
 
@@ -130,6 +130,14 @@ impl View<'_> {
             )))
         }));
         all
+    }
+}
+
+pub(super) fn wrong_route((route, target): (&RouteKey, &Option<EniId>)) -> proto::WrongRoute {
+    proto::WrongRoute {
+        resource: route.id().to_owned(),
+        address: route.vip().map(|vip| vip.to_string()).unwrap_or_default(),
+        target: target.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 

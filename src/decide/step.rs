@@ -144,9 +144,15 @@ impl Engine {
     }
 
     /// Clears the failed turns (`choice/turns.rs`) once all clients are served. Followers do this too, because any of
-    /// them may own the VIP next.
+    /// them may own the VIP next. The owner waits for its own read, because the ledger does not show a route that has
+    /// become wrong after the move.
     fn forget_failed_turns(&mut self) {
-        if self.past_owners.has_failed_turns() && self.facts().are_all_served() {
+        let has_unverified_routes = match &self.stage {
+            Stage::Owning(owning) => owning.has_to_correct(),
+            // Between a missed handover and its next claim, the owner does not check the routes.
+            _ => self.ledger.owner() == Some(&self.settings.me),
+        };
+        if self.past_owners.has_failed_turns() && !has_unverified_routes && self.facts().are_all_served() {
             self.past_owners.on_all_served();
         }
     }

@@ -139,13 +139,19 @@ impl Facts<'_> {
     /// Estimates which route tables `peer` can change. If we have a problem with EC2, we assume that `peer` has it too,
     /// unless `peer` has made a successful call since the problem began.
     fn proven_access(&self, peer: &Peer, tolerated: Tolerated) -> Access {
-        if self.local.ec2_lost_at.is_some_and(|lost| peer.reached <= Some(lost + REPORT_DEADLINE)) {
+        if self.local.ec2_lost_at.is_some() && !self.has_reached_ec2_since_our_loss(peer) {
             return Access::NoTable;
         }
         if !tolerated.denial && self.local.permissions.are_granted_to(peer) {
             return Access::AllTables;
         }
         self.local.permitted
+    }
+
+    /// Returns true if we cannot reach EC2, but `peer` can: EC2 has responded to it since our problem began.
+    pub(super) fn has_reached_ec2_since_our_loss(&self, peer: &Peer) -> bool {
+        let is_newer = |lost| peer.reached > Some(lost + REPORT_DEADLINE);
+        self.local.ec2_lost_at.is_some_and(is_newer) && peer.cut_off.is_none()
     }
 
     pub(super) fn own_capability(&self) -> Capability {

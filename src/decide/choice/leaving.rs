@@ -139,10 +139,11 @@ impl Facts<'_> {
     }
 
     /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
-    /// turn (`turns.rs`) only to make those EC2 calls, and some of the routes are still unconfirmed.
+    /// turn (`turns.rs`) only to make those EC2 calls, and a route that it may change is still unconfirmed.
     fn is_calling_for_others(&self, tenure: &Tenure<'_>) -> bool {
         let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
-        let is_unfinished = !self.ledger.assignment.unconfirmed.is_empty();
+        let mut unconfirmed = self.ledger.assignment.unconfirmed.keys();
+        let is_unfinished = unconfirmed.any(|resource| !self.local.permissions.is_denied(resource));
         has_turn && is_unfinished && self.only_calls(&tenure.routes)
     }
 

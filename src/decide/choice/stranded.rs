@@ -41,6 +41,11 @@ impl RouteState<'_> {
     pub fn is_at_server(&self) -> bool {
         self.target == Target::Member(self.server)
     }
+
+    /// Returns true if the route would need no swap if `member` became the owner.
+    pub fn is_right_for_owner(&self, member: &Name) -> bool {
+        self.follows_owner && self.target == Target::Member(member)
+    }
 }
 
 impl Facts<'_> {

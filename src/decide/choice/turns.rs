@@ -14,6 +14,7 @@ use super::capability::Coverage;
 use super::leaving::{HandoverPlan, Tenure};
 use super::members::MemberState;
 use super::stranded::{RouteState, Target};
+use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{COSTLY_TURN_RETRY, FREE_TURN_RETRY, READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
 use crate::model::{Name, RouteKey, Time};
@@ -22,7 +23,7 @@ use crate::mutant::{self, Mutant};
 /// How likely another member is to serve a stranded route. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Prospect {
-    /// The route already leads to the member, or the member has permission to change the table and we do not.
+    /// The route already leads to the member, or the member has access to EC2 or a permission that we lack.
     Proven,
     /// There is no known reason why the member would fail.
     Open,
@@ -85,10 +86,7 @@ impl Facts<'_> {
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
     pub(super) fn next_turn(&self, tenure: &Tenure<'_>) -> Option<HandoverPlan> {
         let mut outage = self.outage(&tenure.routes);
-        outage.stranded.retain(|state| {
-            let limit = if state.may_be_right { READ_LAG } else { STRANDED_LIMIT };
-            tenure.stranded.has_run(&state.route, self.now, limit)
-        });
+        outage.stranded.retain(|state| tenure.stranded.has_run(&state.route, self.now, self.patience(state)));
         if outage.stranded.is_empty() || mutant::on(Mutant::Turns) {
             return None;
         }
@@ -96,8 +94,9 @@ impl Facts<'_> {
         // Only `detour` below can help those routes.
         outage.stranded.retain(|state| !self.is_with_other_server(state));
         if let Some((first, to)) = outage.stranded.first().zip(self.next_in_turn(&outage)) {
-            let leads_there = outage.stranded.iter().find(|state| state.target == Target::Member(&to));
-            let reason = self.why_stranded(leads_there.unwrap_or(first), &to);
+            let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to));
+            let needs_swap = outage.stranded.iter().find(|state| !state.is_at_server());
+            let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to);
             return Some(HandoverPlan { to, filter: outage.filter(), reason });
         }
         let to = self.detour(&outage)?;
@@ -107,6 +106,27 @@ impl Facts<'_> {
             filter: TargetFilter::Voter,
             reason: Cause::Unserved.reason(self.me(), &why),
         })
+    }
+
+    /// Returns how long a route may stay stranded before another member gets a turn. Each retry of a swap waits for a
+    /// log entry, so slow disks add the time for two retries. The next owner would have to wait just as long.
+    fn patience(&self, state: &RouteState<'_>) -> Duration {
+        if state.may_be_right {
+            READ_LAG
+        } else if state.is_at_server() {
+            STRANDED_LIMIT
+        } else {
+            STRANDED_LIMIT + self.commit_delay() * 2
+        }
+    }
+
+    /// Returns how much slow disks delay a log entry. The entry waits for the slowest member of the fastest majority.
+    fn commit_delay(&self) -> Duration {
+        let voters = || self.members.iter().filter(|member| member.is_voter);
+        let present = voters().filter(|member| member.is_present());
+        let mut delays: Vec<Duration> = present.map(|member| sync_allowance(member.disk())).collect();
+        delays.sort_unstable();
+        delays.get(voters().count() / 2).copied().unwrap_or_default()
     }
 
     /// Collects the stranded routes that can justify a turn. During a pause, this includes only the routes of an
@@ -184,10 +204,7 @@ impl Facts<'_> {
     /// Returns how likely `member` is to receive this route's packets after a turn, or `None` if it has no chance.
     fn prospect_for(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> Option<Prospect> {
         let (table, report) = (&state.route.resource(), member.last_report()?);
-        if state.follows_owner
-            && state.target == Target::Member(member.name())
-            && !mutant::on(Mutant::RepairByChange)
-        {
+        if state.is_right_for_owner(member.name()) && !mutant::on(Mutant::RepairByChange) {
             // The route already leads to the member, which only lacks the address, for example after a reboot. It adds
             // the address once it owns the VIP.
             return Some(Prospect::Proven);
@@ -200,7 +217,11 @@ impl Facts<'_> {
             return None;
         }
         if !self.local.permissions.is_denied(table) {
-            return Some(Prospect::Open);
+            return Some(if self.has_reached_ec2_since_our_loss(report) {
+                Prospect::Proven
+            } else {
+                Prospect::Open
+            });
         }
         // Require proof that the member has permission to change this table. The IAM policy denies us, so it probably
         // denies every member.
@@ -227,10 +248,11 @@ impl Facts<'_> {
         self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
     }
 
-    /// Explains why the route is stranded. The ledger stores the result as the reason for the turn.
+    /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs
+    /// a swap, the cause must be `Unserved`, because that tells the target to claim even if others look better.
     fn why_stranded(&self, state: &RouteState<'_>, to: &Name) -> Reason {
         let (me, table) = (self.me(), &state.route.resource());
-        if state.target == Target::Member(me) {
+        if state.is_at_server() {
             return self.why_not_serving();
         }
         let route = if state.route.is_elastic() {
@@ -238,18 +260,18 @@ impl Facts<'_> {
         } else {
             format!("the route in {table}")
         };
-        if state.target == Target::Member(to) {
+        if state.is_right_for_owner(to) {
             let why = format!("{route} still leads to {to}, which lacks the address");
             return Cause::Unserved.reason(me, &why);
         }
-        if let Some(why) = self.local.permissions.denial().filter(|_| self.local.permissions.is_denied(table))
-        {
-            return Cause::Permission.reason(me, &why);
-        }
-        let why = match (state.swap_error, state.read_error.filter(|_| state.route.is_elastic())) {
+        let denial = self.local.permissions.denial().filter(|_| self.local.permissions.is_denied(table));
+        let why = match (denial.as_deref().or(state.swap_error), state.read_error) {
             (Some(error), _) => format!("{route} could not be changed: {error}"),
             (None, Some(error)) => format!("{route} could not be read: {error}"),
-            (None, None) => format!("EC2 accepts the change of {route}, but does not show it"),
+            (None, None) if state.may_be_right => {
+                format!("EC2 accepts the change of {route}, but does not show it")
+            }
+            (None, None) => format!("{route} has not been changed in time"),
         };
         Cause::Unserved.reason(me, &why)
     }

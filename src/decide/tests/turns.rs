@@ -132,6 +132,19 @@ fn an_owner_that_ec2_refuses_gives_way_after_five_seconds() {
 }
 
 #[test]
+fn slow_disks_lengthen_a_turn_unless_a_majority_is_fast() {
+    let slow = Some(DiskProblem::Slow(ms(500)));
+    for (disk_of_b, seconds) in [(None, 5), (slow, 8)] {
+        let mut w = after_failover();
+        let claimed = w.now;
+        w.peer("b", |p| (p.health, p.disk) = (Health::Unhealthy("down".into()), disk_of_b));
+        w.peer("c", |p| (p.applied, p.disk) = (u64::MAX, slow));
+        refuse_swaps(&mut w, ALL_TABLES, secs(60));
+        assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![C], seconds));
+    }
+}
+
+#[test]
 fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
     let mut w = after_failover();
     w.hands.fresh = false;
@@ -139,6 +152,68 @@ fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
     assert!(w.transfers().is_empty());
     w.run(ms(300));
     assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+}
+
+#[test]
+fn a_follower_reports_wrong_routes_while_its_read_is_current() {
+    let outdate: [fn(&mut World); 2] =
+        [|w| drop(w.claimed_by("c", 2, &[])), |w| w.looks_fail(secs(21), &throttled_read())];
+    for outdate in outdate {
+        let mut w = World::new();
+        w.claimed_by("b", 1, &[]);
+        w.peer("b", |p| p.eni = Some(eni("eni-b")));
+        w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
+        w.run(secs(21));
+        assert_eq!(w.engine.wrong_routes().collect::<Vec<_>>(), [(&route("rtb-2"), &Some(eni("eni-c")))]);
+        outdate(&mut w);
+        assert_eq!(w.engine.wrong_routes().count(), 0);
+    }
+}
+
+/// c reports that rtb-2 leads to `target`, by a read that ended at `read`. Returns whether c gets a turn while the
+/// owner's reads fail.
+fn believes_c(w: &mut World, target: &str, read: Time) -> bool {
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    w.peer("c", |p| (p.reached, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni(target)))].into()));
+    w.looks_fail(secs(16), &throttled_read());
+    !w.transfers().is_empty()
+}
+
+#[test]
+fn an_owner_that_cannot_read_gives_a_turn_for_a_route_that_a_follower_sees_stranded() {
+    // A member with an outdated ledger reports the routes that lead to the owner.
+    for (target, leaves) in [("eni-foreign", true), ("eni-b", false), ("eni-a", false)] {
+        let mut w = World::steady();
+        let now = w.now;
+        assert_eq!(believes_c(&mut w, target, now), leaves, "{target}");
+    }
+}
+
+#[test]
+fn an_owner_that_can_read_ignores_the_reads_of_followers() {
+    let mut w = World::steady();
+    w.hands.look = false;
+    let reached = Some(w.now);
+    w.peer("c", |p| (p.reached, p.wrong_routes) = (reached, [(route("rtb-2"), None)].into()));
+    w.run(secs(9));
+    assert!(w.transfers().is_empty());
+}
+
+#[test]
+fn a_followers_read_is_ignored_if_the_owner_has_a_newer_one() {
+    let mut w = World::steady();
+    let read = w.now;
+    w.run(secs(11));
+    assert!(!believes_c(&mut w, "eni-foreign", read));
+}
+
+#[test]
+fn a_followers_read_is_ignored_if_it_may_lag_behind_the_claim() {
+    let mut w = World::steady();
+    w.lead(3);
+    w.run(secs(3));
+    let now = w.now;
+    assert!(!believes_c(&mut w, "eni-foreign", now));
 }
 
 #[test]
@@ -203,6 +278,23 @@ fn missed_handovers_alone_get_the_short_backoff() {
         // c does not win the election, and a is elected again.
         w.forget();
         w.lead(w.view.term.0 + 2);
+    }
+}
+
+#[test]
+fn a_reelected_owner_remembers_missed_turns_while_a_route_is_wrong() {
+    let mut w = World::steady();
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+    refuse_swaps(&mut w, &["rtb-2"], secs(20));
+    for wait in [10, 20] {
+        // c does not win the election, and a is elected again.
+        w.forget();
+        w.lead(w.view.term.0 + 2);
+        let began = w.now;
+        refuse_swaps(&mut w, &["rtb-2"], secs(60));
+        assert_eq!((w.transfers(), w.now.since(began).as_secs()), (vec![C], wait));
     }
 }
 
@@ -320,6 +412,24 @@ fn a_pause_does_not_hold_a_failover_that_is_half_done() {
         w.apply(Term(2), &Command::Pause { at: WallMs(1) });
         refuse_swaps(&mut w, tables, secs(6));
         assert_eq!(w.transfers(), [C], "{tables:?}");
+    }
+}
+
+#[test]
+fn a_paused_owner_without_ec2_soon_returns_its_turn_to_a_member_with_it() {
+    for has_ec2 in [true, false] {
+        let mut w = after_failover();
+        w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+        refuse_swaps(&mut w, &["rtb-2"], secs(6));
+        w.forget();
+        c_fails_its_turn(&mut w);
+        refuse_swaps(&mut w, &["rtb-2"], secs(1));
+        w.looks_fail(secs(4), &unreachable());
+        let reached = has_ec2.then_some(w.now);
+        w.peer("c", |p| (p.applied, p.reached) = (u64::MAX, reached));
+        w.hands.look = false;
+        refuse_swaps(&mut w, &["rtb-2"], secs(7));
+        assert_eq!(w.transfers().first(), has_ec2.then_some(&C));
     }
 }
 

@@ -4,7 +4,7 @@ use super::host_notices::notice;
 use super::reload::as_it_is;
 use super::world::*;
 use crate::decide::*;
-use crate::ledger::Command;
+use crate::ledger::{Cause, Command};
 use crate::model::route::CloudError;
 use crate::model::*;
 
@@ -629,6 +629,67 @@ fn an_unhealthy_member_gets_a_turn_if_the_owner_only_has_to_call() {
     assert!(w.transfers().is_empty());
     w.run_with(&[C], secs(2));
     assert_eq!(w.transfers().first(), Some(&C));
+    let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
+    assert!(reason.ends_with("has not been changed in time"), "{reason}");
+}
+
+#[test]
+fn a_turn_for_a_denied_table_is_recorded_as_a_turn() {
+    let mut w = World::in_zones();
+    w.deny.insert(table("rtb-2"));
+    w.reports("b", |peer| peer.reachable = false);
+    w.run_with(&[C], secs(1));
+    let allowed = [(table("rtb-2"), w.now)].into();
+    w.reports("c", |peer| {
+        dead(peer);
+        (peer.applied, peer.allowed) = (u64::MAX, allowed);
+    });
+    w.run_with(&[C], secs(6));
+    assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));
+    let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
+    assert!(reason.contains("rtb-2 (UnauthorizedOperation)"), "{reason}");
+}
+
+#[test]
+fn a_turn_for_a_table_that_has_to_leave_the_owner_is_recorded_as_a_turn() {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    w.reports("b", |peer| (peer.applied, peer.cut_off) = (u64::MAX, Some("no way".into())));
+    w.reports("c", |peer| (peer.applied, peer.cut_off) = (u64::MAX, Some("no way".into())));
+    w.event(Event::Health(Health::Absent("no socket".into()).into()));
+    w.until(|w| !w.transfers().is_empty());
+    assert_eq!(w.cause(), Cause::Unserved);
+}
+
+/// b is lost, and this member's HAProxy is dead. c could not change the routes, and gives this member a turn.
+fn with_a_turn_to_call() -> World {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    w.reports("b", |peer| peer.reachable = false);
+    w.run_with(&[C], secs(1));
+    w.air.clear();
+    w.follow(2, Some(C));
+    w.claimed_by("c", 2, &[]);
+    w.unhealthy();
+    w.reports("c", |peer| peer.applied = u64::MAX);
+    let (cause, at) = (Cause::Unserved, w.wall());
+    let reason = cause.words(&name("c"), "refused");
+    w.apply(
+        Term(2),
+        &Command::Handover { from: name("c"), to: name("a"), term: Term(2), reason, cause: Some(cause), at },
+    );
+    w.lead(3);
+    w
+}
+
+#[test]
+fn an_unhealthy_owner_stays_until_it_has_changed_the_tables_that_it_may() {
+    for (denied, targets) in [(None, "ccc"), (Some("rtb-2"), "cbc")] {
+        let mut w = with_a_turn_to_call();
+        (w.hands.swap, w.deny) = (true, denied.map(table).into_iter().collect());
+        w.run_with(&[C], secs(2));
+        assert_eq!((w.targets(), w.transfers().first()), (targets.into(), Some(&C)));
+    }
 }
 
 #[test]
@@ -641,7 +702,7 @@ fn a_turn_is_free_if_no_served_route_follows_the_owner() {
     w.air.clear();
     w.follow(2, Some(C));
     w.claimed_by("c", 2, &[]);
-    let (cause, at) = (crate::ledger::Cause::Unserved, w.wall());
+    let (cause, at) = (Cause::Unserved, w.wall());
     let reason = cause.words(&name("c"), "refused");
     w.apply(
         Term(2),

@@ -93,16 +93,24 @@ fn lo_of_networkd(root: &Root) -> Option<String> {
     (!keeps).then_some(file)
 }
 
-/// Returns true if a `.network` file matches interfaces by name or by type, and `lo` meets those conditions.
+/// The keys of `[Match]` for properties that `lo` does not have.
+const NOT_OF_LO: [&str; 5] = ["Driver=", "Path=", "Kind=", "MACAddress=", "PermanentMACAddress="];
+
+/// Returns true if a `.network` file matches interfaces by name or by type, and `lo` meets all its conditions.
 fn matches_lo(text: &str) -> bool {
+    let list = |key| values(text, "[Match]", key).join(" ");
     let includes = |list: &str, word: &str| {
-        let is_listed = list.split([' ', '\t', '!']).any(|pattern| pattern == word || pattern == "*");
+        let matches = |pattern: &str| {
+            pattern.strip_suffix('*').map_or(pattern == word, |start| word.starts_with(start))
+        };
+        let is_listed = list.split([' ', '\t', '!']).any(matches);
         // A leading `!` inverts the list.
         list.is_empty() || is_listed != list.starts_with('!')
     };
-    let [names, types] = ["Name=", "Type="].map(|key| values(text, "[Match]", key).join(" "));
+    let [names, types] = ["Name=", "Type="].map(list);
     let has_condition = !names.is_empty() || !types.is_empty();
-    has_condition && includes(&names, "lo") && includes(&types, "loopback")
+    let needs_more = NOT_OF_LO.map(list).iter().any(|list| !list.is_empty() && !list.starts_with('!'));
+    has_condition && !needs_more && includes(&names, "lo") && includes(&types, "loopback")
 }
 
 /// Returns the values that a `.network` file assigns to `key` in `section`.

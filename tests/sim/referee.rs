@@ -98,8 +98,6 @@ struct Book {
     owner_eni: Option<EniId>,
     /// When the newest claim was first seen.
     owned_since: Duration,
-    /// When a new data directory last took the vote of an old one.
-    voter_replaced_at: Duration,
     /// When each member lost the VIP last.
     lost: BTreeMap<usize, Duration>,
     /// The newest assignment that was applied anywhere, and when it was first seen.
@@ -170,7 +168,6 @@ impl Referee {
             looked: Duration::ZERO,
             owner_eni: None,
             owned_since: Duration::ZERO,
-            voter_replaced_at: Duration::ZERO,
             lost: BTreeMap::new(),
             assignment: Default::default(),
             unassigned: BTreeMap::new(),
@@ -326,9 +323,6 @@ impl Referee {
             book.say(&words);
         }
         if same_term && view.voters() != before {
-            if view.voters().len() == before.len() {
-                book.voter_replaced_at = true_now();
-            }
             book.see(&Seen::Changes { leader: me, term: view.term, before: &before, after: &view.voters() });
         }
         if view.role == Role::Leader {
@@ -567,10 +561,6 @@ impl Referee {
     /// When the newest claim was first seen.
     pub fn owned_since(&self) -> Duration {
         self.lock().owned_since
-    }
-
-    pub fn voter_replaced_at(&self) -> Duration {
-        self.lock().voter_replaced_at
     }
 
     /// When that member lost the VIP last. Every member loses it when zonal routing ends.

@@ -453,7 +453,7 @@ impl World {
                     again -= 1
                 }
                 // The wait of an emptied member begins again with each leader (`until_all_vote`).
-                Err(_) if again > 0 && self.has_owner_changed_before_rejoining(began) => {
+                Err(_) if again > 0 && !self.all_vote() && self.around.referee.owned_since() > began => {
                     again = 0;
                     let left = (self.around.referee.owned_since() + HEALS_WITHIN).saturating_sub(true_now());
                     self.until_healed(left).await.map_err(|why| (property, why))?;
@@ -461,12 +461,6 @@ impl World {
                 Err(why) => return Err((property, why)),
             }
         }
-    }
-
-    /// Whether a new claim came after `began`, while an emptied member was still waiting for its vote.
-    fn has_owner_changed_before_rejoining(&self, began: Duration) -> bool {
-        let claimed = self.around.referee.owned_since();
-        claimed > began && (!self.all_vote() || self.around.referee.voter_replaced_at() > claimed)
     }
 
     /// How another came to own, and when that was.

@@ -44,6 +44,7 @@ use crate::model::route::{CloudError, Fenced, Outcome, Stamp, Swap, UnmanagedRou
 use crate::model::{Incarnation, Member, Name, Vip};
 use crate::mutant::{self, Mutant};
 use crate::net::{Interface, NetError};
+use crate::proto;
 use crate::raft::{Group, Heard};
 use crate::rpc::admin_handler::Query;
 use crate::rpc::http::Readiness;
@@ -92,7 +93,8 @@ pub struct Driver<C, N> {
     /// The reply channels of pending operator requests.
     waiting: BTreeMap<RequestId, oneshot::Sender<Result<Answer, Refusal>>>,
     next_request: u64,
-    last_reports: BTreeMap<Name, Peer>,
+    /// Each member's last report, as it arrived and as the engine got it.
+    last_reports: BTreeMap<Name, (Arc<proto::Member>, Peer)>,
     heard: Heard,
     /// When the processes of other members exited.
     exits: BTreeMap<Name, crate::model::Time>,

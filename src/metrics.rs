@@ -1,6 +1,5 @@
 //! A member's metrics, in the Prometheus text format. The gauges of its state are defined in `driver/gauges.rs`.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -58,7 +57,7 @@ pub type Sample = (Vec<String>, f64);
 #[derive(Clone)]
 pub struct Metrics {
     registry: Registry,
-    gauges: Arc<Mutex<BTreeMap<&'static str, Gauge>>>,
+    gauges: Arc<Mutex<Vec<Gauge>>>,
     pub reassignments: IntCounter,
     pub repairs: IntCounter,
     pub address_repairs: IntCounter,
@@ -177,10 +176,16 @@ impl Metrics {
 
     /// Replaces all samples of these gauges.
     pub fn show(&self, gauges: impl Iterator<Item = Gauge>) {
-        self.gauges().extend(gauges.map(|gauge| (gauge.name, gauge)));
+        let mut shown = self.gauges();
+        for gauge in gauges {
+            match shown.iter_mut().find(|old| old.name == gauge.name) {
+                Some(old) => *old = gauge,
+                None => shown.push(gauge),
+            }
+        }
     }
 
-    fn gauges(&self) -> MutexGuard<'_, BTreeMap<&'static str, Gauge>> {
+    fn gauges(&self) -> MutexGuard<'_, Vec<Gauge>> {
         self.gauges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -223,7 +228,7 @@ impl Metrics {
     /// Renders all metrics in the Prometheus text format.
     pub fn text(&self) -> Result<String, MetricsError> {
         let shown = Registry::new();
-        for Gauge { name, help, labels, samples } in self.gauges().values() {
+        for Gauge { name, help, labels, samples } in self.gauges().iter() {
             let gauge = add(&shown, GaugeVec::new(Opts::new(*name, *help), labels))?;
             for (labels, value) in samples {
                 gauge.get_metric_with_label_values(labels)?.set(*value);

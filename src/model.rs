@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -19,6 +18,7 @@ mod port_set;
 pub mod route;
 mod route_key;
 mod secret;
+mod shared_text;
 
 pub use checkup::{Checkup, ProxiesDown, SERVER_SPREAD};
 pub use disk::{Disk, DiskProblem};
@@ -28,6 +28,7 @@ pub use member::{Member, USUAL_PRIORITY};
 pub use port_set::{PORTS_MAX, PortSet};
 pub use route_key::{Resource, RouteKey};
 pub use secret::Secret;
+use shared_text::SharedText;
 
 /// The delay between the campaigns of successive candidates, which start in order of preference. It covers two round
 /// trips within a region and an fsync, so a candidate can win before the next one starts. The engine applies the delay,
@@ -182,18 +183,17 @@ fn is_id(text: &str, prefix: &str) -> bool {
     })
 }
 
-/// Declares a validated string type. Clones share one allocation, because each step of the engine clones many names and
-/// ids.
+/// Declares a validated string type.
 macro_rules! text_type {
     ($(#[$doc:meta])* $name:ident, $check:expr, $error:ident) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
         #[serde(try_from = "String", into = "String")]
-        pub struct $name(Arc<str>);
+        pub struct $name(SharedText);
 
         impl $name {
             pub fn as_str(&self) -> &str {
-                &self.0
+                self.0.as_str()
             }
         }
 
@@ -201,7 +201,7 @@ macro_rules! text_type {
             type Err = ParseError;
             fn from_str(text: &str) -> Result<Self, ParseError> {
                 let ok: fn(&str) -> bool = $check;
-                if ok(text) { Ok(Self(text.into())) } else { Err(ParseError::$error(truncate(text))) }
+                if ok(text) { Ok(Self(SharedText::new(text))) } else { Err(ParseError::$error(truncate(text))) }
             }
         }
 
@@ -220,7 +220,7 @@ macro_rules! text_type {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(&self.0)
+                f.pad(self.as_str())
             }
         }
     };

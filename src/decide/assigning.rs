@@ -383,9 +383,10 @@ impl Engine {
 
     /// Whether routes are assigned to this member.
     pub fn is_server(&self) -> bool {
-        self.managed_resources()
-            .iter()
-            .any(|resource| self.ledger.server_of(resource) == Some(&self.settings.me))
+        let tables = self.tables_with_repeats().filter(|_| !self.settings.vips.is_empty());
+        let elastic_ips = self.elastic_ips().iter().cloned().map(Resource::ElasticIp);
+        let mut resources = tables.cloned().map(Resource::Table).chain(elastic_ips);
+        resources.any(|resource| self.ledger.server_of(&resource) == Some(&self.settings.me))
     }
 
     /// Returns the members whose version is too old to support assigning Elastic IPs with single routing. Until they

@@ -72,7 +72,9 @@ impl RaftView {
     /// Returns one entry per member name. A member that rejoins with an empty data directory briefly has two
     /// incarnations, but is listed only once.
     pub fn members(&self) -> impl Iterator<Item = (Incarnation, &Member)> {
-        let names: BTreeSet<&Name> = self.nodes.values().map(|m| &m.name).collect();
+        let mut names: Vec<&Name> = self.nodes.values().map(|m| &m.name).collect();
+        names.sort_unstable();
+        names.dedup();
         names.into_iter().filter_map(|name| self.member_with_id(name))
     }
 

@@ -1,10 +1,8 @@
 //! Collects the engine state that the decisions in `choice/` need, and exposes their results to `status`.
 
-use std::borrow::Cow;
-
 use super::choice::capability::{Access, Coverage};
 use super::choice::leaving::{Choice, Tenure, Waits};
-use super::choice::members::{MemberState, Members};
+use super::choice::members::{MemberState, Members, Report, is_healthy};
 use super::choice::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
 use super::owning::Owning;
@@ -32,11 +30,15 @@ impl Engine {
         };
         let others = self.raft.members().filter(|(_, member)| member.name != *me);
         let others = others.map(|(id, member)| {
-            self.member_state(id, member, self.peers.get(&member.name).map(Cow::Borrowed))
+            self.member_state(id, member, self.peers.get(&member.name).map(Report::Received))
         });
         let own = self.raft.member(me).unwrap_or(&self.settings.tunable.own);
         let members = Members {
-            local: self.member_state(self.settings.my_incarnation, own, Some(Cow::Owned(self.own_report()))),
+            local: self.member_state(
+                self.settings.my_incarnation,
+                own,
+                Some(Report::Own(Box::new(self.own_report()))),
+            ),
             others: others.collect(),
         };
         Facts {
@@ -54,7 +56,7 @@ impl Engine {
         &self,
         id: Incarnation,
         agreed: &'a Member,
-        report: Option<Cow<'a, Peer>>,
+        report: Option<Report<'a>>,
     ) -> MemberState<'a> {
         let name = &agreed.name;
         MemberState {
@@ -62,10 +64,7 @@ impl Engine {
             is_me: *name == self.settings.me,
             is_voter: self.raft.is_voter(name),
             is_drained: self.ledger.drained.contains(name),
-            access: match &report {
-                Some(report) if report.cut_off.is_some() => Access::NoTable,
-                report => self.access(report.as_ref().map_or(0, |report| report.denied.len())),
-            },
+            access: report.as_deref().map_or(Access::AllTables, |report| self.reported_access(report)),
             reports_failure: report.as_deref().is_some_and(|report| self.shows_failure(report)),
             report,
             acknowledged: self.lease.acknowledged(id),
@@ -105,6 +104,10 @@ impl Engine {
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
             ..Peer::default()
         }
+    }
+
+    fn reported_access(&self, report: &Peer) -> Access {
+        if report.cut_off.is_some() { Access::NoTable } else { self.access(report.denied.len()) }
     }
 
     fn access(&self, denied_tables: usize) -> Access {
@@ -258,6 +261,10 @@ impl Engine {
 
     /// The other members that report to this one, are healthy, and may own the VIP.
     pub fn healthy_peers(&self) -> Vec<&Name> {
-        self.facts().members.healthy().map(MemberState::name).collect()
+        let may_own = |name: &&Name| **name != self.settings.me && !self.ledger.drained.contains(*name);
+        let reports_health = |name: &&Name| {
+            self.peers.get(*name).is_some_and(|report| is_healthy(report, self.reported_access(report)))
+        };
+        self.raft.members().map(|(_, member)| &member.name).filter(may_own).filter(reports_health).collect()
     }
 }

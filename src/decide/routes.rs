@@ -222,18 +222,15 @@ impl Engine {
 impl Engine {
     /// Returns all managed route tables: first those listed in the configuration, then those found by tag.
     pub fn managed_tables(&self) -> Vec<RouteTableId> {
+        let mut seen = BTreeSet::new();
+        self.tables_with_repeats().filter(|table| seen.insert(*table)).cloned().collect()
+    }
+
+    pub(super) fn tables_with_repeats(&self) -> impl Iterator<Item = &RouteTableId> {
         // Until the first read succeeds, take the tagged tables from the ledger, where an earlier owner recorded them.
         let remembered = self.ledger.assignment.zones.keys().filter(|_| self.observed().is_none());
         let found = self.observed().into_iter().flat_map(|observed| &observed.tables).chain(remembered);
-        let mut seen = BTreeSet::new();
-        self.settings
-            .tunable
-            .tables
-            .iter()
-            .chain(found)
-            .filter(|table| seen.insert(*table))
-            .cloned()
-            .collect()
+        self.settings.tunable.tables.iter().chain(found)
     }
 
     /// Every managed route, in the order in which they are swapped.

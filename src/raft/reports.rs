@@ -20,7 +20,7 @@ use crate::proto;
 use crate::runtime;
 
 /// Each member's latest report and its arrival time. The report includes the measured round-trip time to that member.
-pub type Heard = BTreeMap<Name, (Time, proto::Member)>;
+pub type Heard = BTreeMap<Name, (Time, Arc<proto::Member>)>;
 
 /// How many slow round trips in a row count as a slow network. A single one may come from a paused process or a lost
 /// packet.
@@ -199,8 +199,8 @@ impl Reports {
             // If another report from the same member arrived while our request was in flight, prefer it to this
             // response, because it may be newer. No change is lost, since the member reports again after each change.
             let is_overtaken = |at: Time| took.is_some_and(|took| arrived.since(at) < took);
-            if let Some(newer) = heard.get(&name).filter(|(at, _)| is_overtaken(*at)) {
-                (arrived, theirs) = newer.clone();
+            if let Some((at, newer)) = heard.get(&name).filter(|(at, _)| is_overtaken(*at)) {
+                (arrived, theirs) = (*at, proto::Member::clone(newer));
             }
             let known = heard.get(&name).map(|(_, member)| member);
             // If the sender has just lost contact with a third member, exchange reports at once. The sender needs to
@@ -212,7 +212,7 @@ impl Reports {
             theirs.round_trip_least_ms =
                 least.unwrap_or_else(|| known.and_then(|member| member.round_trip_least_ms));
             theirs.round_trip_ms = took.map_or(before, |took| Some(smoothed(before, took)));
-            heard.insert(name, (arrived, theirs));
+            heard.insert(name, (arrived, Arc::new(theirs)));
         });
         Ok(())
     }
@@ -236,7 +236,7 @@ impl Reports {
     fn on_unanswered(&self, name: &str) {
         self.heard.send_if_modified(|heard| {
             let report = heard.values_mut().find(|(_, member)| member.name == name);
-            report.is_some_and(|(_, member)| member.round_trip_ms.take().is_some())
+            report.is_some_and(|(_, member)| Arc::make_mut(member).round_trip_ms.take().is_some())
         });
     }
 

@@ -381,7 +381,7 @@ impl View<'_> {
         let mut member = if m.name == self.config.member {
             self.me()
         } else {
-            heard.map(|(_, member)| member.clone()).unwrap_or_default()
+            heard.map(|(_, member)| proto::Member::clone(member)).unwrap_or_default()
         };
         member.name = m.name.to_string();
         member.peer.clone_from(&m.peer);

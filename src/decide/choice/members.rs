@@ -1,7 +1,7 @@
 //! The current state of every member. The local member is represented in the same way as the others, using its own
 //! report.
 
-use std::borrow::Cow;
+use std::ops::Deref;
 
 use super::capability::{Access, Capability, Coverage};
 use crate::decide::{Contact, Peer};
@@ -15,7 +15,7 @@ pub struct MemberState<'a> {
     pub is_voter: bool,
     pub is_drained: bool,
     /// Its last report, however old. `None` if it has not reported since this process started.
-    pub report: Option<Cow<'a, Peer>>,
+    pub report: Option<Report<'a>>,
     /// True if `report` shows a failure of the member's HAProxy or service port.
     pub reports_failure: bool,
     pub access: Access,
@@ -37,6 +37,30 @@ pub struct MemberState<'a> {
     pub knows_private_ips: bool,
     /// What the local member has observed of this member.
     pub contact: Contact,
+}
+
+/// A member's report. The local one is boxed, because a `Peer` is much larger than the rest of a `MemberState`.
+pub enum Report<'a> {
+    Received(&'a Peer),
+    Own(Box<Peer>),
+}
+
+impl Deref for Report<'_> {
+    type Target = Peer;
+
+    fn deref(&self) -> &Peer {
+        match self {
+            Self::Received(report) => report,
+            Self::Own(report) => report,
+        }
+    }
+}
+
+/// Returns true if `report` is current, and shows a member that could serve all clients as the owner.
+pub fn is_healthy(report: &Peer, access: Access) -> bool {
+    let capability = Capability { coverage: Coverage::of(report), access, has_routes: false };
+    let can_vote = !matches!(report.disk, Some(DiskProblem::Stalled(_)));
+    report.reachable && can_vote && capability.outcome() == Coverage::Full
 }
 
 impl<'a> MemberState<'a> {
@@ -156,9 +180,7 @@ impl<'a> Members<'a> {
     /// Returns the other members that are sending reports, are healthy, and are eligible to own the VIP.
     pub fn healthy(&self) -> impl Iterator<Item = &MemberState<'a>> {
         self.others.iter().filter(|member| {
-            let is_able = member.capability().outcome() == Coverage::Full;
-            let can_vote = !matches!(member.disk(), Some(DiskProblem::Stalled(_)));
-            is_able && can_vote && member.current_report().is_some() && !member.is_drained
+            !member.is_drained && member.last_report().is_some_and(|report| is_healthy(report, member.access))
         })
     }
 }

@@ -153,7 +153,7 @@ impl Scene {
         };
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), peer));
-        self.heard.insert(name, (self.now, says));
+        self.heard.insert(name, (self.now, says.into()));
     }
 
     fn view(&self) -> View<'_> {

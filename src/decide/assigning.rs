@@ -181,13 +181,19 @@ impl Engine {
         let assigner = owning.assigner();
         let (current, routing) = (&self.ledger.assignment, self.next_routing(facts, assigner));
         let zones = if routing == Routing::Zonal { self.table_zones() } else { BTreeMap::new() };
-        let servers = facts.next_servers(routing, members, &self.resources(routing, &zones, owning));
+        let mut servers = facts.next_servers(routing, members, &self.resources(routing, &zones, owning));
+        let adopted =
+            if routing == Routing::Zonal { self.adopted_elastic_ips(owning) } else { Servers::new() };
+        servers.extend(adopted.clone());
         if (routing, &zones, &servers) == (self.routing(), &current.zones, &current.servers) {
             return None;
         }
         let reason = |from: &Name| match self.standings.why_not_serving(facts, from) {
             _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
             Some(why) => why,
+            None if adopted.keys().any(|address| current.servers.get(address) == Some(from)) => {
+                format!("somebody has moved an Elastic IP from {from} to another serving member")
+            }
             None if assigner.is_ordered => Reason::asked().text,
             None if owning.refused().includes(from) => format!("EC2 refuses {from} as the target"),
             None if !self.can_receive_elastic_ips(from) => format!("{from} cannot receive every Elastic IP"),

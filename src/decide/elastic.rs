@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::Engine;
+use super::choice::standing::Standing;
+use super::owning::Owning;
 use super::swaps::plan::is_free;
+use super::timing::READ_LAG;
 use crate::model::route::Destination;
 use crate::model::{AllocationId, Name, Observed, Resource, RouteKey};
 
@@ -66,6 +69,44 @@ impl Engine {
             shown => shown.is_some(),
         };
         is_elsewhere && (is_occupied || !self.is_served_at(shown))
+    }
+
+    /// Returns the member to which somebody else has moved the Elastic IP `route`, if the address may stay there. Moving
+    /// it back would reset its connections a second time. Single routing and failback prescribe where an Elastic IP
+    /// belongs, so it does not stay with either.
+    pub(super) fn substitute_server(&self, route: &RouteKey, owning: &Owning) -> Option<&Name> {
+        let (assignment, record) = (&self.ledger.assignment, owning.swaps().record(route));
+        let may_stay = route.is_elastic() && assignment.is_zonal && !self.settings.tunable.failback;
+        if !may_stay || record.progress().is_some() || record.is_in_flight() {
+            return None;
+        }
+        let observed =
+            self.routes.observed_from(owning.since()).filter(|read| read.error_of(route).is_none())?;
+        let has_address =
+            |name: &&Name| self.destination(route, name).is_some_and(|to| observed.leads_to(route, &to));
+        let found = self.standings.iter().map(|(name, _)| name).find(has_address)?;
+        if found == assignment.servers.get(&route.resource())?
+            || self.standings.of(found) != Standing::Serving
+        {
+            return None;
+        }
+        let facts = self.facts();
+        let member = facts.members.get(found)?;
+        (!member.has_closed_port() && !member.outlook().is_leaving()).then_some(found)
+    }
+
+    /// Returns the Elastic IPs to assign to their [substitute servers](Self::substitute_server). An address is left out
+    /// while the read may lag behind our last call, or behind a call of the previous owner.
+    pub(super) fn adopted_elastic_ips(&self, owning: &Owning) -> BTreeMap<Resource, Name> {
+        let is_read_current = |route: &RouteKey| {
+            let last_call = owning.swaps().record(route).ended().unwrap_or(owning.since());
+            self.routes.observed_from(last_call + READ_LAG).is_some()
+        };
+        let routes =
+            self.elastic_ips().iter().map(|allocation| RouteKey::Elastic { allocation: allocation.clone() });
+        let adopted =
+            |route: RouteKey| Some((route.resource(), self.substitute_server(&route, owning)?.clone()));
+        routes.filter(is_read_current).filter_map(adopted).collect()
     }
 
     /// Infers the secondary addresses of `server` when we do not know its network interface. Looks up each Elastic IP

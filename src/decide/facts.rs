@@ -153,6 +153,9 @@ impl Engine {
             server: self.server_of(&route),
             target: self.target_of(&route, facts, owning),
             may_be_right: owning.swaps().record(&route).progress() == Some(Progress::Contradicted),
+            awaits_read: owning.swaps().record(&route).is_weakly_contradicted()
+                && self.read_error_of(&route).is_some()
+                && self.reported_target(&route, owning).is_none(),
             follows_owner: !self.ledger.assignment.servers.contains_key(&route.resource()),
             is_throttled: owning.swaps().record(&route).is_throttled(),
             is_address_here: route.vip().is_none_or(|vip| self.addresses().contains(&vip)),

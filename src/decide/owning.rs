@@ -260,7 +260,8 @@ impl Engine {
         {
             return;
         }
-        let due = o.swaps.overdue(now.time).filter(|route| !self.is_new_elastic_ip(route, o));
+        let due = o.swaps.overdue(now.time, |route| self.read_error_of(route).is_some());
+        let due = due.filter(|route| !self.is_new_elastic_ip(route, o));
         let swaps = due.filter_map(|route| self.swap_to_server(route));
         let swaps = swaps.filter(|swap| o.swaps.may_propose(swap, now.time)).take(ROUTES_MAX).collect();
         self.propose_swaps(now, o, swaps, out);
@@ -515,8 +516,10 @@ impl Engine {
                         out.push(Effect::Report(Notice::RouteMissing { route, words }));
                     }
                 }
+                // The assignment will follow the Elastic IP.
+                Fix::Swap(_) if self.substitute_server(&route, o).is_some() => {}
                 Fix::Swap(swap) if may_repair && !o.swaps.record(&route).outdates_read(asked) => {
-                    o.swaps.record_mut(&route).on_read_wrong();
+                    o.swaps.record_mut(&route).on_read_wrong(asked);
                     if self.may_be_associated(now.time, &swap, o.swaps.record(&route)) {
                         continue;
                     }

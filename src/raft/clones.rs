@@ -133,6 +133,11 @@ impl Clones {
         hosts.residents.insert(member, Resident { process, asked, source });
     }
 
+    /// Returns when we sent the last report that `member` has answered.
+    pub(super) fn last_answer(&self, member: Incarnation) -> Option<Time> {
+        self.hosts().residents.get(&member).map(|resident| resident.asked)
+    }
+
     /// Returns `Some` if the last response from the address of `member` did not come from `process`. The value is the
     /// time since we sent the request that the other process answered.
     pub(super) fn other_answered(&self, member: Incarnation, process: u64, now: Time) -> Option<Duration> {

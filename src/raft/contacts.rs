@@ -13,6 +13,8 @@ use crate::runtime;
 
 /// Times are nanoseconds on CLOCK_BOOTTIME.
 pub(super) struct Contacts {
+    /// When this process began to track its contacts.
+    started: Time,
     /// When this member last accepted an append from a leader; 0 if it never has.
     heard: AtomicU64,
     /// When the newest campaign began; 0 if there was none.
@@ -31,6 +33,7 @@ pub(super) struct Contacts {
 impl Contacts {
     pub(super) fn new(election_min: Duration) -> Self {
         Self {
+            started: clock::now(),
             heard: AtomicU64::new(0),
             campaigned: AtomicU64::new(0),
             led_since: AtomicU64::new(u64::MAX),
@@ -39,6 +42,10 @@ impl Contacts {
             asked_in: AtomicU64::new(0),
             silence: Mutex::default(),
         }
+    }
+
+    pub(super) fn started(&self) -> Time {
+        self.started
     }
 
     fn elections(&self) -> MutexGuard<'_, Elections> {

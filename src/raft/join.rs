@@ -11,7 +11,7 @@ use super::types::Node;
 use super::{Shared, StrayKind, change};
 use crate::clock;
 use crate::decide::Refusal;
-use crate::model::{GroupId, Incarnation, truncate};
+use crate::model::{GroupId, Incarnation, Time, truncate};
 use crate::proto;
 use crate::runtime;
 
@@ -117,10 +117,7 @@ pub(super) async fn admit(
     }
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| JoinError::Busy)?;
     for id in &old {
-        // Count only the silence since this leader was elected, because a new leader has not contacted every member
-        // yet.
-        let since = shared.contacts.last_answer(*id).unwrap_or_default().max(shared.contacts.led_since());
-        let silent = clock::now().since(since);
+        let silent = clock::now().since(silent_since(shared, *id));
         if silent < REPLACEMENT_SILENCE {
             return Err(JoinError::OldLives(name, silent.as_millis()));
         }
@@ -140,6 +137,15 @@ pub(super) async fn admit(
     }
     tracing::info!(member = %name, incarnation = %newcomer, voter = !out.is_empty(), "member added");
     Ok(())
+}
+
+/// Returns when the incarnation `id` last answered this leader. Before its election the leader sent only reports, so
+/// their responses count for that time. Otherwise each election would restart the wait of a newcomer. Later reports do
+/// not count, because a rolled-back member answers them until it starts over (`reverted.rs`).
+fn silent_since(shared: &Shared, id: Incarnation) -> Time {
+    let contacts = &shared.contacts;
+    let as_follower = shared.clones.last_answer(id).unwrap_or(contacts.started()).min(contacts.led_since());
+    contacts.last_answer(id).unwrap_or_default().max(as_follower)
 }
 
 /// Returns true if the newcomer runs a version before 0.3. Join requests carry no version number, so the leader finds

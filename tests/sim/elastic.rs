@@ -1,4 +1,4 @@
-//! Elastic IPs: the addresses that receive them, and three stories.
+//! Elastic IPs: the addresses that receive them, and their stories.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -13,6 +13,7 @@ use crate::chaos::Act;
 use crate::conditions::Conditions;
 use crate::ec2::{Reach, ReadTrouble};
 use crate::faults::hold;
+use crate::harm::NO_HARM;
 use crate::invariants::associated_once::{ASSOCIATED_ONCE, READ_LAG};
 use crate::seat::{eni, seat_behind};
 use crate::stories::{Broken, Notice, none};
@@ -55,7 +56,7 @@ pub fn described(routes: &RouteMap, foreign: Option<Destination>) -> BTreeMap<Al
 pub fn plan(story: Notice) -> Plan {
     let mut conditions = Conditions::none(Plan::default().seats);
     (conditions.setup.vips, conditions.setup.elastic_ips) = (0, ELASTIC_IPS.len());
-    if story == Notice::ForeignIp {
+    if matches!(story, Notice::ForeignIp | Notice::MovedByHand) {
         conditions.setup.routing = Routing::Zonal;
     }
     Plan { faults: none, story, conditions: Some(conditions), ..Plan::default() }
@@ -76,6 +77,43 @@ impl World {
             calls if calls == ELASTIC_IPS.len() as u64 => Ok(()),
             calls => Err((ASSOCIATED_ONCE, format!("{calls} calls for {} Elastic IPs", ELASTIC_IPS.len()))),
         }
+    }
+
+    /// The Elastic IPs move while reads lag. All reads then fail, so the last one shows the former server for good.
+    pub async fn reads_lag_then_fail(&mut self) -> Result<(), Broken> {
+        let owner = self.until_home().await?;
+        self.pass(true_now() + READ_LAG).await;
+        self.around.ec2.afflict_reads(ReadTrouble::Stale(Duration::from_secs(10)));
+        self.act(Act::Sick { seat: owner });
+        let readable_for = self.rng.random_range(Duration::from_secs(4)..Duration::from_secs(9));
+        self.pass(true_now() + readable_for).await;
+        self.around.ec2.afflict_reads(ReadTrouble::Throttled);
+        let term = self.around.referee.newest_term();
+        self.pass(true_now() + READ_LAG * 3).await;
+        self.until_served().await?;
+        if term == self.around.referee.newest_term() {
+            Ok(())
+        } else {
+            Err((NO_HARM, "a lagging read has started a turn".to_owned()))
+        }
+    }
+
+    /// With zonal routing, somebody moves an Elastic IP to another member. It stays until that member fails.
+    pub async fn moved_by_hand(&mut self) -> Result<(), Broken> {
+        self.until_home().await?;
+        let at_rest_for = self.rng.random_range(Duration::ZERO..READ_LAG * 2);
+        self.pass(true_now() + at_rest_for).await;
+        let server = seat_behind(&self.around.ec2.routes()[&route(0)]).expect("a member");
+        let seat = (server + 1) % self.seats.len();
+        self.act(Act::RouteByHand { table: 0, seat });
+        let routes = self.around.ec2.routes();
+        self.pass(true_now() + READ_LAG + OWNER_HAS_READ).await;
+        if self.around.ec2.routes() != routes {
+            return Err((NO_HARM, format!("a served Elastic IP has left {seat}")));
+        }
+        self.healed().map_err(|why| ("the ledger shows who serves", why))?;
+        self.act(Act::Sick { seat });
+        self.until_served().await
     }
 
     /// The owner serves the Elastic IPs and loses EC2. Somebody then points a route at a member without the address,
@@ -117,6 +155,16 @@ impl World {
 #[test]
 fn lagging_reads_repeat_no_association() {
     hold(8, &plan(Notice::AssociationsLag));
+}
+
+#[test]
+fn a_lagging_read_starts_no_turn_when_reads_then_fail() {
+    hold(8, &plan(Notice::ReadsLagThenFail));
+}
+
+#[test]
+fn an_elastic_ip_stays_where_somebody_has_moved_it() {
+    hold(8, &plan(Notice::MovedByHand));
 }
 
 #[test]

@@ -10,10 +10,13 @@ use vipd::proto::{MembersRequest, Newcomer, members_request::Change};
 use vipd::runtime::simulated::true_now;
 
 use crate::chaos::{Act, Roster};
+use crate::conditions::Conditions;
 use crate::disk::Unsaved;
+use crate::faults::hold;
 use crate::invariants::healed::{Member, healed};
 use crate::seat::{address, eni};
-use crate::world::World;
+use crate::stories::{Broken, Notice, none};
+use crate::world::{Plan, World};
 
 /// How often each change was made. Cheap to clone.
 #[derive(Clone, Default)]
@@ -269,6 +272,23 @@ impl World {
         Ok(())
     }
 
+    /// A member starts with an empty directory, and the leader changes just before the old one has been silent for 10 s.
+    pub async fn election_during_join(&mut self) -> Result<(), Broken> {
+        let broken = "an election does not delay a join";
+        let owner = self.until_home().await?;
+        let (emptied, next) = ((owner + 1) % self.seats.len(), (owner + 2) % self.seats.len());
+        self.act(Act::Wipe { seat: emptied });
+        self.act(Act::Start { seat: emptied });
+        self.pass(true_now() + Duration::from_secs(8)).await;
+        self.act(Act::Transfer { via: owner, to: Some(next) });
+        self.pass(true_now() + Duration::from_secs(1)).await;
+        if self.owner() != Some(next) || self.all_vote() {
+            return Err((broken, "the election did not come before the join".to_owned()));
+        }
+        self.pass(true_now() + Duration::from_secs(3)).await;
+        if self.all_vote() { Ok(()) } else { Err((broken, "no vote after 12 s".to_owned())) }
+    }
+
     pub fn split_at_newcomer(&mut self) {
         if let Some(after) = self.split
             && self.newcomer().is_some()
@@ -297,4 +317,10 @@ fn sides(view: &RaftView) -> (BTreeSet<String>, BTreeSet<String>) {
         side.map(|(_, node)| node.name.to_string()).collect()
     };
     (of(true), of(false))
+}
+
+#[test]
+fn an_election_does_not_restart_the_wait_of_an_emptied_member() {
+    let conditions = Some(Conditions::none(Plan::default().seats));
+    hold(8, &Plan { faults: none, story: Notice::ElectionDuringJoin, conditions, ..Plan::default() });
 }

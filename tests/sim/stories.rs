@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::{Observed, RouteMap};
+use vipd::model::{Observed, RouteMap, Routing};
 use vipd::proto;
 use vipd::runtime::simulated::{Simulation, true_now};
 
@@ -52,10 +52,14 @@ pub enum Notice {
     Zonal(crate::zonal::Story),
     /// A trouble in which a move may harm (`needless_moves.rs`).
     Needless(crate::needless_moves::Story),
-    /// These three are in `elastic.rs`.
+    /// These five are in `elastic.rs`.
+    MovedByHand,
+    ReadsLagThenFail,
     AssociationsLag,
     OwnerCannotRead,
     ForeignIp,
+    /// The leader changes while an emptied member waits to join (`members.rs`).
+    ElectionDuringJoin,
     /// These seven are in `choice.rs`.
     Pauses,
     PolicyIsCorrected,
@@ -122,7 +126,7 @@ impl Death {
 /// Within so long of a claim reading is fast (FENCING.md, F-c).
 const FAST: Duration = Duration::from_secs(15);
 
-/// A new incarnation is taken in once the old has been silent for 10 s to a leader that has led as long. It may
+/// A new incarnation is taken in once the old has been silent for 10 s. It may
 /// have to give up a request to each of the others first, for 3 s each, and a learner has to catch up.
 const HEALS_WITHIN: Duration = Duration::from_secs(20);
 
@@ -206,6 +210,9 @@ impl World {
             Notice::Needless(story) => self.needless(story).await.map(|()| None),
             Notice::AssociationsLag => self.associations_lag().await.map(|()| None),
             Notice::OwnerCannotRead => self.owner_cannot_read().await.map(|()| None),
+            Notice::ElectionDuringJoin => self.election_during_join().await.map(|()| None),
+            Notice::MovedByHand => self.moved_by_hand().await.map(|()| None),
+            Notice::ReadsLagThenFail => self.reads_lag_then_fail().await.map(|()| None),
             Notice::ForeignIp => self.foreign_ip().await.map(|()| None),
             Notice::Pauses => self.pauses().await.map(|()| None),
             Notice::PolicyIsCorrected => self.policy_is_corrected().await.map(|()| None),
@@ -245,11 +252,6 @@ impl World {
         }
         self.heal();
         let began = true_now();
-        if self.around.setup.preferred.is_some() {
-            // A failback starts a new term, and so the wait of an emptied member again.
-            self.lift_orders().await?;
-            self.until_all_vote().await?;
-        }
         self.whole("after healing route = owner = address").await?;
         self.healing = Some(true_now() - began);
         if let Some(seat) = self.conditions.restored {
@@ -384,10 +386,7 @@ impl World {
         }
     }
 
-    /// Waits until an emptied member votes again. Each leader counts the silence of the old directory from its own
-    /// election (`raft/join.rs`), so the wait begins again with each term. What is still wrong can make an owner hand
-    /// over meanwhile: one that EC2 does not answer does so after `policy.min_hold_s`, which is as long as that silence.
-    /// No founder does so twice, because what is wrong does not change.
+    /// Waits until an emptied member votes again.
     pub async fn until_all_vote(&mut self) -> Result<(), Broken> {
         self.until_rejoined("an emptied member votes again", Self::all_vote).await
     }
@@ -397,16 +396,10 @@ impl World {
         property: &'static str,
         is_done: impl Fn(&Self) -> bool,
     ) -> Result<(), Broken> {
-        let last = true_now() + HEALS_WITHIN * self.around.founders as u32;
-        let (mut term, mut end) = (self.around.referee.newest_term(), true_now() + HEALS_WITHIN);
+        let end = true_now() + HEALS_WITHIN;
         while !is_done(self) {
-            let newest = self.around.referee.newest_term();
-            if newest > term {
-                (term, end) = (newest, last.min(true_now() + HEALS_WITHIN));
-            }
             if true_now() >= end {
-                let words = format!("not within {HEALS_WITHIN:?} of the beginning of term {term}");
-                return Err((property, words));
+                return Err((property, format!("not within {HEALS_WITHIN:?}")));
             }
             self.pass(true_now() + Duration::from_millis(100)).await;
         }
@@ -441,7 +434,6 @@ impl World {
         loop {
             self.lift_orders().await?;
             self.settle_members().await?;
-            let began = true_now();
             match self.until_healed(HEALS_WITHIN).await {
                 Ok(_) => match self.until_home().await {
                     Err(_) if again > 0 && !self.is_whole() => again -= 1,
@@ -451,12 +443,6 @@ impl World {
                 // A group that has just restarted shows its pause only once it has applied its log.
                 Err(_) if again > 0 && self.members().iter().any(|m| m.applied.ledger.paused.is_some()) => {
                     again -= 1
-                }
-                // The wait of an emptied member begins again with each leader (`until_all_vote`).
-                Err(_) if again > 0 && !self.all_vote() && self.around.referee.owned_since() > began => {
-                    again = 0;
-                    let left = (self.around.referee.owned_since() + HEALS_WITHIN).saturating_sub(true_now());
-                    self.until_healed(left).await.map_err(|why| (property, why))?;
                 }
                 Err(why) => return Err((property, why)),
             }
@@ -482,8 +468,22 @@ impl World {
         self.pass(claimed + wait).await;
         let (changed, within) = (true_now(), self.misdirect_a_route(R));
         *self.faults.entry("route changed by hand, read fast").or_default() += 1;
+        if self.has_server_for_moved_address(&routes) {
+            return self.until_served().await;
+        }
         let took = self.routes_are(changed, |now| *now == routes).await.map_err(|e| (broken, e))?;
         if took > within { Err((broken, format!("{took:?}, {wait:?} after the claim"))) } else { Ok(()) }
+    }
+
+    /// Whether an Elastic IP has moved since `before` to a member that may keep it, which needs zonal routing without failback.
+    fn has_server_for_moved_address(&self, before: &RouteMap) -> bool {
+        let routes = self.around.ec2.routes();
+        let moved =
+            routes.iter().filter(|(route, seen)| route.is_elastic() && before.get(*route) != Some(*seen));
+        let mut targets = moved.filter_map(|(_, seen)| seat_behind(seen));
+        self.routing == Routing::Zonal
+            && self.around.setup.preferred.is_none()
+            && targets.any(|seat| self.has_haproxy(&self.seats[seat]))
     }
 
     /// Operators take back what they ordered, asking one member after the other for as long as it takes.

@@ -19,6 +19,8 @@ pub struct RouteState<'a> {
     /// True if EC2 has accepted a swap, but reads do not show it yet. The reads may be stale, so the route may already
     /// be correct.
     pub may_be_right: bool,
+    /// True if the only evidence against the route is reads that may have lagged, and reads now fail.
+    pub awaits_read: bool,
     /// Whether the route's VIP is on the local interface.
     pub is_address_here: bool,
     /// Why the last swap failed.

@@ -221,15 +221,20 @@ impl Swaps {
         records.peek().is_some() && records.all(|(_, record)| !record.has_moved())
     }
 
-    /// Returns the routes that should be swapped now, without waiting any longer for a read. A route is excluded if EC2
-    /// has already accepted its swap.
-    pub fn overdue(&self, now: Time) -> impl Iterator<Item = &RouteKey> {
+    /// Returns the routes that should be swapped now, without waiting any longer for a read. A swap that EC2 has
+    /// accepted is repeated only if the last read contradicted it and the route `is_unreadable` now.
+    pub fn overdue(
+        &self,
+        now: Time,
+        is_unreadable: impl Fn(&RouteKey) -> bool,
+    ) -> impl Iterator<Item = &RouteKey> {
         let is_overdue = move |(route, record): &(&RouteKey, &RouteRecord)| {
             let since = record.ended().unwrap_or_default().max(self.proposed_at);
             // An urgent route skips the wait, unless it is an Elastic IP. An Elastic IP needs the read to show whether
             // the swap would displace another Elastic IP.
             let has_waited = now.since(since) >= READ_WAIT || (record.is_urgent() && !route.is_elastic());
-            has_waited && record.progress() == Some(Progress::NotAccepted)
+            let may_be_lost = record.needs_repeat(now) && is_unreadable(route);
+            has_waited && (record.progress() == Some(Progress::NotAccepted) || may_be_lost)
         };
         self.unconfirmed().filter(is_overdue).map(|(route, _)| route)
     }

@@ -31,6 +31,8 @@ pub struct RouteRecord {
     call: Call,
     /// The change that no read has confirmed yet.
     unconfirmed: Option<Unconfirmed>,
+    /// When the first and the latest read began that contradict the accepted swap. Valid in `Progress::Contradicted`.
+    contradicting_reads: Option<(Time, Time)>,
     outcomes: Outcomes,
     reads: Reads,
     /// The latest call that EC2 accepted or whose outcome is unknown.
@@ -117,6 +119,7 @@ impl RouteRecord {
         Self {
             call: Call::None,
             unconfirmed: None,
+            contradicting_reads: None,
             outcomes: Outcomes::Open,
             reads: Reads::NeverRight,
             written: None,
@@ -217,8 +220,10 @@ impl RouteRecord {
         }
     }
 
-    /// Called when a read shows the wrong target, even though the read began after the last swap.
-    pub fn on_read_wrong(&mut self) {
+    /// Called when a read shows the wrong target, even though the read began after the last swap, at `asked`.
+    pub fn on_read_wrong(&mut self, asked: Time) {
+        let first = self.contradiction().map_or(asked, |(first, _)| first);
+        self.contradicting_reads = Some((first, asked));
         self.advance(Progress::Accepted, Progress::Contradicted);
     }
 
@@ -251,6 +256,23 @@ impl RouteRecord {
     /// Returns the progress of the pending change, or `None` if no change is needed or a read has already confirmed it.
     pub fn progress(&self) -> Option<Progress> {
         self.unconfirmed.map(|unconfirmed| unconfirmed.progress)
+    }
+
+    fn contradiction(&self) -> Option<(Time, Time)> {
+        self.contradicting_reads.filter(|_| self.progress() == Some(Progress::Contradicted))
+    }
+
+    /// Returns true if reads contradict an accepted swap, but all of them may have lagged.
+    pub fn is_weakly_contradicted(&self) -> bool {
+        self.contradiction().is_some_and(|(first, latest)| latest.since(first) < READ_LAG)
+    }
+
+    /// Returns true if a read contradicts the last accepted swap, and that swap is old enough to be repeated.
+    pub(super) fn needs_repeat(&self, now: Time) -> bool {
+        let Some(((_, read), written)) = self.contradiction().zip(self.written.as_ref()) else {
+            return false;
+        };
+        !written.was_accepted || (written.at <= read && now.since(written.at) >= READ_LAG)
     }
 
     pub fn is_urgent(&self) -> bool {

@@ -296,3 +296,109 @@ fn an_elastic_ip_leaves_a_host_only_for_a_notice_that_is_near() {
         );
     }
 }
+
+#[test]
+fn a_contradicted_association_is_repeated_once_while_reads_fail() {
+    let mut w = World::elastic();
+    w.hands.fresh = false;
+    w.run(secs(10));
+    w.looks_fail(secs(4), &unreachable());
+    assert_eq!(w.associations(), 1);
+    w.looks_fail(secs(40), &unreachable());
+    assert_eq!((w.associations(), w.transfers()), (2, vec![]));
+}
+
+const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
+
+fn zonal_b_reports(w: &mut World, change: impl FnOnce(&mut Peer)) {
+    w.reports("b", |peer| {
+        (peer.health, peer.private_ips) = (Health::Healthy, [(own(), SECONDARY_OF_B)].into());
+        change(peer);
+    });
+}
+
+/// With zonal routing, b serves the Elastic IP.
+fn zonal_at_b(failback: bool) -> World {
+    let mut w = World::with(|setup| {
+        super::zonal::zonal(setup);
+        (setup.elastic_ips, setup.tunable.failback) = (vec![own()], failback);
+    });
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.associate(own(), "eni-b", SECONDARY_OF_B);
+    w.reports("c", |_| {});
+    zonal_b_reports(&mut w, |_| {});
+    w.lead(1);
+    w.settle();
+    assert_eq!(server_and_target(&w), ("b", at("eni-b")));
+    w
+}
+
+/// This owner has just taken the Elastic IP from b, which has failed and recovered.
+fn zonal_after_b(failback: bool) -> World {
+    let mut w = zonal_at_b(failback);
+    zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
+    w.run(secs(1));
+    zonal_b_reports(&mut w, |_| {});
+    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+    w
+}
+
+fn server_and_target(w: &World) -> (&str, Observed) {
+    let server = w.ledger.server_of(&Resource::ElasticIp(own())).expect("a server");
+    (server.as_str(), w.cloud.routes[&RouteKey::Elastic { allocation: own() }].clone())
+}
+
+/// Somebody associates the Elastic IP with `address` on b. Returns whether it stays there.
+fn stays_at_b(mut w: World, address: Ipv4Addr, report: impl FnOnce(&mut Peer)) -> bool {
+    zonal_b_reports(&mut w, report);
+    w.run(secs(16));
+    w.associate(own(), "eni-b", address);
+    w.run(secs(11));
+    let (server, target) = server_and_target(&w);
+    assert_eq!(target, at(&format!("eni-{server}")));
+    let reason = &w.ledger.assignment.history.iter().last().expect("a reassignment").reason;
+    assert_eq!(reason.contains("somebody has moved"), server == "b", "{reason}");
+    server == "b"
+}
+
+#[test]
+fn a_moved_elastic_ip_stays_only_where_it_is_served() {
+    assert!(stays_at_b(zonal_after_b(false), SECONDARY_OF_B, |_| {}));
+    assert!(!stays_at_b(zonal_after_b(true), SECONDARY_OF_B, |_| {}), "failback");
+    assert!(!stays_at_b(zonal_after_b(false), Ipv4Addr::new(10, 0, 2, 10), |_| {}), "the primary address");
+    let faults: [fn(&mut Peer); 3] = [
+        |peer| peer.health = Health::Unhealthy("down".into()),
+        |peer| peer.has_closed_port = true,
+        |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        assert!(!stays_at_b(zonal_after_b(false), SECONDARY_OF_B, fault), "fault {number}");
+    }
+}
+
+#[test]
+fn a_lagging_read_does_not_reassign_an_elastic_ip() {
+    for is_reelected in [false, true] {
+        let mut w = zonal_after_b(false);
+        if is_reelected {
+            w.lead(2);
+        }
+        w.associate(own(), "eni-b", SECONDARY_OF_B);
+        w.run(secs(13));
+        assert_eq!(server_and_target(&w), ("a", at("eni-b")));
+        w.run(secs(4));
+        assert_eq!(server_and_target(&w), ("b", at("eni-b")));
+    }
+}
+
+#[test]
+fn an_association_that_does_not_show_is_repeated_although_the_former_server_has_recovered() {
+    let mut w = zonal_at_b(false);
+    w.hands.fresh = false;
+    zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
+    w.run(secs(1));
+    zonal_b_reports(&mut w, |_| {});
+    w.hands.fresh = true;
+    w.run(secs(17));
+    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+}

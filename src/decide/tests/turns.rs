@@ -155,6 +155,41 @@ fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
 }
 
 #[test]
+fn a_read_that_may_have_lagged_starts_no_turn_until_somebody_reads_again() {
+    let blind = || {
+        let mut w = after_failover();
+        w.hands.fresh = false;
+        w.run(secs(10));
+        w.looks_fail(secs(40), &throttled_read());
+        assert_eq!(w.transfers(), []);
+        w
+    };
+    let mut w = blind();
+    w.run(secs(2));
+    assert_eq!(w.transfers().first(), Some(&C), "after its own read");
+    let mut w = blind();
+    let read = w.now;
+    w.peer("c", |p| {
+        (p.reached, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni("eni-b")))].into())
+    });
+    w.looks_fail(ms(100), &throttled_read());
+    assert_eq!(w.transfers().first(), Some(&C), "after a follower's read");
+}
+
+#[test]
+fn reads_that_cannot_have_lagged_still_count_when_reads_fail() {
+    let mut w = after_failover();
+    w.hands.fresh = false;
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    w.run(secs(20));
+    w.looks_fail(secs(2), &throttled_read());
+    assert_eq!(w.transfers(), []);
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.looks_fail(secs(16), &throttled_read());
+    assert_eq!(w.transfers().first(), Some(&C));
+}
+
+#[test]
 fn a_follower_reports_wrong_routes_while_its_read_is_current() {
     let outdate: [fn(&mut World); 2] =
         [|w| drop(w.claimed_by("c", 2, &[])), |w| w.looks_fail(secs(21), &throttled_read())];

@@ -13,6 +13,7 @@ use crate::conditions::{ALL_KNOWN, LastFault, Trouble};
 use crate::disk::Unsaved;
 use crate::ec2::Ec2Weather;
 use crate::gray::SHORT_REST;
+use crate::harm::NO_HARM;
 use crate::invariants::associated_once::READ_LAG;
 use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
 use crate::seat::{TABLES, eni, seat_behind};
@@ -274,11 +275,28 @@ impl World {
         self.around.referee.calm();
         self.pass(true_now() + CALM).await;
         self.healed().map_err(|e| ("in calm nothing moves", e))?;
+        let before = self.around.ec2.routes();
         let within = self.misdirect_a_route(R_SLOW);
+        if self.has_server_for_moved_address(&before) {
+            return self.assignment_follows(within).await;
+        }
         let repaired = self.until_healed(within).await;
         repaired.map_err(|e| ("a wrong route is right again within R", e))?;
         self.around.referee.stir();
         Ok(())
+    }
+
+    /// The assignment has to follow an Elastic IP that was moved by hand. No route and no leadership may change for it.
+    async fn assignment_follows(&mut self, within: Duration) -> Result<(), Broken> {
+        let state = |world: &Self| (world.around.ec2.changes(), world.around.referee.newest_term());
+        let before = state(self);
+        self.around.referee.stir();
+        self.until_healed(within).await.map_err(|e| ("a wrong route is right again within R", e))?;
+        if state(self) == before {
+            Ok(())
+        } else {
+            Err((NO_HARM, "a served Elastic IP has caused a move".to_owned()))
+        }
     }
 
     /// Points a route at the next seat, as an operator might. Returns how long the repair may take, which is normally

@@ -248,6 +248,11 @@ impl Engine {
         }
     }
 
+    /// Returns true if EC2 has accepted this owner's swap of `route`, and the reads that contradict it may all lag.
+    pub fn may_read_lag(&self, route: &RouteKey) -> bool {
+        matches!(&self.stage, Stage::Owning(owning) if owning.swaps().record(route).is_weakly_contradicted())
+    }
+
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if
     /// this member is not the leader.
     pub fn nobody_may_own(&self) -> Option<String> {

@@ -260,6 +260,9 @@ impl Engine {
         {
             return;
         }
+        // A misplaced Elastic IP normally waits for the next read, and that read may never come.
+        o.swaps
+            .reclaim(|route, shown| self.read_error_of(route).is_some() && !self.is_served_at(Some(shown)));
         let due = o.swaps.overdue(now.time, |route| self.read_error_of(route).is_some());
         let due = due.filter(|route| !self.is_new_elastic_ip(route, o));
         let swaps = due.filter_map(|route| self.swap_to_server(route));
@@ -500,6 +503,13 @@ impl Engine {
         o.assigner.review_again();
         let mut swaps = Vec::new();
         for (route, fix) in fixes {
+            if route.is_elastic()
+                && matches!(fix, Fix::Swap(_))
+                && !o.swaps.record(&route).outdates_read(asked)
+            {
+                let shown = self.observed().and_then(|observed| observed.routes.get(&route));
+                o.swaps.record_mut(&route).on_misplaced(shown.cloned());
+            }
             match fix {
                 Fix::None if o.swaps.distrusts_read_of(&route, now.time) => {}
                 Fix::None if o.swaps.record(&route).is_urgent() => {}
@@ -516,8 +526,10 @@ impl Engine {
                         out.push(Effect::Report(Notice::RouteMissing { route, words }));
                     }
                 }
-                // The assignment will follow the Elastic IP.
-                Fix::Swap(_) if self.substitute_server(&route, o).is_some() => {}
+                Fix::Swap(_) if self.substitute_server(&route, o).is_some() => {
+                    let words = "a serving member has it, and gets it assigned unless the read lags";
+                    self.routes.set_error(route, words.to_owned());
+                }
                 Fix::Swap(swap) if may_repair && !o.swaps.record(&route).outdates_read(asked) => {
                     o.swaps.record_mut(&route).on_read_wrong(asked);
                     if self.may_be_associated(now.time, &swap, o.swaps.record(&route)) {

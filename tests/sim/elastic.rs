@@ -87,6 +87,7 @@ impl World {
         self.act(Act::Sick { seat: owner });
         let readable_for = self.rng.random_range(Duration::from_secs(4)..Duration::from_secs(9));
         self.pass(true_now() + readable_for).await;
+        self.status_tells_the_truth().await?;
         self.around.ec2.afflict_reads(ReadTrouble::Throttled);
         let term = self.around.referee.newest_term();
         self.pass(true_now() + READ_LAG * 3).await;

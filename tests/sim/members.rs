@@ -289,6 +289,21 @@ impl World {
         if self.all_vote() { Ok(()) } else { Err((broken, "no vote after 12 s".to_owned())) }
     }
 
+    /// All members restart, one of them with an empty directory. Nobody knows when the old directory last answered.
+    pub async fn restart_during_join(&mut self) -> Result<(), Broken> {
+        self.pass(true_now() + Duration::from_secs(15)).await;
+        self.act(Act::Wipe { seat: 0 });
+        for seat in 1..self.seats.len() {
+            self.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
+        }
+        (0..self.seats.len()).for_each(|seat| self.act(Act::Start { seat }));
+        self.pass(true_now() + Duration::from_secs(9)).await;
+        if self.all_vote() {
+            return Err(("an old directory is silent for 10 s first", "replaced after 9 s".to_owned()));
+        }
+        self.until_all_vote().await
+    }
+
     pub fn split_at_newcomer(&mut self) {
         if let Some(after) = self.split
             && self.newcomer().is_some()
@@ -323,4 +338,10 @@ fn sides(view: &RaftView) -> (BTreeSet<String>, BTreeSet<String>) {
 fn an_election_does_not_restart_the_wait_of_an_emptied_member() {
     let conditions = Some(Conditions::none(Plan::default().seats));
     hold(8, &Plan { faults: none, story: Notice::ElectionDuringJoin, conditions, ..Plan::default() });
+}
+
+#[test]
+fn a_restarted_leader_counts_the_silence_from_its_start() {
+    let conditions = Some(Conditions::none(Plan::default().seats));
+    hold(8, &Plan { faults: none, story: Notice::RestartDuringJoin, conditions, ..Plan::default() });
 }

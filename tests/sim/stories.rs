@@ -59,8 +59,9 @@ pub enum Notice {
     AssociationsLag,
     OwnerCannotRead,
     ForeignIp,
-    /// The leader changes while an emptied member waits to join (`members.rs`).
+    /// In these two, the leader changes while an emptied member waits to join (`members.rs`).
     ElectionDuringJoin,
+    RestartDuringJoin,
     /// These seven are in `choice.rs`.
     Pauses,
     PolicyIsCorrected,
@@ -212,6 +213,7 @@ impl World {
             Notice::AssociationsLag => self.associations_lag().await.map(|()| None),
             Notice::OwnerCannotRead => self.owner_cannot_read().await.map(|()| None),
             Notice::ElectionDuringJoin => self.election_during_join().await.map(|()| None),
+            Notice::RestartDuringJoin => self.restart_during_join().await.map(|()| None),
             Notice::MovedByHand => self.moved_by_hand().await.map(|()| None),
             Notice::ReadsLagThenFail => self.reads_lag_then_fail().await.map(|()| None),
             Notice::ForeignIp => self.foreign_ip().await.map(|()| None),

@@ -20,7 +20,7 @@ use self::record::{CONTENDED_FROM, EndedCall, Progress, RouteRecord};
 use self::rewrites::RewriteBackoff;
 use super::timing::{READ_LAG, READ_WAIT};
 use crate::model::route::{CloudError, Outcome, Swap};
-use crate::model::{Resource, RouteKey, Time};
+use crate::model::{Observed, Resource, RouteKey, Time};
 use crate::mutant::{self, Mutant};
 
 /// The routes for which the ledger has an intent but no outcome yet. The value is the intent's serial number.
@@ -150,6 +150,15 @@ impl Swaps {
             _ => {}
         }
         self.record_mut(route).on_ended(now, call, outcome);
+    }
+
+    /// Marks each misplaced Elastic IP as needing a swap, if `is_lost` holds for it and for the place where it was seen.
+    pub fn reclaim(&mut self, is_lost: impl Fn(&RouteKey, &Observed) -> bool) {
+        for (route, record) in &mut self.records {
+            if record.misplaced_at().is_some_and(|shown| is_lost(route, shown)) {
+                record.needs_swap();
+            }
+        }
     }
 
     /// Marks every route that is not in `open` as needing no swap. Called after a read.

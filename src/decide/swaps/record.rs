@@ -33,6 +33,8 @@ pub struct RouteRecord {
     unconfirmed: Option<Unconfirmed>,
     /// When the first and the latest read began that contradict the accepted swap. Valid in `Progress::Contradicted`.
     contradicting_reads: Option<(Time, Time)>,
+    /// Where the last read showed an Elastic IP that somebody else has moved. Cleared once a swap is pending.
+    misplaced_at: Option<Observed>,
     outcomes: Outcomes,
     reads: Reads,
     /// The latest call that EC2 accepted or whose outcome is unknown.
@@ -120,6 +122,7 @@ impl RouteRecord {
             call: Call::None,
             unconfirmed: None,
             contradicting_reads: None,
+            misplaced_at: None,
             outcomes: Outcomes::Open,
             reads: Reads::NeverRight,
             written: None,
@@ -132,6 +135,7 @@ impl RouteRecord {
     /// Marks the route as needing a swap. Any existing progress is kept, because a swap that EC2 has already accepted
     /// may still show up in a read.
     pub fn needs_swap(&mut self) {
+        self.misplaced_at = None;
         self.unconfirmed.get_or_insert(Unconfirmed { progress: Progress::NotAccepted, is_urgent: false });
     }
 
@@ -144,7 +148,7 @@ impl RouteRecord {
     /// Called when the route is assigned to a new server, whose interface is `to`. The route normally needs a new swap.
     /// But if the last call has just pointed the route at `to`, only a confirming read is needed.
     pub fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
-        self.reads = Reads::NeverRight;
+        (self.reads, self.misplaced_at) = (Reads::NeverRight, None);
         if self.call != Call::InFlight {
             self.call = Call::Ended(now);
         }
@@ -214,7 +218,7 @@ impl RouteRecord {
     }
 
     pub fn on_read_right(&mut self) {
-        self.reads = Reads::Right;
+        (self.reads, self.misplaced_at) = (Reads::Right, None);
         if let Some(written) = &mut self.written {
             written.before = None;
         }
@@ -225,6 +229,11 @@ impl RouteRecord {
         let first = self.contradiction().map_or(asked, |(first, _)| first);
         self.contradicting_reads = Some((first, asked));
         self.advance(Progress::Accepted, Progress::Contradicted);
+    }
+
+    /// Called when a read shows an Elastic IP at the wrong target, `shown`.
+    pub fn on_misplaced(&mut self, shown: Option<Observed>) {
+        self.misplaced_at = shown.filter(|_| self.unconfirmed.is_none());
     }
 
     /// Called when a read shows the wrong target. If the previous read showed the correct one, records that something
@@ -328,6 +337,10 @@ impl RouteRecord {
             Call::Ended(at) => Some(at),
             Call::None | Call::InFlight => None,
         }
+    }
+
+    pub(super) fn misplaced_at(&self) -> Option<&Observed> {
+        self.misplaced_at.as_ref()
     }
 
     pub(super) fn is_settled(&self) -> bool {

@@ -377,6 +377,18 @@ fn a_moved_elastic_ip_stays_only_where_it_is_served() {
 }
 
 #[test]
+fn a_moved_elastic_ip_leaves_a_failed_member_while_reads_fail() {
+    let mut w = zonal_after_b(false);
+    w.associate(own(), "eni-b", SECONDARY_OF_B);
+    w.run(secs(11));
+    w.looks_fail(secs(20), &unreachable());
+    assert_eq!(server_and_target(&w), ("a", at("eni-b")));
+    zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
+    w.looks_fail(ms(100), &unreachable());
+    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+}
+
+#[test]
 fn a_lagging_read_does_not_reassign_an_elastic_ip() {
     for is_reelected in [false, true] {
         let mut w = zonal_after_b(false);

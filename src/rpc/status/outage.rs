@@ -40,9 +40,10 @@ impl View<'_> {
     ) -> Target<'a> {
         let ledger = self.engine.ledger();
         let has_swap_failed = self.swap_error(vip, route).is_some();
-        // If reads from EC2 are failing, our view may be stale: an out-of-sync route may have been swapped after the
-        // last successful read.
-        let may_be_swapped = !route.in_sync && self.engine.read_error().is_some() && !has_swap_failed;
+        // If reads from EC2 fail or lag, our view may be stale: an out-of-sync route may have been swapped already.
+        let may_lag = key(vip, route).is_some_and(|key| self.engine.may_read_lag(&key));
+        let may_be_stale = may_lag || self.engine.read_error().is_some();
+        let may_be_swapped = !route.in_sync && may_be_stale && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
         // The packets of an Elastic IP are never forwarded.

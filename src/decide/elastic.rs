@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::Engine;
+use super::choice::members::MemberState;
 use super::choice::standing::Standing;
 use super::owning::Owning;
 use super::swaps::plan::is_free;
 use super::timing::READ_LAG;
+use super::{Engine, Stage};
 use crate::model::route::Destination;
 use crate::model::{AllocationId, Name, Observed, Resource, RouteKey};
 
@@ -85,14 +86,22 @@ impl Engine {
         let has_address =
             |name: &&Name| self.destination(route, name).is_some_and(|to| observed.leads_to(route, &to));
         let found = self.standings.iter().map(|(name, _)| name).find(has_address)?;
-        if found == assignment.servers.get(&route.resource())?
-            || self.standings.of(found) != Standing::Serving
-        {
-            return None;
-        }
-        let facts = self.facts();
-        let member = facts.members.get(found)?;
-        (!member.has_closed_port() && !member.outlook().is_leaving()).then_some(found)
+        (found != assignment.servers.get(&route.resource())? && self.may_keep_elastic_ip(found))
+            .then_some(found)
+    }
+
+    /// Returns true if `name` is fit to keep an Elastic IP that is assigned to another member.
+    pub(super) fn may_keep_elastic_ip(&self, name: &Name) -> bool {
+        let has_no_risk =
+            |member: &MemberState<'_>| !member.has_closed_port() && !member.outlook().is_leaving();
+        self.standings.of(name) == Standing::Serving
+            && self.facts().members.get(name).is_some_and(has_no_risk)
+    }
+
+    /// Returns the member to which this owner is about to assign the Elastic IP `route`, because it is already there.
+    pub fn pending_server(&self, route: &RouteKey) -> Option<&Name> {
+        let Stage::Owning(owning) = &self.stage else { return None };
+        self.substitute_server(route, owning)
     }
 
     /// Returns the Elastic IPs to assign to their [substitute servers](Self::substitute_server). An address is left out

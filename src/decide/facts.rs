@@ -153,7 +153,7 @@ impl Engine {
             server: self.server_of(&route),
             target: self.target_of(&route, facts, owning),
             may_be_right: owning.swaps().record(&route).progress() == Some(Progress::Contradicted),
-            awaits_read: owning.swaps().record(&route).is_weakly_contradicted()
+            needs_read: owning.swaps().record(&route).is_weakly_contradicted()
                 && self.read_error_of(&route).is_some()
                 && self.reported_target(&route, owning).is_none(),
             follows_owner: !self.ledger.assignment.servers.contains_key(&route.resource()),
@@ -206,7 +206,7 @@ impl Engine {
     /// must be newer than our last one, and too late to show the route as it was before our claim or our last swap.
     fn reported_target(&self, route: &RouteKey, owning: &Owning) -> Option<Target<'_>> {
         self.read_error_of(route)?;
-        let last_change = owning.swaps().record(route).ended().unwrap_or(owning.since());
+        let last_change = owning.swaps().record(route).last_change().unwrap_or(owning.since());
         let is_current = |at: Time| {
             let own_read = self.routes.observed_since(at).filter(|read| read.error_of(route).is_none());
             at >= last_change + READ_LAG && own_read.is_none()

@@ -253,6 +253,7 @@ impl Engine {
 
     /// Retries the swaps that EC2 has not accepted, without waiting for a read. EC2 throttles reads and changes
     /// separately, so a swap may succeed while reads fail. Retrying is safe, because a swap is idempotent.
+    /// While reads fail, also repeats contradicted swaps, and takes a misplaced Elastic IP back from a failed member.
     fn repeat_failed_swaps(&self, now: Now, o: &mut Owning, out: &mut Vec<Effect>) {
         if !self.has_lease(now.time)
             || self.needs_first_assignment(&o.assigner)
@@ -260,9 +261,13 @@ impl Engine {
         {
             return;
         }
-        // A misplaced Elastic IP normally waits for the next read, and that read may never come.
-        o.swaps
-            .reclaim(|route, shown| self.read_error_of(route).is_some() && !self.is_served_at(Some(shown)));
+        let may_stay = |shown: &Observed| match shown {
+            Observed::Active(Some(eni)) => {
+                self.member_behind(eni).is_some_and(|at| self.may_keep_elastic_ip(at))
+            }
+            _ => false,
+        };
+        o.swaps.reclaim(|route, shown| self.read_error_of(route).is_some() && !may_stay(shown));
         let due = o.swaps.overdue(now.time, |route| self.read_error_of(route).is_some());
         let due = due.filter(|route| !self.is_new_elastic_ip(route, o));
         let swaps = due.filter_map(|route| self.swap_to_server(route));
@@ -526,10 +531,8 @@ impl Engine {
                         out.push(Effect::Report(Notice::RouteMissing { route, words }));
                     }
                 }
-                Fix::Swap(_) if self.substitute_server(&route, o).is_some() => {
-                    let words = "a serving member has it, and gets it assigned unless the read lags";
-                    self.routes.set_error(route, words.to_owned());
-                }
+                // The assignment follows the Elastic IP instead.
+                Fix::Swap(_) if self.substitute_server(&route, o).is_some() => {}
                 Fix::Swap(swap) if may_repair && !o.swaps.record(&route).outdates_read(asked) => {
                     o.swaps.record_mut(&route).on_read_wrong(asked);
                     if self.may_be_associated(now.time, &swap, o.swaps.record(&route)) {

@@ -128,8 +128,8 @@ impl Death {
 /// Within so long of a claim reading is fast (FENCING.md, F-c).
 const FAST: Duration = Duration::from_secs(15);
 
-/// A new incarnation is taken in once the old has been silent for 10 s. It may
-/// have to give up a request to each of the others first, for 3 s each, and a learner has to catch up.
+/// A new incarnation is added once the old has been silent for 10 s. It may have to give up a request to each of the
+/// others first, for 3 s each, and a learner has to catch up.
 const HEALS_WITHIN: Duration = Duration::from_secs(20);
 
 /// Longer than `policy.min_hold_s`, for which a move back would wait.
@@ -293,7 +293,7 @@ impl World {
         let state = |world: &Self| (world.around.ec2.changes(), world.around.referee.newest_term());
         let before = state(self);
         self.around.referee.stir();
-        self.until_healed(within).await.map_err(|e| ("a wrong route is right again within R", e))?;
+        self.until_healed(within).await.map_err(|e| ("the assignment follows a moved Elastic IP", e))?;
         if state(self) == before {
             Ok(())
         } else {
@@ -489,10 +489,25 @@ impl World {
         let (changed, within) = (true_now(), self.misdirect_a_route(R));
         *self.faults.entry("route changed by hand, read fast").or_default() += 1;
         if self.has_server_for_moved_address(&routes) {
-            return self.until_served().await;
+            // A new owner believes such a read only once it cannot lag behind the calls of the previous owner.
+            self.pass((changed + within).max(claimed + READ_LAG) + R).await;
+            return self.elastic_ips_match_the_ledger().map_err(|e| (broken, e));
         }
         let took = self.routes_are(changed, |now| *now == routes).await.map_err(|e| (broken, e))?;
         if took > within { Err((broken, format!("{took:?}, {wait:?} after the claim"))) } else { Ok(()) }
+    }
+
+    /// Checks that each Elastic IP is at its server, according to the owner's ledger. Other members may be down.
+    fn elastic_ips_match_the_ledger(&self) -> Result<(), String> {
+        let owner = self.permitted().and_then(|owner| self.around.referee.member(owner));
+        let (applied, _) = owner.ok_or("nobody owns")?;
+        for (route, seen) in self.around.ec2.routes().into_iter().filter(|(route, _)| route.is_elastic()) {
+            let server = applied.ledger.server_of(&route.resource());
+            if seat_behind(&seen) != server.and_then(|name| self.seat_of(name.as_str())) {
+                return Err(format!("{route} is {seen:?}, its server is {server:?}"));
+            }
+        }
+        Ok(())
     }
 
     /// Whether an Elastic IP has moved since `before` to a member that may keep it, which needs zonal routing without failback.

@@ -20,7 +20,7 @@ pub struct RouteState<'a> {
     /// be correct.
     pub may_be_right: bool,
     /// True if the only evidence against the route is reads that may have lagged, and reads now fail.
-    pub awaits_read: bool,
+    pub needs_read: bool,
     /// Whether the route's VIP is on the local interface.
     pub is_address_here: bool,
     /// Why the last swap failed.

@@ -152,7 +152,7 @@ impl Swaps {
         self.record_mut(route).on_ended(now, call, outcome);
     }
 
-    /// Marks each misplaced Elastic IP as needing a swap, if `is_lost` holds for it and for the place where it was seen.
+    /// Schedules a swap for each misplaced Elastic IP for which `is_lost(route, last seen target)` is true.
     pub fn reclaim(&mut self, is_lost: impl Fn(&RouteKey, &Observed) -> bool) {
         for (route, record) in &mut self.records {
             if record.misplaced_at().is_some_and(|shown| is_lost(route, shown)) {
@@ -231,7 +231,7 @@ impl Swaps {
     }
 
     /// Returns the routes that should be swapped now, without waiting any longer for a read. A swap that EC2 has
-    /// accepted is repeated only if the last read contradicted it and the route `is_unreadable` now.
+    /// accepted is repeated only if a read has contradicted it, and only while the route `is_unreadable`.
     pub fn overdue(
         &self,
         now: Time,

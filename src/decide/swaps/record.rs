@@ -31,7 +31,7 @@ pub struct RouteRecord {
     call: Call,
     /// The change that no read has confirmed yet.
     unconfirmed: Option<Unconfirmed>,
-    /// When the first and the latest read began that contradict the accepted swap. Valid in `Progress::Contradicted`.
+    /// The start times of the first and the latest contradicting read. Valid only in `Progress::Contradicted`.
     contradicting_reads: Option<(Time, Time)>,
     /// Where the last read showed an Elastic IP that somebody else has moved. Cleared once a swap is pending.
     misplaced_at: Option<Observed>,
@@ -276,7 +276,8 @@ impl RouteRecord {
         self.contradiction().is_some_and(|(first, latest)| latest.since(first) < READ_LAG)
     }
 
-    /// Returns true if a read contradicts the last accepted swap, and that swap is old enough to be repeated.
+    /// Returns true if a contradicted swap should be repeated. Either the last call got no response, or it is too old
+    /// for reads to lag and no call has followed the last read.
     pub(super) fn needs_repeat(&self, now: Time) -> bool {
         let Some(((_, read), written)) = self.contradiction().zip(self.written.as_ref()) else {
             return false;
@@ -341,6 +342,13 @@ impl RouteRecord {
 
     pub(super) fn misplaced_at(&self) -> Option<&Observed> {
         self.misplaced_at.as_ref()
+    }
+
+    /// When this owner may last have changed the route. Failed repeats of a contradicted swap do not count, because
+    /// they recur so often that no read would ever be late enough.
+    pub fn last_change(&self) -> Option<Time> {
+        let Some((_, read)) = self.contradiction() else { return self.ended() };
+        Some(self.written.as_ref().filter(|written| written.was_accepted).map_or(read, |written| written.at))
     }
 
     pub(super) fn is_settled(&self) -> bool {

@@ -310,6 +310,13 @@ fn a_contradicted_association_is_repeated_once_while_reads_fail() {
 
 const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
 
+/// The faults with which a member must not keep an Elastic IP of another member.
+const FAULTS: [fn(&mut Peer); 3] = [
+    |peer| peer.health = Health::Unhealthy("down".into()),
+    |peer| peer.has_closed_port = true,
+    |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
+];
+
 fn zonal_b_reports(w: &mut World, change: impl FnOnce(&mut Peer)) {
     w.reports("b", |peer| {
         (peer.health, peer.private_ips) = (Health::Healthy, [(own(), SECONDARY_OF_B)].into());
@@ -366,26 +373,37 @@ fn a_moved_elastic_ip_stays_only_where_it_is_served() {
     assert!(stays_at_b(zonal_after_b(false), SECONDARY_OF_B, |_| {}));
     assert!(!stays_at_b(zonal_after_b(true), SECONDARY_OF_B, |_| {}), "failback");
     assert!(!stays_at_b(zonal_after_b(false), Ipv4Addr::new(10, 0, 2, 10), |_| {}), "the primary address");
-    let faults: [fn(&mut Peer); 3] = [
-        |peer| peer.health = Health::Unhealthy("down".into()),
-        |peer| peer.has_closed_port = true,
-        |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
-    ];
-    for (number, fault) in faults.into_iter().enumerate() {
+    for (number, fault) in FAULTS.into_iter().enumerate() {
         assert!(!stays_at_b(zonal_after_b(false), SECONDARY_OF_B, fault), "fault {number}");
     }
 }
 
 #[test]
 fn a_moved_elastic_ip_leaves_a_failed_member_while_reads_fail() {
+    for fault in FAULTS {
+        let mut w = zonal_after_b(false);
+        w.associate(own(), "eni-b", SECONDARY_OF_B);
+        w.run(secs(11));
+        assert_eq!(w.engine.pending_server(&RouteKey::Elastic { allocation: own() }), Some(&name("b")));
+        w.looks_fail(secs(8), &unreachable());
+        assert_eq!(server_and_target(&w), ("a", at("eni-b")));
+        zonal_b_reports(&mut w, fault);
+        w.looks_fail(ms(100), &unreachable());
+        assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+    }
+}
+
+#[test]
+fn a_misplaced_elastic_ip_is_forgotten_once_a_read_shows_it_right() {
     let mut w = zonal_after_b(false);
     w.associate(own(), "eni-b", SECONDARY_OF_B);
     w.run(secs(11));
-    w.looks_fail(secs(20), &unreachable());
-    assert_eq!(server_and_target(&w), ("a", at("eni-b")));
-    zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
-    w.looks_fail(ms(100), &unreachable());
-    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+    w.associate(own(), "eni-a", SECONDARY);
+    w.run(secs(2));
+    let before = w.associations();
+    zonal_b_reports(&mut w, |peer| peer.has_closed_port = true);
+    w.looks_fail(secs(15), &unreachable());
+    assert_eq!(w.associations(), before);
 }
 
 #[test]

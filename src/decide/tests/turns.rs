@@ -177,6 +177,27 @@ fn a_read_that_may_have_lagged_starts_no_turn_until_somebody_reads_again() {
 }
 
 #[test]
+fn failing_repeats_do_not_outdate_the_read_of_a_follower() {
+    for outcome in [Outcome::Refused(unavailable()), Outcome::Unknown(unavailable())] {
+        let mut w = after_failover();
+        w.hands.fresh = false;
+        w.run(secs(2));
+        w.hands.swap = false;
+        let mut repeats = 0;
+        for _ in 0..40 {
+            w.looks_fail(secs(1), &throttled_read());
+            repeats += w.air.len();
+            w.finish(&outcome);
+        }
+        assert!(repeats > 4 && w.transfers().is_empty(), "{repeats} repeats");
+        let (read, wrong) = (Some(w.now), [(route("rtb-2"), Some(eni("eni-b")))].into());
+        w.peer("c", |p| (p.applied, p.reached, p.wrong_routes) = (u64::MAX, read, wrong));
+        w.looks_fail(ms(100), &throttled_read());
+        assert_eq!(w.transfers().first(), Some(&C));
+    }
+}
+
+#[test]
 fn reads_that_cannot_have_lagged_still_count_when_reads_fail() {
     let mut w = after_failover();
     w.hands.fresh = false;

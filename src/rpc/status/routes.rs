@@ -55,7 +55,17 @@ impl View<'_> {
         let is_outdated =
             !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
         let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
-        let error = match self.engine.route_error(key).or(self.engine.read_error_of(key)) {
+        let adoption = self.engine.pending_server(key).map(|member| {
+            format!(
+                "{member} serves the address, so vipd assigns it to {member} once a later read confirms that"
+            )
+        });
+        let error = match self
+            .engine
+            .route_error(key)
+            .or(self.engine.read_error_of(key))
+            .or(adoption.as_deref())
+        {
             Some(error) => error,
             None if is_absent && key.is_elastic() => {
                 "the Elastic IP does not exist in this region and account; correct vip.elastic_ips or aws.region"

@@ -143,9 +143,14 @@ impl World {
     pub async fn until_healed(&mut self, bound: Duration) -> Result<usize, String> {
         let mut end = true_now() + bound;
         loop {
-            // A removed member serves the packets that still follow the old routes. Its time to let go begins after them.
-            if self.has_newcomers() && self.stranger_with_address(&self.members()).is_some() {
-                end = end.max(self.around.ec2.settles_at() + bound);
+            // A removed member serves the packets that still follow the old routes. Its time to let go begins after them,
+            // and after its last start, because a new process does not trust its first reads.
+            if self.has_newcomers()
+                && let Some(name) = self.stranger_with_address(&self.members())
+            {
+                let living = self.seat_of(name).and_then(|seat| self.seats[seat].living.as_ref());
+                let started = living.map(|living| living.started).unwrap_or_default();
+                end = end.max(self.around.ec2.settles_at().max(started) + bound);
             }
             match self.healed() {
                 Ok(owner) => return Ok(owner),

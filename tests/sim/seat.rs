@@ -22,7 +22,7 @@ use vipd::rpc::admin_handler::AdminHandler;
 use vipd::rpc::http::Readiness;
 use vipd::rpc::status::LocalHost;
 use vipd::runtime;
-use vipd::runtime::simulated::Host;
+use vipd::runtime::simulated::{Host, true_now};
 use vipd::systemd::Pulse;
 use vipd::tls::{self, Principal};
 
@@ -124,6 +124,8 @@ pub struct Seat {
 pub struct Living {
     pub host: Host,
     pub handler: AdminHandler,
+    /// When the process started, in true time.
+    pub started: Duration,
     metrics: Metrics,
     health: watch::Sender<Checkup>,
     config: watch::Sender<InForce>,
@@ -258,8 +260,15 @@ impl Seat {
         });
         // Whoever is asked passes it on in the operator's name.
         let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }));
-        self.living =
-            Some(Living { host, handler, metrics, health: health_tx, config: config_tx, stop: stop_tx });
+        self.living = Some(Living {
+            host,
+            handler,
+            started: true_now(),
+            metrics,
+            health: health_tx,
+            config: config_tx,
+            stop: stop_tx,
+        });
         self.lives += 1;
     }
 

@@ -515,11 +515,14 @@ impl World {
         let routes = self.around.ec2.routes();
         let moved =
             routes.iter().filter(|(route, seen)| route.is_elastic() && before.get(*route) != Some(*seen));
-        let is_member = |seat: usize| self.members().iter().any(|member| member.eni == eni(seat));
+        let is_fit = |seat: usize| {
+            self.members().iter().any(|member| member.eni == eni(seat))
+                && self.around.setup.occupied != Some(seat)
+        };
         let mut targets = moved.filter_map(|(_, seen)| seat_behind(seen));
         self.routing == Routing::Zonal
             && self.around.setup.preferred.is_none()
-            && targets.any(|seat| is_member(seat) && self.has_haproxy(&self.seats[seat]))
+            && targets.any(|seat| is_fit(seat) && self.has_haproxy(&self.seats[seat]))
     }
 
     /// Operators take back what they ordered, asking one member after the other for as long as it takes.

@@ -411,14 +411,21 @@ impl World {
         self.until_rejoined("an emptied member votes again", Self::all_vote).await
     }
 
+    /// When the owner's process started. It cannot know for how long an old directory was silent before that, and a stop
+    /// that was ordered during the faults can delay the start by ten seconds.
+    fn owner_started(&self) -> Duration {
+        let living = self.owner().and_then(|seat| self.seats[seat].living.as_ref());
+        living.map(|living| living.started).unwrap_or_default()
+    }
+
     async fn until_rejoined(
         &mut self,
         property: &'static str,
         is_done: impl Fn(&Self) -> bool,
     ) -> Result<(), Broken> {
-        let end = true_now() + HEALS_WITHIN;
+        let began = true_now();
         while !is_done(self) {
-            if true_now() >= end {
+            if true_now() >= began.max(self.owner_started()).min(began + HEALS_WITHIN) + HEALS_WITHIN {
                 return Err((property, format!("not within {HEALS_WITHIN:?}")));
             }
             self.pass(true_now() + Duration::from_millis(100)).await;
@@ -454,6 +461,7 @@ impl World {
         loop {
             self.lift_orders().await?;
             self.settle_members().await?;
+            let began = true_now();
             match self.until_healed(HEALS_WITHIN).await {
                 Ok(_) => match self.until_home().await {
                     Err(_) if again > 0 && !self.is_whole() => again -= 1,
@@ -463,6 +471,11 @@ impl World {
                 // A group that has just restarted shows its pause only once it has applied its log.
                 Err(_) if again > 0 && self.members().iter().any(|m| m.applied.ledger.paused.is_some()) => {
                     again -= 1
+                }
+                Err(_) if again > 0 && !self.all_vote() && self.owner_started() > began => {
+                    again = 0;
+                    let left = (self.owner_started() + HEALS_WITHIN).saturating_sub(true_now());
+                    self.until_healed(left).await.map_err(|why| (property, why))?;
                 }
                 Err(why) => return Err((property, why)),
             }

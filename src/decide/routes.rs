@@ -226,6 +226,7 @@ impl Engine {
         self.tables_with_repeats().filter(|table| seen.insert(*table)).cloned().collect()
     }
 
+    /// Like `managed_tables`, but a table that is both listed and found by tag appears twice.
     pub(super) fn tables_with_repeats(&self) -> impl Iterator<Item = &RouteTableId> {
         // Until the first read succeeds, take the tagged tables from the ledger, where an earlier owner recorded them.
         let remembered = self.ledger.assignment.zones.keys().filter(|_| self.observed().is_none());

@@ -86,7 +86,7 @@ impl Facts<'_> {
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
     pub(super) fn next_turn(&self, tenure: &Tenure<'_>) -> Option<HandoverPlan> {
         let mut outage = self.outage(&tenure.routes);
-        // A read that may have lagged is no reason for a turn, however long ago it was.
+        // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {
             !state.needs_read && tenure.stranded.has_run(&state.route, self.now, self.patience(state))
         });

@@ -224,7 +224,7 @@ impl RouteRecord {
         }
     }
 
-    /// Called when a read shows the wrong target, even though the read began after the last swap, at `asked`.
+    /// Called when a read shows the wrong target, even though it began after the last swap. `asked` is its start.
     pub fn on_read_wrong(&mut self, asked: Time) {
         let first = self.contradiction().map_or(asked, |(first, _)| first);
         self.contradicting_reads = Some((first, asked));
@@ -276,8 +276,8 @@ impl RouteRecord {
         self.contradiction().is_some_and(|(first, latest)| latest.since(first) < READ_LAG)
     }
 
-    /// Returns true if a contradicted swap should be repeated. Either the last call got no response, or it is too old
-    /// for reads to lag and no call has followed the last read.
+    /// Returns true if a contradicted swap should be repeated. That is the case if the last call got no response. It
+    /// is also the case if EC2 accepted the last call before the last read, and at least `READ_LAG` ago.
     pub(super) fn needs_repeat(&self, now: Time) -> bool {
         let Some(((_, read), written)) = self.contradiction().zip(self.written.as_ref()) else {
             return false;

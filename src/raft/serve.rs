@@ -76,7 +76,11 @@ impl Shared {
                 )))
             }
             (Principal::Proven(_) | Principal::Local { .. }, Err(_)) => {
-                self.refusals.log(principal, format_args!("a message names an invalid sender: refused"));
+                // The first report of a starting member is still empty, and that is no cause for a warning.
+                if !name.is_empty() {
+                    let words = format_args!("a message names an invalid sender: refused");
+                    self.refusals.log(principal, words);
+                }
                 Err(Status::invalid_argument("the message names an invalid sender"))
             }
         }

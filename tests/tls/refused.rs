@@ -188,6 +188,15 @@ async fn fault_65_a_forged_name_makes_no_line_of_the_log() {
 }
 
 #[tokio::test]
+async fn a_message_without_a_sender_is_refused_without_a_warning() {
+    let scene = Scene::new().await;
+    let mut b = scene.to_peers("member/az-b").await;
+    let (log, _guard) = Log::begin(tracing::Level::WARN);
+    is_short(b.hello(hello("edge", "")).await, Code::InvalidArgument, "the message names an invalid sender");
+    assert_eq!(log.lines(), Vec::<String>::new());
+}
+
+#[tokio::test]
 async fn fault_66_refused_calls_are_told_ten_times_a_minute() {
     let scene = Scene::new().await;
     let (mut b, eve) = (scene.to_peers("member/az-b").await, scene.to_operators("viewer/eve").await);

@@ -1,11 +1,16 @@
 //! Troubles in which a move would do the harm, as clients see them.
 
+use std::time::Duration;
+
 use crate::clients::Expect as _;
 use crate::elastic::PUBLIC;
 use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, holds, until};
 use crate::relay::end_later;
 use crate::status::others;
 use crate::upgrade::released;
+
+/// The wait after one failed failback: twice the default of `policy.min_hold_s`.
+const FAILBACK_BACKOFF: Duration = Duration::from_secs(20);
 
 fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
     let options =
@@ -18,8 +23,7 @@ fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
         until("the Elastic IP has arrived", BOUND, || lab.get("internet", target, "/"));
     }
     let (since, held) = (lab.now_ns(), targets.map(|target| lab.clients_from("internet", &target, 5)));
-    for (member, verb) in MEMBERS.into_iter().map(|member| (member, "stop")).chain([(owner.as_str(), "kill")])
-    {
+    let restart = |member: &str, verb: &str| {
         lab.ok(&[verb, member, "--only", "vipd"]);
         lab.says(others(member)[0], "the member is silent, and another one owns the VIP", |s| {
             !s.member(member).reachable && s.owner.as_deref() != Some(member) && s.state != "moving"
@@ -27,12 +31,23 @@ fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
         lab.ok(&["start", member, "--only", "vipd"]);
         lab.is_back_in_service(member);
         lab.all_probes_answer();
-    }
-    if routing == "single" {
-        lab.says(&owner, "the leadership is back", |s| {
-            s.state == "steady" && s.owner.as_ref() == Some(&owner)
+    };
+    let leadership_returns = |bound: Duration| {
+        until("the leadership is back", bound, || {
+            let status = lab.status(&owner)?;
+            let is_back = status.state == "steady" && status.owner.as_ref() == Some(&owner);
+            holds(is_back || routing == "zonal", || format!("{status:?}"))
         });
+    };
+    restart(&owner, "kill");
+    leadership_returns(BOUND);
+    // A crash so soon after the return counts as a failed failback, so the next return waits.
+    restart(&owner, "kill");
+    leadership_returns(FAILBACK_BACKOFF + BOUND);
+    for member in MEMBERS {
+        restart(member, "stop");
     }
+    leadership_returns(BOUND);
     for clients in held {
         clients.end().unwrap().assert_none_broke("restarts of every vipd");
     }

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::clients::Expect as _;
 use crate::doctor::{bad, fails};
 use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
 use crate::status::{eni, others};
@@ -30,6 +31,12 @@ impl Lab {
     pub fn is_back_in_service(&self, member: &str) {
         self.says(member, "it answers", |_| true);
         self.ok(&["vipctl", member, "--", "in-service", "--wait", "20s"]);
+    }
+
+    /// Points an Elastic IP at the first secondary address of `member`, without vipd.
+    fn associate(&self, allocation: &str, member: &str) {
+        let target = ["--member", member, "--private-ip", &secondary(member)];
+        self.ok(&[&["ec2", "associate", "--allocation", allocation][..], &target].concat());
     }
 
     fn allocation(&self, id: &str) -> Value {
@@ -134,16 +141,7 @@ fn a_frozen_former_owner_sends_no_call() {
 fn an_address_that_is_moved_or_deleted_by_hand_comes_back() {
     let (lab, owner) = Lab::public("eiphand", &["--set", "aws.reconcile_s=1"]);
     let other = others(&owner)[0];
-    lab.ok(&[
-        "ec2",
-        "associate",
-        "--allocation",
-        FIRST,
-        "--member",
-        other,
-        "--private-ip",
-        &secondary(other),
-    ]);
+    lab.associate(FIRST, other);
     lab.reaches("internet", PUBLIC[0], other);
     // For 15 s after its own call, the owner takes such a read for one that lags.
     assert_eq!(lab.answers_instead_of(PUBLIC[0], other), owner);
@@ -153,22 +151,34 @@ fn an_address_that_is_moved_or_deleted_by_hand_comes_back() {
 }
 
 #[test]
+fn an_address_that_is_moved_by_hand_stays_with_zonal_routing() {
+    let (lab, _) = Lab::public("eipstays", &[&["--routing", "zonal"][..], &PATIENT_CHECK].concat());
+    let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
+    let (other, since) = (others(&owner)[0], lab.now_ns());
+    lab.associate(FIRST, other);
+    lab.reaches("internet", PUBLIC[0], other);
+    let held = lab.clients_from("internet", &format!("{}:8080", PUBLIC[0]), 5);
+    let words = format!("{other} serves the address, so vipd assigns it to {other}");
+    lab.says(&owner, "the assignment will follow", |s| s.vips[0].routes[0].error.starts_with(&words));
+    // For 15 s after its own call, the owner takes such a read for one that lags.
+    until("the assignment has followed", BOUND * 3, || {
+        let status = lab.status(&owner)?;
+        holds(status.state == "steady" && status.vips[0].routes[0].in_sync, || format!("{status:?}"))
+    });
+    held.end().unwrap().assert_none_broke("an Elastic IP that was moved by hand");
+    assert!(lab.swaps_since(since).is_empty());
+    lab.ok(&["kill", other, "--only", "haproxy"]);
+    lab.answers_instead_of(PUBLIC[0], other);
+}
+
+#[test]
 fn a_member_without_a_free_secondary_address_is_no_target() {
     let (lab, owner) = Lab::public("eipunfit", &["--secondary-ips", "az-c=0"]);
     let (code, refused) = lab.vipctl_json(&owner, &["transfer-leader", "--to", "az-c"]);
     assert!(code == 4 && refused.to_string().contains("assign-private-ip-addresses"), "{refused}");
 
     let other = if owner == "az-a" { "az-b" } else { "az-a" };
-    lab.ok(&[
-        "ec2",
-        "associate",
-        "--allocation",
-        "eipalloc-0other",
-        "--member",
-        other,
-        "--private-ip",
-        &secondary(other),
-    ]);
+    lab.associate("eipalloc-0other", other);
     let (_, found) = lab.doctor(&owner);
     assert_eq!(
         [other, "az-c", &owner].map(|member| bad(&found, member, "secondary-address").len()),

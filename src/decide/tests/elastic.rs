@@ -308,6 +308,20 @@ fn a_contradicted_association_is_repeated_once_while_reads_fail() {
     assert_eq!((w.associations(), w.transfers()), (2, vec![]));
 }
 
+#[test]
+fn reads_that_keep_contradicting_a_swap_stop_counting_as_lag() {
+    let mut w = World::elastic().without_others();
+    let route = RouteKey::Elastic { allocation: own() };
+    w.hands.fresh = false;
+    w.run(secs(14));
+    assert!(w.engine.may_read_lag(&route));
+    w.run(secs(3));
+    for _ in 0..60 {
+        assert!(!w.engine.may_read_lag(&route), "after {} associations", w.associations());
+        w.run(secs(1));
+    }
+}
+
 const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
 
 /// The faults with which a member must not keep an Elastic IP of another member.

@@ -98,6 +98,7 @@ const HOMES: &[(&str, &str)] = &[
     ("x509_parser", "tls"),
     ("rcgen", "bin"),
     ("glob", "bin"),
+    ("signal_hook", "bin"),
     ("toml_edit", "bin"),
 ];
 

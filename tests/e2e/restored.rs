@@ -58,19 +58,33 @@ fn fault_89_a_member_that_comes_back_with_an_old_copy_of_its_directory_starts_ov
     assert_eq!((code, &moved["to"]), (0, &member.into()), "{moved}");
 }
 
-#[test]
-fn a_stop_signal_is_not_lost_while_a_member_starts_over() {
-    let lab = Lab::up_faulty("overstop");
+/// Stops vipd while it is about to start over, and is paused at the fault point `point`. `is_deferred` says whether
+/// the signal has to wait for the end of the pause.
+fn stop_while_starting_over(name: &str, point: &str, is_deferred: bool) {
+    let lab = Lab::up_faulty(name);
     let owner = lab.steady();
     let member = others(&owner)[0];
-    lab.arm(member, "start.over", "pause");
+    lab.arm(member, point, "pause");
     restore(&lab, &owner, member);
-    lab.hit(member, "start.over", 1);
-    assert!(!lab.run(&["stop", member, "--only", "vipd", "--wait", "1"]).status.success(), "it is paused");
-    lab.release(member, "start.over");
+    lab.hit(member, point, 1);
+    let stop = lab.run(&["stop", member, "--only", "vipd", "--wait", if is_deferred { "1" } else { "10" }]);
+    assert_eq!(stop.status.success(), !is_deferred);
+    if is_deferred {
+        lab.release(member, point);
+    }
     until("vipd has exited", BOUND, || {
         let status = lab.json(&["status"]);
         let is_it = |p: &Value| p["member"] == member && p["process"] == "vipd" && p["exit"]["code"] == 0;
         holds(status["processes"].as_array().unwrap().iter().any(is_it), || status.to_string())
     });
+}
+
+#[test]
+fn a_stop_signal_is_not_lost_while_a_member_starts_over() {
+    stop_while_starting_over("overstop", "start.over", true);
+}
+
+#[test]
+fn a_stop_signal_is_not_lost_just_before_the_exec() {
+    stop_while_starting_over("execstop", "start.exec", false);
 }

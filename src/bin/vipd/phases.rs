@@ -111,10 +111,11 @@ struct StopSignals {
 }
 
 impl StopSignals {
+    const POWER: SignalKind = SignalKind::from_raw(rustix::process::Signal::POWER.as_raw());
+
     fn new() -> anyhow::Result<Self> {
         Ok(Self {
-            power: signal(SignalKind::from_raw(rustix::process::Signal::POWER.as_raw()))
-                .context("cannot wait for SIGPWR")?,
+            power: signal(Self::POWER).context("cannot wait for SIGPWR")?,
             terminate: signal(SignalKind::terminate()).context("cannot wait for SIGTERM")?,
             interrupt: signal(SignalKind::interrupt()).context("cannot wait for SIGINT")?,
         })
@@ -127,6 +128,16 @@ impl StopSignals {
             _ = self.terminate.recv() => Stop::Daemon,
             _ = self.interrupt.recv() => Stop::Daemon,
         }
+    }
+
+    /// Makes every later stop signal exit the process at once, even if nothing waits for signals any more.
+    fn exit_at_once() -> anyhow::Result<()> {
+        for signal in [Self::POWER, SignalKind::terminate(), SignalKind::interrupt()] {
+            let always = Arc::new(AtomicBool::new(true));
+            signal_hook::flag::register_conditional_shutdown(signal.as_raw_value(), 0, always)
+                .context("cannot handle a stop signal")?;
+        }
+        Ok(())
     }
 
     /// Runs a startup phase. A stop signal cancels the phase, whatever it is waiting for.
@@ -435,10 +446,12 @@ async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow
     tracing::warn!("{StartOver}");
     log_queue.wait_until_written();
     vipd::fault!(wait "start.over");
-    match signals.unless_stopped(tokio::time::sleep(SIGNAL_DELIVERY)).await {
-        Some(()) => Err(StartOver.into()),
-        None => Ok(()),
+    StopSignals::exit_at_once()?;
+    if signals.unless_stopped(tokio::time::sleep(SIGNAL_DELIVERY)).await.is_none() {
+        return Ok(());
     }
+    vipd::fault!(wait "start.exec");
+    Err(StartOver.into())
 }
 
 /// Starts the port probes on a dedicated thread, so that other work cannot delay them. A probe aborts its TCP handshake

@@ -36,11 +36,12 @@ struct Connection {
     vip: Vip,
     /// The route table of the client's subnet.
     table: usize,
-    /// The seat that has accepted it, and whether that seat still has the socket.
+    /// The seat that has accepted it, and when that seat lost the socket.
     at: usize,
-    has_socket: bool,
+    closed: Option<Duration>,
     /// The seats that have noted it as another member's.
     noted_by: BTreeSet<usize>,
+    opened: Duration,
     ends: Duration,
     unanswered_since: Option<Duration>,
 }
@@ -52,6 +53,18 @@ struct Book {
     rng: SmallRng,
     next: Duration,
     seen: Seen,
+    resets: Vec<Reset>,
+}
+
+/// A connection that was reset.
+pub struct Reset {
+    pub vip: Vip,
+    pub table: usize,
+    /// The seat that had accepted it, and when.
+    pub at: usize,
+    pub opened: Duration,
+    /// When that seat lost the socket, if it did.
+    pub closed: Option<Duration>,
 }
 
 /// What became of the connections.
@@ -112,6 +125,7 @@ impl Clients {
             rng: SmallRng::seed_from_u64(seed),
             next: Duration::ZERO,
             seen: Seen::default(),
+            resets: Vec::new(),
         })))
     }
 
@@ -122,6 +136,11 @@ impl Clients {
     /// What clients have seen since the last call.
     pub fn take_seen(&self) -> Seen {
         std::mem::take(&mut self.lock().seen)
+    }
+
+    /// The connections that were reset since the last call.
+    pub fn take_resets(&self) -> Vec<Reset> {
+        std::mem::take(&mut self.lock().resets)
     }
 
     /// All clients close their connections, and forget what they have seen.
@@ -147,13 +166,13 @@ impl Clients {
         self.lock()
             .connections
             .iter()
-            .filter(|connection| connection.at == seat && connection.has_socket)
+            .filter(|connection| connection.at == seat && connection.closed.is_none())
             .count()
     }
 
     pub fn close_sockets_on(&self, seat: usize) {
         for connection in self.lock().connections.iter_mut().filter(|connection| connection.at == seat) {
-            connection.has_socket = false;
+            connection.closed.get_or_insert(true_now());
         }
     }
 
@@ -174,7 +193,16 @@ impl Clients {
         let (now, mut book) = (true_now(), self.lock());
         book.next = now + EVERY;
         let mut connections = std::mem::take(&mut book.connections);
-        connections.retain_mut(|connection| now < connection.ends && connection.ask(network, &mut book.seen));
+        connections.retain(|connection| now < connection.ends);
+        let Book { seen, resets, .. } = &mut *book;
+        let reset = connections.extract_if(.., |connection| !connection.ask(network, seen));
+        resets.extend(reset.map(|Connection { vip, table, at, opened, closed, .. }| Reset {
+            vip,
+            table,
+            at,
+            opened,
+            closed,
+        }));
         book.served.extend(connections.iter().map(|connection| (connection.at, now)));
         book.connections = connections;
         let lasting = book.connections.iter().filter(|connection| connection.ends > now + BRIEF).count();
@@ -186,7 +214,7 @@ impl Clients {
 impl Connection {
     /// Sends a packet. Returns false if the answer is a reset.
     fn ask(&mut self, network: &Network<'_>, seen: &mut Seen) -> bool {
-        let socket = Some(self.at).filter(|at| self.has_socket && network.hosts[*at].serves);
+        let socket = Some(self.at).filter(|at| self.closed.is_none() && network.hosts[*at].serves);
         let since = *self.unanswered_since.get_or_insert(true_now());
         seen.longest_wait = seen.longest_wait.max(true_now() - since);
         let sent = network.entry(self.table, self.vip).and_then(|entry| {
@@ -234,8 +262,9 @@ impl Book {
                     vip,
                     table,
                     at,
-                    has_socket: true,
+                    closed: None,
                     noted_by: BTreeSet::new(),
+                    opened: true_now(),
                     ends,
                     unanswered_since: None,
                 });

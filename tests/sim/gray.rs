@@ -182,7 +182,7 @@ impl World {
         self.pass(true_now() + scenario.lead).await;
         let victim = self.victim(self.routed_to().unwrap_or(owner));
         if scenario.blow != LastFault::None {
-            self.strike_frozen_clients(victim);
+            self.strike_frozen_clients(victim)?;
         }
         self.strike(victim, scenario);
         let (began, within) = (true_now(), scenario.served_within);

@@ -3,7 +3,8 @@
 //!
 //! Exempt are what operators order, including `policy.failback`, and three cases in which vipd cannot know better:
 //!
-//! - Without forwarding (`relay.limit_s = 0`), clients of an overlay address notice every move.
+//! - Without forwarding (`relay.limit_s = 0`), clients of an overlay address notice every move. With forwarding, a move
+//!   resets the connections that outlast that limit, so resets count only for that long after the trouble begins.
 //! - A member whose links to all others fail looks like a lost host.
 //! - Nothing checks the HAProxy of a member whose vipd stays down, so its Elastic IPs may leave after `STAYS_WITHOUT_VIPD`.
 
@@ -47,6 +48,7 @@ struct Followed {
 #[derive(Debug)]
 pub struct Comparison {
     routes: BTreeMap<RouteKey, Followed>,
+    began: Duration,
     next: Duration,
 }
 
@@ -67,18 +69,23 @@ impl World {
                 },
             ))
         };
+        self.around.clients.take_resets();
         self.comparison = Some(Comparison {
             routes: self.around.ec2.routes().into_iter().filter_map(follow).collect(),
+            began: true_now(),
             next: true_now(),
         });
     }
 
     /// A blow is aimed at the member to which the routes lead, so it would have hit the frozen clients of those routes too.
-    pub fn strike_frozen_clients(&mut self, victim: usize) {
+    /// vipd cannot foresee the blow, so it excuses no earlier harm.
+    pub fn strike_frozen_clients(&mut self, victim: usize) -> Result<(), Broken> {
+        self.is_harmless_so_far()?;
         let routes = self.comparison.iter_mut().flat_map(|comparison| comparison.routes.values_mut());
         routes
             .filter(|followed| followed.shown_at == Some(victim))
             .for_each(|followed| followed.would_be_served = false);
+        Ok(())
     }
 
     pub fn compare_clients(&mut self) {
@@ -109,17 +116,41 @@ impl World {
                 });
             }
         }
+        let is_within_limit = true_now() < comparison.began + self.around.relay_limit;
+        for reset in self.around.clients.take_resets().into_iter().filter(|_| is_within_limit) {
+            let route =
+                RouteKey::Overlay { table: TABLES[reset.table].parse().expect("an id"), vip: reset.vip };
+            let Some(followed) = comparison.routes.get_mut(&route) else { continue };
+            // An earlier trouble may have left connections without a socket, or on another member.
+            let was_sound =
+                reset.at == followed.frozen_at && reset.closed.is_none_or(|at| at > comparison.began);
+            if was_sound || reset.opened >= comparison.began {
+                let harm = || format!("at {:?} a connection to {} is reset", true_now(), reset.at);
+                followed.harm.get_or_insert_with(harm);
+            }
+        }
         comparison.next = true_now() + LOOK_EVERY;
         self.comparison = Some(comparison);
     }
 
     /// Fails if clients were worse off than the frozen ones, or if a route has moved more often than its budget allows.
     pub fn end_comparison(&mut self, budget: impl Fn(&RouteKey) -> u32) -> Result<(), Broken> {
+        self.is_harmless_so_far()?;
         let Some(Comparison { routes, .. }) = self.comparison.take() else { return Ok(()) };
+        match routes.iter().find(|(route, followed)| followed.moves > budget(route)) {
+            Some((route, Followed { moves, .. })) => {
+                Err((BUDGET, format!("{route} has moved {moves} times, not {}", budget(route))))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn is_harmless_so_far(&self) -> Result<(), Broken> {
+        let Some(Comparison { routes, .. }) = &self.comparison else { return Ok(()) };
         // With single routing the overlay addresses move together, so one zone's gain may be another one's loss.
         let are_all_served =
             routes.iter().all(|(route, followed)| route.is_elastic() || followed.would_be_served);
-        for (route, followed) in &routes {
+        for (route, followed) in routes {
             let is_own = route.is_elastic() || self.routing == Routing::Zonal || are_all_served;
             let is_promised = route.is_elastic() || !self.around.relay_limit.is_zero();
             if followed.would_be_served && is_own && is_promised {
@@ -130,12 +161,6 @@ impl World {
                         format!("{route} would have been served at {}, but {harm}", followed.frozen_at),
                     ));
                 }
-            }
-            if followed.moves > budget(route) {
-                return Err((
-                    BUDGET,
-                    format!("{route} has moved {} times, not {}", followed.moves, budget(route)),
-                ));
             }
         }
         Ok(())

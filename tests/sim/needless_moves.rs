@@ -1,4 +1,4 @@
-//! Troubles in which a move may do more harm than good. Each group has overlay addresses and three Elastic IPs, and each
+//! Troubles in which a move may do more harm than good. Most groups have an overlay address and three Elastic IPs. Each
 //! story is judged by `harm.rs`.
 
 use std::time::Duration;
@@ -35,6 +35,7 @@ const ASSOCIATION_LAG: Duration = secs(4);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Story {
     LinkIsCut,
+    LinkIsPoor,
     HaproxyDiesBehindCut,
     Ec2IsFlaky,
     FailureIsShared,
@@ -63,8 +64,9 @@ pub enum Story {
 }
 
 impl Story {
-    const ALL: [Self; 26] = [
+    const ALL: [Self; 27] = [
         Self::LinkIsCut,
+        Self::LinkIsPoor,
         Self::HaproxyDiesBehindCut,
         Self::Ec2IsFlaky,
         Self::FailureIsShared,
@@ -157,6 +159,16 @@ impl World {
                 let other = others(owner)[self.rng.random_range(0..2)];
                 self.around.wires.afflict(owner, other, LinkTrouble::Cut);
                 self.wait(20).await;
+                Ok((0, 0))
+            }
+            Story::LinkIsPoor => {
+                let trouble = if self.rng.random() {
+                    LinkTrouble::Slow(Duration::from_millis(self.rng.random_range(55..=300)))
+                } else {
+                    LinkTrouble::Lossy(self.rng.random_range(150..=400))
+                };
+                self.around.wires.afflict(owner, others(owner)[self.rng.random_range(0..2)], trouble);
+                self.wait(30).await;
                 Ok((0, 0))
             }
             Story::HaproxyDiesBehindCut => {
@@ -482,6 +494,11 @@ fn holds(story: Story) {
 #[test]
 fn a_cut_link_moves_nothing() {
     holds(Story::LinkIsCut);
+}
+
+#[test]
+fn one_slow_or_lossy_link_moves_nothing() {
+    holds(Story::LinkIsPoor);
 }
 
 #[test]

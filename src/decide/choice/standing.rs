@@ -21,7 +21,7 @@ use super::failback::return_wait;
 use super::members::MemberState;
 use crate::decide::Role;
 use crate::decide::presence::sync_allowance;
-use crate::decide::timing::{OWNER_WAIT, PROBATION, REPLACED_OWNER_WAIT};
+use crate::decide::timing::{OWNER_WAIT, PROBATION, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
 use crate::ledger::{Cause, Kind};
 use crate::model::{Health, Name, Routing, Time};
 use crate::mutant::{self, Mutant};
@@ -190,7 +190,10 @@ impl Standings {
             _ if member.is_drained => Some(Cause::Drain.words(name, "")),
             _ if member.is_stopping() => Some(Cause::Stop.words(name, "")),
             _ if record.lost_since.is_some() => Some(format!("{name} does not answer")),
-            _ if record.is_missed && record.standing == Standing::Out => {
+            _ if record.is_missed
+                && record.standing == Standing::Out
+                && member.coverage() != Coverage::Nothing =>
+            {
                 Some(format!("another member has heard that {name} does not serve"))
             }
             _ if matches!(record.standing, Standing::Serving | Standing::InDoubt) => {
@@ -301,12 +304,16 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` has been silent for so long that we should ask the others whether they can reach it.
-    /// The leader asks when half of `timeout` has elapsed, so that waiting for the responses does not delay a failover.
+    /// The leader asks before it would declare the member lost, so that the responses arrive in time: when half of
+    /// `timeout` has elapsed, or when the report of a server is about to expire.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
         let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
-        let is_late = self.raft.role == Role::Leader && (is_replaced || silence >= self.timeout(member) / 2);
-        !member.is_me && (member.current_report().is_none() || is_late)
+        let Some(report) = member.current_report() else { return !member.is_me };
+        let is_expiring = self.now.since(report.heard) >= REPORT_EXPIRING
+            && self.ledger.assignment.has_server(member.name());
+        let is_late = is_replaced || is_expiring || silence >= self.timeout(member) / 2;
+        !member.is_me && self.raft.role == Role::Leader && is_late
     }
 
     /// Returns whether `member` is serving, according to the members that can still reach it. If they disagree, returns

@@ -17,6 +17,8 @@ pub use super::words::*;
 pub struct Hands {
     pub acknowledge: bool,
     pub apply: bool,
+    /// A server that acknowledges also repeats its last report.
+    pub report: bool,
     pub look: bool,
     pub swap: bool,
     /// Reads show what a swap did.
@@ -24,8 +26,15 @@ pub struct Hands {
     pub address: bool,
 }
 
-const ALL: Hands =
-    Hands { acknowledge: true, apply: true, look: true, swap: true, fresh: true, address: true };
+const ALL: Hands = Hands {
+    acknowledge: true,
+    report: true,
+    apply: true,
+    look: true,
+    swap: true,
+    fresh: true,
+    address: true,
+};
 
 pub struct World {
     pub engine: Engine,
@@ -405,7 +414,7 @@ impl World {
     }
 
     pub fn peer(&mut self, who: &str, change: impl FnOnce(&mut Peer)) -> Vec<Effect> {
-        let mut peer = healthy();
+        let mut peer = Peer { heard: self.now, ..healthy() };
         change(&mut peer);
         self.event(Event::Peer(name(who), peer))
     }
@@ -460,9 +469,25 @@ impl World {
                 for id in self.view.nodes.keys().copied().filter(|id| *id != ME).collect::<Vec<_>>() {
                     self.acknowledge_by(id);
                 }
+                self.repeat_reports();
             }
             self.tick();
             self.tend();
+        }
+    }
+
+    /// The age of a report matters only if its member serves a table or an Elastic IP.
+    fn repeat_reports(&mut self) {
+        let is_due = |(name, report): &(&Name, &Peer)| {
+            let is_old = report.reachable && self.now.since(report.heard) >= timing::REPORT_INTERVAL;
+            self.hands.report && is_old && self.ledger.assignment.has_server(name)
+        };
+        let repeat = |(name, report): (&Name, &Peer)| {
+            Event::Peer(name.clone(), Peer { heard: self.now, ..report.clone() })
+        };
+        let events: Vec<Event> = self.engine.peers().iter().filter(is_due).map(repeat).collect();
+        for event in events {
+            self.event(event);
         }
     }
 

@@ -155,6 +155,24 @@ fn the_owner_releases_no_host_whose_vipd_it_does_not_hear() {
 }
 
 #[test]
+fn the_leader_asks_about_a_server_before_its_report_expires() {
+    let mut w = World::in_zones();
+    let heard = w.now;
+    w.hands.report = false;
+    w.reports("c", |peer| peer.heard = heard);
+    let is_missed = |w: &World| w.engine.contacts().get(&name("c")).is_some_and(|contact| contact.is_missed);
+    w.run(ms(1_900));
+    assert!(!is_missed(&w));
+    w.run(ms(200));
+    assert!(is_missed(&w), "although c acknowledges every append");
+    let answer = Contact { serves: Some(true), ..Contact::default() };
+    w.reports("b", |peer| peer.contacts = [(name("c"), answer)].into());
+    w.reports("c", |peer| (peer.heard, peer.reachable) = (heard, false));
+    w.run(secs(5));
+    assert_eq!(w.targets(), "abc");
+}
+
+#[test]
 fn zonal_routing_waits_for_an_older_member_and_for_every_file() {
     for routing in [None, Some(Routing::Single)] {
         let mut w = World::zonal_with(|_| {});

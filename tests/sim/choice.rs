@@ -11,7 +11,7 @@ use crate::conditions::{ALL_KNOWN, Trouble};
 use crate::disk::Unsaved;
 use crate::runner::{After, many};
 use crate::seat::{TABLES, eni};
-use crate::stories::{Broken, Death, Failover, Notice, none};
+use crate::stories::{Broken, Death, Failover, Notice, PROBES_TAKE, none};
 use crate::world::{LOOK_EVERY, Plan, World};
 
 pub const PAUSED: &str = "in a pause nothing moves";
@@ -32,6 +32,11 @@ const STAYS: Duration = Duration::from_secs(10);
 const FINDS_PERMITTED: Duration = Duration::from_secs(20);
 
 impl World {
+    /// How long the members need to ask EC2 about every table and every Elastic IP.
+    fn all_known(&self) -> Duration {
+        ALL_KNOWN * (TABLES.len() + self.around.setup.elastic_ips) as u32 / TABLES.len() as u32
+    }
+
     /// The group is paused, and the owner's HAProxy fails. The VIP moves when the pause ends.
     pub async fn pauses(&mut self) -> Result<(), Broken> {
         let owner = self.healed().map_err(|e| (PAUSED, e))?;
@@ -52,10 +57,10 @@ impl World {
         for seat in 0..self.seats.len() {
             self.act(Act::Begin(Trouble::Denied { table: 0, seat }));
         }
-        self.pass(true_now() + ALL_KNOWN).await;
+        self.pass(true_now() + self.all_known()).await;
         let claims = self.around.referee.claims();
         self.heal();
-        self.pass(true_now() + ALL_KNOWN).await;
+        self.pass(true_now() + self.all_known()).await;
         let more = self.around.referee.claims() - claims;
         if more > 0 { Err((CORRECTED, format!("{more} claims"))) } else { Ok(()) }
     }
@@ -63,7 +68,7 @@ impl World {
     /// Only the owner has an HAProxy. Its vipd ends and starts again. EC2 may not answer it, or its peer port may be closed.
     /// The routes stay.
     pub async fn only_one_serves(&mut self) -> Result<(), Broken> {
-        let owner = self.healed().map_err(|e| (ALONE, e))?;
+        let owner = self.until_home().await?;
         for seat in (0..self.seats.len()).filter(|seat| *seat != owner) {
             self.act(Act::Sick { seat });
         }
@@ -71,7 +76,7 @@ impl World {
             0 => self.act(Act::Begin(Trouble::ClosedPort { seat: owner })),
             1 => {
                 self.act(Act::Begin(Trouble::WithoutEc2 { seat: owner }));
-                self.pass(true_now() + ALL_KNOWN).await;
+                self.pass(true_now() + self.all_known()).await;
             }
             _ => {}
         }
@@ -99,7 +104,7 @@ impl World {
     /// The owner's host loses power, and another member has no HAProxy. The third gets the VIP, whoever is elected. The
     /// lost host's last report still says that it is well.
     pub async fn host_is_lost(&mut self) -> Result<(), Broken> {
-        let owner = self.healed().map_err(|e| (SILENT, e))?;
+        let owner = self.until_home().await?;
         let count = self.seats.len();
         let sick = (owner + self.rng.random_range(1..count)) % count;
         let third = (0..count).find(|seat| ![owner, sick].contains(seat)).expect("a third");
@@ -112,7 +117,8 @@ impl World {
             |seen: &Observed| matches!(seen, Observed::Active(Some(to)) if to.as_str() == target);
         let at_third = |routes: &RouteMap| routes.values().all(leads_there);
         // A member without HAProxy that is elected hands over, which is one election more.
-        let bound = self.failover_bound(2);
+        let probes = if self.around.setup.elastic_ips > 0 { PROBES_TAKE } else { Duration::ZERO };
+        let bound = self.failover_bound(2) + probes;
         while !at_third(&self.around.ec2.routes()) {
             if true_now() > died + bound {
                 return Err((SILENT, format!("nobody serves after {bound:?}")));
@@ -128,7 +134,7 @@ impl World {
         let owner = self.healed().map_err(|e| (FIRST, e))?;
         let first = (0..self.seats.len()).find(|seat| *seat != owner).expect("a follower");
         self.act(Act::Begin(Trouble::Denied { table: 0, seat: first }));
-        self.pass(true_now() + ALL_KNOWN).await;
+        self.pass(true_now() + self.all_known()).await;
         let failover = self.fails_over(Death::Process).await?;
         if failover.elections > 1 { Err((FIRST, format!("{failover:?}"))) } else { Ok(failover) }
     }
@@ -137,10 +143,10 @@ impl World {
     /// not wait for their next regular check of that table.
     pub async fn owner_is_denied(&mut self) -> Result<(), Broken> {
         let owner = self.healed().map_err(|e| (PERMITTED, e))?;
-        self.pass(true_now() + ALL_KNOWN).await;
+        self.pass(true_now() + self.all_known()).await;
         let table = self.rng.random_range(0..TABLES.len());
         self.act(Act::Begin(Trouble::Denied { table, seat: owner }));
-        let end = true_now() + ALL_KNOWN;
+        let end = true_now() + self.all_known();
         while self.around.ec2.faults().denied == 0 && true_now() < end {
             self.pass(true_now() + Duration::from_millis(100)).await;
         }
@@ -160,7 +166,7 @@ impl World {
         }
         self.act(Act::Begin(Trouble::Denied { table: 0, seat: owner }));
         let before = self.around.referee.claims();
-        self.pass(true_now() + ALL_KNOWN + FINDS_PERMITTED).await;
+        self.pass(true_now() + self.all_known() + FINDS_PERMITTED).await;
         let (claims, denials) = (self.around.referee.claims() - before, self.around.ec2.faults().denied);
         if claims > 0 || denials == 0 {
             return Err((HEALTHY, format!("{claims} claims after {denials} denials")));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::Health;
+use vipd::model::{Health, Routing};
 use vipd::runtime::simulated::true_now;
 
 use crate::chaos::Act;
@@ -52,6 +52,9 @@ impl World {
     /// The run lasts until packets follow the new routes, because connections may break at that moment too.
     pub async fn forwards_after(&mut self, fault: Fault) -> Result<(), Broken> {
         self.pass(true_now() + HEARD_OF).await;
+        if self.routing == Routing::Zonal {
+            self.rests_at_home().await?;
+        }
         self.until_packets_follow().await;
         self.act(Act::Ec2(Ec2Weather { latency_us: (70_000, 80_000), ..Ec2Weather::default() }));
         if fault == Fault::HaproxyWithoutEc2 {

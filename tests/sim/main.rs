@@ -24,6 +24,7 @@ mod kernels;
 mod layout;
 mod lifelines;
 mod members;
+mod modes;
 mod moves;
 mod mutants;
 mod needless_moves;

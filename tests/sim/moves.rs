@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
+use vipd::model::Routing;
 use vipd::runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
@@ -57,6 +58,9 @@ impl World {
     /// dies.
     pub async fn moves(&mut self) -> Result<(), (&'static str, String)> {
         self.pass(true_now() + HEARD_OF).await;
+        if self.routing == Routing::Zonal {
+            self.rests_at_home().await?;
+        }
         self.around.clients.take_seen();
         for _ in 0..MOVES {
             let owner = self.healed().map_err(|e| (HEALED, e))?;

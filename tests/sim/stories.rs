@@ -125,6 +125,9 @@ impl Death {
     }
 }
 
+/// How long the probes may need to tell a lost host from one whose HAProxy still serves.
+pub const PROBES_TAKE: Duration = Duration::from_millis(500);
+
 /// Within so long of a claim reading is fast (FENCING.md, F-c).
 const FAST: Duration = Duration::from_secs(15);
 
@@ -587,9 +590,8 @@ impl World {
             let words = format!("{took:?} and {elections} elections after {death:?}, more than {bound:?}");
             return Err((broken, words));
         }
-        // The probes tell a lost host from one whose HAProxy still serves, which may take half a second.
         if elastic_ips > 0 {
-            self.pass(died + bound + Duration::from_millis(500)).await;
+            self.pass(died + bound + PROBES_TAKE).await;
             let expected = if matches!(death, Death::Process | Death::Frozen) { elastic_ips } else { 0 };
             let found = count_here(&self.around.ec2.routes(), true);
             if found != expected {

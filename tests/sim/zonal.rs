@@ -86,7 +86,7 @@ impl World {
     }
 
     /// Afterwards each open connection is at the member of its client's zone. Returns the owner.
-    async fn rests_at_home(&mut self) -> Result<usize, Broken> {
+    pub async fn rests_at_home(&mut self) -> Result<usize, Broken> {
         self.until_home().await?;
         self.until_packets_follow().await;
         // A group begins with single routing, and the kernels follow those directions until they lapse.

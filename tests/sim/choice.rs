@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::{Observed, RouteMap};
+use vipd::model::{Observed, RouteMap, Routing};
 use vipd::runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
@@ -39,7 +39,7 @@ impl World {
 
     /// The group is paused, and the owner's HAProxy fails. The VIP moves when the pause ends.
     pub async fn pauses(&mut self) -> Result<(), Broken> {
-        let owner = self.healed().map_err(|e| (PAUSED, e))?;
+        let owner = self.until_home().await?;
         self.act(Act::Order { via: owner, what: What::Pause });
         self.pass(true_now() + HEARD_OF).await;
         self.act(Act::Sick { seat: owner });
@@ -111,7 +111,7 @@ impl World {
         self.act(Act::Sick { seat: sick });
         self.pass(true_now() + HEARD_OF).await;
         let died = true_now();
-        self.seats[owner].kill(&self.around, Unsaved::Lost);
+        self.seats[owner].crash(&self.around, Unsaved::Lost);
         let target = eni(third);
         let leads_there =
             |seen: &Observed| matches!(seen, Observed::Active(Some(to)) if to.as_str() == target);
@@ -131,7 +131,7 @@ impl World {
     /// EC2 denies a table to the follower that would ask for votes first, and the owner's process dies. The other one
     /// asks, and needs no second election.
     pub async fn follower_is_denied(&mut self) -> Result<Failover, Broken> {
-        let owner = self.healed().map_err(|e| (FIRST, e))?;
+        let owner = self.until_home().await?;
         let first = (0..self.seats.len()).find(|seat| *seat != owner).expect("a follower");
         self.act(Act::Begin(Trouble::Denied { table: 0, seat: first }));
         self.pass(true_now() + self.all_known()).await;
@@ -140,9 +140,9 @@ impl World {
     }
 
     /// EC2 has allowed every member every table, and begins to deny the owner one. Once the owner knows, the others do
-    /// not wait for their next regular check of that table.
+    /// not wait for their next regular check of that table. An owner whose move would reset the Elastic IPs stays.
     pub async fn owner_is_denied(&mut self) -> Result<(), Broken> {
-        let owner = self.healed().map_err(|e| (PERMITTED, e))?;
+        let owner = self.until_home().await?;
         self.pass(true_now() + self.all_known()).await;
         let table = self.rng.random_range(0..TABLES.len());
         self.act(Act::Begin(Trouble::Denied { table, seat: owner }));
@@ -151,16 +151,17 @@ impl World {
             self.pass(true_now() + Duration::from_millis(100)).await;
         }
         self.pass(true_now() + FINDS_PERMITTED).await;
+        let has_to_stay = self.routing == Routing::Single && self.around.setup.elastic_ips > 0;
         match self.healed() {
-            Ok(next) if next != owner => Ok(()),
-            Ok(_) => Err((PERMITTED, format!("it still owns the VIP {FINDS_PERMITTED:?} after the denial"))),
+            Ok(next) if (next == owner) == has_to_stay => Ok(()),
+            Ok(next) => Err((PERMITTED, format!("{next} owns the VIP after the denial for {owner}"))),
             Err(why) => Err((PERMITTED, why)),
         }
     }
 
     /// EC2 denies the owner a table, and the others cannot tell whether their HAProxy serves. They might serve nobody.
     pub async fn others_are_unknown(&mut self) -> Result<(), Broken> {
-        let owner = self.healed().map_err(|e| (HEALTHY, e))?;
+        let owner = self.until_home().await?;
         for seat in (0..self.seats.len()).filter(|seat| *seat != owner) {
             self.act(Act::Begin(Trouble::UnknownHealth { seat }));
         }

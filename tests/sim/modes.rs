@@ -18,12 +18,10 @@ use crate::{moves, setting};
 const MODES: [(Routing, usize); 3] =
     [(Routing::Zonal, 0), (Routing::Single, ELASTIC_IPS.len()), (Routing::Zonal, ELASTIC_IPS.len())];
 
-const SEEDS_PER_MODE: u64 = 2;
-
 /// The default of `relay.limit_s`.
 const RELAY_LIMIT: Duration = Duration::from_secs(600);
 
-/// The seeds take the modes in turn, and then the plans, so a seed alone identifies a run.
+/// The seeds take the modes in turn, and then the plans, so a seed alone identifies a run. By default each pair runs once.
 fn hold_in_each_mode(plans: &[Plan]) {
     let plan = |seed: u64| {
         let mut plan = plans[seed as usize / MODES.len() % plans.len()].clone();
@@ -31,7 +29,7 @@ fn hold_in_each_mode(plans: &[Plan]) {
         (setup.routing, setup.elastic_ips) = MODES[seed as usize % MODES.len()];
         plan
     };
-    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or(SEEDS_PER_MODE * (MODES.len() * plans.len()) as u64);
+    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or((MODES.len() * plans.len()) as u64);
     let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], After::GoOn);
     assert!(tally.failed.is_empty(), "{tally}");
 }

@@ -26,6 +26,9 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// get through while reports do not.
 pub(super) const REPORT_EXPIRING: Duration = REPORT_TIMEOUT.saturating_sub(REPORT_DEADLINE);
 
+/// How long the leader distrusts a link after a late acknowledgement. On a lossy link, the next one comes sooner.
+pub(super) const LINK_PROBATION: Duration = Duration::from_secs(10);
+
 const _: () = {
     assert!(ms(REPORT_TIMEOUT) >= 2 * ms(REPORT_INTERVAL) + ms(REPORT_DEADLINE), "one report may get lost");
 };

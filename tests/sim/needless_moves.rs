@@ -14,6 +14,7 @@ use crate::conditions::Conditions;
 use crate::disk::Unsaved;
 use crate::ec2::{Reach, ReadTrouble, SwapTrouble};
 use crate::elastic::{self, ELASTIC_IPS, OWNER_HAS_READ};
+use crate::faults::hold;
 use crate::harm::NO_HARM;
 use crate::judge::{SERVED, SERVED_WITHIN};
 use crate::moves::ROUTE_LAG;
@@ -27,6 +28,8 @@ use crate::world::{Plan, World};
 
 pub const RETURNS: &str = "the leadership returns to the Elastic IPs";
 
+const LEFT_SOUND_MEMBER: &str = "a route leaves a member with sound links";
+
 const SEEDS: u64 = 6;
 
 /// How long after EC2's answer packets follow an association at most.
@@ -36,6 +39,7 @@ const ASSOCIATION_LAG: Duration = secs(4);
 pub enum Story {
     LinkIsCut,
     LinkIsPoor,
+    OwnersLinksAreLossy,
     HaproxyDiesBehindCut,
     Ec2IsFlaky,
     FailureIsShared,
@@ -64,9 +68,10 @@ pub enum Story {
 }
 
 impl Story {
-    const ALL: [Self; 27] = [
+    const ALL: [Self; 28] = [
         Self::LinkIsCut,
         Self::LinkIsPoor,
+        Self::OwnersLinksAreLossy,
         Self::HaproxyDiesBehindCut,
         Self::Ec2IsFlaky,
         Self::FailureIsShared,
@@ -96,9 +101,10 @@ impl Story {
 
     fn plans(self) -> impl Iterator<Item = Plan> {
         let routings: &[Routing] = match self {
-            Self::HaproxyDiesBehindCut | Self::HaproxyRecoversAtOnce | Self::OnlyTheUnhealthyCalls => {
-                &[Routing::Zonal]
-            }
+            Self::OwnersLinksAreLossy
+            | Self::HaproxyDiesBehindCut
+            | Self::HaproxyRecoversAtOnce
+            | Self::OnlyTheUnhealthyCalls => &[Routing::Zonal],
             _ => &[Routing::Single, Routing::Zonal],
         };
         routings.iter().map(move |routing| plan(self, *routing))
@@ -171,6 +177,7 @@ impl World {
                 self.wait(30).await;
                 Ok((0, 0))
             }
+            Story::OwnersLinksAreLossy => self.owners_links_are_lossy(owner).await,
             Story::HaproxyDiesBehindCut => {
                 let other = others(owner)[self.rng.random_range(0..2)];
                 self.around.wires.afflict(owner, other, LinkTrouble::Cut);
@@ -425,6 +432,29 @@ impl World {
         }
     }
 
+    /// The owner may look lost to the others and lose its own routes. Counts the runs in which theirs move too.
+    async fn owners_links_are_lossy(&mut self, owner: usize) -> Result<Budget, Broken> {
+        let trouble = LinkTrouble::Lossy(self.rng.random_range(150..=400));
+        for other in (0..3).filter(|other| *other != owner) {
+            self.around.wires.afflict(owner, other, trouble);
+        }
+        self.strike_frozen_clients(owner)?;
+        let mut theirs = self.around.ec2.routes();
+        theirs.retain(|_, seen| seat_behind(seen) != Some(owner));
+        let mut has_left = false;
+        for _ in 0..300 {
+            self.pass(true_now() + Duration::from_millis(100)).await;
+            let routes = self.around.ec2.routes();
+            has_left |= theirs.iter().any(|(route, seen)| routes[route] != *seen);
+        }
+        if has_left {
+            self.around.referee.count(LEFT_SOUND_MEMBER);
+        }
+        self.heal();
+        // The owner's table may leave, return after `policy.min_hold_s`, leave, and return after twice that time.
+        Ok((4, 1))
+    }
+
     async fn wait(&mut self, seconds: u64) {
         self.pass(true_now() + secs(seconds)).await;
     }
@@ -499,6 +529,15 @@ fn a_cut_link_moves_nothing() {
 #[test]
 fn one_slow_or_lossy_link_moves_nothing() {
     holds(Story::LinkIsPoor);
+}
+
+/// An owner cannot notice a light loss at once, so it is still wrong now and then. Without `poor_links.rs`, it is wrong in
+/// about every third run.
+#[test]
+fn an_owner_with_lossy_links_rarely_takes_a_table() {
+    let tally = hold(30, &plan(Story::OwnersLinksAreLossy, Routing::Zonal));
+    let taken = tally.faults.get(LEFT_SOUND_MEMBER).copied().unwrap_or_default();
+    assert!(taken * 10 <= tally.seeds, "in {taken} of {} runs", tally.seeds);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! | question | answered by |
 //! |---|---|
-//! | What is known of each member? | [`members`], and over time [`standing`] |
+//! | What is known of each member? | [`members`], and over time [`standing`] and [`poor_links`] |
 //! | Do clients reach the local member? | [`reachability`] |
 //! | Is one member better than another? | [`capability`] |
 //! | Who may own the VIP next, and in which order? | [`candidates`] |
@@ -25,6 +25,7 @@ pub(super) mod failback;
 pub(super) mod leaving;
 pub(super) mod members;
 pub(super) mod past_owners;
+mod poor_links;
 pub(super) mod reachability;
 pub(super) mod servers;
 pub(super) mod standing;

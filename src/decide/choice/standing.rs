@@ -2,10 +2,11 @@
 //!
 //! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
 //! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps
-//! its resources in three cases:
+//! its resources in four cases:
 //!
 //! - **Another member can still reach it.** Only a link has failed, so we use the health status that the other member
 //!   passes on.
+//! - **The leader's own links are poor.** It may not learn that the others reach the member (`poor_links.rs`).
 //! - **All members may have the same failure.** Members detect a shared failure at different times, and the same goes
 //!   for the recovery. So a member counts as worse than another only if their health differs for longer than the
 //!   possible skew (`failure_spread`).
@@ -19,6 +20,7 @@ use super::Facts;
 use super::capability::Coverage;
 use super::failback::return_wait;
 use super::members::MemberState;
+use super::poor_links::PoorLinks;
 use crate::decide::Role;
 use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{OWNER_WAIT, PROBATION, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
@@ -147,6 +149,7 @@ pub struct Standings {
     records: BTreeMap<Name, StandingRecord>,
     /// The start and end of this leader's current uninterrupted lease.
     lease: Option<(Time, Time)>,
+    poor_links: PoorLinks,
 }
 
 impl Standings {
@@ -173,12 +176,13 @@ impl Standings {
         let since = self.lease.filter(|(_, until)| now < *until).map_or(now, |(since, _)| since);
         let lease = deadline.filter(|deadline| now < *deadline).map(|deadline| (since, deadline));
         let watched = lease.map_or(Duration::ZERO, |(since, _)| now.since(since));
+        let poor_links = self.poor_links.next(facts, watched);
         let voters = facts.members.iter().filter(|member| member.is_voter && !member.agreed.witness);
         let next = |member: &MemberState<'_>| {
             let record = self.get(member.name()).copied().unwrap_or(StandingRecord::NEW);
-            (member.name().clone(), facts.next_record(record, member, watched))
+            (member.name().clone(), facts.next_record(record, member, watched, &poor_links))
         };
-        Self { records: voters.map(next).collect(), lease }
+        Self { records: voters.map(next).collect(), lease, poor_links }
     }
 
     /// Returns a human-readable reason why `name` should lose its clients, or `None` if it has no known problem.
@@ -216,11 +220,18 @@ impl Facts<'_> {
         mut record: StandingRecord,
         member: &MemberState<'_>,
         watched: Duration,
+        poor_links: &PoorLinks,
     ) -> StandingRecord {
         self.judge_failure(&mut record, member);
         record.is_missed = self.is_missed(member, watched);
         let presence = match self.presence(&record, member, watched) {
-            Presence::Lost => self.heard_by_others(member).map_or(Presence::Lost, Presence::Heard),
+            Presence::Lost => match self.heard_by_others(member) {
+                Some(serves) => Presence::Heard(serves),
+                // A link that turns poor later does not revoke the verdict.
+                None if record.lost_since.is_some() => Presence::Lost,
+                None if poor_links.delay_verdict(self, member, watched) => Presence::InDoubt,
+                None => Presence::Lost,
+            },
             presence => presence,
         };
         let is_back = record.lost_since.is_some() && presence != Presence::Lost;
@@ -307,13 +318,18 @@ impl Facts<'_> {
     /// The leader asks before it would declare the member lost, so that the responses arrive in time: when half of
     /// `timeout` has elapsed, or when the report of a server is about to expire.
     fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
-        let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
         let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
         let Some(report) = member.current_report() else { return !member.is_me };
         let is_expiring = self.now.since(report.heard) >= REPORT_EXPIRING
             && self.ledger.assignment.has_server(member.name());
-        let is_late = is_replaced || is_expiring || silence >= self.timeout(member) / 2;
-        !member.is_me && self.raft.role == Role::Leader && is_late
+        let is_suspect = is_replaced || is_expiring || self.is_late(member, watched);
+        !member.is_me && self.raft.role == Role::Leader && is_suspect
+    }
+
+    /// Returns true if `member` has not acknowledged an append for half of `timeout`.
+    pub(super) fn is_late(&self, member: &MemberState<'_>, watched: Duration) -> bool {
+        let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
+        silence >= self.timeout(member) / 2
     }
 
     /// Returns whether `member` is serving, according to the members that can still reach it. If they disagree, returns
@@ -371,7 +387,7 @@ impl Facts<'_> {
         }
     }
 
-    fn has_failed_as_owner(&self, name: &Name) -> bool {
+    pub(super) fn has_failed_as_owner(&self, name: &Name) -> bool {
         let claim = self.ledger.claim.as_ref().filter(|claim| claim.term == self.raft.term);
         claim.is_some_and(|claim| claim.kind == Kind::Failover && claim.previous.as_ref() == Some(name))
     }

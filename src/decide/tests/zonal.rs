@@ -207,6 +207,54 @@ fn a_silent_follower_loses_its_table_within_300_ms_and_without_a_read() {
     assert_eq!(w.ledger.assignment.history.back().map(|entry| &*entry.reason), Some("b does not answer"));
 }
 
+/// c has been late with its acknowledgements, `ago`.
+fn after_c_was_late(ago: std::time::Duration) -> World {
+    let mut w = World::in_zones();
+    w.run_with(&[B], ms(150));
+    w.run(ago);
+    w
+}
+
+#[test]
+fn a_leader_with_poor_links_waits_longer_before_it_takes_a_table() {
+    for (ago, patience) in [(secs(1), ms(2_400)), (secs(11), ms(200))] {
+        let mut w = after_c_was_late(ago);
+        w.run_with(&[C], patience);
+        assert_eq!(w.targets(), "abc", "{ago:?}");
+        w.run_with(&[C], ms(200));
+        assert_ne!(w.targets(), "abc", "{ago:?}");
+    }
+}
+
+#[test]
+fn failing_probes_end_the_wait_of_a_leader_with_poor_links() {
+    let mut w = after_c_was_late(secs(1));
+    w.run_with(&[C], ms(500));
+    let ports = Ports { closed: [80].into_iter().collect(), ..Ports::default() };
+    w.reports("c", |peer| peer.contacts = [(name("b"), Contact { ports, ..Contact::default() })].into());
+    w.run_with(&[C], ms(20));
+    assert_ne!(w.targets(), "abc");
+}
+
+#[test]
+fn a_member_that_only_acknowledges_is_lost_in_the_end_despite_poor_links() {
+    let mut w = after_c_was_late(secs(1));
+    let heard = w.now.before(ms(2_500));
+    w.reports("b", |peer| (peer.reachable, peer.heard) = (false, heard));
+    w.run(ms(2_400));
+    assert_eq!(w.targets(), "abc");
+    w.run(ms(200));
+    assert_ne!(w.targets(), "abc");
+}
+
+#[test]
+fn a_reelected_leader_remembers_its_poor_links() {
+    let mut w = after_c_was_late(secs(1));
+    w.lead(2);
+    w.run_with(&[C], secs(2));
+    assert_eq!(w.targets(), "abc");
+}
+
 #[test]
 fn a_silent_member_keeps_its_tables_while_only_its_haproxy_listens() {
     for (b_listens, a_listens, targets) in [(true, false, "bbb"), (false, false, "aaa"), (true, true, "aaa")]

@@ -156,10 +156,10 @@ fn an_address_that_is_moved_by_hand_stays_with_zonal_routing() {
     let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
     let (other, since) = (others(&owner)[0], lab.now_ns());
     lab.associate(FIRST, other);
-    lab.reaches("internet", PUBLIC[0], other);
-    let held = lab.clients_from("internet", &format!("{}:8080", PUBLIC[0]), 5);
     let words = format!("{other} serves the address, so vipd assigns it to {other}");
     lab.says(&owner, "the assignment will follow", |s| s.vips[0].routes[0].error.starts_with(&words));
+    lab.reaches("internet", PUBLIC[0], other);
+    let held = lab.clients_from("internet", &format!("{}:8080", PUBLIC[0]), 5);
     // For 15 s after its own call, the owner takes such a read for one that lags.
     until("the assignment has followed", BOUND * 3, || {
         let status = lab.status(&owner)?;

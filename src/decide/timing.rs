@@ -26,7 +26,7 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// get through while reports do not.
 pub(super) const REPORT_EXPIRING: Duration = REPORT_TIMEOUT.saturating_sub(REPORT_DEADLINE);
 
-/// How long the leader distrusts a link after a late acknowledgement. On a lossy link, the next one comes sooner.
+/// How long the leader distrusts a link after a late acknowledgement. A lossy link causes another within that time.
 pub(super) const LINK_PROBATION: Duration = Duration::from_secs(10);
 
 const _: () = {

@@ -63,6 +63,7 @@ impl Facts<'_> {
             None if self.has_failed_as_owner(member.name()) => return false,
             None => watched,
         };
+        // A member may keep acknowledging while it sends no reports, so the age of its report limits the wait too.
         let report_age = member.last_report().map(|report| self.now.since(report.heard));
         silence < REPORT_TIMEOUT && report_age.is_some_and(|age| age < REPORT_TIMEOUT * 2)
     }

@@ -17,16 +17,6 @@ where
     tokio::spawn(task);
 }
 
-/// Runs `work` in a thread of its own, so that it does not block the event loop.
-pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down and will drop this task.
-        Err(_) => std::future::pending().await,
-    }
-}
-
 pub async fn sleep(duration: Duration) {
     tokio::time::sleep(duration).await;
 }

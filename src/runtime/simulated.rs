@@ -41,11 +41,6 @@ where
     executor::spawn_on(Host::current(), async move { drop(task.await) });
 }
 
-/// Runs `work`. It takes no virtual time.
-pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    work()
-}
-
 /// Returns after `duration` on the current member's clock.
 pub async fn sleep(duration: Duration) {
     Runtime::sleep(duration).await;

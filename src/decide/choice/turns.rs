@@ -162,7 +162,7 @@ impl Facts<'_> {
     /// Returns the member that is most likely to restore service. Ties go to the member with the fewest failed turns.
     fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
         self.best_by(&outage.filter(), |member| {
-            let is_held_back = outage.is_partial() && self.hold_left(member.name()).is_some();
+            let is_held_back = outage.is_partial() && self.has_just_lost_the_vip(member.name());
             let prospect = self.prospect(member, outage).filter(|_| !is_held_back)?;
             let is_cut_off = member.last_report()?.cut_off.is_some();
             let is_costly =
@@ -170,6 +170,13 @@ impl Facts<'_> {
             let failed = self.past_owners.failed_turns(member.name());
             self.has_waited(member.name(), is_costly).then_some((prospect, failed.count()))
         })
+    }
+
+    /// Returns true if `name` owned the VIP a moment ago, and may still have the fault that ended its ownership. Clients
+    /// are waiting, so a long `policy.min_hold_s` delays a turn no more than a failed turn would.
+    fn has_just_lost_the_vip(&self, name: &Name) -> bool {
+        let wait = self.settings.tunable.min_hold.min(FREE_TURN_RETRY.first);
+        self.past_owners.lost_at(name).is_some_and(|lost| self.now.since(lost) < wait)
     }
 
     fn has_waited(&self, name: &Name, is_costly: bool) -> bool {
@@ -245,7 +252,7 @@ impl Facts<'_> {
             let hears_more =
                 member.last_report().is_some_and(|report| report.healthy_peers.iter().any(is_beyond_reach));
             hears_more
-                && self.hold_left(member.name()).is_none()
+                && !self.has_just_lost_the_vip(member.name())
                 && self.has_waited(member.name(), outage.is_partial())
         };
         self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))

@@ -613,3 +613,31 @@ fn an_old_read_is_distrusted_whatever_the_wall_clocks_say() {
     refuse_swaps(&mut w, ALL_TABLES, secs(4));
     assert!(w.claims() == 1 && w.ledger.is_out_of_sync());
 }
+
+/// b has just lost the VIP and reports again, and c is down. `policy.min_hold_s` is five minutes.
+fn with_long_hold(report_of_b: impl FnOnce(&mut Peer)) -> World {
+    let mut w = World::failed_over_with(|s| s.tunable.min_hold = secs(300));
+    w.peer("c", |p| p.reachable = false);
+    w.peer("b", report_of_b);
+    w
+}
+
+#[test]
+fn a_long_hold_delays_a_turn_by_ten_seconds_at_most() {
+    let mut w = with_long_hold(|p| p.applied = u64::MAX);
+    w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
+    let claimed = w.now;
+    refuse_swaps(&mut w, &["rtb-2"], secs(60));
+    assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 10));
+}
+
+#[test]
+fn a_long_hold_delays_a_detour_by_ten_seconds_at_most() {
+    let mut w = with_long_hold(|p| {
+        (p.health, p.healthy_peers) = (Health::Unhealthy("down".into()), [name("c")].into())
+    });
+    w.unhealthy();
+    let claimed = w.now;
+    refuse_swaps(&mut w, &[], secs(60));
+    assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 10));
+}

@@ -33,7 +33,7 @@ const FINDS_PERMITTED: Duration = Duration::from_secs(20);
 
 impl World {
     /// How long the members need to ask EC2 about every table and every Elastic IP.
-    fn all_known(&self) -> Duration {
+    pub fn all_known(&self) -> Duration {
         ALL_KNOWN * (TABLES.len() + self.around.setup.elastic_ips) as u32 / TABLES.len() as u32
     }
 

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use crate::chaos::{self, Act, Schedule};
 use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
 use crate::disk::DiskWeather;
+use crate::modes::hold_in_each_mode;
 use crate::runner::{After, Tally, many};
 use crate::stories::{self, Notice};
 use crate::wires::Weather;
@@ -23,7 +24,9 @@ pub fn hold(seeds: u64, plan: &Plan) -> Tally {
 }
 
 fn unmoved(faults: Faults) -> Tally {
-    hold(SEEDS, &Plan { faults, story: Notice::Unmoved, ..Plan::default() })
+    let plan = Plan { faults, story: Notice::Unmoved, ..Plan::default() };
+    hold_in_each_mode(std::slice::from_ref(&plan));
+    hold(SEEDS, &plan)
 }
 
 #[test]
@@ -198,7 +201,9 @@ fn owner_is_lost_beside(troubles: [Trouble; 2]) {
     let mut conditions = Conditions::none(Plan::default().seats);
     conditions.setup.vips = 2;
     (conditions.troubles, conditions.last) = (troubles.into(), LastFault::Power);
-    hold(SEEDS, &Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() });
+    let plan = Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() };
+    hold(SEEDS, &plan);
+    hold_in_each_mode(&[plan]);
 }
 
 #[test]

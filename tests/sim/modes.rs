@@ -12,7 +12,7 @@ use crate::gray::findings;
 use crate::runner::{After, many_by};
 use crate::stories::{Notice, none};
 use crate::world::Plan;
-use crate::{moves, setting};
+use crate::{chaos, moves, setting};
 
 /// The routing and the number of Elastic IPs.
 const MODES: [(Routing, usize); 3] =
@@ -22,7 +22,7 @@ const MODES: [(Routing, usize); 3] =
 const RELAY_LIMIT: Duration = Duration::from_secs(600);
 
 /// The seeds take the modes in turn, and then the plans, so a seed alone identifies a run. By default each pair runs once.
-fn hold_in_each_mode(plans: &[Plan]) {
+pub fn hold_in_each_mode(plans: &[Plan]) {
     let plan = |seed: u64| {
         let mut plan = plans[seed as usize / MODES.len() % plans.len()].clone();
         let setup = &mut plan.conditions.get_or_insert_with(|| Conditions::none(plan.seats)).setup;
@@ -75,4 +75,32 @@ fn clients_are_served_in_gray_failures() {
         findings::half_done_in_pause(),
     ];
     hold_in_each_mode(&plans.map(|plan| Plan { relay_limit: RELAY_LIMIT, ..plan }));
+}
+
+#[test]
+fn failing_failbacks_get_rarer() {
+    hold_in_each_mode(&[findings::failing_failbacks()]);
+}
+
+#[test]
+fn the_fence_holds_against_the_faults_of_each_hole() {
+    let of_founders = [
+        chaos::calls_in_the_air,
+        chaos::deaf_member,
+        chaos::drains,
+        chaos::failed_transfers,
+        chaos::false_ends,
+        chaos::heavy_loss,
+        chaos::power_failures,
+        chaos::restarts,
+        chaos::short_cuts,
+        chaos::shortened,
+        chaos::there_and_back,
+        chaos::two_leaders_in_one_save,
+        chaos::wipes,
+    ];
+    let with_newcomer = [chaos::comes_back, chaos::emptied_newcomer, chaos::splits];
+    let of_founders = of_founders.map(|faults| Plan { faults, ..Plan::default() });
+    let with_newcomer = with_newcomer.map(|faults| Plan { faults, newcomers: 1, ..Plan::default() });
+    hold_in_each_mode(&[&of_founders[..], &with_newcomer].concat());
 }

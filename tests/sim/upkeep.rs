@@ -6,12 +6,14 @@ use rand::RngExt as _;
 use vipd::runtime::simulated::true_now;
 
 use crate::chaos::Act;
-use crate::conditions::{ALL_KNOWN, Conditions, Trouble};
+use crate::conditions::{Conditions, Trouble};
 use crate::disk::Unsaved;
 use crate::ec2::Ec2Weather;
 use crate::faults::hold;
+use crate::gray::findings::story_plan;
+use crate::modes::hold_in_each_mode;
 use crate::seat::TABLES;
-use crate::stories::{Broken, Notice, none};
+use crate::stories::{Broken, Notice};
 use crate::world::{Plan, World};
 
 pub const RENEWED: &str = "an owner that restarts keeps its address";
@@ -74,33 +76,34 @@ impl World {
         let follower = (owner + 1) % self.seats.len();
         self.around.ec2.delete(TABLES[0]);
         self.act(Act::Begin(Trouble::Denied { table: TABLES.len() - 1, seat: follower }));
-        self.pass(true_now() + ALL_KNOWN).await;
+        self.pass(true_now() + self.all_known()).await;
         let faults = self.around.ec2.faults();
         assert!(faults.not_found > 0, "nobody asked about the deleted table");
         if faults.denied > 0 {
             return Ok(());
         }
-        Err((CHECKED, format!("the denied table was not checked within {ALL_KNOWN:?}")))
+        Err((CHECKED, format!("the denied table was not checked within {:?}", self.all_known())))
     }
-}
-
-fn assert_holds(story: Notice, seeds: u64, conditions: Option<Conditions>) {
-    hold(seeds, &Plan { faults: none, story, conditions, ..Plan::default() });
 }
 
 #[test]
 fn an_owner_that_restarts_without_a_quorum_keeps_its_address() {
     let mut conditions = Conditions::none(Plan::default().seats);
     conditions.setup.lifetime_s = LIFETIME_S;
-    assert_holds(Notice::OwnerRestarts, 40, Some(conditions));
+    let plan = Plan { conditions: Some(conditions), ..story_plan(Notice::OwnerRestarts) };
+    hold(40, &plan);
+    hold_in_each_mode(&[plan]);
 }
 
+/// This story is for single routing, because with zonal routing every member keeps the address.
 #[test]
 fn a_former_owner_removes_its_address_despite_outdated_reads() {
-    assert_holds(Notice::ReadsAreOutdated, 100, None);
+    hold(100, &story_plan(Notice::ReadsAreOutdated));
 }
 
 #[test]
 fn a_deleted_table_keeps_no_other_from_being_checked() {
-    assert_holds(Notice::TableIsDeleted, 4, None);
+    let plan = story_plan(Notice::TableIsDeleted);
+    hold(4, &plan);
+    hold_in_each_mode(&[plan]);
 }

@@ -13,7 +13,7 @@ use crate::ec2::{ReadTrouble, SwapTrouble};
 use crate::faults::hold;
 use crate::judge::{AT_REST, SERVED};
 use crate::runner::Tally;
-use crate::seat::{Profile, TABLES};
+use crate::seat::{Profile, TABLES, seat_behind};
 use crate::stories::{Broken, Notice, none};
 use crate::wires::{LinkTrouble, Weather};
 use crate::world::{LOOK_EVERY, Plan, World};
@@ -429,7 +429,7 @@ impl World {
         let preferred = self.until_settled().await?;
         let (end, mut arrivals, mut was_here) = (true_now() + ms(120_000), 0, false);
         while true_now() < end {
-            let is_here = self.routed_to() == Some(preferred);
+            let is_here = self.around.ec2.routes().values().any(|seen| seat_behind(seen) == Some(preferred));
             if is_here != was_here {
                 arrivals += u32::from(is_here);
                 self.act(if is_here { Act::Sick { seat: preferred } } else { Act::Well { seat: preferred } });

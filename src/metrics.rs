@@ -185,6 +185,12 @@ impl Metrics {
         }
     }
 
+    /// The value of a gauge without labels, unless the gauge is absent.
+    #[cfg(feature = "sim")]
+    pub fn gauge(&self, name: &str) -> Option<f64> {
+        self.gauges().iter().find(|gauge| gauge.name == name)?.samples.first().map(|(_, value)| *value)
+    }
+
     fn gauges(&self) -> MutexGuard<'_, Vec<Gauge>> {
         self.gauges.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -174,6 +174,8 @@ pub enum Mutant {
     AvoidCut,
     /// `status` does not look at the service ports when it judges the clients.
     JudgeByPorts,
+    /// `status` judges the clients although the member may have missed a move.
+    MissedMove,
     /// A member whose check fails is out as soon as another member's check passes.
     SharedFailure,
     /// A member that has just failed is as good a target as any.
@@ -276,6 +278,7 @@ impl Mutant {
         Mutant::AskOthers,
         Mutant::AvoidCut,
         Mutant::JudgeByPorts,
+        Mutant::MissedMove,
         Mutant::SharedFailure,
         Mutant::SettledFirst,
         Mutant::NextTarget,

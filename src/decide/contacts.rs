@@ -41,6 +41,11 @@ impl Ports {
         !self.open.is_empty()
     }
 
+    /// Returns true if ports used to accept probes, and none does now.
+    pub fn are_all_closed(self) -> bool {
+        !self.is_any_open() && !self.closed.is_empty()
+    }
+
     pub fn are_all_open(self) -> bool {
         self.is_any_open() && self.closed.is_empty()
     }

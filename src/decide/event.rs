@@ -9,7 +9,7 @@ use crate::decide::contacts::{Contact, ProbePlan, ProbeView};
 use crate::decide::membership::{Change, MemberChange};
 use crate::decide::relay_plan::{RelayPlan, RelayReport, RelayView};
 use crate::decide::stop::{Exit, Stop};
-use crate::decide::{Permit, Tunable};
+use crate::decide::{Closure, Permit, Tunable};
 use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
 use crate::model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
 use crate::model::{
@@ -123,6 +123,8 @@ pub struct Peer {
     pub serves_some: bool,
     /// How many of the peer's HAProxy frontends and backends are down; `None` if the peer does not monitor them.
     pub proxies_down: Option<u32>,
+    /// True if the peer's HAProxy has no open frontend or no backend server.
+    pub are_all_proxies_down: bool,
     /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
     pub refused: BTreeSet<Vip>,
     /// When the peer last got a response from EC2, converted to the local clock.
@@ -168,16 +170,18 @@ pub struct Peer {
     pub contacts: BTreeMap<Name, Contact>,
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
-    /// True if the peer is unhealthy because no other member can connect to its service port.
-    pub is_unreachable: bool,
-    /// True if one of the peer's service ports is unreachable from all other members, and there is no sign that clients
-    /// can reach it.
-    pub has_closed_port: bool,
+    /// The verdict on the peer's service port, if no other member can connect to that port.
+    pub closure: Option<Closure>,
     /// The most urgent AWS notice for the peer's host.
     pub notice: Option<HostNotice>,
 }
 
 impl Peer {
+    /// Returns true if the peer is unhealthy because no other member can connect to its service port.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.closure == Some(Closure::Unreachable)
+    }
+
     /// Returns true if the peer serves clients. VIPs that its kernel rejects are ignored.
     pub(super) fn answers_clients(&self) -> bool {
         // An ineligible member does not count as serving, because EC2 may drop its responses to clients.

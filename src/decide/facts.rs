@@ -28,27 +28,32 @@ impl Engine {
             permitted: self.access(self.permissions.denied_tables().count()),
             doubts_denial: self.doubted_denial().is_some(),
         };
+        Facts {
+            now: self.now,
+            settings: &self.settings,
+            raft: &self.raft,
+            ledger: &self.ledger,
+            members: self.members(),
+            past_owners: &self.past_owners,
+            local,
+        }
+    }
+
+    /// The table of members. The choice of the owner, the assignment and `status` all judge members by it.
+    pub fn members(&self) -> Members<'_> {
+        let me = &self.settings.me;
         let others = self.raft.members().filter(|(_, member)| member.name != *me);
         let others = others.map(|(id, member)| {
             self.member_state(id, member, self.peers.get(&member.name).map(Report::Received))
         });
         let own = self.raft.member(me).unwrap_or(&self.settings.tunable.own);
-        let members = Members {
+        Members {
             local: self.member_state(
                 self.settings.my_incarnation,
                 own,
                 Some(Report::Own(Box::new(self.own_report()))),
             ),
             others: others.collect(),
-        };
-        Facts {
-            now: self.now,
-            settings: &self.settings,
-            raft: &self.raft,
-            ledger: &self.ledger,
-            members,
-            past_owners: &self.past_owners,
-            local,
         }
     }
 
@@ -96,12 +101,12 @@ impl Engine {
                 .collect(),
             disk: self.disk.problem(),
             is_stopping: self.is_stopping(),
-            is_unreachable: self.why_unreachable().is_some(),
-            has_closed_port: self.closed_port().is_some_and(|(_, closure)| closure.is_risk()),
+            closure: self.closed_port().map(|(_, closure)| closure),
             is_host_stopping: self.is_host_stopping(),
             notice: self.host_notice(),
             failure_spread: Some(self.checkup.spread),
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
+            are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
             ..Peer::default()
         }
     }
@@ -217,7 +222,8 @@ impl Engine {
         Some(member.map_or(Target::Outside, Target::Member))
     }
 
-    pub(super) fn member_behind(&self, eni: &EniId) -> Option<&Name> {
+    /// Returns the member that has this interface, or had it at its last report.
+    pub fn member_behind(&self, eni: &EniId) -> Option<&Name> {
         if self.settings.eni.as_ref() == Some(eni) {
             return Some(&self.settings.me);
         }
@@ -246,11 +252,6 @@ impl Engine {
             Choice::Wait(waits) if self.has_lease(now) => Some(waits),
             Choice::Wait(_) | Choice::Keep | Choice::Give(_) => None,
         }
-    }
-
-    /// Returns true if EC2 has accepted this owner's swap of `route`, and the reads that contradict it may all lag.
-    pub fn may_read_lag(&self, route: &RouteKey) -> bool {
-        matches!(&self.stage, Stage::Owning(owning) if owning.swaps().record(route).is_weakly_contradicted())
     }
 
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if

@@ -34,6 +34,7 @@ mod choice;
 mod claiming;
 mod contacts;
 mod dispatch;
+mod doubts;
 mod elastic;
 mod elections;
 mod event;
@@ -70,7 +71,9 @@ use std::sync::Arc;
 
 pub use crate::model::route::Fenced;
 pub use choice::leaving::Waits;
+pub use choice::members::Members;
 pub use choice::reachability::Closure;
+pub use choice::verdict::Verdict;
 pub use contacts::{Contact, PortUse, Ports, ProbePlan, ProbeView};
 pub use elections::Elections;
 pub use event::{

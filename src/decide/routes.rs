@@ -83,6 +83,13 @@ impl Routes {
         self.observed.as_ref().filter(|(asked, _)| *asked >= from).map(|(_, observed)| observed)
     }
 
+    /// Returns true if the newest read began so soon after a move that it may show the former target of `route`.
+    pub(super) fn may_lag_behind_move(&self, route: &RouteKey) -> bool {
+        let shown = self.observed.as_ref().and_then(|(_, observed)| observed.routes.get(route));
+        matches!(shown, Some(Observed::Active(_) | Observed::Blackhole(_)))
+            && self.observed_from(self.moved + READ_LAG).is_none()
+    }
+
     /// Marks all earlier reads as outdated if the ledger shows that routes moved between `before` and `after`.
     pub(super) fn on_applied(&mut self, now: Time, before: &Ledger, after: &Ledger) {
         let progress = |ledger: &Ledger| (ledger.claim.as_ref().map(|c| c.epoch), ledger.is_in_sync());

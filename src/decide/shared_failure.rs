@@ -37,7 +37,7 @@ impl Engine {
     /// count shows a failure only if it is higher than that of the healthiest member.
     pub(super) fn shows_failure(&self, report: &Peer) -> bool {
         let has_more_down = || report.proxies_down.unwrap_or(0) > self.fewest_proxies_down().unwrap_or(0);
-        report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable || has_more_down())
+        report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable() || has_more_down())
     }
 
     /// Returns the lowest `proxies_down` count among the healthy members that may own the VIP. Members that report no

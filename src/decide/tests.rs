@@ -33,6 +33,7 @@ mod stop;
 mod transcripts;
 mod turns;
 mod unknown_health;
+mod verdict;
 mod words;
 mod world;
 mod zonal;

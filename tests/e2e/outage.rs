@@ -1,7 +1,8 @@
 //! `status` and the metrics say what clients get.
 
-use crate::lab::{Lab, MEMBERS, VIP};
+use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
 use crate::status::others;
+use crate::zonal::client;
 
 const GAUGE: &str = "vipd_clients_served";
 
@@ -44,4 +45,38 @@ fn a_swap_that_ec2_refuses_is_named_as_the_cause() {
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     let line = lab.nobody_serves(next, "cannot change the route: ReplaceRoute");
     assert!(line.contains(&format!("leads to {owner}, which is unhealthy")), "{line}");
+}
+
+#[test]
+fn an_isolated_member_raises_no_false_alarm() {
+    let lab = Lab::up("falsealarm");
+    let owner = lab.steady();
+    lab.gauge_is(&owner, GAUGE, Some("1"));
+    lab.ok(&["cut", &owner]);
+    lab.ok(&["kill", &owner, "--only", "haproxy"]);
+    lab.taken_over_from(&owner);
+    // The former owner may read the routes only after 20 seconds.
+    until("the former owner knows that it cannot judge", BOUND * 3, || {
+        let status = lab.status(&owner)?;
+        holds(status.clients == "unknown", || format!("{status:?}"))
+    });
+    lab.gauge_is(&owner, GAUGE, None);
+}
+
+#[test]
+fn a_drained_member_is_named_if_only_it_reaches_ec2() {
+    let (lab, owner) = Lab::zonal("drainedcall", &PATIENT_CHECK);
+    let [lost, drained] = others(&owner)[..] else { panic!("three members") };
+    assert_eq!(lab.vipctl_json(&owner, &["drain", drained]).0, 0);
+    lab.ok(&["cut", &owner, "--from", "ec2"]);
+    lab.ok(&["cut", lost]);
+    let remedy = format!("vipctl undrain {drained}");
+    until("status names the remedy", BOUND * 3, || {
+        let problems = lab.status(&owner)?.problems;
+        holds(problems.first().is_some_and(|line| line.ends_with(&remedy)), || format!("{problems:?}"))
+    });
+    let request = || lab.get(&client(lost), &format!("{VIP}:8080"), "/");
+    assert!(request().is_err());
+    assert_eq!(lab.vipctl_json(&owner, &["undrain", drained]).0, 0);
+    until("the lost member's zone is served", BOUND * 2, request);
 }

@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vipd::model::{RouteKey, Routing};
-use vipd::rpc::status::clients::Clients;
 use vipd::runtime::simulated::true_now;
 
 use crate::kernels::Packet;
@@ -23,7 +22,6 @@ use crate::world::World;
 
 pub const NO_HARM: &str = "vipd does no harm";
 pub const BUDGET: &str = "a trouble causes few moves";
-pub const TRUTH: &str = "status tells the truth";
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -174,33 +172,12 @@ impl World {
             .all(|(route, seen)| seat_behind(seen).is_some_and(|entry| self.is_served_through(route, entry)))
     }
 
-    /// Compares the owner's verdict about the clients with theirs, once the group is at rest. No member sees the clients' own
-    /// path to a host, so that does not count.
-    pub async fn status_tells_the_truth(&mut self) -> Result<(), Broken> {
-        let Some(living) = self.permitted().and_then(|owner| self.seats[owner].living.as_ref()) else {
-            return Ok(());
-        };
-        let handler = living.handler.clone();
-        let status = living.host.run(async move { handler.status(true).await }).await;
-        let Ok(Ok(status)) = status else { return Ok(()) };
-        let routes = self.around.ec2.routes();
-        let are_served = routes.iter().all(|(route, seen)| {
-            seat_behind(seen).is_some_and(|entry| self.is_accepted_behind(route, entry))
-        });
-        match Clients::of(&status).are_served() {
-            Some(claimed) if claimed != are_served => Err((
-                TRUTH,
-                format!("it says {}: {:?}; the routes are {routes:?}", status.clients, status.problems),
-            )),
-            Some(_) | None => Ok(()),
-        }
-    }
-
     fn is_served_through(&self, route: &RouteKey, entry: usize) -> bool {
         self.reaches(route, entry) && self.is_accepted_behind(route, entry)
     }
 
-    fn is_accepted_behind(&self, route: &RouteKey, entry: usize) -> bool {
+    /// Whether an HAProxy accepts a connection by `route` that enters at the host `entry`.
+    pub fn is_accepted_behind(&self, route: &RouteKey, entry: usize) -> bool {
         let Some(vip) = route.vip() else { return self.accepts(entry) };
         let end =
             self.around.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);

@@ -34,6 +34,7 @@ mod referee;
 mod runner;
 mod seat;
 mod stories;
+mod truth;
 mod upkeep;
 mod wires;
 mod world;

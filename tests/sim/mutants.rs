@@ -13,7 +13,7 @@ use crate::ec2::SwapTrouble;
 use crate::elastic;
 use crate::forwarding::{self, Fault};
 use crate::gray::findings;
-use crate::harm::{BUDGET, NO_HARM, TRUTH};
+use crate::harm::{BUDGET, NO_HARM};
 use crate::invariants::associated_once::ASSOCIATED_ONCE;
 use crate::invariants::free_address::FREE_ADDRESS;
 use crate::judge::{AT_REST, SERVED};
@@ -23,6 +23,7 @@ use crate::needless_moves;
 use crate::runner::{After, many};
 use crate::seat::Profile;
 use crate::stories::{self, Notice};
+use crate::truth::TRUTH;
 use crate::upkeep;
 use crate::world::{Faults, Plan, Report};
 use crate::zonal::{self, Story};
@@ -164,6 +165,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::AskOthers
         | Mutant::AvoidCut
         | Mutant::JudgeByPorts
+        | Mutant::MissedMove
         | Mutant::SharedFailure
         | Mutant::SettledFirst
         | Mutant::NextTarget
@@ -227,6 +229,7 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::AskOthers => (Story::LinkIsCut, &[NO_HARM, BUDGET]),
         Mutant::AvoidCut => (Story::HaproxyDiesBehindCut, &[SERVED]),
         Mutant::JudgeByPorts => (Story::PortIsClosedEverywhere, &[TRUTH]),
+        Mutant::MissedMove => (Story::HaproxyDiesBehindCut, &[TRUTH]),
         Mutant::SharedFailure => (Story::FailureIsShared, &[BUDGET]),
         Mutant::SettledFirst => (Story::MembersFlap, &[BUDGET]),
         Mutant::NextTarget => (Story::TargetIsRefused, &[SERVED]),

@@ -316,6 +316,12 @@ impl Seat {
         self.living.as_ref().map_or(0, |living| living.metrics.repairs.get())
     }
 
+    /// Whether its daemon claims that all clients are served. `None` if the daemon does not know, or does not run.
+    pub fn claims_clients_served(&self) -> Option<bool> {
+        let living = self.living.as_ref().filter(|living| !living.host.is_frozen())?;
+        living.metrics.gauge("vipd_clients_served").map(|value| value == 1.0)
+    }
+
     /// Its daemon is told to stop; it hands over first.
     pub fn stop(&self, what: Stop) {
         if let Some(living) = &self.living {

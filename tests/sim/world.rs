@@ -28,6 +28,7 @@ use crate::ports::{Firewalls, Source};
 use crate::referee::{Referee, Transcript, Violation};
 use crate::seat::{Around, KILLED, Profile, Seat, TABLES, eni, seat_behind};
 use crate::stories::{Failover, Notice};
+use crate::truth::WrongVerdicts;
 use crate::wires::{Mail, Weather, Wires};
 
 /// What a run came to.
@@ -198,6 +199,7 @@ pub struct World {
     /// Each request of an operator holds a clone until it ends.
     pub requests: Arc<()>,
     pub comparison: Option<Comparison>,
+    pub wrong_verdicts: WrongVerdicts,
     away: Duration,
 }
 
@@ -311,6 +313,7 @@ impl World {
             is_paused: false,
             requests: Arc::default(),
             comparison: None,
+            wrong_verdicts: WrongVerdicts::default(),
             away: plan.away,
         }
     }
@@ -340,6 +343,7 @@ impl World {
             self.bury();
             self.clients_ask();
             self.compare_clients();
+            self.check_verdicts();
             self.split_at_newcomer();
             while let Some(act) = self.schedule.due(true_now()) {
                 self.act(act);

@@ -4,7 +4,7 @@
 use std::ops::Deref;
 
 use super::capability::{Access, Capability, Coverage};
-use crate::decide::{Contact, Peer};
+use crate::decide::{Closure, Contact, Peer};
 use crate::model::{DiskProblem, HostNotice, Member, Name, Outlook, Time, Vip};
 
 /// What is known of one member now.
@@ -112,7 +112,7 @@ impl<'a> MemberState<'a> {
     }
 
     pub fn has_closed_port(&self) -> bool {
-        self.last_report().is_some_and(|report| report.has_closed_port)
+        self.last_report().is_some_and(|report| report.closure.is_some_and(Closure::is_risk))
     }
 
     pub fn notice(&self) -> Option<HostNotice> {
@@ -145,6 +145,11 @@ impl<'a> Members<'a> {
 
     pub fn get(&self, name: &Name) -> Option<&MemberState<'a>> {
         self.iter().find(|member| member.name() == name)
+    }
+
+    /// Like `get`, for a name from a report or a status.
+    pub fn named(&self, name: &str) -> Option<&MemberState<'a>> {
+        self.iter().find(|member| member.name().as_str() == name)
     }
 
     /// The last report of another member, however old.

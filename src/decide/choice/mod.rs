@@ -10,6 +10,7 @@
 //! | Does a new leader claim the VIP? | [`elected`] |
 //! | Which member serves each table and Elastic IP? | [`assignment`], with the cost of a move in [`servers`] |
 //! | Does a route lead to no member that serves? | [`stranded`] |
+//! | What does `status` say about a member's clients? | [`verdict`] |
 //! | When did each member lose the VIP, and how many times did its turns or failbacks fail? | [`past_owners`] |
 //! | Who serves the clients until EC2 has moved a route? | the relay, in `decide/relay_plan/` |
 //!
@@ -31,6 +32,7 @@ pub(super) mod servers;
 pub(super) mod standing;
 pub(super) mod stranded;
 pub(super) mod turns;
+pub(super) mod verdict;
 
 use self::capability::Access;
 use self::members::Members;

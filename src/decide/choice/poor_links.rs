@@ -49,8 +49,7 @@ impl PoorLinks {
 
     /// Returns true if we would have received a response from `observer`, or if its probes of `silent` fail.
     fn confirms_loss(&self, facts: &Facts<'_>, observer: &Name, silent: &Name) -> bool {
-        let ports = facts.members.contact(observer, silent).ports;
-        !self.0.contains_key(observer) || (!ports.is_any_open() && !ports.closed.is_empty())
+        !self.0.contains_key(observer) || facts.members.contact(observer, silent).ports.are_all_closed()
     }
 }
 

@@ -109,7 +109,7 @@ impl Reachability {
     /// Computes the next state. `is_busy` is true if HAProxy is at capacity.
     pub fn next(&self, facts: &Facts<'_>, view: &ProbeView, is_busy: bool) -> Self {
         let loses_clients = |member: &&MemberState<'_>| {
-            member.current_report().is_some_and(|report| report.is_unreachable)
+            member.current_report().is_some_and(|report| report.is_unreachable())
                 && facts.has_clients(member.name())
         };
         let losing = facts.members.others.iter().find(loses_clients);

@@ -96,7 +96,7 @@ impl Facts<'_> {
     /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
     pub fn coverage_of_checks(&self) -> Coverage {
         match self.members.local.last_report() {
-            Some(report) if report.ineligible.is_none() && !report.is_unreachable => {
+            Some(report) if report.ineligible.is_none() && !report.is_unreachable() => {
                 Coverage::of_health(self.local.health)
             }
             Some(_) | None => Coverage::Nothing,

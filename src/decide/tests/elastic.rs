@@ -327,7 +327,7 @@ const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
 /// The faults with which a member must not keep an Elastic IP of another member.
 const FAULTS: [fn(&mut Peer); 3] = [
     |peer| peer.health = Health::Unhealthy("down".into()),
-    |peer| peer.has_closed_port = true,
+    |peer| peer.closure = Some(Closure::Unconfirmed),
     |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
 ];
 
@@ -415,7 +415,7 @@ fn a_misplaced_elastic_ip_is_forgotten_once_a_read_shows_it_right() {
     w.associate(own(), "eni-a", SECONDARY);
     w.run(secs(2));
     let before = w.associations();
-    zonal_b_reports(&mut w, |peer| peer.has_closed_port = true);
+    zonal_b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
     w.looks_fail(secs(15), &unreachable());
     assert_eq!(w.associations(), before);
 }

@@ -2,17 +2,17 @@
 //! message includes the cause, the reason why the VIP is not moving, and a remedy.
 
 use super::View;
-use super::clients::{JudgedRoute, Target, Verdict, judge};
-use super::ports::{closed_port, closure, has_vanished};
+use super::clients::{JudgedRoute, Target};
+use super::ports::closed_port;
 use super::problem::{Kind, Names};
 use super::problems::{cannot_serve, not_healthy};
 use super::relay::{forwards_to, has_failing_handshakes};
 use super::routes::{in_words, key};
 use crate::config::OnQuorumLoss;
-use crate::decide::Closure;
+use crate::decide::{Members, Verdict};
 use crate::model::Name;
 use crate::proto::{self, Problem};
-use crate::rpc::words::{HealthState, RouteState};
+use crate::rpc::words::RouteState;
 
 impl View<'_> {
     pub(super) fn judge_routes<'a>(
@@ -20,11 +20,11 @@ impl View<'_> {
         members: &'a [proto::Member],
         vips: &'a [proto::VipRoutes],
     ) -> Vec<JudgedRoute<'a>> {
+        let states = self.engine.members();
         let mut judged = Vec::new();
         for vip in vips {
             for route in &vip.routes {
-                let verdict = judge(vip, self.target(members, vip, route));
-                judged.push(JudgedRoute { vip, route, verdict });
+                judged.push(JudgedRoute { vip, route, target: self.target(&states, members, vip, route) });
             }
         }
         judged
@@ -34,22 +34,22 @@ impl View<'_> {
     /// a move it relies on what the owner has written to the ledger.
     fn target<'a>(
         &self,
+        states: &Members<'_>,
         members: &'a [proto::Member],
         vip: &proto::VipRoutes,
         route: &proto::Route,
     ) -> Target<'a> {
-        let ledger = self.engine.ledger();
+        let Some(key) = key(vip, route) else { return Target::Unknown };
+        let (ledger, resource) = (self.engine.ledger(), key.resource());
         let has_swap_failed = self.swap_error(vip, route).is_some();
         // If reads from EC2 fail or lag, our view may be stale: an out-of-sync route may have been swapped already.
-        let may_lag = key(vip, route).is_some_and(|key| self.engine.may_read_lag(&key));
-        let may_be_stale = may_lag || self.engine.read_error().is_some();
+        let may_be_stale = self.engine.may_read_lag(&key) || self.engine.read_error().is_some();
         let may_be_swapped = !route.in_sync && may_be_stale && !has_swap_failed;
         let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
         let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
         // The packets of an Elastic IP are never forwarded.
         let forwards_to =
             |member: &'a proto::Member| forwards_to(member).filter(|_| vip.allocation.is_none());
-        let Some(resource) = key(vip, route).map(|key| key.resource()) else { return Target::Unknown };
         let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
         let is_assigned = ledger.assignment.servers.contains_key(&resource);
         // Check whether the route's previous target is forwarding packets. If it is, clients reach the same server
@@ -61,7 +61,7 @@ impl View<'_> {
         } else if is_read && route.state() != RouteState::Active {
             return Target::Nothing;
         } else if is_read {
-            route.target.as_deref().and_then(|eni| self.member_with_eni(members, eni))
+            named(route.target.as_deref().and_then(|eni| self.engine.member_behind(&eni.parse().ok()?)))
         } else if former_server.is_some() {
             named(former_server.filter(|_| has_swap_failed)).or(forwarder)
         } else if is_assigned || ledger.is_in_sync() {
@@ -72,29 +72,22 @@ impl View<'_> {
         } else {
             forwarder
         };
-        // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
-        // until the tunnel probes show that its kernel is down.
-        let may_drop = |entry| has_failing_handshakes(entry) || has_vanished(entry, members);
-        if member.is_some_and(|entry| forwards_to(entry).is_some() && may_drop(entry)) {
+        let Some((entry, state)) = member.and_then(|m| Some((m, states.named(&m.name)?))) else {
+            return Target::Unknown;
+        };
+        if self.engine.does_owner_dispute(&key, state.name()) {
             return Target::Unknown;
         }
-        // If the host forwards the clients' packets, judge the member that receives them.
-        match members.iter().find(|m| Some(m.name.as_str()) == member.and_then(forwards_to)).or(member) {
-            Some(member) if self.reports(&member.name) && !has_vanished(member, members) => {
-                Target::Reporting(member)
-            }
-            Some(member) => Target::Silent(member),
-            None => Target::Unknown,
+        match forwards_to(entry) {
+            None => Target::Member(entry, states.verdict(state, key.vip())),
+            // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
+            // until the tunnel probes show that its kernel is down.
+            Some(_) if has_failing_handshakes(entry) || states.has_vanished(state) => Target::Unknown,
+            Some(receiver) => match members.iter().find(|m| m.name == receiver).zip(states.named(receiver)) {
+                Some((receiver, state)) => Target::Member(receiver, states.verdict(state, key.vip())),
+                None => Target::Unknown,
+            },
         }
-    }
-
-    /// Finds the member with this ENI. Also searches the ENIs that the engine remembers, because a member's report is
-    /// dropped when its process exits.
-    fn member_with_eni<'a>(&self, members: &'a [proto::Member], eni: &str) -> Option<&'a proto::Member> {
-        let mut peers = self.engine.peers().iter();
-        let last_known = peers.find(|(_, peer)| peer.eni.as_ref().is_some_and(|own| own.as_str() == eni));
-        let had_it = |m: &proto::Member| last_known.is_some_and(|(name, _)| name.as_str() == m.name);
-        members.iter().find(|m| m.eni == eni || had_it(m))
     }
 
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
@@ -103,18 +96,28 @@ impl View<'_> {
         self.engine.route_error(&key(vip, route)?).filter(|_| self.engine.is_owner() && !route.in_sync)
     }
 
-    /// Returns a problem if the clients of any route are not served, or might not be.
-    pub(super) fn outage(&self, members: &[proto::Member], routes: &[JudgedRoute<'_>]) -> Option<Problem> {
-        let failing = routes.iter().filter(|route| route.verdict.is_failure()).count();
+    /// Returns a problem if the clients of any route are not served, or might not be. `may_be_outdated` is true if the
+    /// local member may have missed a move.
+    pub(super) fn outage(
+        &self,
+        members: &[proto::Member],
+        routes: &[JudgedRoute<'_>],
+        may_be_outdated: bool,
+    ) -> Option<Problem> {
+        let failing = routes.iter().filter(|route| route.is_failure()).count();
         let (kind, result) = match (failing, routes.len()) {
             // No route is known to fail. Without a quorum, do not report a suspected outage, because the local member
             // itself may be cut off.
             (0, _) if !self.has_quorum() => return None,
             (0, _) => (Kind::MaybeNotServed, "clients may get no answer".to_owned()),
+            _ if may_be_outdated => {
+                let me = &self.config.member;
+                (Kind::MaybeNotServed, format!("clients get no answer, unless {me} has missed a move"))
+            }
             (_, all) if failing == all => (Kind::NotServed, "nobody serves the VIP".to_owned()),
             (_, all) => (Kind::NotServed, format!("nobody serves the VIP on {failing} of {all} routes")),
         };
-        let worst = routes.iter().filter(|route| failing == 0 || route.verdict.is_failure());
+        let worst = routes.iter().filter(|route| failing == 0 || route.is_failure());
         let ends: Vec<_> = worst.filter_map(|route| Some((route, self.end_of(kind, route)?))).collect();
         let (first, end) = ends.first()?;
         let alike = || ends.iter().filter(|(_, other)| other.summary == end.summary).map(|(route, _)| route);
@@ -130,40 +133,36 @@ impl View<'_> {
 
     /// Describes what is wrong with a route's target. The summary is a fragment that the caller puts after "leads to".
     fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
-        let at = |m: &proto::Member, state: &str| {
-            Problem::new(kind, format!("{}, {state}", m.name)).of_members([&m.name])
+        let (m, verdict) = match judged.target {
+            Target::Member(member, verdict) => (member, verdict),
+            Target::Nothing => return Some(Problem::new(kind, format!("nothing ({})", judged.route.state))),
+            Target::Unknown => return None,
         };
+        let at = |state: &str| Problem::new(kind, format!("{}, {state}", m.name)).of_members([&m.name]);
         let like = |end: Problem, own: Problem| Problem { reason: own.reason, remedy: own.remedy, ..end };
         let nameless = Names::default();
-        Some(match judged.verdict {
+        Some(match verdict {
             Verdict::Served | Verdict::Unknown => return None,
-            Verdict::NoTarget => Problem::new(kind, format!("nothing ({})", judged.route.state)),
-            Verdict::Unhealthy(m) => like(at(m, "which is unhealthy"), not_healthy(m, &nameless)),
-            Verdict::NoSocket(m) => {
-                like(at(m, "where HAProxy may not be running"), not_healthy(m, &nameless))
-            }
-            Verdict::PortClosed(m) => {
-                like(at(m, "which does not accept clients"), closed_port(m, &nameless)?)
-            }
-            Verdict::PortInDoubt(m) => {
-                like(at(m, "which may not accept clients"), closed_port(m, &nameless)?)
-            }
-            Verdict::ProxiesDown(m) => {
-                like(at(m, "where HAProxy has no open frontend or no server"), cannot_serve(m, &nameless))
+            Verdict::Unhealthy => like(at("which is unhealthy"), not_healthy(m, &nameless)),
+            Verdict::NoSocket => like(at("where HAProxy may not be running"), not_healthy(m, &nameless)),
+            Verdict::PortClosed => like(at("which does not accept clients"), closed_port(m, &nameless)?),
+            Verdict::PortInDoubt => like(at("which may not accept clients"), closed_port(m, &nameless)?),
+            Verdict::ProxiesDown => {
+                like(at("where HAProxy has no open frontend or no server"), cannot_serve(m, &nameless))
             }
             // Do not advise adding the address by hand, because vipd would remove it again.
-            Verdict::NoAddress(m)
+            Verdict::NoAddress
                 if !self.has_quorum() && self.config.policy.on_quorum_loss == OnQuorumLoss::Release =>
             {
-                at(m, "which lacks the address (policy.on_quorum_loss is release)")
+                at("which lacks the address (policy.on_quorum_loss is release)")
             }
-            Verdict::NoAddress(m) => at(m, "which lacks the address").with_remedy(format!(
+            Verdict::NoAddress => at("which lacks the address").with_remedy(format!(
                 "run there: ip address add {} dev {}",
                 judged.vip.address,
                 self.vip_interface_of(m)
             )),
-            Verdict::Silent(m) => at(m, "which is silent"),
-            Verdict::Ineligible(m) => at(m, "which may not own").because(&m.not_eligible),
+            Verdict::Silent => at("which is silent"),
+            Verdict::Ineligible => at("which may not own").because(&m.not_eligible),
         })
     }
 
@@ -190,7 +189,7 @@ impl View<'_> {
         // Suggest a move only if it can help. Changing the owner does not create a missing route, nor does it move a
         // table that is routed by zone.
         let follows_owner = judged.route.zone.is_none() || self.engine.ledger().paused.is_some();
-        let can_move = follows_owner && !matches!(judged.verdict, Verdict::NoTarget);
+        let can_move = follows_owner && !matches!(judged.target, Target::Nothing);
         let alternative = self.alternative(members).filter(|_| can_move);
         let owner = self.engine.ledger().owner().map(Name::as_str);
         let leads_to_owner = outage.members.iter().any(|name| Some(name.as_str()) == owner);
@@ -202,7 +201,7 @@ impl View<'_> {
             };
             // If the target merely lacks the VIP address, keep the `ip address add` advice too. That fix is as quick as
             // a move.
-            return if matches!(judged.verdict, Verdict::NoAddress(_)) {
+            return if matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
                 then(outage, &step)
             } else {
                 outage.with_remedy(step)
@@ -210,11 +209,17 @@ impl View<'_> {
         };
         outage.summary.push_str(&format!("; {} cannot {action}", self.config.member));
         let outage = outage.because_of_ec2(error);
-        match alternative {
-            Some(Alternative::Held(step)) => then(outage, &step),
+        // With zonal routing, a member can make the calls without serving any client.
+        let is_zonal = self.engine.ledger().assignment.is_zonal;
+        match (alternative, self.engine.members().drained_caller().filter(|_| is_zonal)) {
+            (Some(Alternative::Held(step)), _) => then(outage, &step),
+            (_, Some(name)) => then(
+                outage,
+                &format!("{name} reaches EC2, but an operator has drained it: vipctl undrain {name}"),
+            ),
             // The operator need not move the VIP: the engine automatically hands over to a member with better access to
             // EC2.
-            Some(Alternative::Free(_)) | None => outage,
+            (Some(Alternative::Free(_)) | None, None) => outage,
         }
     }
 
@@ -230,15 +235,10 @@ impl View<'_> {
     fn alternative(&self, members: &[proto::Member]) -> Option<Alternative> {
         let ledger = self.engine.ledger();
         let is_owner = |m: &proto::Member| ledger.owner().is_some_and(|owner| owner.as_str() == m.name);
-        let can_serve = |m: &&proto::Member| {
-            m.reachable
-                && m.voter
-                && !m.witness
-                && m.health() == HealthState::Healthy
-                && m.not_eligible.is_empty()
-                && !closure(m).is_some_and(Closure::is_risk)
-        };
-        let others = || members.iter().filter(can_serve).filter(|m| !is_owner(m) && !m.all_proxies_down);
+        let states = self.engine.members();
+        let could_serve =
+            |m: &&proto::Member| states.named(&m.name).is_some_and(|state| states.could_serve(state));
+        let others = || members.iter().filter(could_serve).filter(|m| !is_owner(m));
         // The leader sets `unfit` for each member that it would refuse as the target of a transfer.
         let is_target = |m: &&proto::Member| !m.drained && m.unfit.as_deref().is_none_or(str::is_empty);
         if let Some(proto::Member { name, .. }) = others().find(is_target) {

@@ -11,18 +11,6 @@ pub(super) fn closure(member: &proto::Member) -> Option<Closure> {
     Closure::of_word(&member.closed_port_verdict)
 }
 
-/// Returns true if `member` responds neither to the leader nor to probes. In that case even a recent report from
-/// `member` is out of date.
-pub(super) fn has_vanished(member: &proto::Member, all: &[proto::Member]) -> bool {
-    let views =
-        || all.iter().flat_map(|observer| &observer.contacts).filter(|view| view.member == member.name);
-    // `reachable` stays true for a second after a member is lost, so also check `missed`, which the leader sets sooner.
-    let is_missed_by_all = views().any(|view| view.missed)
-        && views().all(|view| view.serves.is_none() && view.open_ports.is_empty());
-    (!member.reachable || is_missed_by_all)
-        && views().any(|view| view.open_ports.is_empty() && !view.closed_ports.is_empty())
-}
-
 pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {
     let cause = format!("no other member can connect to its port {}", member.closed_port?);
     let closed = |more: &str| {

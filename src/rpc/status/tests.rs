@@ -10,10 +10,11 @@ use prost::Message as _;
 use super::history::HISTORY_MAX_BYTES;
 use super::problems::{expiry, open_port};
 use super::*;
+use crate::clock;
 use crate::decide::{Event, Now, Peer, RaftView, Settings, Tunable};
 use crate::ledger::{Claim, Kind, Ledger, MOVES_KEPT, Move, Phases, REQUEST_IDS_KEPT};
 use crate::model::route::{CloudError, ObservedRoutes, ROUTES_MAX};
-use crate::model::{Epoch, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term};
+use crate::model::{Epoch, Health, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term};
 use crate::raft::REPORT_MAX_BYTES;
 use crate::raft::fuzz::{Said, peer};
 
@@ -133,7 +134,11 @@ impl Scene {
 
     /// EC2 answers the next read of the routes.
     fn read(&mut self, result: Result<ObservedRoutes, CloudError>) {
-        self.now = self.now + Duration::from_secs(60);
+        self.read_after(Duration::from_secs(60), result);
+    }
+
+    fn read_after(&mut self, wait: Duration, result: Result<ObservedRoutes, CloudError>) {
+        self.now = self.now + wait;
         self.step(Event::Tick);
         let asked = self.engine.read_asked().expect("a read");
         self.step(Event::RoutesRead { asked, result });
@@ -145,12 +150,7 @@ impl Scene {
 
     /// Delivers another member's report.
     fn say(&mut self, name: &str, says: proto::Member) {
-        let peer = Peer {
-            reachable: true,
-            health: read_health(&says),
-            leads_without_quorum: says.leads_without_quorum,
-            ..Peer::default()
-        };
+        let peer = report::read_report(&says, self.now, true);
         let name: Name = name.parse().unwrap();
         self.step(Event::Peer(name.clone(), peer));
         self.heard.insert(name, (self.now, says.into()));

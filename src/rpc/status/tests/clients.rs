@@ -214,3 +214,82 @@ fn a_follower_has_no_quorum_if_its_leader_reports_none() {
     scene.say("az-b", proto::Member { leads_without_quorum: true, ..standby("az-b") });
     assert!(!scene.follower_view().has_quorum());
 }
+
+/// az-a follows az-b. Its last read shows a route to itself, and its HAProxy has died since.
+fn failed_follower() -> Scene {
+    let mut scene = Scene::of_three();
+    scene.follow_az_b();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.step(Event::Health(Health::Unhealthy("http check: refused".into()).into()));
+    assert_eq!(scene.follower_view().status().clients, "not-served");
+    scene
+}
+
+#[test]
+fn a_member_that_lacks_log_entries_claims_no_outage() {
+    let mut scene = failed_follower();
+    scene.say("az-b", proto::Member { applied: scene.engine.applied() + 1, ..standby("az-b") });
+    assert_eq!(scene.follower_view().status().clients, "unknown");
+    scene.change_ledger(|_| {});
+    assert_eq!(scene.follower_view().status().clients, "not-served");
+}
+
+#[test]
+fn a_member_without_a_majority_and_ec2_only_suspects_an_outage() {
+    let mut scene = failed_follower();
+    scene.read(Err(THROTTLED));
+    assert_eq!(scene.view().status().clients, "not-served", "the others' reports would show a move");
+    ["az-b", "az-c"].into_iter().for_each(|name| scene.silence(name));
+    let line = scene.first_line("unknown");
+    assert!(line.starts_with("clients get no answer, unless az-a has missed a move: "), "{line}");
+    scene.read_routes(&[active("eni-0a")]);
+    assert_eq!(scene.view().status().clients, "not-served", "EC2 would show a move");
+}
+
+#[test]
+fn a_leader_with_a_quorum_lacks_no_log_entries() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.renew_lease();
+    scene.say("az-b", proto::Member { applied: u64::MAX, ..standby("az-b") });
+    assert_eq!(scene.view().status().clients, "served");
+}
+
+/// az-a follows az-b, which has just moved the route to itself.
+fn after_move_to_az_b() -> Scene {
+    let mut scene = Scene::of_three();
+    scene.follow_az_b();
+    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    scene.read_routes(&[active("eni-0c")]);
+    scene.now = scene.now + Duration::from_secs(10);
+    let claim = scene.engine.ledger().claim.clone().unwrap();
+    scene.change_ledger(|ledger| {
+        ledger.claim = Some(Claim { member: "az-b".parse().unwrap(), epoch: Epoch(2), ..claim })
+    });
+    assert_eq!(scene.follower_view().status().clients, "served");
+    scene
+}
+
+#[test]
+fn a_followers_read_soon_after_a_move_is_no_outage() {
+    let mut scene = after_move_to_az_b();
+    let outdated = scene.engine.observed().unwrap().clone();
+    scene.read_after(Duration::from_secs(10), Ok(outdated.clone()));
+    assert_eq!(scene.follower_view().status().clients, "unknown");
+    scene.read(Ok(outdated));
+    assert_eq!(scene.follower_view().status().clients, "not-served");
+}
+
+#[test]
+fn a_follower_doubts_a_route_that_the_owner_reports_wrong() {
+    let mut scene = after_move_to_az_b();
+    for (target, clients) in [("eni-0c", "unknown"), ("eni-0b", "served")] {
+        let wrong = proto::WrongRoute {
+            resource: "rtb-0a".into(),
+            address: "192.168.77.10/32".into(),
+            target: target.into(),
+        };
+        scene.say("az-b", proto::Member { vip_local: true, wrong_routes: vec![wrong], ..standby("az-b") });
+        assert_eq!(scene.follower_view().status().clients, clients, "{target}");
+    }
+}

@@ -16,7 +16,7 @@ impl Engine {
             self.peers.values().any(|peer| peer.reachable && peer.applied > self.applied)
         } else {
             // A majority may be at work beyond a partition, and only EC2 would show its moves.
-            self.observed().is_none() || self.read_error().is_some()
+            !self.can_read_routes()
         }
     }
 
@@ -31,12 +31,17 @@ impl Engine {
         self.raft.role != Role::Leader && is_confirmed && self.routes.may_lag_behind_move(route)
     }
 
-    /// Returns true if the owner reports that `route` is wrong, and does not lead to `presumed`. The owner reads the
-    /// routes more often than a follower does, and a witness never reads them.
-    pub fn does_owner_dispute(&self, route: &RouteKey, presumed: &Name) -> bool {
-        let report =
-            self.ledger.owner().and_then(|owner| self.peers.get(owner)).filter(|report| report.reachable);
-        let shown = report.and_then(|report| report.wrong_routes.get(route));
-        shown.is_some_and(|eni| eni.as_ref() != self.interface_of(presumed))
+    /// Returns true if a member with better knowledge reports that `route` does not lead to `presumed`. The owner knows
+    /// better, because it reads the routes most often. If we cannot read them, every other member does.
+    pub fn is_route_disputed(&self, route: &RouteKey, presumed: &Name) -> bool {
+        let knows_better = |name: &Name| self.ledger.owner() == Some(name) || !self.can_read_routes();
+        let reports = self.peers.iter().filter(|(name, report)| report.reachable && knows_better(name));
+        let mut targets = reports.filter_map(|(_, report)| report.wrong_routes.get(route));
+        targets.any(|eni| eni.as_ref() != self.interface_of(presumed))
+    }
+
+    /// Returns false if the latest read has failed, and always on a witness, which never reads.
+    fn can_read_routes(&self) -> bool {
+        self.observed().is_some() && self.read_error().is_none()
     }
 }

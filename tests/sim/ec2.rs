@@ -278,6 +278,11 @@ impl Ec2 {
         self.lock().without_ec2.insert(seat);
     }
 
+    /// Whether `seat` has a path to EC2.
+    pub fn is_reached_by(&self, seat: usize) -> bool {
+        !self.lock().is_lost(seat)
+    }
+
     /// EC2 lets `seat` change no route of `table` any more.
     pub fn deny(&self, table: &Resource, seat: usize) {
         self.lock().denied.insert((table.clone(), seat));

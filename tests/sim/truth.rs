@@ -21,8 +21,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// slowest news is a late call. The owner reads it after 10 seconds, and a report and the gauge each take another one.
 const NOTICED_WITHIN: Duration = Duration::from_secs(12);
 
-/// How long a verdict may be wrong at other times. A follower may learn of a changed route only from its next read, after
-/// 20 seconds. The alert for an outage fires after 30.
+/// How long a verdict may be wrong at other times, or if the owner does not reach EC2. A changed route may then show only
+/// in a follower's next read, after 20 seconds. The alert for an outage fires after 30.
 const READ_WITHIN: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Default)]
@@ -42,7 +42,8 @@ impl World {
             return;
         }
         let truth = self.do_shown_routes_serve();
-        let limit = if self.comparison.is_some() { NOTICED_WITHIN } else { READ_WITHIN };
+        let owner_reads = || self.permitted().is_none_or(|owner| self.around.ec2.is_reached_by(owner));
+        let limit = if self.comparison.is_some() && owner_reads() { NOTICED_WITHIN } else { READ_WITHIN };
         let wrong = &mut self.wrong_verdicts;
         wrong.next_look = true_now() + LOOK_INTERVAL;
         if std::mem::replace(&mut wrong.truth, truth) != truth {

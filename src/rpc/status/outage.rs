@@ -40,6 +40,10 @@ impl View<'_> {
         route: &proto::Route,
     ) -> Target<'a> {
         let Some(key) = key(vip, route) else { return Target::Unknown };
+        // A table that does not exist has no clients. Its id may be mistyped, though, and the intended table unmanaged.
+        if !key.is_elastic() && self.engine.observed().is_some_and(|observed| observed.is_absent(&key)) {
+            return Target::Unknown;
+        }
         let (ledger, resource) = (self.engine.ledger(), key.resource());
         let has_swap_failed = self.swap_error(vip, route).is_some();
         // If reads from EC2 fail or lag, our view may be stale: an out-of-sync route may have been swapped already.
@@ -75,7 +79,7 @@ impl View<'_> {
         let Some((entry, state)) = member.and_then(|m| Some((m, states.named(&m.name)?))) else {
             return Target::Unknown;
         };
-        if self.engine.does_owner_dispute(&key, state.name()) {
+        if self.engine.is_route_disputed(&key, state.name()) {
             return Target::Unknown;
         }
         match forwards_to(entry) {

@@ -280,16 +280,41 @@ fn a_followers_read_soon_after_a_move_is_no_outage() {
     assert_eq!(scene.follower_view().status().clients, "not-served");
 }
 
+fn az_b_sees_route_at(target: &str) -> proto::Member {
+    let wrong = proto::WrongRoute {
+        resource: "rtb-0a".into(),
+        address: "192.168.77.10/32".into(),
+        target: target.into(),
+    };
+    proto::Member { vip_local: true, wrong_routes: vec![wrong], ..standby("az-b") }
+}
+
 #[test]
 fn a_follower_doubts_a_route_that_the_owner_reports_wrong() {
     let mut scene = after_move_to_az_b();
     for (target, clients) in [("eni-0c", "unknown"), ("eni-0b", "served")] {
-        let wrong = proto::WrongRoute {
-            resource: "rtb-0a".into(),
-            address: "192.168.77.10/32".into(),
-            target: target.into(),
-        };
-        scene.say("az-b", proto::Member { vip_local: true, wrong_routes: vec![wrong], ..standby("az-b") });
+        scene.say("az-b", az_b_sees_route_at(target));
         assert_eq!(scene.follower_view().status().clients, clients, "{target}");
     }
+}
+
+#[test]
+fn an_owner_that_cannot_read_doubts_a_route_that_a_follower_reports_wrong() {
+    let mut scene = Scene::of_three();
+    scene.read_routes(&[active("eni-0a")]);
+    scene.say("az-b", az_b_sees_route_at("eni-0c"));
+    assert_eq!(scene.view().status().clients, "served");
+    scene.read(Err(THROTTLED));
+    assert_eq!(scene.view().status().clients, "unknown");
+}
+
+#[test]
+fn a_deleted_table_degrades_the_group_but_is_no_outage() {
+    let mut scene = Scene::of_three();
+    scene
+        .read(Ok(ObservedRoutes { absent: ["rtb-0a".parse().unwrap()].into(), ..ObservedRoutes::default() }));
+    scene.renew_lease();
+    let line = scene.first_line("unknown");
+    assert!(line.contains("the route table does not exist"), "{line}");
+    assert_eq!(scene.view().status().state, "degraded");
 }

@@ -17,6 +17,8 @@ pub(super) struct Contacts {
     started: Time,
     /// When this member last accepted an append from a leader; 0 if it never has.
     heard: AtomicU64,
+    /// The incarnation that sent that append.
+    heard_from: AtomicU64,
     /// When the newest campaign began; 0 if there was none.
     campaigned: AtomicU64,
     /// When this member's current leadership began; `u64::MAX` if it does not lead.
@@ -35,6 +37,7 @@ impl Contacts {
         Self {
             started: clock::now(),
             heard: AtomicU64::new(0),
+            heard_from: AtomicU64::new(0),
             campaigned: AtomicU64::new(0),
             led_since: AtomicU64::new(u64::MAX),
             answers: Mutex::default(),
@@ -78,9 +81,14 @@ impl Contacts {
         term == silent_term && clock::now() < until
     }
 
-    pub(super) fn note_heard(&self) {
+    pub(super) fn note_heard(&self, leader: Incarnation) {
+        self.heard_from.store(leader.0, Ordering::Relaxed);
         self.elections().on_leader_known();
         self.heard.store(clock::now().as_nanos(), Ordering::Relaxed);
+    }
+
+    pub(super) fn last_leader(&self) -> Incarnation {
+        Incarnation(self.heard_from.load(Ordering::Relaxed))
     }
 
     pub(super) fn last_heard(&self) -> Time {

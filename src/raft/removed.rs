@@ -197,10 +197,10 @@ impl Shared {
     /// - the configuration file lists it, and the ledger does not list it as removed;
     /// - another member reports a newer membership that includes it.
     ///
-    /// The ledger's list of removed names is ignored if we are outside the group ourselves and have not heard from a
-    /// leader recently. Our copy of the ledger may then be stale, and still list a member that has since been added
+    /// The ledger's list of removed names is ignored if we are outside the group ourselves and have not heard from
+    /// another leader recently. Our copy of the ledger may then be stale, and still list a member that has since been added
     /// again. Ignoring the list is safe, because we cannot vote while we are outside the group.
-    pub(super) fn may_admit(&self, name: &Name) -> bool {
+    pub(super) fn may_admit(&self, name: &Name, sender: Incarnation) -> bool {
         let listed = self.members.iter().any(|m| m.name == *name);
         let Some(raft) = self.raft.get() else { return listed };
         let (members, included, am_in, committed_at) = {
@@ -215,8 +215,10 @@ impl Shared {
                 effective.nodes().any(|(id, _)| *id == self.me.0) && self.inclusion.removed_at().is_none();
             (members, included, am_in, position(committed))
         };
-        let hears_leader = clock::now().since(self.contacts.last_heard()) < LEADERLESS_LIMIT;
-        let removed = (am_in || hears_leader) && self.applied.borrow().ledger.removed.contains(name);
+        // The sender's own appends do not count. Otherwise each one would lock it out before we could catch up.
+        let hears_other_leader = self.contacts.last_leader() != sender
+            && clock::now().since(self.contacts.last_heard()) < LEADERLESS_LIMIT;
+        let removed = (am_in || hears_other_leader) && self.applied.borrow().ledger.removed.contains(name);
         included || (listed && !removed) || self.inclusion.rosters().has(name, committed_at, &members)
     }
 

@@ -104,7 +104,7 @@ impl Shared {
     pub(super) fn is_sender(&self, principal: &Principal, from: Incarnation) -> Result<(), Status> {
         match (self.node(from).map(|node| node.name), principal) {
             (Some(name), _) => self.is_named(principal, &name),
-            (None, Principal::Proven(identity)) if self.may_admit(&identity.name) => {
+            (None, Principal::Proven(identity)) if self.may_admit(&identity.name, from) => {
                 self.is_named(principal, identity.name.as_str())
             }
             (None, Principal::Unproven) => Ok(()),
@@ -290,6 +290,7 @@ impl Peer for PeerService {
         // The promise starts when the append arrives. The leader's lease started when the append was sent, so the lease
         // expires before the promise.
         let (came, term) = (clock::now(), Term(rpc.vote.leader_id.term));
+        let leader = Incarnation(rpc.vote.leader_id.voted_for);
         fault!(wait "serve.append", error(e) => return Err(internal(e)));
         let response = raft.append_entries(rpc).await.map_err(internal)?;
         fault!(wait "serve.append.answer", error(e) => return Err(internal(e)));
@@ -299,7 +300,7 @@ impl Peer for PeerService {
             if !self.0.promise().acknowledge(term, until) {
                 return Err(Status::unavailable(format!("no longer bound to the leader of term {term}")));
             }
-            self.0.contacts.note_heard();
+            self.0.contacts.note_heard(leader);
         }
         let mut answer = AppendAnswer::from(response).to_proto().map_err(internal)?;
         answer.granted_ms = if accepted { self.0.lease_ms } else { 0 };

@@ -64,17 +64,20 @@ impl Process {
 
     /// Makes a change, once the first membership, or the one before, is agreed.
     async fn change(&self, change: Change) {
+        let mut refusals = std::collections::BTreeSet::new();
         let made = async {
             loop {
                 let (group, change) = (self.group().clone(), change.clone());
                 match self.on_its_own(async move { group.change(change).await }).await {
                     Ok(()) => return,
-                    Err(Refusal::Unchanged(_)) => tokio::time::sleep(Duration::from_millis(50)).await,
+                    Err(Refusal::Unchanged(why)) => refusals.insert(why),
                     Err(other) => panic!("{other}"),
-                }
+                };
+                tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(BOUND, made).await.expect("the change");
+        let is_made = tokio::time::timeout(BOUND, made).await.is_ok();
+        assert!(is_made, "{change:?}: {refusals:?}; {:?}", self.group().view());
     }
 
     /// Makes it hand its leadership to `to`, and asks again where the election was lost.
@@ -268,4 +271,25 @@ async fn who_was_out_meanwhile_is_taken_in_by_one_that_it_saw_removed() {
     d.change(Change::Promote(id_c)).await;
     until("it follows az-d", || c.group().view().leader == Some(id_d)).await;
     assert!(!has_removed(&c, "az-d"));
+}
+
+/// az-c cannot know whether az-d was added again. To catch up and find out, it needs more than one append.
+#[tokio::test]
+async fn a_removed_member_keeps_following_the_leader_that_it_has_accepted() {
+    let lab = lab().await;
+    let [a, _b, c, d] = group(&lab).await;
+    let [id_c, id_d] = [&c, &d].map(|p| p.group().incarnation());
+    a.change(Change::Remove([id_d].into())).await;
+    until("az-c knows", || has_removed(&c, "az-d")).await;
+    a.change(Change::Remove([id_c].into())).await;
+    until("az-c knows that it is out", || c.group().view().removed.is_some()).await;
+    let term = a.group().view().term.0 + 1;
+    let append = async || leads_by(("az-d", &d.running.mine), lab.peers[2], id_d, id_c, term).await;
+    let first = async {
+        while append().await != Code::Ok {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(BOUND, first).await.expect("az-c goes by its file");
+    assert_eq!(append().await, Code::Ok);
 }

@@ -20,15 +20,13 @@ impl Engine {
         }
     }
 
-    /// Returns true if our latest read may show `route` as it was before a swap that EC2 has accepted. A follower knows of
-    /// such a swap from the ledger.
+    /// Returns true if our latest read may show `route` as it was before a swap that EC2 has accepted. A follower does
+    /// not see the swaps, so it presumes one after each move in the ledger.
     pub fn may_read_lag(&self, route: &RouteKey) -> bool {
         if let Stage::Owning(owning) = &self.stage {
             return owning.swaps().record(route).is_weakly_contradicted();
         }
-        let is_confirmed =
-            self.ledger.is_in_sync() && !self.ledger.assignment.unconfirmed.contains_key(&route.resource());
-        self.raft.role != Role::Leader && is_confirmed && self.routes.may_lag_behind_move(route)
+        self.raft.role != Role::Leader && self.routes.may_lag_behind_move(route)
     }
 
     /// Returns true if a member with better knowledge reports that `route` does not lead to `presumed`. The owner knows

@@ -272,12 +272,15 @@ fn after_move_to_az_b() -> Scene {
 
 #[test]
 fn a_followers_read_soon_after_a_move_is_no_outage() {
-    let mut scene = after_move_to_az_b();
-    let outdated = scene.engine.observed().unwrap().clone();
-    scene.read_after(Duration::from_secs(10), Ok(outdated.clone()));
-    assert_eq!(scene.follower_view().status().clients, "unknown");
-    scene.read(Ok(outdated));
-    assert_eq!(scene.follower_view().status().clients, "not-served");
+    for is_confirmed in [true, false] {
+        let mut scene = after_move_to_az_b();
+        scene.change_ledger(|ledger| ledger.claim.as_mut().unwrap().done = is_confirmed);
+        let outdated = scene.engine.observed().unwrap().clone();
+        scene.read_after(Duration::from_secs(10), Ok(outdated.clone()));
+        assert_eq!(scene.follower_view().status().clients, "unknown");
+        scene.read(Ok(outdated));
+        assert_eq!(scene.follower_view().status().clients, "not-served");
+    }
 }
 
 fn az_b_sees_route_at(target: &str) -> proto::Member {

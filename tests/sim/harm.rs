@@ -1,7 +1,8 @@
 //! Asks whether vipd's moves were needed. From the beginning of a trouble it follows two sets of clients: the real ones, and
 //! those of a group that does nothing, whose routes stay frozen. Clients have a zone, and share its cuts.
 //!
-//! Exempt are what operators order, including `policy.failback`, and three cases in which vipd cannot know better:
+//! Exempt are what operators order, including `policy.failback` and the resets by `vip.lifetime_s`, and three cases in which
+//! vipd cannot know better:
 //!
 //! - Without forwarding (`relay.limit_s = 0`), clients of an overlay address notice every move. With forwarding, a move
 //!   resets the connections that outlast that limit, so resets count only for that long after the trouble begins.
@@ -11,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::{RouteKey, Routing};
+use vipd::model::{RouteKey, Routing, Vip};
 use vipd::runtime::simulated::true_now;
 
 use crate::kernels::Packet;
@@ -122,13 +123,20 @@ impl World {
             // An earlier trouble may have left connections without a socket, or on another member.
             let was_sound =
                 reset.at == followed.frozen_at && reset.closed.is_none_or(|at| at > comparison.began);
-            if was_sound || reset.opened >= comparison.began {
+            if (was_sound || reset.opened >= comparison.began) && !self.has_expired(reset.at, reset.vip) {
                 let harm = || format!("at {:?} a connection to {} is reset", true_now(), reset.at);
                 followed.harm.get_or_insert_with(harm);
             }
         }
         comparison.next = true_now() + LOOK_EVERY;
         self.comparison = Some(comparison);
+    }
+
+    /// Whether `vip.lifetime_s` has removed `vip` from a host whose vipd does not run, which is the purpose of that key.
+    fn has_expired(&self, seat: usize, vip: Vip) -> bool {
+        self.around.setup.lifetime().is_some()
+            && self.around.referee.member(seat).is_none()
+            && !self.seats[seat].interface.present().contains(&vip)
     }
 
     /// Fails if clients were worse off than the frozen ones, or if a route has moved more often than its budget allows.

@@ -38,8 +38,8 @@ impl Engine {
         targets.any(|eni| eni.as_ref() != self.interface_of(presumed))
     }
 
-    /// Returns false if the latest read has failed, and always on a witness, which never reads.
+    /// Returns false if the latest read has failed, and always on a witness, which stops reading once it has joined.
     fn can_read_routes(&self) -> bool {
-        self.observed().is_some() && self.read_error().is_none()
+        self.observed().is_some() && self.read_error().is_none() && !self.is_witness(&self.settings.me)
     }
 }

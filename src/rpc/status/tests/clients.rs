@@ -321,3 +321,15 @@ fn a_deleted_table_degrades_the_group_but_is_no_outage() {
     assert!(line.contains("the route table does not exist"), "{line}");
     assert_eq!(scene.view().status().state, "degraded");
 }
+
+#[test]
+fn a_witness_doubts_a_route_that_a_follower_reports_wrong() {
+    let mut scene = after_move_to_az_b();
+    let wrong_routes = az_b_sees_route_at("eni-0c").wrong_routes;
+    scene.say("az-c", proto::Member { wrong_routes, ..standby("az-c") });
+    assert_eq!(scene.follower_view().status().clients, "served");
+    let mut view = scene.engine.raft().clone();
+    view.nodes.get_mut(&Incarnation(1)).unwrap().witness = true;
+    scene.step(Event::Raft(view));
+    assert_eq!(scene.follower_view().status().clients, "unknown");
+}

@@ -198,8 +198,8 @@ impl Shared {
     /// - another member reports a newer membership that includes it.
     ///
     /// The ledger's list of removed names is ignored if we are outside the group ourselves and have not heard from
-    /// another leader recently. Our copy of the ledger may then be stale, and still list a member that has since been added
-    /// again. Ignoring the list is safe, because we cannot vote while we are outside the group.
+    /// another leader recently. Our copy of the ledger may then be stale, and still list a member that has since been
+    /// added again. Ignoring the list is safe, because we cannot vote while we are outside the group.
     pub(super) fn may_admit(&self, name: &Name, sender: Incarnation) -> bool {
         let listed = self.members.iter().any(|m| m.name == *name);
         let Some(raft) = self.raft.get() else { return listed };

@@ -185,7 +185,7 @@ impl Engine {
         }
         self.routes.on_observed(asked, observed.clone());
         let fixes = self.fixes(&observed);
-        self.routes.set_wrong(&observed, &fixes);
+        self.routes.set_wrong(&observed, &fixes, self.is_owner());
         let all_right = in_sync(&fixes, &observed);
         if self.has_unasked_table() {
             self.zones.read_again();

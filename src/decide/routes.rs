@@ -22,7 +22,7 @@ const WRONG_REPORTED_MAX: usize = 16;
 pub(super) struct Routes {
     /// The newest successful read, and when it began.
     observed: Option<(Time, ObservedRoutes)>,
-    /// The routes that need a swap according to that read, each with the interface to which it leads.
+    /// The routes that need a correction according to that read, each with the interface to which it leads.
     wrong: BTreeMap<RouteKey, Option<EniId>>,
     /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
     /// move.
@@ -155,12 +155,17 @@ impl Routes {
         (self.observed, self.read_error) = (Some((asked, observed)), None);
     }
 
-    pub(super) fn set_wrong(&mut self, observed: &ObservedRoutes, fixes: &[(RouteKey, Fix)]) {
+    pub(super) fn set_wrong(&mut self, observed: &ObservedRoutes, fixes: &[(RouteKey, Fix)], is_owner: bool) {
         let target = |route: &RouteKey| match observed.routes.get(route) {
             Some(Observed::Active(eni)) => eni.clone(),
             Some(Observed::Blackhole(_) | Observed::Missing) | None => None,
         };
-        let wrong = fixes.iter().filter(|(_, fix)| matches!(fix, Fix::Swap(_))).take(WRONG_REPORTED_MAX);
+        let to_swap = fixes.iter().filter(|(_, fix)| matches!(fix, Fix::Swap(_)));
+        // The owner also reports the deleted routes that vipd may not create, because a witness cannot see them. A
+        // follower must not, because its report could start a turn that repairs nothing.
+        let deleted =
+            fixes.iter().filter(|(route, fix)| is_owner && *fix == Fix::Missing && !route.is_elastic());
+        let wrong = to_swap.chain(deleted).take(WRONG_REPORTED_MAX);
         self.wrong = wrong.map(|(route, _)| (route.clone(), target(route))).collect();
     }
 

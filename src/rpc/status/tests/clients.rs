@@ -295,7 +295,7 @@ fn az_b_sees_route_at(target: &str) -> proto::Member {
 #[test]
 fn a_follower_doubts_a_route_that_the_owner_reports_wrong() {
     let mut scene = after_move_to_az_b();
-    for (target, clients) in [("eni-0c", "unknown"), ("eni-0b", "served")] {
+    for (target, clients) in [("eni-0c", "unknown"), ("", "unknown"), ("eni-0b", "served")] {
         scene.say("az-b", az_b_sees_route_at(target));
         assert_eq!(scene.follower_view().status().clients, clients, "{target}");
     }
@@ -332,4 +332,14 @@ fn a_witness_doubts_a_route_that_a_follower_reports_wrong() {
     view.nodes.get_mut(&Incarnation(1)).unwrap().witness = true;
     scene.step(Event::Raft(view));
     assert_eq!(scene.follower_view().status().clients, "unknown");
+}
+
+#[test]
+fn only_the_owner_reports_a_deleted_route() {
+    let (mut owner, mut follower) = (Scene::of_three(), after_move_to_az_b());
+    owner.read_routes(&[Observed::Missing]);
+    follower.read_routes(&[Observed::Missing]);
+    assert_eq!(owner.view().me().wrong_routes, az_b_sees_route_at("").wrong_routes);
+    assert_eq!(follower.follower_view().status().clients, "not-served");
+    assert_eq!(follower.follower_view().me().wrong_routes, []);
 }

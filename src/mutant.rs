@@ -172,6 +172,8 @@ pub enum Mutant {
     AskOthers,
     /// A zone's table may go to a member that the zone does not reach.
     AvoidCut,
+    /// A table leaves a working HAProxy even if its zone reaches no other one.
+    StayBehindCut,
     /// `status` does not look at the service ports when it judges the clients.
     JudgeByPorts,
     /// `status` judges the clients although the member may have missed a move.
@@ -277,6 +279,7 @@ impl Mutant {
         Mutant::KeepElasticIp,
         Mutant::AskOthers,
         Mutant::AvoidCut,
+        Mutant::StayBehindCut,
         Mutant::JudgeByPorts,
         Mutant::MissedMove,
         Mutant::SharedFailure,

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
 use vipd::decide::Stop;
 use vipd::model::{Health, RouteKey, Routing};
 use vipd::net::relay_datapath::NEW_TARGET_LIFETIME;
@@ -41,6 +42,7 @@ pub enum Story {
     LinkIsPoor,
     OwnersLinksAreLossy,
     HaproxyDiesBehindCut,
+    DaemonDiesBehindCut,
     Ec2IsFlaky,
     FailureIsShared,
     DaemonIsAway,
@@ -68,11 +70,12 @@ pub enum Story {
 }
 
 impl Story {
-    const ALL: [Self; 28] = [
+    const ALL: [Self; 29] = [
         Self::LinkIsCut,
         Self::LinkIsPoor,
         Self::OwnersLinksAreLossy,
         Self::HaproxyDiesBehindCut,
+        Self::DaemonDiesBehindCut,
         Self::Ec2IsFlaky,
         Self::FailureIsShared,
         Self::DaemonIsAway,
@@ -103,6 +106,7 @@ impl Story {
         let routings: &[Routing] = match self {
             Self::OwnersLinksAreLossy
             | Self::HaproxyDiesBehindCut
+            | Self::DaemonDiesBehindCut
             | Self::HaproxyRecoversAtOnce
             | Self::OnlyTheUnhealthyCalls => &[Routing::Zonal],
             _ => &[Routing::Single, Routing::Zonal],
@@ -187,6 +191,7 @@ impl World {
                 self.is_served_by_the_present_routes().await?;
                 Ok((1, 1))
             }
+            Story::DaemonDiesBehindCut => self.daemon_dies_behind_cut().await,
             Story::Ec2IsFlaky => {
                 for _ in 0..12 {
                     for seat in 0..3 {
@@ -388,6 +393,24 @@ impl World {
         }
     }
 
+    /// A member's vipd dies for good, and its zone reaches only one other member. In half of the runs, that member's
+    /// HAProxy has failed.
+    async fn daemon_dies_behind_cut(&mut self) -> Result<Budget, Broken> {
+        let mut seats = [0, 1, 2];
+        seats.shuffle(&mut self.rng);
+        let [silent, cut_off, reached] = seats;
+        self.around.wires.afflict(silent, cut_off, LinkTrouble::Cut);
+        if self.rng.random() {
+            self.act(Act::Sick { seat: reached });
+        }
+        self.wait(5).await;
+        self.act(Act::Crash { seat: silent, unsaved: Unsaved::Kept, profile: None });
+        self.wait(45).await;
+        self.is_served_by_the_present_routes().await?;
+        // The clients of the failed HAProxy may go to the member whose vipd dies next.
+        Ok((2, 2))
+    }
+
     /// Random faults overlap, and none of them touches a client. Each may move a table away and back.
     async fn control_plane_fails(&mut self) -> Result<Budget, Broken> {
         let (before, end) = (self.faults.values().sum::<u64>(), true_now() + secs(12));
@@ -543,6 +566,11 @@ fn an_owner_with_lossy_links_rarely_takes_a_table() {
 #[test]
 fn a_table_goes_to_a_member_that_its_zone_reaches() {
     holds(Story::HaproxyDiesBehindCut);
+}
+
+#[test]
+fn a_table_leaves_a_silent_member_only_for_one_that_its_zone_reaches() {
+    holds(Story::DaemonDiesBehindCut);
 }
 
 #[test]

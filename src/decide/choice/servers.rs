@@ -8,11 +8,15 @@
 //! | it may go to | any member | any member. With single routing, it goes to the owner if the owner can receive it |
 //!
 //! [`UNATTENDED_LIMIT`] is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
+//!
+//! Moving a table is free only if the clients in its zone can reach the new server. So there is one exception: a table
+//! does not leave a listening HAProxy for a member that is known to be cut off from that zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Facts;
 use super::assignment::{Field, Obstacle, Pool, PossibleServer, Servers, assign};
+use super::capability::Coverage;
 use super::members::MemberState;
 use super::standing::{Standing, StandingRecord, Standings};
 use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
@@ -52,6 +56,8 @@ pub struct Resources {
 pub struct PossibleServers {
     for_tables: Vec<PossibleServer>,
     for_elastic_ips: Vec<PossibleServer>,
+    /// The undrained members whose HAProxy probably works, even if their vipd is silent.
+    listening: Vec<Name>,
 }
 
 impl Facts<'_> {
@@ -73,7 +79,12 @@ impl Facts<'_> {
             for_elastic_ips.push(PossibleServer { is_pinned, ..server.clone() });
             for_tables.push(server);
         }
-        PossibleServers { for_tables, for_elastic_ips }
+        let listening = self.members.iter().filter(|member| {
+            let has_failed = self.is_known_to_fail(member) || member.coverage() == Coverage::Nothing;
+            !has_failed && !member.is_drained && self.is_reached_by_probes(member.name())
+        });
+        let listening = listening.map(|member| member.name().clone()).collect();
+        PossibleServers { for_tables, for_elastic_ips, listening }
     }
 
     /// Returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them while it is
@@ -81,11 +92,7 @@ impl Facts<'_> {
     /// closed service port.
     pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
-        // Another member may know of a failure that we have missed, because our link is down or we have restarted.
-        let has_failed = member.reports_failure
-            || member.last_report().is_some_and(|report| report.is_host_stopping)
-            || self.members.contacts_with(name).any(|contact| contact.has_failed);
-        if has_failed || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
+        if self.is_known_to_fail(member) || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
             return false;
         }
         let answers = self.members.answers_probes(name);
@@ -100,6 +107,14 @@ impl Facts<'_> {
         }
     }
 
+    /// Returns true if `member` has reported that its HAProxy or service port has failed, or that its host is stopping.
+    fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
+        // Another member may know of a failure that we have missed, because our link is down or we have restarted.
+        member.reports_failure
+            || member.last_report().is_some_and(|report| report.is_host_stopping)
+            || self.members.contacts_with(member.name()).any(|contact| contact.has_failed)
+    }
+
     /// Computes which member should serve each resource in the given `routing` mode.
     pub fn next_servers(
         &self,
@@ -107,12 +122,17 @@ impl Facts<'_> {
         members: &PossibleServers,
         resources: &Resources,
     ) -> Servers {
-        let mut servers = self.assign_tables(&members.for_tables, resources);
+        let mut servers = self.assign_tables(&members.for_tables, &members.listening, resources);
         servers.extend(self.assign_elastic_ips(routing, &members.for_elastic_ips, resources));
         servers
     }
 
-    fn assign_tables(&self, members: &[PossibleServer], resources: &Resources) -> Servers {
+    fn assign_tables(
+        &self,
+        members: &[PossibleServer],
+        listening: &[Name],
+        resources: &Resources,
+    ) -> Servers {
         let zones: BTreeMap<&Resource, &Pool> = resources
             .zones
             .iter()
@@ -126,11 +146,17 @@ impl Facts<'_> {
             at.is_some()
                 && state.server.as_ref().is_some_and(|server| is_local(server) && serves(members, server))
         };
+        let locals =
+            |table: &Resource| zones.get(table).map(|pool| pool.locals.as_slice()).unwrap_or_default();
+        let would_lose_clients = |table: &Resource, state: &ResourceState, name: &Name| {
+            let current = state.still_at.as_ref().or(state.server.as_ref());
+            current.is_some_and(|current| current != name && listening.contains(current))
+                && self.is_out_of_reach(name, locals(table))
+        };
         let obstacle = |table: &Resource, name: &Name| match resources.states.get(table) {
+            Some(state) if would_lose_clients(table, state, name) => Obstacle::Barred,
             Some(state) if state.refused.contains(name) && !is_returning(table, state) => Obstacle::Refused,
-            _ if zones.get(table).is_some_and(|pool| self.is_cut_off_from(name, &pool.locals)) => {
-                Obstacle::LastResort
-            }
+            _ if self.is_cut_off_from(name, locals(table)) => Obstacle::LastResort,
             _ => Obstacle::None,
         };
         let before = resources.states.iter().filter_map(|(table, state)| {
@@ -146,9 +172,27 @@ impl Facts<'_> {
     fn is_cut_off_from(&self, name: &Name, locals: &[Name]) -> bool {
         locals.iter().any(|local| {
             let contact = self.members.contact(name, local);
-            let is_alive = self.members.is_still_heard(local);
+            // If the vipd of `local` is down, only the probes of its service ports can show the broken link.
+            let is_alive = self.members.is_still_heard(local)
+                || (contact.ports.are_all_closed() && self.is_reached_by_probes(local));
             contact.is_missed && contact.serves.is_none() && is_alive && !mutant::on(Mutant::AvoidCut)
         })
+    }
+
+    /// Like `is_cut_off_from`, but also requires that `name` is outside the zone and reaches no service port there. A
+    /// closed peer port alone says too little about the clients' path to rule a member out.
+    fn is_out_of_reach(&self, name: &Name, locals: &[Name]) -> bool {
+        let has_path = |local: &Name| local == name || self.members.contact(name, local).ports.is_any_open();
+        self.is_cut_off_from(name, locals)
+            && !locals.iter().any(has_path)
+            && !mutant::on(Mutant::StayBehindCut)
+    }
+
+    /// Returns true if a member that is still present reaches a service port of `name`. An observer that was lost
+    /// together with `name` must not count, or its last report would delay the failover.
+    fn is_reached_by_probes(&self, name: &Name) -> bool {
+        let mut observers = self.members.iter().filter(|member| member.is_me || member.is_present());
+        observers.any(|observer| self.members.contact(observer.name(), name).ports.is_any_open())
     }
 
     fn assign_elastic_ips(

@@ -64,16 +64,21 @@ fn restarts_of_vipd_move_no_elastic_ip_with_zonal_routing() {
     restarts_keep_the_elastic_ips("keepzonal", "zonal");
 }
 
+/// Makes `host` drop every packet from the zone of `member`, whether that member or a client has sent it.
+fn cut_off_from_zone(lab: &Lab, host: &str, member: &str) {
+    let zone = MEMBERS.iter().position(|name| *name == member).unwrap() + 1;
+    let rule = format!("ip saddr {{ 10.0.{zone}.10, 10.0.1{zone}.10 }} drop");
+    let cut =
+        format!("table inet cut {{ chain in {{ type filter hook prerouting priority -500; {rule}; }}; }}");
+    lab.inside(host, &["nft", &cut]);
+}
+
 #[test]
 fn a_cut_between_two_zones_moves_no_table() {
     let (lab, owner) = Lab::zonal("cutlink", &PATIENT_CHECK);
     let (since, other) = (lab.now_ns(), others(&owner)[0]);
-    let address = format!("10.0.{}.10", MEMBERS.iter().position(|member| *member == other).unwrap() + 1);
-    let cut = format!(
-        "table inet cut {{ chain in {{ type filter hook prerouting priority -500; ip saddr {address} drop; }}; }}"
-    );
     let held = lab.hold_from(other);
-    lab.inside(&owner, &["nft", &cut]);
+    cut_off_from_zone(&lab, &owner, other);
     lab.says(&owner, "the owner has lost touch", |s| !s.member(other).reachable);
     end_later(held).assert_none_broke("a cut link");
     lab.zone_reaches(other, other);
@@ -82,6 +87,32 @@ fn a_cut_between_two_zones_moves_no_table() {
     lab.ok(&["kill", other, "--only", "haproxy"]);
     let third = others(&owner)[1];
     lab.packets_enter(other, |entry| entry == third);
+}
+
+#[test]
+fn a_zone_behind_a_cut_keeps_its_haproxy_when_its_vipd_dies() {
+    let (lab, owner) = Lab::zonal("cutsilent", &PATIENT_CHECK);
+    let [silent, third] = others(&owner)[..] else { panic!() };
+    lab.all_probes_answer();
+    let held = lab.hold_from(silent);
+    cut_off_from_zone(&lab, &owner, silent);
+    lab.says(&owner, "the owner has lost touch", |s| !s.member(silent).reachable);
+    lab.ok(&["kill", third, "--only", "haproxy"]);
+    lab.packets_enter(third, |entry| entry == owner);
+
+    let since = lab.now_ns();
+    lab.ok(&["kill", silent, "--only", "vipd"]);
+    until("both other members miss it", BOUND, || {
+        let (_, status) = lab.vipctl_json(&owner, &["status"]);
+        let members = status["members"].as_array().into_iter().flatten();
+        let contacts = members.flat_map(|member| member["contacts"].as_array().into_iter().flatten());
+        holds(contacts.filter(|contact| contact["missed"] == true).count() == 2, || status.to_string())
+    });
+    end_later(held).assert_none_broke("vipd dies behind a cut");
+    lab.zone_reaches(silent, silent);
+    assert!(lab.swaps_since(since).is_empty());
+    let advice = format!("if its clients fail: vipctl drain {silent}");
+    lab.says(&owner, "the way out", |s| s.problems.iter().any(|problem| problem.contains(&advice)));
 }
 
 #[test]

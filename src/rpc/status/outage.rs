@@ -165,9 +165,22 @@ impl View<'_> {
                 judged.vip.address,
                 self.vip_interface_of(m)
             )),
+            // The port of a frozen HAProxy answers too, and only an operator can tell the difference.
+            Verdict::Silent if self.keeps_table_while_silent(m, judged.route) => at("which is silent")
+                .with_remedy(format!(
+                    "its service port still answers; if its clients fail: vipctl drain {}",
+                    m.name
+                )),
             Verdict::Silent => at("which is silent"),
             Verdict::Ineligible => at("which may not own").because(&m.not_eligible),
         })
+    }
+
+    /// Returns true if a zone's `route` is still assigned to the silent `member`, whose service port answers.
+    fn keeps_table_while_silent(&self, member: &proto::Member, route: &proto::Route) -> bool {
+        let states = self.engine.members();
+        let answers = states.named(&member.name).is_some_and(|state| states.answers_probes(state.name()));
+        answers && !member.drained && route.zone.is_some() && route.member.as_ref() == Some(&member.name)
     }
 
     /// The interface on which `member` configures the VIP. Falls back to the local one if the reported name is unsafe

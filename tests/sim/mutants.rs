@@ -229,7 +229,7 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::KeepElasticIp => (Story::DaemonsRestart, &[NO_HARM]),
         Mutant::AskOthers => (Story::LinkIsCut, &[NO_HARM, BUDGET]),
         Mutant::AvoidCut => (Story::HaproxyDiesBehindCut, &[SERVED]),
-        Mutant::StayBehindCut => (Story::DaemonDiesBehindCut, &[NO_HARM]),
+        Mutant::StayBehindCut => (Story::DaemonDiesBehindCut, &[SERVED]),
         Mutant::JudgeByPorts => (Story::PortIsClosedEverywhere, &[TRUTH]),
         Mutant::MissedMove => (Story::HaproxyDiesBehindCut, &[TRUTH]),
         Mutant::SharedFailure => (Story::FailureIsShared, &[BUDGET]),

@@ -291,13 +291,13 @@ fn with_b_silent_behind_a_cut() -> World {
         peer.contacts = [(name("b"), contact)].into();
     });
     w.run_with(&[C], timing::UNATTENDED_LIMIT + secs(2));
+    assert_eq!(w.targets(), "aba");
     w
 }
 
 #[test]
-fn a_table_crosses_a_cut_only_when_its_haproxy_no_longer_listens() {
+fn a_table_crosses_a_cut_when_its_haproxy_no_longer_listens() {
     let mut w = with_b_silent_behind_a_cut();
-    assert_eq!(w.targets(), "aba");
     w.reports("c", |peer| {
         dead(peer);
         peer.contacts.clear();

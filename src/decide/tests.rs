@@ -37,3 +37,4 @@ mod verdict;
 mod words;
 mod world;
 mod zonal;
+mod zone_cuts;

@@ -60,6 +60,20 @@ fn an_association_is_not_repeated_while_reads_may_lag() {
     assert_eq!(w.associations(), 2);
 }
 
+/// The call of a lost owner takes effect after this owner's call, and before any read has shown that one.
+#[test]
+fn a_late_association_to_a_silent_member_is_corrected_at_the_next_read() {
+    let mut w = World::elastic();
+    w.hands.fresh = false;
+    w.peer("c", |peer| (peer.reachable, peer.eni) = (false, Some(eni("eni-c"))));
+    w.run(secs(3));
+    assert_eq!(w.associations(), 1);
+    w.hands.fresh = true;
+    w.associate(own(), "eni-c", Ipv4Addr::new(10, 0, 3, 11));
+    w.run(ms(1_100));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own() }], at("eni-a"));
+}
+
 #[test]
 fn an_elastic_ip_on_the_primary_address_moves_to_the_secondary_one() {
     let mut w = World::elastic();

@@ -3,19 +3,34 @@
 use super::world::*;
 use super::zonal::dead;
 use crate::decide::*;
+use crate::model::route::{CloudError, Outcome};
 use crate::model::*;
+
+fn open() -> Ports {
+    Ports { open: [443].into_iter().collect(), ..Ports::default() }
+}
+
+fn closed() -> Ports {
+    Ports { closed: [443].into_iter().collect(), ..Ports::default() }
+}
+
+/// The owner's probes of b have the result `ports`, and its probes of c succeed.
+fn probe_b(w: &mut World, ports: Ports) {
+    let ports = [(name("b"), ports), (name("c"), open())].into();
+    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+}
+
+/// The report of a member whose HAProxy is dead, and whose probes of b succeed.
+fn only_observes_b(peer: &mut Peer) {
+    dead(peer);
+    peer.contacts = [(name("b"), Contact { ports: open(), ..Contact::default() })].into();
+}
 
 /// The owner's probes of b fail, and those of c succeed. The HAProxy of c is dead, and the vipd of b is silent.
 fn with_b_silent_behind_a_cut() -> World {
     let mut w = World::in_zones();
-    let ports: PortSet = [443].into_iter().collect();
-    let probed = [(name("b"), Ports { closed: ports, ..Ports::default() })].into();
-    w.event(Event::Probed(ProbeView { ports: probed, ..ProbeView::default() }));
-    let contact = Contact { ports: Ports { open: ports, ..Ports::default() }, ..Contact::default() };
-    w.reports("c", |peer| {
-        dead(peer);
-        peer.contacts = [(name("b"), contact)].into();
-    });
+    probe_b(&mut w, closed());
+    w.reports("c", only_observes_b);
     w.run_with(&[C], timing::UNATTENDED_LIMIT + secs(2));
     assert_eq!(w.targets(), "aba");
     w
@@ -55,4 +70,53 @@ fn a_table_crosses_a_cut_if_its_member_is_known_to_serve_nobody() {
         w.run_with(&[C], ms(20));
         assert_eq!(w.targets(), "aaa");
     }
+}
+
+#[test]
+fn the_last_probes_of_a_lost_observer_hold_no_table() {
+    let mut w = World::zonal_with(|setup| setup.members.extend([member("d", 70), member("e", 60)]));
+    let (d, e) = (Incarnation(4), Incarnation(5));
+    ["d", "e"].into_iter().for_each(|who| w.reports(who, dead));
+    w.lead(1);
+    w.settle();
+    probe_b(&mut w, closed());
+    w.reports("c", only_observes_b);
+    w.run_with(&[C, d, e], secs(2));
+    assert_eq!(w.targets(), "aba");
+    w.run_with(&[d, e], timing::ABSENCE_MIN + ms(20));
+    assert_eq!(w.targets(), "aaa");
+}
+
+#[test]
+fn a_closed_peer_port_alone_bars_no_member() {
+    for (service_ports, targets) in [(open(), "aaa"), (closed(), "aba")] {
+        let mut w = World::in_zones();
+        probe_b(&mut w, service_ports);
+        let heard = Contact { serves: Some(false), ports: open(), ..Contact::default() };
+        w.reports("c", |peer| {
+            dead(peer);
+            peer.contacts = [(name("b"), heard)].into();
+        });
+        w.run_with(&[C], secs(2));
+        assert_eq!(w.targets(), targets, "{service_ports:?}");
+    }
+}
+
+#[test]
+fn a_table_crosses_a_cut_if_its_haproxy_is_dead_and_ec2_refuses_the_other_member() {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    probe_b(&mut w, closed());
+    let heard = Contact { serves: Some(false), has_failed: true, ..Contact::default() };
+    w.reports("c", |peer| peer.contacts = [(name("b"), heard)].into());
+    let refusal =
+        CloudError::Other { action: "ReplaceRoute", code: "IncorrectState".into(), message: String::new() };
+    for _ in 0..2 {
+        w.run_with(&[C], ms(1_500));
+        assert_eq!(w.air[0].0.eni, eni("eni-c"));
+        w.finish(&Outcome::Refused(refusal.clone()));
+    }
+    w.hands.swap = true;
+    w.run_with(&[C], secs(1));
+    assert_eq!(w.targets(), "aac");
 }

@@ -232,6 +232,10 @@ pub const PORT_PROBE_MISSES: u32 = 3;
 /// A member's port counts as unreachable only after the members that probe it have found it closed for this long.
 pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 
+/// How long a failback waits for a member to judge a service port that the probes do not reach. The member first has to
+/// list its ports, and afterwards to report the verdict.
+pub(super) const PORT_VERDICT_WAIT: Duration = UNREACHABLE_LIMIT.saturating_mul(2);
+
 /// A member may take over the clients of an unreachable member, and then become unreachable itself. If that happens
 /// within this time and the first member has recovered, we assume that the fault follows the clients from host to host.
 pub(super) const FOLLOWING_FAULT_PERIOD: Duration = Duration::from_secs(600);

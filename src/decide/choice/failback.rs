@@ -9,7 +9,7 @@ use super::capability::Coverage;
 use super::leaving::{Choice, HandoverPlan, Waits};
 use super::members::MemberState;
 use crate::decide::backoff::Backoff;
-use crate::decide::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST};
+use crate::decide::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST, PORT_VERDICT_WAIT};
 use crate::ledger::{Cause, Reason};
 use crate::model::{Name, Time};
 use crate::mutant::{self, Mutant};
@@ -54,6 +54,8 @@ impl Facts<'_> {
         let is_urgent = failures == 0 && self.has_elastic_ips(&to);
         let wait =
             if is_urgent { Duration::ZERO } else { return_wait(self.settings.tunable.min_hold, failures) };
+        // A restarted member reports no closed port until it has had the time to judge its ports.
+        let wait = if self.has_doubtful_port(&to) { wait.max(PORT_VERDICT_WAIT) } else { wait };
         match wait.saturating_sub(self.now.since(since)) {
             Duration::ZERO => Choice::Give(HandoverPlan { to, filter: TargetFilter::Fit, reason }),
             left => Choice::Wait(Waits { to, left, reason: reason.text }),
@@ -90,7 +92,7 @@ impl Facts<'_> {
             return None;
         }
         let to = self.best_where(&TargetFilter::Fit, |member| {
-            member.notice().is_none() && !member.has_closed_port() && self.would_keep_the_vip(member)
+            member.notice().is_none() && self.would_keep_the_vip(member)
         })?;
         let me = self.me();
         let (ours, theirs) = (self.members.local.agreed.priority, self.members.get(&to)?.agreed.priority);
@@ -102,9 +104,10 @@ impl Facts<'_> {
 
     /// Returns true if `member` is likely to keep the VIP after a failback. It would hand the VIP straight back if its
     /// host is about to go down, or if it lacks a permission that we have. With a disk problem, it might lose the
-    /// election.
+    /// election. With a closed service port, it would lose clients that we serve.
     fn would_keep_the_vip(&self, member: &MemberState<'_>) -> bool {
         member.coverage() == Coverage::Full
+            && !member.has_closed_port()
             && !self.is_denied_more(member)
             && member.disk().is_none()
             && !member.outlook().is_leaving()

@@ -191,6 +191,14 @@ impl Reachability {
 }
 
 impl Facts<'_> {
+    /// Returns true if no probe reaches member `name` on a port that should be open: the port was open there before, or
+    /// is open on the local member. A member that has listed no ports yet is not reached on any.
+    pub(super) fn has_doubtful_port(&self, name: &Name) -> bool {
+        let open_here = self.members.contacts_with(self.me()).flat_map(|contact| contact.ports.open.iter());
+        let closed_there = self.members.contacts_with(name).flat_map(|contact| contact.ports.closed.iter());
+        open_here.chain(closed_there).any(|port| !self.is_open_on(name, port))
+    }
+
     /// Counts the members that cannot reach `port` on this host, but can reach another member.
     fn sound_observers(&self, port: u16) -> usize {
         let is_sound = |report: &&Peer| {
@@ -211,9 +219,12 @@ impl Facts<'_> {
     fn is_open_elsewhere(&self, port: u16) -> bool {
         let mut others =
             self.members.others.iter().filter(|member| !member.agreed.witness).map(MemberState::name);
-        others.any(|name| {
-            self.members.contacts_with(name).any(|contact| self.is_reached(name, contact.ports, port))
-        })
+        others.any(|name| self.is_open_on(name, port))
+    }
+
+    /// Like `is_reached`, for the probes of all members.
+    fn is_open_on(&self, name: &Name, port: u16) -> bool {
+        self.members.contacts_with(name).any(|contact| self.is_reached(name, contact.ports, port))
     }
 
     /// Returns true if `probed` shows that `port` is open on member `name`. If `name` does not use that port, any open

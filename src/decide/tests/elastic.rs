@@ -255,6 +255,53 @@ fn the_leadership_returns_to_the_member_that_serves_the_elastic_ip() {
     );
 }
 
+/// The probes reach the owner on the ports 80 and 443. b has been fit for a second, lists the ports `listed`, and has no
+/// verdict on them yet. With `failback`, b also has the highest priority.
+fn after_restart_of_b(failback: bool, listed: &[u16], open: &[u16], closed: &[u16]) -> World {
+    let set = |ports: &[u16]| ports.iter().copied().collect();
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    w.event(Event::Configured(Tunable { failback, ..super::reload::as_it_is(&w) }));
+    w.raft(|view| view.nodes.get_mut(&B).expect("a member").priority = 200);
+    let of_owner = Contact { ports: Ports { open: set(&[80, 443]), closed: set(&[]) }, ..Contact::default() };
+    w.peer("c", |peer| (peer.assigns_elastic_ips, peer.contacts) = (true, [(name("a"), of_owner)].into()));
+    let ports = [(name("b"), Ports { open: set(open), closed: set(closed) })].into();
+    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+    b_reports(&mut w, |peer| {
+        peer.service_ports = listed.iter().map(|port| (SECONDARY_OF_B, *port).into()).collect();
+    });
+    w.run(secs(1));
+    assert_eq!(w.associations(), 0);
+    w
+}
+
+#[test]
+fn the_leadership_returns_at_once_only_to_ports_that_answer() {
+    for failback in [false, true] {
+        let returns = |listed: &[u16], open: &[u16], closed: &[u16]| {
+            after_restart_of_b(failback, listed, open, closed).transfers().contains(&B)
+        };
+        assert!(returns(&[80, 443], &[80, 443], &[]));
+        assert!(returns(&[443], &[443], &[]), "only the owner uses port 80");
+        assert!(!returns(&[443, 9000], &[443], &[9000]), "port 9000 has closed");
+        assert!(!returns(&[80, 443], &[443], &[]), "port 80 has never answered");
+        assert!(!returns(&[], &[], &[]), "b has not listed its ports yet");
+    }
+}
+
+#[test]
+fn the_verdict_on_a_doubtful_port_decides_whether_the_leadership_returns() {
+    for (closure, returns) in
+        [(None, true), (Some(Closure::Vetoed), true), (Some(Closure::Unconfirmed), false)]
+    {
+        let mut w = after_restart_of_b(false, &[80, 443], &[443], &[80]);
+        w.run(timing::UNREACHABLE_LIMIT);
+        assert_eq!(w.transfers(), []);
+        b_reports(&mut w, |peer| peer.closure = closure);
+        w.run(timing::UNREACHABLE_LIMIT);
+        assert_eq!(w.transfers().contains(&B), returns, "{closure:?}");
+    }
+}
+
 #[test]
 fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wrong() {
     for is_wrong in [true, false] {

@@ -494,6 +494,10 @@ pub enum Refusal {
     NotThere(Name, String, String),
     #[error("at {0} answers {1}, not {2}")]
     AnotherThere(String, String, Name),
+    #[error(
+        "{0} runs a version of vipd before 0.3, which cannot read the log of a group with zonal routing or Elastic IPs: upgrade vipd on {0}"
+    )]
+    TooOld(String),
     #[error("the change of the members did not finish: {0}")]
     Unchanged(String),
 }
@@ -535,6 +539,7 @@ impl Refusal {
             | Refusal::Changing
             | Refusal::NotThere(..)
             | Refusal::AnotherThere(..)
+            | Refusal::TooOld(_)
             | Refusal::NoQuorum => true,
             Refusal::CalledOff(..)
             | Refusal::NotInTime(..)
@@ -615,6 +620,7 @@ impl Refusal {
             Refusal::AnotherThere(..) => {
                 "compare the address with the file of the member that you mean; if its host was in another group that has ended, empty its data_dir first"
             }
+            Refusal::TooOld(_) => "repeat the request after the upgrade",
             Refusal::Unchanged(_) => {
                 "vipctl member list shows the members; keep every host until it shows no change under way, and then you may repeat the request"
             }

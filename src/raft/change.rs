@@ -11,6 +11,7 @@ use openraft::vote::RaftLeaderId as _;
 
 use super::Shared;
 use super::form::hello;
+use super::join::check_version;
 use super::types::{Node, Raft, RaftMetrics, TypeConfig};
 use crate::clock;
 use crate::decide::{Change, Refusal};
@@ -186,7 +187,9 @@ async fn wait_for(shared: &Shared, member: &Member, until: Time) -> Result<Incar
 /// Adds the incarnation `id` of `member` as a learner, which receives the log.
 async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -> Result<(), Refusal> {
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
-    add_learner(shared, id, Node::from(member), until.since(clock::now()).max(CATCH_UP_WAIT)).await?;
+    let node = Node::from(member);
+    check_version(shared, &node, None).await?;
+    add_learner(shared, id, node, until.since(clock::now()).max(CATCH_UP_WAIT)).await?;
     // Remove stale learners with the same name. A stale learner is left behind when a learner's data directory is
     // wiped, and nothing else would remove it.
     let of_name = shared.nodes().into_iter().filter(|(_, node)| node.name == member.name.as_str());
@@ -219,7 +222,7 @@ pub(super) async fn add_learner(
 }
 
 fn no_match(patience: Duration) -> Refusal {
-    Refusal::Unchanged(format!("the newcomer did not catch up within {patience:?}"))
+    Refusal::Unchanged(format!("the newcomer did not catch up within {patience:.0?}"))
 }
 
 /// Sends `Hello` to `member`. Returns the member's incarnation, or the reason why the member is not ready yet.

@@ -60,7 +60,7 @@ pub enum StrayKind {
     /// The host asks to join under the name of a running member, but has a different data directory. It may be a
     /// replacement that was started too early, or a clone that has restarted with an empty directory.
     Namesake,
-    /// The host is at the member's address and asks to join, but its version cannot read the group's log.
+    /// The host asks to join, or an operator has tried to add it, but its version cannot read the group's log.
     TooOld,
 }
 

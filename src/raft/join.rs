@@ -56,10 +56,6 @@ pub(super) enum JoinError {
     OldLives(String, u128),
     #[error("without {0} the other members have no majority: start them, or wait until they answer")]
     NoMajorityWithout(String),
-    #[error(
-        "{0} runs a version of vipd before 0.3, which cannot read the log of a group with zonal routing or Elastic IPs: upgrade vipd on {0}"
-    )]
-    TooOld(String),
     #[error("another membership change is under way")]
     Busy,
     #[error("{0}")]
@@ -81,6 +77,17 @@ fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     }
 }
 
+/// Builds the error for a newcomer whose name the group does not know. If an operator has just failed to add the newcomer
+/// because of its version, the error says so.
+fn not_a_member(shared: &Shared, name: String) -> JoinError {
+    let strays = shared.clones.strays(clock::now());
+    if strays.iter().any(|stray| stray.member == name && stray.kind == StrayKind::TooOld) {
+        Refusal::TooOld(name).into()
+    } else {
+        JoinError::NoMember(name)
+    }
+}
+
 /// Handles a join request by adding the newcomer to the group. This member must be the leader, and the newcomer must
 /// answer at the address recorded in the membership. `from` is the source address of the request.
 pub(super) async fn admit(
@@ -94,7 +101,7 @@ pub(super) async fn admit(
     let of_name: Vec<(Incarnation, Node)> =
         shared.nodes().into_iter().filter(|(_, node)| node.name == name).collect();
     let voter = of_name.iter().find(|(id, _)| change::is_voter(shared, *id));
-    let Some((_, node)) = voter.or(of_name.first()) else { return Err(JoinError::NoMember(name)) };
+    let Some((_, node)) = voter.or(of_name.first()) else { return Err(not_a_member(shared, name)) };
     let old: BTreeSet<Incarnation> = of_name.iter().map(|(id, _)| *id).filter(|id| *id != newcomer).collect();
     if old.is_empty() {
         // There is no old incarnation to replace. If an operator added this learner, the operator also has to promote
@@ -111,10 +118,7 @@ pub(super) async fn admit(
         }
         Ok(_) | Err(_) => return Err(not_there(name, node.peer.clone(), from)),
     }
-    if shared.applied.borrow().ledger.all_upgraded && is_before_0_3(shared, node).await {
-        shared.clones.note_refused(&name, from, StrayKind::TooOld, clock::now());
-        return Err(JoinError::TooOld(name));
-    }
+    check_version(shared, node, from).await?;
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| JoinError::Busy)?;
     for id in &old {
         let silent = clock::now().since(silent_since(shared, *id));
@@ -146,6 +150,15 @@ fn silent_since(shared: &Shared, id: Incarnation) -> Time {
     let contacts = &shared.contacts;
     let as_follower = shared.clones.last_answer(id).unwrap_or(contacts.started()).min(contacts.led_since());
     contacts.last_answer(id).unwrap_or_default().max(as_follower)
+}
+
+/// Refuses a newcomer that cannot read this group's log, and records the refusal for `status`.
+pub(super) async fn check_version(shared: &Shared, node: &Node, from: Option<IpAddr>) -> Result<(), Refusal> {
+    if shared.applied.borrow().ledger.all_upgraded && is_before_0_3(shared, node).await {
+        shared.clones.note_refused(&node.name, from, StrayKind::TooOld, clock::now());
+        return Err(Refusal::TooOld(node.name.clone()));
+    }
+    Ok(())
 }
 
 /// Returns true if the newcomer runs a version before 0.3. Join requests carry no version number, so the leader finds

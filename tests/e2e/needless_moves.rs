@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crate::clients::Expect as _;
 use crate::elastic::PUBLIC;
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, holds, until};
+use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
+use crate::probes::contacts;
 use crate::relay::end_later;
 use crate::status::others;
 use crate::upgrade::released;
@@ -64,6 +65,48 @@ fn restarts_of_vipd_move_no_elastic_ip_with_zonal_routing() {
     restarts_keep_the_elastic_ips("keepzonal", "zonal");
 }
 
+#[test]
+fn the_leadership_does_not_return_to_a_closed_port() {
+    let lab =
+        Lab::up_with("backclosed", &[&["--elastic-ips", "1", "--no-vipd"], &PATIENT_CHECK[..]].concat());
+    for member in MEMBERS {
+        let path = lab.dir.join(member).join("haproxy.cfg");
+        let config = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(path, config.replace("frontend vip\n", "frontend vip\n    bind :8081\n")).unwrap();
+        lab.ok(&["kill", member, "--only", "haproxy"]);
+        lab.ok(&["start", member, "--only", "haproxy"]);
+        lab.ok(&["start", member, "--only", "vipd"]);
+    }
+    let first = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
+    lab.all_probes_answer();
+    // The Elastic IP's clients use only the port that stays open, so they need no move.
+    let target = format!("{}:8081", PUBLIC[0]);
+    until("the Elastic IP has arrived", BOUND, || lab.get("internet", &target, "/"));
+    let public = lab.clients_from("internet", &target, 5);
+
+    lab.ok(&["stop", &first, "--only", "vipd"]);
+    lab.drop_arriving(&first, "tcp dport 8080");
+    let overlay = format!("{VIP}:8080");
+    let (_, second) = until("another member serves", BOUND, || lab.get("client", &overlay, "/"));
+    until("the probes have found the closed port", BOUND, || {
+        let (_, status) = lab.vipctl_json(second.trim(), &["status"]);
+        holds(contacts(&status).filter(|contact| contact["closed_ports"][0] == 8080).count() == 2, || {
+            status.to_string()
+        })
+    });
+    lab.ok(&["start", &first, "--only", "vipd"]);
+    until("the restarted member has judged its port", BOUND, || {
+        assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
+        let status = lab.status(&first)?;
+        holds(status.has("probes-fail", &first), || format!("{status:?}"))
+    });
+    assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
+
+    lab.inside(&first, &["nft", "delete table inet host"]);
+    lab.client_reaches(&first);
+    public.end().unwrap().assert_none_broke("another port is closed");
+}
+
 /// Makes `host` drop every packet from the zone of `member`, whether that member or a client has sent it.
 fn cut_off_from_zone(lab: &Lab, host: &str, member: &str) {
     let zone = MEMBERS.iter().position(|name| *name == member).unwrap() + 1;
@@ -104,9 +147,9 @@ fn a_zone_behind_a_cut_keeps_its_haproxy_when_its_vipd_dies() {
     lab.ok(&["kill", silent, "--only", "vipd"]);
     until("both other members miss it", BOUND, || {
         let (_, status) = lab.vipctl_json(&owner, &["status"]);
-        let members = status["members"].as_array().into_iter().flatten();
-        let contacts = members.flat_map(|member| member["contacts"].as_array().into_iter().flatten());
-        holds(contacts.filter(|contact| contact["missed"] == true).count() == 2, || status.to_string())
+        holds(contacts(&status).filter(|contact| contact["missed"] == true).count() == 2, || {
+            status.to_string()
+        })
     });
     end_later(held).assert_none_broke("vipd dies behind a cut");
     lab.zone_reaches(silent, silent);
@@ -130,4 +173,25 @@ fn a_host_that_is_too_old_to_join_is_told_so() {
         let is_told = problems.iter().any(|problem| problem.contains(why)) && lab.vipd_log(old).contains(why);
         holds(is_told, || format!("{problems:?}"))
     });
+}
+
+#[test]
+fn an_operator_cannot_add_a_host_that_is_too_old() {
+    let lab = Lab::up_with_a_newcomer("addold", &["--routing", "zonal"]);
+    lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal");
+    lab.ok(&["kill", "az-d", "--only", "vipd"]);
+    std::fs::remove_dir_all(lab.dir.join("az-d").join("data")).unwrap();
+    lab.configure(&["az-d:vip.routing="]);
+    lab.ok(&["install", "az-d", released("0.2").to_str().unwrap()]);
+    lab.ok(&["start", "az-d", "--only", "vipd"]);
+    let owner = lab.status("az-a").unwrap().owner.unwrap();
+    lab.says("az-d", "it asks to join", |s| s.problems.iter().any(|problem| problem.contains("member add")));
+    let why = "az-d runs a version of vipd before 0.3";
+    for change in [&["add"][..], &["replace", others(&owner)[0]]] {
+        let (code, answer) =
+            lab.member_verb(&owner, &[change, &["az-d", "--peer", "10.0.4.10:7400"]].concat());
+        assert!(code == 4 && answer.to_string().contains(why), "{change:?} exits with {code}: {answer}");
+    }
+    lab.logs("az-d", why);
+    assert_eq!(lab.status(&owner).unwrap().members.len(), MEMBERS.len());
 }

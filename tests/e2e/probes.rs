@@ -8,14 +8,18 @@ use vipd::decide::timing::PORT_PROBE_INTERVAL;
 use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
 use crate::status::others;
 
+/// What each member in `status` knows of each other one.
+pub fn contacts(status: &serde_json::Value) -> impl Iterator<Item = &serde_json::Value> {
+    let members = status["members"].as_array().into_iter().flatten();
+    members.flat_map(|member| member["contacts"].as_array().into_iter().flatten())
+}
+
 impl Lab {
     /// Waits until every member has reached the service port of every other one.
     pub fn all_probes_answer(&self) {
         until("all probes are answered", BOUND, || {
             let (_, status) = self.vipctl_json("az-a", &["status"]);
-            let members = status["members"].as_array().into_iter().flatten();
-            let contacts = members.flat_map(|member| member["contacts"].as_array().into_iter().flatten());
-            holds(contacts.filter(|contact| contact["open_ports"][0] == 8080).count() == 6, || {
+            holds(contacts(&status).filter(|contact| contact["open_ports"][0] == 8080).count() == 6, || {
                 status.to_string()
             })
         });

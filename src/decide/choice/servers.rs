@@ -168,8 +168,11 @@ impl Facts<'_> {
     }
 
     /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
-    /// member, but others can. The clients in that zone would then be unable to reach `name`.
+    /// member, but others can. The clients in that zone would then be unable to reach `name`, unless it is in their zone.
     fn is_cut_off_from(&self, name: &Name, locals: &[Name]) -> bool {
+        if locals.contains(name) {
+            return false;
+        }
         locals.iter().any(|local| {
             let contact = self.members.contact(name, local);
             // If the vipd of `local` is down, only the probes of its service ports can show the broken link.
@@ -179,10 +182,10 @@ impl Facts<'_> {
         })
     }
 
-    /// Like `is_cut_off_from`, but also requires that `name` is outside the zone and reaches no service port there. A
-    /// closed peer port alone says too little about the clients' path to rule a member out.
+    /// Like `is_cut_off_from`, but also requires that `name` reaches no service port in the zone. A closed peer port
+    /// alone says too little about the clients' path to rule a member out.
     fn is_out_of_reach(&self, name: &Name, locals: &[Name]) -> bool {
-        let has_path = |local: &Name| local == name || self.members.contact(name, local).ports.is_any_open();
+        let has_path = |local: &Name| self.members.contact(name, local).ports.is_any_open();
         self.is_cut_off_from(name, locals)
             && !locals.iter().any(has_path)
             && !mutant::on(Mutant::StayBehindCut)

@@ -88,7 +88,7 @@ fn the_last_probes_of_a_lost_observer_hold_no_table() {
 }
 
 #[test]
-fn a_closed_peer_port_alone_bars_no_member() {
+fn a_member_is_barred_only_if_its_probes_fail_too() {
     for (service_ports, targets) in [(open(), "aaa"), (closed(), "aba")] {
         let mut w = World::in_zones();
         probe_b(&mut w, service_ports);
@@ -118,5 +118,22 @@ fn a_table_crosses_a_cut_if_its_haproxy_is_dead_and_ec2_refuses_the_other_member
     }
     w.hands.swap = true;
     w.run_with(&[C], secs(1));
+    assert_eq!(w.targets(), "aac");
+}
+
+/// After the loss of b's host, the owner's probes fail a moment before those of c. That looks like a cut.
+#[test]
+fn a_member_is_never_cut_off_from_its_own_zone() {
+    let mut w = World::zonal_with(|setup| {
+        setup.members[0].zone = Some("zb".into());
+        setup.tunable.table_zones.insert(table("rtb-1"), Some(name("zb")));
+    });
+    w.lead(1);
+    w.settle();
+    assert_eq!(w.targets(), "abc");
+    probe_b(&mut w, closed());
+    let contact = Contact { ports: open(), ..Contact::default() };
+    w.reports("c", |peer| peer.contacts = [(name("b"), contact)].into());
+    w.run_with(&[C], ms(300));
     assert_eq!(w.targets(), "aac");
 }

@@ -54,8 +54,10 @@ impl Facts<'_> {
         let is_urgent = failures == 0 && self.has_elastic_ips(&to);
         let wait =
             if is_urgent { Duration::ZERO } else { return_wait(self.settings.tunable.min_hold, failures) };
-        // A restarted member reports no closed port until it has had the time to judge its ports.
-        let wait = if self.has_doubtful_port(&to) { wait.max(PORT_VERDICT_WAIT) } else { wait };
+        // A restarted member reports no closed port until it has had the time to judge its ports. Wait for that
+        // verdict, unless our own clients may be failing meanwhile.
+        let needs_verdict = self.has_doubtful_port(&to) && !self.members.local.has_closed_port();
+        let wait = if needs_verdict { wait.max(PORT_VERDICT_WAIT) } else { wait };
         match wait.saturating_sub(self.now.since(since)) {
             Duration::ZERO => Choice::Give(HandoverPlan { to, filter: TargetFilter::Fit, reason }),
             left => Choice::Wait(Waits { to, left, reason: reason.text }),
@@ -80,7 +82,10 @@ impl Facts<'_> {
             return None;
         }
         let to = self.best_where(&TargetFilter::Fit, |member| {
-            self.has_elastic_ips(member.name()) && self.would_keep_the_vip(member)
+            // If both members have a closed port, we cannot tell which port matters. The return then restores what
+            // the clients had before the election.
+            let is_no_worse = member.has_closed_port() <= self.members.local.has_closed_port();
+            self.has_elastic_ips(member.name()) && is_no_worse && self.would_keep_the_vip(member)
         })?;
         let reason = Cause::Failback.reason(self.me(), &format!("{to} serves the Elastic IPs"));
         Some((to, reason))
@@ -92,7 +97,7 @@ impl Facts<'_> {
             return None;
         }
         let to = self.best_where(&TargetFilter::Fit, |member| {
-            member.notice().is_none() && self.would_keep_the_vip(member)
+            member.notice().is_none() && !member.has_closed_port() && self.would_keep_the_vip(member)
         })?;
         let me = self.me();
         let (ours, theirs) = (self.members.local.agreed.priority, self.members.get(&to)?.agreed.priority);
@@ -104,10 +109,9 @@ impl Facts<'_> {
 
     /// Returns true if `member` is likely to keep the VIP after a failback. It would hand the VIP straight back if its
     /// host is about to go down, or if it lacks a permission that we have. With a disk problem, it might lose the
-    /// election. With a closed service port, it would lose clients that we serve.
+    /// election.
     fn would_keep_the_vip(&self, member: &MemberState<'_>) -> bool {
         member.coverage() == Coverage::Full
-            && !member.has_closed_port()
             && !self.is_denied_more(member)
             && member.disk().is_none()
             && !member.outlook().is_leaving()

@@ -303,6 +303,22 @@ fn the_verdict_on_a_doubtful_port_decides_whether_the_leadership_returns() {
 }
 
 #[test]
+fn the_leadership_returns_to_a_closed_port_if_the_owner_has_one_too() {
+    let mut w = after_restart_of_b(false, &[443, 9000], &[443], &[9000]);
+    b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
+    let closed = |port: u16| Ports { closed: [port].into_iter().collect(), ..Ports::default() };
+    w.event(Event::Probed(ProbeView {
+        own_ports: vec![(SECONDARY, 443).into()],
+        ports: [(name("b"), Ports { open: [443].into_iter().collect(), ..closed(9000) })].into(),
+        used: Some(PortUse::default()),
+    }));
+    let of_owner = Contact { ports: closed(443), ..Contact::default() };
+    w.peer("c", |peer| (peer.assigns_elastic_ips, peer.contacts) = (true, [(name("a"), of_owner)].into()));
+    w.run(timing::UNREACHABLE_LIMIT + ms(200));
+    assert_eq!((w.transfers().first(), w.cause()), (Some(&B), crate::ledger::Cause::Failback));
+}
+
+#[test]
 fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wrong() {
     for is_wrong in [true, false] {
         let mut w = served_by_b(|peer| peer.health = Health::Unhealthy("down".into()));

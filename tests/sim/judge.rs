@@ -116,7 +116,7 @@ impl World {
         self.are_answered(&self.around.ec2.routes())
     }
 
-    fn are_answered(&self, routes: &RouteMap) -> bool {
+    pub fn are_answered(&self, routes: &RouteMap) -> bool {
         routes.iter().all(|(route, seen)| self.is_answered(route, seen))
     }
 

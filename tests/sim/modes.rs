@@ -78,6 +78,18 @@ fn clients_are_served_in_gray_failures() {
 }
 
 #[test]
+fn troubled_transfers_keep_clients_served() {
+    let stories = [Notice::TransferFails, Notice::ThereAndBack, Notice::SlowRoundTrips];
+    hold_in_each_mode(&stories.map(findings::story_plan));
+}
+
+#[test]
+fn the_group_recovers_from_faults_of_the_owners_host() {
+    let stories = [Notice::OwnerReboots, Notice::OwnerIsDeposed, Notice::DiskHangs];
+    hold_in_each_mode(&stories.map(findings::story_plan));
+}
+
+#[test]
 fn failing_failbacks_get_rarer() {
     hold_in_each_mode(&[findings::failing_failbacks()]);
 }

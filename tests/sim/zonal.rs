@@ -108,7 +108,7 @@ impl World {
         (0..self.seats.len()).for_each(|seat| self.around.ec2.reach(seat, Reach::No));
     }
 
-    fn has_route_to(&self, seat: usize) -> bool {
+    pub fn has_route_to(&self, seat: usize) -> bool {
         self.around.ec2.routes().values().any(|seen| seat_behind(seen) == Some(seat))
     }
 

@@ -399,14 +399,33 @@ impl World {
         let target = (owner + 1) % self.seats.len();
         self.act(Act::Transfer { via: owner, to: Some(target) });
         self.pass(true_now() + lease * 10).await;
-        if self.routed_to() != Some(target) {
+        if !self.has_taken_over(target) {
             return Err((
                 SERVED,
                 format!("after a transfer to {target} the routes lead to {:?}", self.routed_to()),
             ));
         }
         self.act(Act::Crash { seat: target, unsaved: Unsaved::Lost, profile: None });
-        self.until_served_within(lease * 25).await
+        let limit = lease * 25;
+        if self.around.setup.elastic_ips == 0 {
+            return self.until_served_within(limit).await;
+        }
+        // Packets may take longer than `limit` to follow an association, so the limit applies to what EC2 shows.
+        self.pass(true_now() + limit).await;
+        if !self.all_are_answered() {
+            return Err((SERVED, format!("after {limit:?} EC2 shows {:?}", self.around.ec2.routes())));
+        }
+        self.pass(self.around.ec2.settles_at().max(true_now())).await;
+        self.served().map_err(|why| (SERVED, why))?;
+        self.until_served_within(limit).await
+    }
+
+    /// Whether a transfer to `target` is complete. With zonal routing it moves only the permit.
+    fn has_taken_over(&self, target: usize) -> bool {
+        match self.routing {
+            Routing::Single => self.routed_to() == Some(target),
+            Routing::Zonal => self.permitted() == Some(target),
+        }
     }
 
     /// Reads lag by 12 s. The VIP moves away and soon back, and EC2 throttles the first swaps of the way back.
@@ -417,7 +436,7 @@ impl World {
         self.around.ec2.afflict_reads(ReadTrouble::Stale(lag));
         self.act(Act::Transfer { via: first, to: Some(second) });
         self.pass(true_now() + ms(2_500)).await;
-        assert_eq!(self.routed_to(), Some(second), "the VIP has moved away");
+        assert!(self.has_taken_over(second), "the first transfer is complete");
         self.around.ec2.throttle_next(TABLES.len());
         self.act(Act::Transfer { via: second, to: Some(first) });
         // Both members work, so the clients need never wait.
@@ -451,6 +470,9 @@ impl World {
         self.begin_all(owner, &[Gray::Disk(1, DiskTrouble::Slow(ms(10)))]).await?;
         self.pass(true_now() + HEARD_OF).await;
         let (moved_at, term) = (self.moved_at(), self.around.referee.newest_term());
+        // With zonal routing the frozen target loses its own tables, but not its Elastic IPs.
+        let (mut leaving, changes) = (self.around.ec2.routes(), self.around.ec2.changes());
+        leaving.retain(|route, seen| !route.is_elastic() && seat_behind(seen) == Some(target));
         self.act(Act::Transfer { via: owner, to: Some(target) });
         // The target has to acknowledge the handover before the transfer is triggered.
         let end = true_now() + HEARD_OF;
@@ -462,7 +484,15 @@ impl World {
         if self.around.referee.newest_term() > term {
             self.around.referee.count("election after a failed transfer");
         }
-        if self.moved_at() == moved_at && self.permitted() == Some(owner) {
+        let routes = self.around.ec2.routes();
+        let have_stayed = match self.routing {
+            Routing::Single => self.moved_at() == moved_at,
+            Routing::Zonal => {
+                let left = leaving.iter().filter(|(route, seen)| routes[*route] != **seen).count();
+                self.around.ec2.changes() - changes == left as u64
+            }
+        };
+        if have_stayed && self.permitted() == Some(owner) {
             return Ok(());
         }
         Err((GIVEN_BACK, format!("{owner} owned the VIP, and {:?} does now", self.permitted())))
@@ -476,8 +506,12 @@ impl World {
             self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
         }
         self.act(Act::Start { seat: owner });
+        // Without a majority no route moves, so with zonal routing the other zones stay unserved.
+        let mut own_routes = self.around.ec2.routes();
+        own_routes.retain(|_, seen| self.routing == Routing::Single || seat_behind(seen) == Some(owner));
+        assert!(!own_routes.is_empty(), "the owner has clients");
         let end = true_now() + SERVED_WITHIN;
-        while !self.all_are_answered() {
+        while !self.are_answered(&own_routes) {
             if true_now() >= end {
                 return Err((ADDS_ADDRESS, format!("not within {SERVED_WITHIN:?}")));
             }
@@ -494,7 +528,7 @@ impl World {
         self.begin_all(owner, &[Gray::Cut(0, 1), Gray::Cut(0, 2)]).await?;
         self.pass(true_now() + ms(20_000)).await;
         match self.seats[owner].repairs() - before {
-            0 if self.routed_to() != Some(owner) => Ok(()),
+            0 if !self.has_route_to(owner) => Ok(()),
             repairs => {
                 Err((NO_REPAIRS, format!("{repairs} repairs; the routes lead to {:?}", self.routed_to())))
             }

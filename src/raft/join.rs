@@ -162,13 +162,18 @@ pub(super) async fn check_version(shared: &Shared, node: &Node, from: Option<IpA
 }
 
 /// Returns true if the newcomer runs a version before 0.3. Join requests carry no version number, so the leader finds
-/// out by sending a join request back to the newcomer. The newcomer always refuses it, and only versions 0.3 and later
-/// set `by_leader` in the refusal.
+/// out by sending a join request back to the newcomer.
 async fn is_before_0_3(shared: &Shared, node: &Node) -> bool {
     let request = shared.join_request(false);
     let call =
         shared.links.call(&node.name, &node.peer, ASK_DEADLINE, |mut c| async move { c.join(request).await });
-    call.await.is_ok_and(|answer| answer.by_leader.is_none())
+    call.await.is_ok_and(|answer| is_refusal_before_0_3(&answer))
+}
+
+/// Only versions 0.3 and later set `by_leader` in a refusal. No version sets it when it accepts the request, as a removed
+/// member does if it still believes that it leads.
+fn is_refusal_before_0_3(answer: &proto::JoinResponse) -> bool {
+    !answer.taken_in && answer.by_leader.is_none()
 }
 
 impl Shared {
@@ -271,6 +276,14 @@ mod tests {
             || answers.iter().filter_map(|(address, answer)| refusals.news(address, answer)).count();
         assert_eq!([logged(), logged()], [2, 0]);
         assert_eq!(refusals.summary(), "too many; no leader");
+    }
+
+    #[test]
+    fn only_a_refusal_shows_that_a_newcomer_is_too_old() {
+        let answer = |taken_in, by_leader| proto::JoinResponse { taken_in, by_leader, ..Default::default() };
+        assert!(is_refusal_before_0_3(&answer(false, None)));
+        assert!(!is_refusal_before_0_3(&answer(false, Some(false))));
+        assert!(!is_refusal_before_0_3(&answer(true, None)));
     }
 
     #[test]

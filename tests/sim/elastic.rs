@@ -13,7 +13,7 @@ use crate::chaos::Act;
 use crate::conditions::Conditions;
 use crate::ec2::{Reach, ReadTrouble};
 use crate::faults::hold;
-use crate::harm::NO_HARM;
+use crate::harm::{BUDGET, NO_HARM};
 use crate::invariants::associated_once::{ASSOCIATED_ONCE, READ_LAG};
 use crate::seat::{eni, seat_behind};
 use crate::stories::{Broken, Notice, none};
@@ -25,6 +25,9 @@ const FOREIGN: &str = "eipalloc-0f";
 
 /// The owner has read the routes by then: `aws.reconcile_s`, and a moment.
 pub const OWNER_HAS_READ: Duration = Duration::from_secs(11);
+
+/// Several times `policy.min_hold_s`.
+const FAILBACK_IS_DONE: Duration = Duration::from_secs(45);
 
 pub fn route(number: usize) -> RouteKey {
     RouteKey::Elastic { allocation: ELASTIC_IPS[number].parse().expect("an allocation's id") }
@@ -117,6 +120,23 @@ impl World {
         self.until_served().await
     }
 
+    /// `policy.failback` asks for an even load, so a change to zonal routing gives each member one Elastic IP. The owner's
+    /// address stays, and the other two move once.
+    pub async fn failback_spreads(&mut self) -> Result<(), Broken> {
+        self.until_home().await?;
+        self.pass(true_now() + FAILBACK_IS_DONE).await;
+        assert!(self.routed_to().is_some(), "one member serves all Elastic IPs");
+        let before = self.around.ec2.changes();
+        self.act(Act::Routing(Routing::Zonal));
+        self.pass(true_now() + FAILBACK_IS_DONE).await;
+        let moves = self.around.ec2.changes() - before;
+        let are_spread = (0..self.seats.len()).all(|seat| self.has_route_to(seat));
+        if moves != 2 || !are_spread {
+            return Err((BUDGET, format!("after {moves} moves EC2 shows {:?}", self.around.ec2.routes())));
+        }
+        self.until_served().await
+    }
+
     /// The owner serves the Elastic IPs and loses EC2. Somebody then points a route at a member without the address,
     /// which only the followers can see.
     pub async fn owner_cannot_read(&mut self) -> Result<(), Broken> {
@@ -166,6 +186,13 @@ fn a_lagging_read_starts_no_turn_when_reads_then_fail() {
 #[test]
 fn an_elastic_ip_stays_where_somebody_has_moved_it() {
     hold(8, &plan(Notice::MovedByHand));
+}
+
+#[test]
+fn zonal_routing_with_failback_spreads_the_elastic_ips_once() {
+    let mut plan = plan(Notice::FailbackSpreads);
+    plan.conditions.iter_mut().for_each(|conditions| conditions.setup.preferred = Some(0));
+    hold(8, &plan);
 }
 
 #[test]

@@ -53,7 +53,8 @@ pub enum Notice {
     Zonal(crate::zonal::Story),
     /// A trouble in which a move may harm (`needless_moves.rs`).
     Needless(crate::needless_moves::Story),
-    /// These five are in `elastic.rs`.
+    /// These six are in `elastic.rs`.
+    FailbackSpreads,
     MovedByHand,
     ReadsLagThenFail,
     AssociationsLag,
@@ -217,6 +218,7 @@ impl World {
             Notice::OwnerCannotRead => self.owner_cannot_read().await.map(|()| None),
             Notice::ElectionDuringJoin => self.election_during_join().await.map(|()| None),
             Notice::RestartDuringJoin => self.restart_during_join().await.map(|()| None),
+            Notice::FailbackSpreads => self.failback_spreads().await.map(|()| None),
             Notice::MovedByHand => self.moved_by_hand().await.map(|()| None),
             Notice::ReadsLagThenFail => self.reads_lag_then_fail().await.map(|()| None),
             Notice::ForeignIp => self.foreign_ip().await.map(|()| None),

@@ -9,7 +9,7 @@ use crate::ec2::SwapTrouble;
 use crate::elastic::ELASTIC_IPS;
 use crate::forwarding::{self, Fault};
 use crate::gray::findings;
-use crate::runner::{After, many_by};
+use crate::runner::{After, Tally, many_by};
 use crate::stories::{Notice, none};
 use crate::world::Plan;
 use crate::{chaos, moves, setting};
@@ -21,17 +21,46 @@ const MODES: [(Routing, usize); 3] =
 /// The default of `relay.limit_s`.
 const RELAY_LIMIT: Duration = Duration::from_secs(600);
 
-/// The seeds take the modes in turn, and then the plans, so a seed alone identifies a run. By default each pair runs once.
+/// A follower's failing swaps matter only if the owner is lost and that follower is elected. With zonal routing that is
+/// one seed in six.
+const SEEDS_UNTIL_EFFECT: usize = 50;
+
+/// By default each plan runs once in each mode.
 pub fn hold_in_each_mode(plans: &[Plan]) {
+    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or((MODES.len() * plans.len()) as u64);
+    hold_seeds(plans, setting("VIPD_SIM_FROM").unwrap_or(0), seeds);
+}
+
+/// Each plan comes with the kind of fault that it is about, and runs in each mode until that fault has had an effect.
+fn hold_with_effect(cases: &[(Plan, &str)]) {
+    let plans: Vec<Plan> = cases.iter().map(|(plan, _)| plan.clone()).collect();
+    let are_seeds_chosen = setting("VIPD_SIM_SEED").or(setting("VIPD_SIM_SEEDS")).is_some();
+    if are_seeds_chosen {
+        return hold_in_each_mode(&plans);
+    }
+    let pairs = MODES.len() * plans.len();
+    let mut missed = Vec::new();
+    for pair in 0..pairs {
+        let (_, kind) = cases[pair / MODES.len()];
+        let mut seeds = (pair as u64..).step_by(pairs).take(SEEDS_UNTIL_EFFECT);
+        if !seeds.any(|seed| hold_seeds(&plans, seed, 1).has_happened(kind)) {
+            missed.push((kind, MODES[pair % MODES.len()]));
+        }
+    }
+    assert!(missed.is_empty(), "faults that never happened: {missed:?}");
+}
+
+/// The seeds take the modes in turn, and then the plans, so a seed alone identifies a run.
+fn hold_seeds(plans: &[Plan], from: u64, count: u64) -> Tally {
     let plan = |seed: u64| {
         let mut plan = plans[seed as usize / MODES.len() % plans.len()].clone();
         let setup = &mut plan.conditions.get_or_insert_with(|| Conditions::none(plan.seats)).setup;
         (setup.routing, setup.elastic_ips) = MODES[seed as usize % MODES.len()];
         plan
     };
-    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or((MODES.len() * plans.len()) as u64);
-    let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], After::GoOn);
+    let tally = many_by(from, count, &plan, &[], After::GoOn);
     assert!(tally.failed.is_empty(), "{tally}");
+    tally
 }
 
 #[test]
@@ -62,31 +91,37 @@ fn an_owner_leaves_only_for_a_reason() {
 
 #[test]
 fn clients_are_served_in_gray_failures() {
-    let plans = [
-        findings::slow_leader(),
-        findings::slow_followers(600),
-        findings::failing_swaps(SwapTrouble::Unavailable),
-        findings::failing_swaps(SwapTrouble::Timeout),
-        findings::failing_swaps(SwapTrouble::NotApplied),
-        findings::futile_turns(),
-        findings::throttled_reads(),
-        findings::witness_between(),
-        findings::slow_target(findings::DISK_KNOWN_AFTER),
-        findings::half_done_in_pause(),
+    let cases = [
+        (findings::slow_leader(), "message on a slow link"),
+        (findings::slow_followers(600), "save on a slow disk"),
+        (findings::failing_swaps(SwapTrouble::Unavailable), "swap answered with 503"),
+        (findings::failing_swaps(SwapTrouble::Timeout), "swap never answered"),
+        (findings::failing_swaps(SwapTrouble::NotApplied), "swap accepted, not applied"),
+        (findings::futile_turns(), "swap rejected as invalid"),
+        (findings::throttled_reads(), "read throttled"),
+        (findings::witness_between(), "message into a lasting cut"),
+        (findings::slow_target(findings::DISK_KNOWN_AFTER), "save on a slow disk"),
+        (findings::half_done_in_pause(), "host lost in a pause"),
     ];
-    hold_in_each_mode(&plans.map(|plan| Plan { relay_limit: RELAY_LIMIT, ..plan }));
+    hold_with_effect(&cases.map(|(plan, kind)| (Plan { relay_limit: RELAY_LIMIT, ..plan }, kind)));
 }
 
 #[test]
 fn troubled_transfers_keep_clients_served() {
-    let stories = [Notice::TransferFails, Notice::ThereAndBack, Notice::SlowRoundTrips];
-    hold_in_each_mode(&stories.map(findings::story_plan));
+    hold_with_effect(&[
+        (findings::story_plan(Notice::TransferFails), "election after a failed transfer"),
+        (findings::story_plan(Notice::ThereAndBack), "EC2 throttles"),
+        (findings::story_plan(Notice::SlowRoundTrips), "bad network"),
+    ]);
 }
 
 #[test]
 fn the_group_recovers_from_faults_of_the_owners_host() {
-    let stories = [Notice::OwnerReboots, Notice::OwnerIsDeposed, Notice::DiskHangs];
-    hold_in_each_mode(&stories.map(findings::story_plan));
+    hold_with_effect(&[
+        (findings::story_plan(Notice::OwnerReboots), "crash, unsaved lost"),
+        (findings::story_plan(Notice::OwnerIsDeposed), "message into a lasting cut"),
+        (findings::story_plan(Notice::DiskHangs), "sync on a hung disk"),
+    ]);
 }
 
 #[test]

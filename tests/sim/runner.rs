@@ -175,6 +175,10 @@ impl Tally {
         }
     }
 
+    pub fn has_happened(&self, kind: &str) -> bool {
+        self.faults.get(kind).is_some_and(|count| *count > 0)
+    }
+
     /// Kinds of fault that never happened.
     pub fn missing(&self) -> Vec<&'static str> {
         let counted = self.faults.iter().filter(|(_, n)| **n == 0).map(|(kind, _)| *kind);

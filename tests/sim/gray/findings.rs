@@ -6,7 +6,7 @@ use vipd::model::Routing;
 use vipd::runtime::simulated::true_now;
 
 use super::{Gray, ONE_LINK, SERVED_WITHIN, SERVED_WITHIN_TWO, Scenario};
-use crate::chaos::Act;
+use crate::chaos::{Act, What};
 use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
@@ -76,7 +76,7 @@ fn assert_served(plan: &Plan, kind: &str) {
 }
 
 fn assert_happened(tally: &Tally, kind: &str) {
-    assert!(tally.faults.get(kind).is_some_and(|count| *count > 0), "never happened: {kind}");
+    assert!(tally.has_happened(kind), "never happened: {kind}");
 }
 
 /// No profile tolerates the leader's round trips.
@@ -428,17 +428,30 @@ impl World {
         }
     }
 
-    /// Reads lag by 12 s. The VIP moves away and soon back, and EC2 throttles the first swaps of the way back.
+    /// Reads lag by 12 s. The owner's routes move away and soon back, and EC2 throttles the first swaps of the way back.
     pub async fn there_and_back(&mut self) -> Result<(), Broken> {
         let (first, lag) = (self.until_settled().await?, ms(12_000));
         let second = (first + 1) % self.seats.len();
+        let [away, back] = match self.routing {
+            Routing::Single => {
+                [(first, second), (second, first)].map(|(via, to)| Act::Transfer { via, to: Some(to) })
+            }
+            // A transfer would move no zone's table.
+            Routing::Zonal => {
+                [What::Drain(first), What::Undrain(first)].map(|what| Act::Order { via: first, what })
+            }
+        };
         self.pass(true_now() + lag).await;
         self.around.ec2.afflict_reads(ReadTrouble::Stale(lag));
-        self.act(Act::Transfer { via: first, to: Some(second) });
+        self.act(away);
         self.pass(true_now() + ms(2_500)).await;
-        assert!(self.has_taken_over(second), "the first transfer is complete");
+        assert!(!self.has_route_to(first), "the routes have left");
+        assert!(
+            self.routing == Routing::Zonal || self.has_taken_over(second),
+            "the first transfer is complete"
+        );
         self.around.ec2.throttle_next(TABLES.len());
-        self.act(Act::Transfer { via: second, to: Some(first) });
+        self.act(back);
         // Both members work, so the clients need never wait.
         self.comes_to_rest(LONG_REST, ms(500)).await
     }

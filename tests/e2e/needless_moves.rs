@@ -67,12 +67,25 @@ fn restarts_of_vipd_move_no_elastic_ip_with_zonal_routing() {
 
 #[test]
 fn the_leadership_does_not_return_to_a_closed_port() {
-    let lab =
-        Lab::up_with("backclosed", &[&["--elastic-ips", "1", "--no-vipd"], &PATIENT_CHECK[..]].concat());
+    leadership_avoids_a_closed_port("backclosed", |_, _| {});
+}
+
+#[test]
+fn an_owner_with_a_closed_unused_port_keeps_its_clients() {
+    leadership_avoids_a_closed_port("bothclosed", |lab, owner| {
+        lab.drop_arriving(owner, "tcp dport 8082");
+        lab.says(owner, "the owner has judged its port", |s| s.has("probes-fail", owner));
+    });
+}
+
+/// The Elastic IP's server restarts vipd with the overlay clients' port closed. `afflict_owner` runs while it is away.
+fn leadership_avoids_a_closed_port(name: &str, afflict_owner: fn(&Lab, &str)) {
+    let lab = Lab::up_with(name, &[&["--elastic-ips", "1", "--no-vipd"], &PATIENT_CHECK[..]].concat());
     for member in MEMBERS {
         let path = lab.dir.join(member).join("haproxy.cfg");
         let config = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(path, config.replace("frontend vip\n", "frontend vip\n    bind :8081\n")).unwrap();
+        std::fs::write(path, config.replace("frontend vip\n", "frontend vip\n    bind :8081,:8082\n"))
+            .unwrap();
         lab.ok(&["kill", member, "--only", "haproxy"]);
         lab.ok(&["start", member, "--only", "haproxy"]);
         lab.ok(&["start", member, "--only", "vipd"]);
@@ -94,6 +107,8 @@ fn the_leadership_does_not_return_to_a_closed_port() {
             status.to_string()
         })
     });
+    let private = lab.clients_from("client", &overlay, 5);
+    afflict_owner(&lab, second.trim());
     lab.ok(&["start", &first, "--only", "vipd"]);
     until("the restarted member has judged its port", BOUND, || {
         assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
@@ -101,6 +116,7 @@ fn the_leadership_does_not_return_to_a_closed_port() {
         holds(status.has("probes-fail", &first), || format!("{status:?}"))
     });
     assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
+    private.end().unwrap().assert_none_broke("the VIP stays");
 
     lab.inside(&first, &["nft", "delete table inet host"]);
     lab.client_reaches(&first);

@@ -55,8 +55,8 @@ impl Facts<'_> {
         let wait =
             if is_urgent { Duration::ZERO } else { return_wait(self.settings.tunable.min_hold, failures) };
         // A restarted member reports no closed port until it has had the time to judge its ports. Wait for that
-        // verdict, unless our own clients may be failing meanwhile.
-        let needs_verdict = self.has_doubtful_port(&to) && !self.members.local.has_closed_port();
+        // verdict, unless the move can only help.
+        let needs_verdict = self.has_doubtful_port(&to) && !self.has_nothing_to_lose(&to);
         let wait = if needs_verdict { wait.max(PORT_VERDICT_WAIT) } else { wait };
         match wait.saturating_sub(self.now.since(since)) {
             Duration::ZERO => Choice::Give(HandoverPlan { to, filter: TargetFilter::Fit, reason }),
@@ -82,10 +82,9 @@ impl Facts<'_> {
             return None;
         }
         let to = self.best_where(&TargetFilter::Fit, |member| {
-            // If both members have a closed port, we cannot tell which port matters. The return then restores what
-            // the clients had before the election.
-            let is_no_worse = member.has_closed_port() <= self.members.local.has_closed_port();
-            self.has_elastic_ips(member.name()) && is_no_worse && self.would_keep_the_vip(member)
+            self.has_elastic_ips(member.name())
+                && self.has_no_worse_ports(member)
+                && self.would_keep_the_vip(member)
         })?;
         let reason = Cause::Failback.reason(self.me(), &format!("{to} serves the Elastic IPs"));
         Some((to, reason))

@@ -99,7 +99,7 @@ impl Facts<'_> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
         let to = self.best_by(&TargetFilter::Fit, |member| {
             let is_no_worse = member.coverage() <= self.members.local.coverage().max(Coverage::Unknown)
-                && member.has_closed_port() <= self.members.local.has_closed_port()
+                && self.has_no_worse_ports(member)
                 && !self.is_denied_more(member);
             let is_recent = self.hold_left(member.name()).is_some();
             let may_move = !is_recent || notice.outlook() == Outlook::Imminent;

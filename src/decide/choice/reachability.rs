@@ -81,6 +81,8 @@ pub struct Reachability {
     suspected: BTreeMap<u16, Suspicion>,
     /// True if at least one other member can connect to one of our service ports.
     has_open_port: bool,
+    /// The ports that have clients and answer a probe. Clients are counted only while some port is suspected.
+    served_ports: PortSet,
     /// The last peer that was unreachable while it had clients, and when we last saw it in that state. Used to detect a
     /// fault that follows the clients.
     predecessor: Option<(Name, Time)>,
@@ -97,6 +99,10 @@ impl Reachability {
 
     pub fn has_open_port(&self) -> bool {
         self.has_open_port
+    }
+
+    pub fn served_ports(&self) -> PortSet {
+        self.served_ports
     }
 
     /// The worst verdict, and its port.
@@ -125,9 +131,14 @@ impl Reachability {
             }
             Some((port, suspicion))
         };
+        let with_clients = view.used.map_or(self.served_ports, |used| used.with_clients);
+        let is_open = |port: &u16| {
+            facts.members.contacts_with(facts.me()).any(|contact| contact.ports.open.contains(*port))
+        };
         Self {
             suspected: ports.filter_map(judge).collect(),
             has_open_port: facts.members.answers_probes(facts.me()),
+            served_ports: with_clients.iter().filter(is_open).collect(),
             predecessor: losing
                 .map(|member| (member.name().clone(), facts.now))
                 .or_else(|| self.predecessor.clone()),
@@ -191,6 +202,18 @@ impl Reachability {
 }
 
 impl Facts<'_> {
+    /// Returns true if a move to `member` would take no served clients to a port that is known to be closed.
+    pub(super) fn has_no_worse_ports(&self, member: &MemberState<'_>) -> bool {
+        !member.has_closed_port() || self.has_nothing_to_lose(member.name())
+    }
+
+    /// Returns true if the local member has a closed port, and member `name` answers on every port on which we still
+    /// serve clients. Whatever else is closed there, a move can only help.
+    pub(super) fn has_nothing_to_lose(&self, name: &Name) -> bool {
+        self.members.local.has_closed_port()
+            && self.local.served_ports.iter().all(|port| self.is_open_on(name, port))
+    }
+
     /// Returns true if no probe reaches member `name` on a port that should be open: the port was open there before, or
     /// is open on the local member. A member that has listed no ports yet is not reached on any.
     pub(super) fn has_doubtful_port(&self, name: &Name) -> bool {

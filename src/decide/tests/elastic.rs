@@ -302,20 +302,44 @@ fn the_verdict_on_a_doubtful_port_decides_whether_the_leadership_returns() {
     }
 }
 
-#[test]
-fn the_leadership_returns_to_a_closed_port_if_the_owner_has_one_too() {
-    let mut w = after_restart_of_b(false, &[443, 9000], &[443], &[9000]);
-    b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
-    let closed = |port: u16| Ports { closed: [port].into_iter().collect(), ..Ports::default() };
+/// Port 9000 is closed on b, and port 443 on the owner, whose clients use the ports `with_clients`. Runs until the owner
+/// has judged its own port.
+fn with_two_closed_ports(failback: bool, verdict_of_b: Option<Closure>, with_clients: &[u16]) -> World {
+    let all_but = |closed: u16| Ports {
+        open: [80, 443, 9000].into_iter().filter(|port| *port != closed).collect(),
+        closed: [closed].into_iter().collect(),
+    };
+    let mut w = after_restart_of_b(failback, &[80, 443, 9000], &[80, 443], &[9000]);
+    b_reports(&mut w, |peer| peer.closure = verdict_of_b);
     w.event(Event::Probed(ProbeView {
-        own_ports: vec![(SECONDARY, 443).into()],
-        ports: [(name("b"), Ports { open: [443].into_iter().collect(), ..closed(9000) })].into(),
-        used: Some(PortUse::default()),
+        own_ports: [80, 443, 9000].map(|port| (SECONDARY, port).into()).into(),
+        ports: [(name("b"), all_but(9000))].into(),
+        used: Some(PortUse { with_clients: with_clients.iter().copied().collect(), ..PortUse::default() }),
     }));
-    let of_owner = Contact { ports: closed(443), ..Contact::default() };
+    let of_owner = Contact { ports: all_but(443), ..Contact::default() };
     w.peer("c", |peer| (peer.assigns_elastic_ips, peer.contacts) = (true, [(name("a"), of_owner)].into()));
     w.run(timing::UNREACHABLE_LIMIT + ms(200));
-    assert_eq!((w.transfers().first(), w.cause()), (Some(&B), crate::ledger::Cause::Failback));
+    w
+}
+
+#[test]
+fn the_leadership_returns_to_a_closed_port_if_the_owner_has_one_too() {
+    for with_clients in [&[][..], &[80], &[443]] {
+        let w = with_two_closed_ports(false, Some(Closure::Unconfirmed), with_clients);
+        assert_eq!((w.transfers().first(), w.cause()), (Some(&B), crate::ledger::Cause::Failback));
+    }
+}
+
+#[test]
+fn no_failback_takes_served_clients_to_a_closed_port() {
+    for failback in [false, true] {
+        assert_eq!(with_two_closed_ports(failback, None, &[80]).transfers().first(), Some(&B));
+        let mut w = with_two_closed_ports(failback, None, &[80, 9000]);
+        assert_eq!(w.transfers(), [], "b has no verdict yet");
+        b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
+        w.run(timing::PORT_VERDICT_WAIT * 2);
+        assert_eq!(w.transfers(), []);
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ const RELAY_LIMIT: Duration = Duration::from_secs(600);
 
 /// A follower's failing swaps matter only if the owner is lost and that follower is elected. With zonal routing that is
 /// one seed in six.
-const SEEDS_UNTIL_EFFECT: usize = 50;
+const SEEDS_UNTIL_FAULT: usize = 50;
 
 /// By default each plan runs once in each mode.
 pub fn hold_in_each_mode(plans: &[Plan]) {
@@ -31,23 +31,23 @@ pub fn hold_in_each_mode(plans: &[Plan]) {
     hold_seeds(plans, setting("VIPD_SIM_FROM").unwrap_or(0), seeds);
 }
 
-/// Each plan comes with the kind of fault that it is about, and runs in each mode until that fault has had an effect.
-fn hold_with_effect(cases: &[(Plan, &str)]) {
+/// Runs each plan in each mode until one run has all of its kinds of fault. Seeds that are chosen by hand run without that
+/// check.
+fn hold_with_faults<const N: usize>(cases: &[(Plan, [&str; N])]) {
     let plans: Vec<Plan> = cases.iter().map(|(plan, _)| plan.clone()).collect();
-    let are_seeds_chosen = setting("VIPD_SIM_SEED").or(setting("VIPD_SIM_SEEDS")).is_some();
-    if are_seeds_chosen {
+    if ["VIPD_SIM_SEED", "VIPD_SIM_SEEDS", "VIPD_SIM_FROM"].into_iter().any(|name| setting(name).is_some()) {
         return hold_in_each_mode(&plans);
     }
     let pairs = MODES.len() * plans.len();
-    let mut missed = Vec::new();
-    for pair in 0..pairs {
-        let (_, kind) = cases[pair / MODES.len()];
-        let mut seeds = (pair as u64..).step_by(pairs).take(SEEDS_UNTIL_EFFECT);
-        if !seeds.any(|seed| hold_seeds(&plans, seed, 1).has_happened(kind)) {
-            missed.push((kind, MODES[pair % MODES.len()]));
-        }
+    for first in 0..pairs {
+        let (_, kinds) = cases[first / MODES.len()];
+        let has_faults = |seed: u64| {
+            let tally = hold_seeds(&plans, seed, 1);
+            kinds.iter().all(|kind| tally.has_happened(kind))
+        };
+        let mut seeds = (first as u64..).step_by(pairs).take(SEEDS_UNTIL_FAULT);
+        assert!(seeds.any(has_faults), "never happened with the plan and mode of seed {first}: {kinds:?}");
     }
-    assert!(missed.is_empty(), "faults that never happened: {missed:?}");
 }
 
 /// The seeds take the modes in turn, and then the plans, so a seed alone identifies a run.
@@ -97,31 +97,44 @@ fn clients_are_served_in_gray_failures() {
         (findings::failing_swaps(SwapTrouble::Unavailable), "swap answered with 503"),
         (findings::failing_swaps(SwapTrouble::Timeout), "swap never answered"),
         (findings::failing_swaps(SwapTrouble::NotApplied), "swap accepted, not applied"),
-        (findings::futile_turns(), "swap rejected as invalid"),
         (findings::throttled_reads(), "read throttled"),
         (findings::witness_between(), "message into a lasting cut"),
         (findings::slow_target(findings::DISK_KNOWN_AFTER), "save on a slow disk"),
         (findings::half_done_in_pause(), "host lost in a pause"),
     ];
-    hold_with_effect(&cases.map(|(plan, kind)| (Plan { relay_limit: RELAY_LIMIT, ..plan }, kind)));
+    // A run counts as a "gray failure" only if some member could serve.
+    hold_with_faults(
+        &cases.map(|(plan, kind)| (Plan { relay_limit: RELAY_LIMIT, ..plan }, [kind, "gray failure"])),
+    );
+}
+
+#[test]
+fn futile_turns_come_to_rest() {
+    let plan = Plan { relay_limit: RELAY_LIMIT, ..findings::futile_turns() };
+    hold_with_faults(&[(plan, ["swap rejected as invalid", "rest despite a lasting trouble"])]);
 }
 
 #[test]
 fn troubled_transfers_keep_clients_served() {
-    hold_with_effect(&[
-        (findings::story_plan(Notice::TransferFails), "election after a failed transfer"),
-        (findings::story_plan(Notice::ThereAndBack), "EC2 throttles"),
-        (findings::story_plan(Notice::SlowRoundTrips), "bad network"),
+    hold_with_faults(&[
+        (findings::story_plan(Notice::TransferFails), ["election after a failed transfer"]),
+        (findings::story_plan(Notice::ThereAndBack), ["EC2 throttles"]),
+        (findings::story_plan(Notice::SlowRoundTrips), ["bad network"]),
     ]);
 }
 
 #[test]
 fn the_group_recovers_from_faults_of_the_owners_host() {
-    hold_with_effect(&[
-        (findings::story_plan(Notice::OwnerReboots), "crash, unsaved lost"),
-        (findings::story_plan(Notice::OwnerIsDeposed), "message into a lasting cut"),
-        (findings::story_plan(Notice::DiskHangs), "sync on a hung disk"),
+    hold_with_faults(&[
+        (findings::story_plan(Notice::OwnerReboots), ["crash, unsaved lost"]),
+        (findings::story_plan(Notice::OwnerIsDeposed), ["message into a lasting cut"]),
+        (findings::story_plan(Notice::DiskHangs), ["sync on a hung disk"]),
     ]);
+}
+
+#[test]
+fn an_emptied_member_joins_although_the_leader_changes() {
+    hold_in_each_mode(&[Notice::ElectionDuringJoin, Notice::RestartDuringJoin].map(findings::story_plan));
 }
 
 #[test]

@@ -22,6 +22,7 @@ pub const ADDS_ADDRESS: &str = "a restarted owner serves without a quorum";
 pub const NO_REPAIRS: &str = "a deposed owner counts no repairs";
 pub const GIVEN_BACK: &str = "a failed transfer moves nothing";
 pub const KEEPS_LEASE: &str = "a slow round trip costs no lease";
+const ORDERED_MOVE: &str = "stale reads delay no ordered move";
 const HUNG_ENDS: &str = "a member with a hung disk terminates";
 
 const SEEDS: u64 = 10;
@@ -443,17 +444,22 @@ impl World {
         };
         self.pass(true_now() + lag).await;
         self.around.ec2.afflict_reads(ReadTrouble::Stale(lag));
+        let shown_at = true_now() + lag;
         self.act(away);
         self.pass(true_now() + ms(2_500)).await;
-        assert!(!self.has_route_to(first), "the routes have left");
-        assert!(
-            self.routing == Routing::Zonal || self.has_taken_over(second),
-            "the first transfer is complete"
-        );
+        let has_arrived = self.routing == Routing::Zonal || self.has_taken_over(second);
+        if self.has_route_to(first) || !has_arrived {
+            return Err((ORDERED_MOVE, format!("the first move has left {:?}", self.around.ec2.routes())));
+        }
         self.around.ec2.throttle_next(TABLES.len());
         self.act(back);
         // Both members work, so the clients need never wait.
-        self.comes_to_rest(LONG_REST, ms(500)).await
+        self.comes_to_rest(LONG_REST, ms(500)).await?;
+        // An owner that trusts the stale reads would not repeat its swap until they show the first move.
+        if !self.has_route_to(first) || self.around.ec2.changed_at() >= shown_at {
+            return Err((ORDERED_MOVE, format!("the routes are not back at {first} by {shown_at:?}")));
+        }
+        Ok(())
     }
 
     /// The preferred member's HAProxy dies whenever it gets the clients, and recovers when they are gone.

@@ -55,7 +55,7 @@ impl Facts<'_> {
         let wait =
             if is_urgent { Duration::ZERO } else { return_wait(self.settings.tunable.min_hold, failures) };
         // A restarted member reports no closed port until it has had the time to judge its ports. Wait for that
-        // verdict, unless the move can only help.
+        // verdict, unless some of our clients may be failing and the target would serve the others.
         let needs_verdict = self.has_doubtful_port(&to) && !self.has_nothing_to_lose(&to);
         let wait = if needs_verdict { wait.max(PORT_VERDICT_WAIT) } else { wait };
         match wait.saturating_sub(self.now.since(since)) {

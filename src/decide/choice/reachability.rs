@@ -208,7 +208,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if the local member has a closed port, and member `name` answers on every port on which we still
-    /// serve clients. Whatever else is closed there, a move can only help.
+    /// serve clients. A move then harms no client that the samples of our sockets have shown.
     pub(super) fn has_nothing_to_lose(&self, name: &Name) -> bool {
         self.members.local.has_closed_port()
             && self.local.served_ports.iter().all(|port| self.is_open_on(name, port))

@@ -343,6 +343,24 @@ fn no_failback_takes_served_clients_to_a_closed_port() {
 }
 
 #[test]
+fn served_ports_are_remembered_while_sampling_restarts() {
+    let mut w = with_two_closed_ports(false, Some(Closure::Unconfirmed), &[80, 9000]);
+    w.event(Event::Probed(ProbeView { used: None, ..w.engine.contacts.view().clone() }));
+    w.run(secs(1));
+    assert_eq!(w.transfers(), []);
+}
+
+#[test]
+fn no_notice_takes_served_clients_to_a_closed_port() {
+    let mut w = with_two_closed_ports(false, Some(Closure::Unconfirmed), &[80, 9000]);
+    let contacts = w.engine.peers[&name("c")].contacts.clone();
+    w.peer("c", |peer| (peer.assigns_elastic_ips, peer.quarantined, peer.contacts) = (true, true, contacts));
+    w.gets_notice(HostNotice::new(NoticeKind::ScheduledEvent, Some(WallMs(0))));
+    w.run(secs(12));
+    assert_eq!(w.transfers(), []);
+}
+
+#[test]
 fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wrong() {
     for is_wrong in [true, false] {
         let mut w = served_by_b(|peer| peer.health = Health::Unhealthy("down".into()));

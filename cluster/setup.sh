@@ -1,24 +1,22 @@
 #!/usr/bin/env bash
 # Installs what the lab and the tests need, and says so. As a program:
-#   ./cluster/setup.sh haproxy iproute2 nftables python3-venv moto promtool firewalls cargo-deb cargo-deny cargo-fuzz released
+#   ./cluster/setup.sh haproxy iproute2 nftables python3-venv moto promtool firewalls cargo-deny cargo-fuzz released
 # Sourced: setup NAME...
 #
-# Names are Debian packages, except for eight. These go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
+# Names are Debian packages, except for seven. These go to ${XDG_CACHE_HOME:-~/.cache}/vipd and touch nothing else:
 #   moto       a virtual environment with moto's EC2, against which the lab's own is checked
 #   awscli     another one with the AWS CLI, for the commands of docs/AWS.md; keepalived calls it in the failover benchmark
 #   promtool   Prometheus, its checks and its blackbox exporter, unpacked from Debian's packages, whose services must
 #              not run here
 #   firewalls  firewalld and ufw, unpacked from Debian's packages, because they must not filter this machine's packets;
 #              only their libraries and the program dbus-daemon are installed
-#   cargo-deb  makes the Debian package; it is built from source, which takes a few minutes
-#   cargo-deny checks the dependencies against deny.toml; it is built from source too
+#   cargo-deny checks the dependencies against deny.toml; it is built from source, which takes a few minutes
 #   cargo-fuzz runs the fuzz targets; it is built from source too
 #   released   the released versions of vipd, from which the tests upgrade; they are built from the git history
 set -euo pipefail
 
 MOTO_VERSION=5.2.5
 AWSCLI_VERSION=1.45.11
-CARGO_DEB_VERSION=3.8.0
 CARGO_DENY_VERSION=0.20.2
 CARGO_FUZZ_VERSION=0.13.2
 # The commit of each released version.
@@ -151,29 +149,24 @@ setup_firewalls() {
     mv "$dir.part" "$dir"
 }
 
-# setup_cargo NAME VERSION OPT_LEVEL: builds a cargo subcommand of that version, unless it exists.
+# setup_cargo NAME VERSION: builds a cargo subcommand of that version, unless it exists.
 setup_cargo() {
     local dir
     dir="$(setup_tools_dir)"
     if [[ "$("$dir/bin/$1" --version 2>/dev/null)" == *"$2"* ]]; then return 0; fi
     echo "setup: building $1 $2 in $dir (a few minutes)" >&2
     # These programs run for a second, and would build for minutes with the optimizations that they ask for.
-    CARGO_TARGET_DIR="$dir/target" CARGO_PROFILE_RELEASE_OPT_LEVEL="$3" CARGO_PROFILE_RELEASE_LTO=off \
+    CARGO_TARGET_DIR="$dir/target" CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off \
         CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 cargo install --quiet --locked --root "$dir" --version "$2" "$1" >&2
     rm -rf "$dir/target"
 }
 
-setup_cargo_deb() {
-    # Without any optimization it would compress for minutes.
-    setup_cargo cargo-deb "$CARGO_DEB_VERSION" 1
-}
-
 setup_cargo_deny() {
-    setup_cargo cargo-deny "$CARGO_DENY_VERSION" 0
+    setup_cargo cargo-deny "$CARGO_DENY_VERSION"
 }
 
 setup_cargo_fuzz() {
-    setup_cargo cargo-fuzz "$CARGO_FUZZ_VERSION" 0
+    setup_cargo cargo-fuzz "$CARGO_FUZZ_VERSION"
 }
 
 # Builds the released versions that are missing. They share one source and one target directory, so that each dependency is
@@ -245,7 +238,9 @@ setup() {
     local packages=() own=() name
     for name in "$@"; do
         case "$name" in
-        moto | awscli | promtool | firewalls | cargo-deb | cargo-deny | cargo-fuzz | released) own+=("$name") ;;
+        # Build scripts that were written for 0.4 name it. The package no longer needs it.
+        cargo-deb) ;;
+        moto | awscli | promtool | firewalls | cargo-deny | cargo-fuzz | released) own+=("$name") ;;
         *) packages+=("$name") ;;
         esac
     done

@@ -45,7 +45,7 @@ build() {
 
 # Without this option, a function in $(...) would go on after a failed command.
 shopt -s inherit_errexit
-setup build-essential gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user dpkg-dev rpm cargo-deb
+setup build-essential gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user dpkg-dev rpm
 deb="$(build)"
 echo "$deb"
 ./cluster/packaging/rpm/build.sh "$deb"

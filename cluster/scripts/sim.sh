@@ -1,36 +1,41 @@
 #!/usr/bin/env bash
 # Runs the simulation (docs/SIMULATION.md).
-#   ./cluster/scripts/sim.sh                    what the tests run: 1 000 seeds, every mutant, the faults by number
+#   ./cluster/scripts/sim.sh                    the default tier: 100 seeds, each story, and the mutants that are caught at once
 #   ./cluster/scripts/sim.sh 100000 [FROM]      this many seeds; prints faults by kind, calls, claims, violations
 #   ./cluster/scripts/sim.sh --seed N [TEST]    the transcript of one seed, and after a violation what each member reports; with
 #                                       TEST as that test runs it, which then fails because of the faults that it counts
 #                                       over many seeds
 #   ./cluster/scripts/sim.sh --mutants [NAME]   removes each guard, or only this one; prints which property notices it
 #   ./cluster/scripts/sim.sh --build            only builds it
+# `./cluster/test.sh release simulation` runs the release tier.
 # VIPD_SIM_SHOWN: how many failing seeds are listed (10). VIPD_SIM_WITHIN: how many seeds a mutant may take (1 000).
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-# This is a release build of its own, without the AWS SDK and with the switches of src/mutant.rs. The simulation
-# computes all the time, so one codegen unit for each crate pays off: the build takes less processor time than with the
-# default of 16, and so does each seed. Link-time optimization brings no further gain.
-sim() {
-    cargo test --release --config 'profile.release.lto="off"' --config profile.release.codegen-units=1 \
-        --config profile.release.opt-level=3 --config profile.release.package.vip-lab.opt-level=0 \
-        --package vipd --no-default-features --features sim --test sim "$@"
+# The simulation is a build of its own, without the AWS SDK and with the switches of src/mutant.rs.
+options=(--package vipd --no-default-features --features sim --test sim)
+
+# For a few seeds. It uses the dependencies that the other tests have built.
+quick() { cargo test --config profile.dev.package.vipd.opt-level=1 "${options[@]}" "$@"; }
+
+# For searches, which compute all the time. One codegen unit for each crate pays off: the build takes less processor time
+# than with the default of 16, and so does each seed. Link-time optimization brings no further gain.
+optimized() {
+    cargo test --release --config profile.release.codegen-units=1 --config profile.release.opt-level=3 \
+        --config profile.release.package.vip-lab.opt-level=0 "${options[@]}" "$@"
 }
 
 case "${1:-}" in
-"") sim ;;
---build) sim --no-run ;;
+"") if [[ "${VIPD_TIER:-}" == release ]]; then optimized; else quick; fi ;;
+--build) quick --no-run ;;
 --seed)
     export VIPD_SIM_SEED="${2:?a seed}"
-    if [ -n "${3:-}" ]; then sim -- "$3" --nocapture; else sim -- replay --ignored --exact --nocapture; fi
+    if [ -n "${3:-}" ]; then quick -- "$3" --include-ignored --nocapture; else quick -- replay --ignored --exact --nocapture; fi
     ;;
 --mutants)
     export VIPD_SIM_MUTANTS_FROM_0=1
     if [ -n "${2:-}" ]; then export VIPD_SIM_MUTANT="$2"; fi
-    sim -- every_mutant --nocapture
+    optimized -- mutants:: --include-ignored --nocapture
     ;;
 *[!0-9]*)
     echo "error: \"$1\" is neither a number of seeds nor --build, --seed or --mutants" >&2
@@ -39,6 +44,6 @@ case "${1:-}" in
     ;;
 *)
     export VIPD_SIM_SEEDS="$1" VIPD_SIM_FROM="${2:-0}"
-    sim -- many_seeds_hold --exact --nocapture
+    optimized -- many_seeds_hold --ignored --exact --nocapture
     ;;
 esac

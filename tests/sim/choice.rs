@@ -9,7 +9,7 @@ use vipd::runtime::simulated::true_now;
 use crate::chaos::{Act, What};
 use crate::conditions::{ALL_KNOWN, Trouble};
 use crate::disk::Unsaved;
-use crate::runner::{After, many};
+use crate::runner::hold;
 use crate::seat::{TABLES, eni};
 use crate::stories::{Broken, Death, Failover, Notice, PROBES_TAKE, none};
 use crate::world::{LOOK_EVERY, Plan, World};
@@ -188,7 +188,7 @@ fn an_owner_leaves_only_for_a_reason_and_to_somebody_who_lives() {
         (Notice::OthersAreUnknown, 4),
     ];
     for (story, seeds) in stories {
-        let tally = many(0, seeds, &Plan { faults: none, story, ..Plan::default() }, &[], After::GoOn);
-        assert!(tally.failed.is_empty(), "{story:?}: {tally}");
+        println!("{story:?}");
+        hold(seeds, &Plan { faults: none, story, ..Plan::default() });
     }
 }

@@ -9,24 +9,17 @@ use crate::chaos::{self, Act, Schedule};
 use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
 use crate::disk::DiskWeather;
 use crate::modes::hold_in_each_mode;
-use crate::runner::{After, Tally, many};
+use crate::runner::{Tally, hold, hold_until};
 use crate::stories::{self, Notice};
 use crate::wires::Weather;
 use crate::world::{Clocks, Faults, Plan};
 
 const SEEDS: u64 = 40;
 
-/// Every seed holds.
-pub fn hold(seeds: u64, plan: &Plan) -> Tally {
-    let tally = many(0, crate::setting("VIPD_SIM_SEEDS").unwrap_or(seeds), plan, &[], After::GoOn);
-    assert!(tally.failed.is_empty(), "{tally}");
-    tally
-}
-
-fn unmoved(faults: Faults) -> Tally {
+fn unmoved(faults: Faults, took_effect: impl Fn(&Tally) -> bool) {
     let plan = Plan { faults, story: Notice::Unmoved, ..Plan::default() };
     hold_in_each_mode(std::slice::from_ref(&plan));
-    hold(SEEDS, &plan)
+    hold_until(SEEDS, &plan, took_effect);
 }
 
 #[test]
@@ -44,8 +37,7 @@ fn fault_17_an_fsync_of_two_seconds_moves_nothing() {
         }
         s
     }
-    let tally = unmoved(slow);
-    assert!(tally.faults["save that took long"] > SEEDS);
+    unmoved(slow, |tally| tally.is_frequent("save that took long"));
 }
 
 #[test]
@@ -61,26 +53,28 @@ fn fault_21_a_stepped_wall_clock_moves_nothing() {
         }
         s
     }
-    assert!(unmoved(step).faults["wall clock stepped"] > SEEDS);
+    unmoved(step, |tally| tally.is_frequent("wall clock stepped"));
 }
 
 #[test]
 fn fault_23_clock_rates_one_per_cent_apart_open_no_two_permits() {
     let plan = Plan { faults: chaos::calls_in_the_air, clocks: Clocks::Extreme, ..Plan::default() };
-    let tally = hold(SEEDS, &plan);
-    assert!(tally.calls > 0);
-    assert!(tally.faults["clock of another rate"] >= 2 * SEEDS, "one fast and one slow in each");
+    hold_until(SEEDS, &plan, |tally| {
+        tally.calls > 0 && tally.count("clock of another rate") >= 2 * tally.seeds
+    });
 }
 
 #[test]
 fn fault_25_an_owner_cut_off_from_its_members_calls_no_more() {
     let plan = Plan { faults: chaos::calls_in_the_air, ..Plan::default() };
-    let tally = hold(SEEDS, &plan);
-    assert!(tally.faults["owner cut off, but not from EC2"] > 0);
-    assert!(tally.faults["call stopped by the fence"] > 0, "no call was there to be stopped");
-    // Members also count those of which a byte had left.
-    let unsent = tally.faults["call dropped with its lease"];
-    assert!(unsent > 0 && tally.dropped >= unsent, "{unsent} dropped, {} counted by members", tally.dropped);
+    hold_until(SEEDS, &plan, |tally| {
+        // Members also count the calls of which a byte had left.
+        let unsent = tally.count("call dropped with its lease");
+        assert!(tally.dropped >= unsent, "{unsent} dropped, {} counted by members", tally.dropped);
+        unsent > 0
+            && tally.has_happened("owner cut off, but not from EC2")
+            && tally.has_happened("call stopped by the fence")
+    });
 }
 
 #[test]
@@ -97,7 +91,7 @@ fn fault_27_loss_in_one_direction_only_moves_nothing() {
         }
         s
     }
-    assert!(unmoved(one_way).faults["message into a cut"] > 0);
+    unmoved(one_way, |tally| tally.has_happened("message into a cut"));
 }
 
 #[test]
@@ -116,8 +110,9 @@ fn fault_28_a_link_that_flaps_for_five_minutes_moves_nothing() {
         s
     }
     let safety = Duration::from_secs(300);
-    let tally = hold(6, &Plan { faults: flap, story: Notice::Unmoved, safety, ..Plan::default() });
-    assert!(tally.faults["message into a cut"] > 6 * 600);
+    hold_until(6, &Plan { faults: flap, story: Notice::Unmoved, safety, ..Plan::default() }, |tally| {
+        tally.count("message into a cut") > 600 * tally.seeds
+    });
 }
 
 #[test]
@@ -129,8 +124,9 @@ fn fault_29_loss_and_delay_make_no_second_owner_and_no_runaway_terms() {
         s
     }
     let safety = Duration::from_secs(20);
-    let tally = hold(SEEDS, &Plan { faults: lossy, story: Notice::Lossy, safety, ..Plan::default() });
-    assert!(tally.faults["message lost"] > SEEDS);
+    hold_until(SEEDS, &Plan { faults: lossy, story: Notice::Lossy, safety, ..Plan::default() }, |tally| {
+        tally.is_frequent("message lost")
+    });
 }
 
 #[test]
@@ -141,21 +137,20 @@ fn fault_30_duplicated_and_reordered_messages_move_nothing() {
         s.add(from, Act::Wires(weather));
         s
     }
-    let tally = unmoved(doubled);
-    assert!(tally.faults["message doubled"] > SEEDS);
-    assert!(tally.overtook > SEEDS, "{} messages overtook another", tally.overtook);
+    unmoved(doubled, |tally| tally.is_frequent("message doubled") && tally.overtook > tally.seeds);
 }
 
 #[test]
 fn one_that_does_not_hear_the_owner_moves_nothing() {
-    assert!(unmoved(chaos::one_cut_off).faults["one cut off from the owner"] > SEEDS);
+    unmoved(chaos::one_cut_off, |tally| tally.is_frequent("one cut off from the owner"));
 }
 
 /// No request reaches one member of the group, and another is to leave.
 #[test]
 fn fault_86_a_closed_peer_port_and_a_removal_cost_no_quorum() {
-    let tally = hold(SEEDS, &Plan { faults: chaos::deaf_member, ..Plan::default() });
-    assert!(tally.faults["request to a closed port"] > SEEDS);
+    hold_until(SEEDS, &Plan { faults: chaos::deaf_member, ..Plan::default() }, |tally| {
+        tally.is_frequent("request to a closed port")
+    });
 }
 
 #[test]
@@ -176,24 +171,26 @@ fn a_member_that_is_wrong_about_its_leaders_end_moves_nothing() {
         }
         s
     }
-    let tally = unmoved(misled);
-    assert!(tally.faults["lifeline ends falsely"] >= SEEDS);
-    assert!(tally.faults["lifeline reset"] > SEEDS);
+    unmoved(misled, |tally| {
+        tally.count("lifeline ends falsely") >= tally.seeds && tally.is_frequent("lifeline reset")
+    });
 }
 
 #[test]
 fn false_ends_beside_cuts_and_deaths_open_no_two_permits() {
-    let tally = hold(SEEDS, &Plan { faults: chaos::false_ends, ..Plan::default() });
-    assert!(tally.faults["lifeline ends falsely"] > SEEDS && tally.faults["one cut off from the owner"] > 0);
-    assert!(tally.faults["lifeline ends"] > 0);
+    hold_until(SEEDS, &Plan { faults: chaos::false_ends, ..Plan::default() }, |tally| {
+        tally.is_frequent("lifeline ends falsely")
+            && tally.has_happened("one cut off from the owner")
+            && tally.has_happened("lifeline ends")
+    });
 }
 
 #[test]
 fn fault_45_a_call_executed_up_to_ten_minutes_late_is_repaired_within_r() {
-    let tally = hold(SEEDS, &Plan { faults: stories::none, story: Notice::LateCall, ..Plan::default() });
-    assert!(tally.faults["EC2 executes late"] >= SEEDS);
-    // The story wants one of each run; here once more, summed up.
-    assert!(tally.faults["late write turns a route away"] >= SEEDS);
+    hold_until(SEEDS, &Plan { faults: stories::none, story: Notice::LateCall, ..Plan::default() }, |tally| {
+        tally.count("EC2 executes late") >= tally.seeds
+            && tally.count("late write turns a route away") >= tally.seeds
+    });
 }
 
 /// The owner of two VIPs loses power, and the two members that are left have `troubles`.

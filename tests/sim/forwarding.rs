@@ -11,7 +11,7 @@ use crate::clients::Seen;
 use crate::disk::Unsaved;
 use crate::ec2::{Ec2Weather, Reach};
 use crate::moves::{LONG, ROUTE_LAG};
-use crate::runner::{After, many};
+use crate::runner::hold;
 use crate::seat::KILLED;
 use crate::stories::{Broken, Notice, none};
 use crate::world::{Plan, World};
@@ -103,7 +103,7 @@ fn judge(fault: Fault, seen: &Seen) -> Result<(), Broken> {
 fn clients_do_not_wait_for_ec2_while_the_routed_host_lives() {
     use Fault::*;
     for fault in [Haproxy, HaproxyWithoutEc2, DaemonAndHaproxy, DaemonCrashes, DaemonFreezes, WrongRoute] {
-        let tally = many(0, 20, &plan(fault), &[], After::GoOn);
-        assert!(tally.failed.is_empty(), "{fault:?}: {tally}");
+        println!("{fault:?}");
+        hold(20, &plan(fault));
     }
 }

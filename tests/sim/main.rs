@@ -44,7 +44,7 @@ use vipd::model::Routing;
 
 use crate::conditions::{ALL_KNOWN, Conditions, Setup};
 use crate::referee::Transcript;
-use crate::runner::{After, many_by};
+use crate::runner::{After, in_this_tier, many_by};
 use crate::stories::Death;
 use crate::world::{Plan, run};
 
@@ -103,6 +103,13 @@ fn the_codec_changes_no_run() {
 }
 
 #[test]
+fn a_hundred_seeds_hold() {
+    let tally = many_by(0, 100, &Plan::of_seed, &[], After::GoOn);
+    assert!(tally.failed.is_empty() && tally.claims > tally.seeds, "{tally}");
+}
+
+#[test]
+#[ignore = "release: only a thousand seeds meet every kind of fault"]
 fn many_seeds_hold() {
     let seeds = setting("VIPD_SIM_SEEDS").unwrap_or(1_000);
     let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &Plan::of_seed, &[], After::GoOn);
@@ -134,18 +141,18 @@ fn known_denials_hold() {
         plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = ALL_KNOWN);
         plan
     };
-    let tally = many_by(0, setting("VIPD_SIM_SEEDS").unwrap_or(40), &plan, &[], After::GoOn);
+    let tally = many_by(0, setting("VIPD_SIM_SEEDS").unwrap_or(in_this_tier(40)), &plan, &[], After::GoOn);
     assert!(tally.failed.is_empty(), "{tally}");
 }
 
 #[test]
-#[ignore = "for a search: those of the many seeds that have Elastic IPs"]
+#[ignore = "by hand: searches those of the many seeds that have Elastic IPs"]
 fn elastic_seeds_hold() {
     search(|setup| setup.elastic_ips > 0);
 }
 
 #[test]
-#[ignore = "for a search: those of the other seeds that have zonal routing"]
+#[ignore = "by hand: searches those of the other seeds that have zonal routing"]
 fn zonal_seeds_hold() {
     search(|setup| setup.elastic_ips == 0 && (setup.routing == Routing::Zonal || setup.changes_routing));
 }

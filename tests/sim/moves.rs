@@ -8,7 +8,7 @@ use vipd::runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
 use crate::disk::Unsaved;
-use crate::runner::{After, many};
+use crate::runner::hold_until;
 use crate::seat::Seat;
 use crate::stories::{Notice, none};
 use crate::world::{Plan, World};
@@ -118,8 +118,7 @@ impl World {
 #[test]
 fn planned_moves_reset_no_connection_and_limits_end() {
     for limit in [LONG, SHORT] {
-        let tally = many(0, 40, &plan(limit), &[], After::GoOn);
-        assert!(tally.failed.is_empty(), "limit {limit:?}: {tally}");
-        assert!(tally.moves >= 40 * MOVES as u64 / 2, "{tally}");
+        println!("limit {limit:?}");
+        hold_until(40, &plan(limit), |tally| tally.moves >= tally.seeds * MOVES as u64 / 2);
     }
 }

@@ -395,9 +395,6 @@ fn is_asked(mutants: &[Mutant]) -> bool {
 /// A seed at which a run without this guard is noticed, where a search takes long. A change of the code may move these
 /// seeds, which only costs time: `./cluster/scripts/sim.sh --mutants` searches from 0, and prints what belongs here.
 fn known_seed(mutant: Mutant) -> u64 {
-    if std::env::var_os("VIPD_SIM_MUTANTS_FROM_0").is_some() {
-        return 0;
-    }
     match mutant {
         Mutant::Drift => 507,
         Mutant::VoteShutsGate => 121,
@@ -420,7 +417,8 @@ fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&
         let property = report.violations.iter().map(|v| v.property).find(|p| by.is_empty() || by.contains(p));
         property.map(|property| (Some(property), seed + 1))
     };
-    let mut tally = many(known_seed(out[0]), 1, plan, out, After::GoOn);
+    let is_from_0 = std::env::var_os("VIPD_SIM_MUTANTS_FROM_0").is_some();
+    let mut tally = many(if is_from_0 { 0 } else { known_seed(out[0]) }, 1, plan, out, After::GoOn);
     if tally.failed.iter().find_map(of_seed).is_none() {
         let within = if out == [Mutant::VoteShutsGate] { WITHIN_RARE } else { WITHIN };
         tally = many(0, crate::setting("VIPD_SIM_WITHIN").unwrap_or(within), plan, out, After::StopAt(by));
@@ -442,10 +440,20 @@ fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&
 }
 
 #[test]
-fn every_mutant_is_caught() {
+fn every_quick_mutant_is_caught() {
+    are_caught(|mutant| known_seed(mutant) == 0);
+}
+
+#[test]
+#[ignore = "release: when a known seed has moved, the search takes minutes"]
+fn every_mutant_with_a_known_seed_is_caught() {
+    are_caught(|mutant| known_seed(mutant) != 0);
+}
+
+fn are_caught(is_chosen: fn(Mutant) -> bool) {
     let mut survivors = Vec::new();
     println!("| guard taken out | caught by | seeds |\n|---|---|---|");
-    for mutant in Mutant::ALL.iter().filter(|mutant| is_asked(&[**mutant])) {
+    for mutant in Mutant::ALL.iter().filter(|mutant| is_chosen(**mutant) && is_asked(&[**mutant])) {
         let Some((plan, caught_by)) = trial(*mutant) else {
             assert!(PAIRS.iter().any(|pair| pair.second == *mutant), "{mutant:?} is proven by nothing");
             continue;
@@ -460,6 +468,7 @@ fn every_mutant_is_caught() {
 }
 
 #[test]
+#[ignore = "release: each guard of a pair has to hold alone in many seeds"]
 fn every_mutant_behind_another_is_caught_with_it() {
     let mut wrong = Vec::new();
     println!("| guards taken out | caught by | seeds |\n|---|---|---|");

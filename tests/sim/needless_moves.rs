@@ -15,12 +15,11 @@ use crate::conditions::Conditions;
 use crate::disk::Unsaved;
 use crate::ec2::{Reach, ReadTrouble, SwapTrouble};
 use crate::elastic::{self, ELASTIC_IPS, OWNER_HAS_READ};
-use crate::faults::hold;
 use crate::harm::NO_HARM;
 use crate::judge::{SERVED, SERVED_WITHIN};
 use crate::moves::ROUTE_LAG;
 use crate::ports::Source;
-use crate::runner::{After, many_by};
+use crate::runner::{After, hold_all, in_this_tier, many_by};
 use crate::seat::{KILLED, REJECTS, eni, seat_behind};
 use crate::setting;
 use crate::stories::{Broken, Notice, none};
@@ -538,7 +537,8 @@ impl World {
 /// The seeds take the routings in turn, so a seed alone identifies a run.
 fn holds(story: Story) {
     let plans: Vec<Plan> = story.plans().collect();
-    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or(SEEDS * plans.len() as u64);
+    let seeds =
+        setting("VIPD_SIM_SEEDS").unwrap_or(in_this_tier(SEEDS * plans.len() as u64).max(plans.len() as u64));
     let plan = |seed: u64| plans[seed as usize % plans.len()].clone();
     let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &plan, &[], After::GoOn);
     assert!(tally.failed.is_empty(), "{story:?}: {tally}");
@@ -557,8 +557,9 @@ fn one_slow_or_lossy_link_moves_nothing() {
 /// An owner cannot notice a light loss at once, so it is still wrong now and then. Without `poor_links.rs`, it is wrong in
 /// about every third run.
 #[test]
+#[ignore = "release: a rate needs many seeds"]
 fn an_owner_with_lossy_links_rarely_takes_a_table() {
-    let tally = hold(30, &plan(Story::OwnersLinksAreLossy, Routing::Zonal));
+    let tally = hold_all(30, &plan(Story::OwnersLinksAreLossy, Routing::Zonal));
     let taken = tally.faults.get(LEFT_SOUND_MEMBER).copied().unwrap_or_default();
     assert!(taken * 10 <= tally.seeds, "in {taken} of {} runs", tally.seeds);
 }

@@ -61,6 +61,45 @@ impl After {
     }
 }
 
+/// How many seeds a story gets in the default tier, unless its fault needs more.
+const FEW_SEEDS: u64 = 2;
+
+/// `cluster/test.sh release` sets the variable.
+pub fn is_release_tier() -> bool {
+    std::env::var_os("VIPD_TIER").is_some_and(|tier| tier == "release")
+}
+
+/// How many of a story's `seeds` this tier runs.
+pub fn in_this_tier(seeds: u64) -> u64 {
+    if is_release_tier() { seeds } else { seeds.min(FEW_SEEDS) }
+}
+
+/// Checks that the plan breaks no property. The release tier runs all `seeds`.
+pub fn hold(seeds: u64, plan: &Plan) {
+    hold_until(seeds, plan, |_| true);
+}
+
+/// As [`hold`], and checks that the plan's fault took effect. The default tier doubles its seeds until it has.
+pub fn hold_until(seeds: u64, plan: &Plan, took_effect: impl Fn(&Tally) -> bool) {
+    let chosen = crate::setting("VIPD_SIM_SEEDS");
+    let (mut count, most) = chosen.map_or((in_this_tier(seeds), seeds), |chosen| (chosen, chosen));
+    loop {
+        let tally = hold_all(count, plan);
+        if took_effect(&tally) {
+            return;
+        }
+        assert!(count < most, "the fault did not take effect often enough: {tally}");
+        count = most.min(2 * count);
+    }
+}
+
+/// Checks that the plan breaks no property in any of the seeds, whatever the tier.
+pub fn hold_all(seeds: u64, plan: &Plan) -> Tally {
+    let tally = many(0, seeds, plan, &[], After::GoOn);
+    assert!(tally.failed.is_empty(), "{tally}");
+    tally
+}
+
 /// Runs the seeds `from..from + count`, all by one plan, with these guards out.
 pub fn many(from: u64, count: u64, plan: &Plan, guards_out: &[Mutant], after: After) -> Tally {
     many_by(from, count, &|_| plan.clone(), guards_out, after)
@@ -176,7 +215,17 @@ impl Tally {
     }
 
     pub fn has_happened(&self, kind: &str) -> bool {
-        self.faults.get(kind).is_some_and(|count| *count > 0)
+        self.count(kind) > 0
+    }
+
+    /// How often this kind of fault happened, in all seeds together.
+    pub fn count(&self, kind: &str) -> u64 {
+        self.faults.get(kind).copied().unwrap_or_default()
+    }
+
+    /// Whether this kind of fault happened more than once for each seed, on average.
+    pub fn is_frequent(&self, kind: &str) -> bool {
+        self.count(kind) > self.seeds
     }
 
     /// Kinds of fault that never happened.
@@ -225,7 +274,7 @@ impl fmt::Display for Tally {
         if let Some(seed) = self.failed.keys().next() {
             writeln!(
                 f,
-                "replay: ./cluster/scripts/sim.sh --seed {seed}, and the test's name if it is not many_seeds_hold"
+                "replay: ./cluster/scripts/sim.sh --seed {seed}, and the test's name for a story or a mutant"
             )?;
         }
         Ok(())

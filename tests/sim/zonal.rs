@@ -12,9 +12,9 @@ use crate::chaos::{Act, What};
 use crate::conditions::Conditions;
 use crate::disk::Unsaved;
 use crate::ec2::Reach;
-use crate::faults::hold;
 use crate::layout::{AT_HOME, Layout};
 use crate::moves::{AWAY, ROUTE_LAG};
+use crate::runner::{hold, hold_all};
 use crate::seat::{KILLED, Profile, TABLES, seat_behind};
 use crate::stories::{Broken, Death, Failover, Notice, none};
 use crate::world::{LOOK_EVERY, Plan, World};
@@ -263,10 +263,11 @@ fn a_zone_loss_without_ec2_spares_the_other_zones() {
 }
 
 #[test]
+#[ignore = "release: a median needs many seeds"]
 fn a_lost_follower_is_replaced_as_fast_as_a_lost_leader() {
     let median = |is_leaders| {
         let plan = plan(Story::ZoneIsLost { is_leaders, has_ec2: true });
-        let tally = hold(SEEDS * 2, &Plan { profile: Some(Profile::Balanced), ..plan });
+        let tally = hold_all(SEEDS * 2, &Plan { profile: Some(Profile::Balanced), ..plan });
         let mut took = tally.failovers[&Death::Power].clone();
         took.sort_unstable();
         took[took.len() / 2]

@@ -10,9 +10,8 @@ use crate::chaos::{Act, What};
 use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
-use crate::faults::hold;
 use crate::judge::{AT_REST, SERVED};
-use crate::runner::Tally;
+use crate::runner::{hold, hold_until};
 use crate::seat::{Profile, TABLES, seat_behind};
 use crate::stories::{Broken, Notice, none};
 use crate::wires::{LinkTrouble, Weather};
@@ -71,13 +70,10 @@ fn with(mut plan: Plan, change: impl FnOnce(&mut Conditions)) -> Plan {
 
 /// Every seed holds, a member could serve in each, and the trouble that is counted as `kind` had an effect.
 fn assert_served(plan: &Plan, kind: &str) {
-    let tally = hold(SEEDS, plan);
-    assert_eq!(tally.faults.get("gray failure"), Some(&SEEDS), "{tally}");
-    assert_happened(&tally, kind);
-}
-
-fn assert_happened(tally: &Tally, kind: &str) {
-    assert!(tally.has_happened(kind), "never happened: {kind}");
+    hold_until(SEEDS, plan, |tally| {
+        assert_eq!(tally.count("gray failure"), tally.seeds, "{tally}");
+        tally.has_happened(kind)
+    });
 }
 
 /// No profile tolerates the leader's round trips.
@@ -210,7 +206,7 @@ fn an_owner_with_a_slow_disk_hands_over_to_a_target_with_one() {
                 (scenario.served_within, scenario.rest) = (SERVED_WITHIN_TWO, ms(1_000))
             });
         });
-        assert_happened(&hold(6 * SEEDS, &plan), "save on a slow disk");
+        hold_until(6 * SEEDS, &plan, |tally| tally.has_happened("save on a slow disk"));
     }
 }
 
@@ -273,7 +269,7 @@ fn an_owner_with_unapplied_swaps_makes_way() {
 
 #[test]
 fn futile_turns_come_to_rest() {
-    assert_happened(&hold(SEEDS, &futile_turns()), "rest despite a lasting trouble");
+    hold_until(SEEDS, &futile_turns(), |tally| tally.has_happened("rest despite a lasting trouble"));
 }
 
 #[test]
@@ -312,7 +308,9 @@ fn a_failback_with_rejected_swaps_comes_to_rest() {
 
 #[test]
 fn a_failed_transfer_moves_nothing() {
-    assert_happened(&hold(SEEDS, &story_plan(Notice::TransferFails)), "election after a failed transfer");
+    hold_until(SEEDS, &story_plan(Notice::TransferFails), |tally| {
+        tally.has_happened("election after a failed transfer")
+    });
 }
 
 #[test]
@@ -358,7 +356,7 @@ fn failing_failbacks_get_rarer() {
 
 #[test]
 fn a_stale_read_outweighs_no_refused_swap() {
-    assert_happened(&hold(SEEDS, &story_plan(Notice::ThereAndBack)), "read stale for long");
+    hold_until(SEEDS, &story_plan(Notice::ThereAndBack), |tally| tally.has_happened("read stale for long"));
 }
 
 #[test]
@@ -373,7 +371,7 @@ fn a_deposed_owner_counts_no_repairs() {
 
 #[test]
 fn a_leader_with_a_hung_disk_terminates() {
-    assert_happened(&hold(SEEDS, &story_plan(Notice::DiskHangs)), "sync on a hung disk");
+    hold_until(SEEDS, &story_plan(Notice::DiskHangs), |tally| tally.has_happened("sync on a hung disk"));
 }
 
 impl World {

@@ -21,6 +21,7 @@ use self::attack::{APPEND, Body, HELLO, JOIN, ORDER, Pace, REFLECTION, Reset, Sp
 use self::ward::Ward;
 use self::wire::{Target, Way};
 use crate::lab::Lab;
+use crate::machine;
 use crate::status::others;
 
 /// How long each attack goes on.
@@ -115,7 +116,9 @@ fn whole_streams(target: &Target, body: Body, span: Span) -> String {
 }
 
 #[test]
+#[ignore = "release: it floods a member for a minute or more"]
 fn fault_66_handshakes_of_tls_cost_bounded_memory_and_move_nothing() {
+    machine::whole("it loads the machine");
     allow_files();
     let lab = Lab::up("abusetls");
     let ward = Ward::of(&lab, LEAST_OF_SLOW);
@@ -141,7 +144,9 @@ fn fault_66_handshakes_of_tls_cost_bounded_memory_and_move_nothing() {
 }
 
 #[test]
+#[ignore = "release: it floods a member for a minute or more"]
 fn fault_66_what_strangers_send_costs_bounded_memory_and_moves_nothing() {
+    machine::whole("it loads the machine");
     allow_files();
     let lab = Lab::up_with("abuse", &["--set", "tls.insecure=true"]);
     let ward = Ward::of(&lab, LEAST_OF_SLOW);
@@ -192,7 +197,9 @@ fn fault_66_what_strangers_send_costs_bounded_memory_and_moves_nothing() {
 
 /// A viewer's certificate on the operators' port and a member's on the members'.
 #[test]
+#[ignore = "release: it floods a member for a minute or more"]
 fn fault_66_what_certificates_let_in_costs_bounded_memory_and_moves_nothing() {
+    machine::whole("it loads the machine");
     allow_files();
     let lab = Lab::up("abusecert");
     let ward = Ward::of(&lab, LEAST_OF_SLOW);
@@ -248,7 +255,9 @@ fn fault_66_what_certificates_let_in_costs_bounded_memory_and_moves_nothing() {
 
 /// From where they may come: the host itself, and whoever reaches `metrics.listen`.
 #[test]
+#[ignore = "release: it floods a member for a minute or more"]
 fn fault_66_monitors_and_local_processes_cost_bounded_memory_and_move_nothing() {
+    machine::whole("it loads the machine");
     allow_files();
     let lab = Lab::up("abuselocal");
     let ward = Ward::of(&lab, LEAST_OF_SLOW);

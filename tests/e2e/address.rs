@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, measured, until};
+use crate::machine;
 use crate::status::{eni, others};
 
 /// `ip monitor address` inside a member's namespace: nothing that happens in between is missed.
@@ -70,6 +71,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_70_the_owner_adopts_the_address_and_another_lets_it_go() {
     let lab = Lab::up("adopt");
     let owner = lab.steady();
@@ -95,6 +97,7 @@ fn fault_70_the_owner_adopts_the_address_and_another_lets_it_go() {
 /// An operator once, and a network agent that does it again and again (78).
 #[test]
 fn fault_71_a_deleted_address_is_back_within_a_second() {
+    machine::whole("it asserts a time");
     let lab = Lab::up("deleted");
     let owner = lab.steady();
     let monitor = Monitor::start(&lab, &owner);
@@ -153,6 +156,7 @@ fn fault_72_an_address_without_its_lifetime_gets_it_back() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_75_a_member_without_its_interface_is_no_target_and_says_so() {
     let lab =
         Lab::up_with("nolink", &["--no-vipd", "--set", "tls.insecure=true", "--set", "vip.interface=vip0"]);
@@ -274,6 +278,7 @@ fn with_release_the_address_goes_with_the_quorum_and_comes_back_with_it() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_vip_that_leaves_the_configuration_leaves_the_hosts() {
     let (kept, former) = (format!("{VIP}/32"), "192.168.77.11/32");
     let lab = Lab::up_with("formervip", &["--routing", "zonal", "--vip", &kept, "--vip", former]);

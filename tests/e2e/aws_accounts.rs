@@ -3,6 +3,8 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
+use vip_lab::control::Request;
+
 use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::{Status, others};
 
@@ -29,6 +31,7 @@ fn a_table_with_a_route_for_the_vip_that_is_not_managed_is_named() {
 
 /// A host without a role has a profile whose keys a program prints.
 #[test]
+#[ignore = "release: it covers a less common AWS setup"]
 fn a_member_gets_its_credentials_from_the_program_of_a_profile() {
     let lab = Lab::up("process");
     let first = lab.steady();
@@ -58,7 +61,13 @@ fn members_that_reach_ec2_by_a_proxy_alone_move_the_vip() {
     let first = lab.steady();
     lab.ok(&["kill", &first, "--only", "vipd"]);
     lab.taken_over_from(&first);
-    assert!(lab.json(&["calls"]).as_array().unwrap().iter().all(|call| call["proxied"] == true));
+    assert!(
+        lab.ask(&Request::Calls { since_ns: 0 })
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|call| call["proxied"] == true)
+    );
     let (_, found) = lab.vipctl_json(others(&first)[0], &["doctor"]);
     assert!(
         found.to_string().contains("10.0.0.2 is reached through the proxy http://10.0.0.2:3128"),
@@ -69,6 +78,7 @@ fn members_that_reach_ec2_by_a_proxy_alone_move_the_vip() {
 
 /// The variable is set for other programs. Nobody listens on the discard port.
 #[test]
+#[ignore = "release: it covers a less common AWS setup"]
 fn members_whose_proxy_does_not_lead_to_ec2_ask_it_directly() {
     let lab = Lab::up_with("noproxy", &["--proxy", "http://10.0.0.2:9"]);
     let first = lab.steady();
@@ -80,6 +90,7 @@ fn members_whose_proxy_does_not_lead_to_ec2_ask_it_directly() {
 }
 
 #[test]
+#[ignore = "release: it covers a less common AWS setup"]
 fn a_route_that_a_gateway_propagates_is_missing_until_somebody_creates_one_beside_it() {
     let lab = Lab::up("propagated");
     let owner = lab.steady();
@@ -94,6 +105,7 @@ fn a_route_that_a_gateway_propagates_is_missing_until_somebody_creates_one_besid
 }
 
 #[test]
+#[ignore = "release: it covers a less common AWS setup"]
 fn a_denial_in_china_names_the_policy_that_is_to_blame() {
     let lab = Lab::up_with("china", &["--region", "cn-north-1"]);
     let owner = lab.steady();
@@ -113,6 +125,7 @@ fn a_denial_in_china_names_the_policy_that_is_to_blame() {
 
 /// An auto scaling group starts it with the same name, an empty directory and a new address. The lab's fourth zone plays it.
 #[test]
+#[ignore = "release: it covers a less common AWS setup"]
 fn a_replaced_host_with_a_new_address_is_told_the_command() {
     let lab = Lab::up_with("otherhost", &["--no-vipd", "--zones", "4"]);
     let dir = lab.dir.join("az-c");

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
+use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, text};
 use crate::status::others;
@@ -162,6 +163,7 @@ fn fault_69_without_a_quorum_status_prints_and_is_exit_3() {
 
 /// A follower forwards; who gets no answer from anybody says so in time.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_69_a_follower_forwards_and_a_group_that_stands_still_is_no_answer_in_time() {
     let lab = Lab::up("still");
     let owner = lab.steady();
@@ -232,7 +234,7 @@ fn fault_59_a_vip_inside_the_vpc_is_exit_2_where_imds_is_not_asked() {
 fn fault_08_a_second_daemon_on_one_data_directory_is_exit_2() {
     let lab = Lab::up("second");
     lab.steady();
-    let processes = lab.json(&["status"])["processes"].clone();
+    let processes = lab.ask(&Request::Status)["processes"].clone();
     let holder =
         processes.as_array().unwrap().iter().find(|p| p["member"] == "az-a" && p["process"] == "vipd");
     let pid = holder.unwrap()["pid"].to_string();

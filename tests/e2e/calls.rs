@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Deserialize;
+use vip_lab::control::Request;
 
 use crate::lab::{Lab, MEMBERS};
 
@@ -56,7 +57,7 @@ impl fmt::Display for Call {
 
 impl Lab {
     pub fn calls(&self) -> Vec<Call> {
-        serde_json::from_value(self.json(&["calls"])).unwrap()
+        serde_json::from_value(self.ask(&Request::Calls { since_ns: 0 })).unwrap()
     }
 
     /// The members' own that change routes, in the order in which they came.

@@ -1,18 +1,18 @@
 //! A few minutes of `vip-lab chaos`, and proof that it notices a missing guard.
 
-use std::process::Command;
-
 use vip_lab::chaos::episode::{Address, Episode, Kind};
 
 use crate::fault::vipd_faults;
 use crate::lab::{SLOW_TIMINGS, programs, text};
+use crate::lab_process::{lab_directory, with_priority};
+use crate::machine;
 
 const SEED: u64 = 1;
 
 /// Whether the run passed, and what it printed. The logs of an unexpected failure are kept.
 fn chaos(name: &str, options: &[&str], mutant: &str) -> (bool, String) {
-    let mut dir = tempfile::tempdir().unwrap();
-    let mut command = Command::new(programs().join("vip-lab"));
+    let mut dir = tempfile::tempdir_in(lab_directory("")).unwrap();
+    let mut command = with_priority(&programs().join("vip-lab"));
     command.args(["--name", &format!("{name}{}", std::process::id() % 100_000), "--dir"]).arg(dir.path());
     command
         .args(["chaos", "--seed", &SEED.to_string(), "--elastic-ips", "1"])
@@ -24,19 +24,25 @@ fn chaos(name: &str, options: &[&str], mutant: &str) -> (bool, String) {
 }
 
 #[test]
+#[ignore = "release: it injects random faults for minutes"]
 fn single_routing_survives_chaos() {
+    machine::half("no request may be lost");
     let (has_passed, said) = chaos("chaos", &["--minutes", "2"], "");
     assert!(has_passed, "{said}");
 }
 
 #[test]
+#[ignore = "release: it injects random faults for minutes"]
 fn zonal_routing_survives_chaos() {
+    machine::half("no request may be lost");
     let (has_passed, said) = chaos("zchaos", &["--minutes", "2", "--from", "100", "--routing", "zonal"], "");
     assert!(has_passed, "{said}");
 }
 
 #[test]
+#[ignore = "release: it injects random faults for minutes"]
 fn chaos_notices_a_removed_guard() {
+    machine::half("no request may be lost");
     let freezes_the_owner = |number: &u64| {
         let episode = Episode::draw(SEED, *number, 3);
         let is_frozen = episode.lasting().any(|fault| (fault.kind, fault.seat) == (Kind::VipdFrozen, 0));

@@ -98,6 +98,7 @@ fn start_named_clone_of(lab: &Lab, original: &str) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn clones_are_named_and_do_not_stand_in_for_a_dead_original() {
     let lab = lab_with_a_spare_host("twins");
     until("a follower has a clone", 6 * BOUND, || start_named_clone_of(&lab, others(&settle(&lab))[0]));

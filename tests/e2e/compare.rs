@@ -3,8 +3,7 @@
 //! Two labs differ only in `relay.limit_s`, and the same clients go through the same [`script`] in both. A *row* is one
 //! kind of client in one phase, from one zone to one VIP and frontend. No row may serve fewer clients with forwarding.
 //!
-//! Each test runs half of the [`VARIANTS`], and the halves take turns by the hour. `VIPD_COMPARE=all` runs all of them,
-//! and `VIPD_COMPARE=2` only that one.
+//! Each test runs all [`VARIANTS`]. `VIPD_COMPARE=2` runs only that one.
 
 mod clients;
 mod fragments;
@@ -14,10 +13,10 @@ mod script;
 
 use std::ops::Range;
 
-use vip_lab::clock::unix_ms;
 use vip_lab::spec::Routing;
 
 use crate::lab::measured;
+use crate::machine;
 use scene::{Layout, Scene, Setup};
 
 const SMALL: Layout = Layout { members: 3, mtu: 1500 };
@@ -25,25 +24,29 @@ const SMALL: Layout = Layout { members: 3, mtu: 1500 };
 const LARGE: Layout = Layout { members: 5, mtu: 9001 };
 
 /// The layout, and whether the hosts use NAT. NAT has labs of its own, because a host that tracks connections reassembles
-/// fragments before anything else. Each half has both layouts, one of them with NAT.
+/// fragments before anything else.
 const VARIANTS: [(Layout, bool); 4] = [(SMALL, false), (LARGE, true), (LARGE, false), (SMALL, true)];
 
 #[test]
+#[ignore = "release: it runs two labs for minutes"]
 fn forwarding_serves_no_fewer_with_single_routing() {
-    variants(0).for_each(|variant| compare(Routing::Single, variant));
+    machine::whole("it loads the machine");
+    variants().for_each(|variant| compare(Routing::Single, variant));
 }
 
-/// It takes the other half, so that the two tests do not run their large labs at the same time.
 #[test]
+#[ignore = "release: it runs two labs for minutes"]
 fn forwarding_serves_no_fewer_with_zonal_routing() {
-    variants(1).for_each(|variant| compare(Routing::Zonal, variant));
+    machine::whole("it loads the machine");
+    variants().for_each(|variant| compare(Routing::Zonal, variant));
 }
 
 fn compare(routing: Routing, variant: usize) {
     let (layout, has_nat) = VARIANTS[variant];
     let setup = Setup { routing, has_nat, layout };
     let test = std::thread::current().name().unwrap_or("compare::").to_owned();
-    let replay = format!("to replay: VIPD_COMPARE={variant} cargo test --workspace --test e2e {test}");
+    let replay =
+        format!("to replay: VIPD_COMPARE={variant} cargo test --workspace --test e2e {test} -- --ignored");
     eprintln!("{setup}; {replay}");
     // The lab with forwarding outlives the verdict, so that a failure leaves its logs.
     let (_scene, with, without) = std::thread::scope(|scope| {
@@ -57,11 +60,8 @@ fn compare(routing: Routing, variant: usize) {
     assert!(faults.is_empty(), "{setup}:\n{}\n{replay}", faults.join("\n"));
 }
 
-fn variants(offset: u64) -> Range<usize> {
-    let Ok(chosen) = std::env::var("VIPD_COMPARE") else {
-        let hour = unix_ms() / 3_600_000;
-        return if (hour + offset).is_multiple_of(2) { 0..2 } else { 2..4 };
-    };
+fn variants() -> Range<usize> {
+    let chosen = std::env::var("VIPD_COMPARE").unwrap_or_else(|_| "all".into());
     match chosen.parse() {
         Ok(variant) if variant < VARIANTS.len() => variant..variant + 1,
         _ if chosen == "all" => 0..VARIANTS.len(),

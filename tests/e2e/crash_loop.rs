@@ -7,6 +7,7 @@ use crate::lab::{BOUND, Lab, until};
 const STARTS: usize = 10;
 
 #[test]
+#[ignore = "release: it restarts the owner again and again"]
 fn fault_07_a_crash_loop_of_the_owner_moves_the_vip_once() {
     let lab = Lab::up("crashes");
     let first = lab.steady();

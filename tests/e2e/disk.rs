@@ -35,6 +35,7 @@ fn a_failing_disk_ends_the_owner(name: &str, action: &str, words: &str) {
 }
 
 #[test]
+#[ignore = "release: it waits for a disk to count as hung or full"]
 fn fault_11_a_full_disk_ends_the_owner_and_another_takes_over() {
     a_failing_disk_ends_the_owner("full", "error:28", "No space left");
 }
@@ -102,6 +103,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "release: it waits for a disk to count as hung or full"]
 fn full_disks_are_named_and_prevent_no_failover() {
     let disk = SmallDisk::mount();
     let dirs = MEMBERS.map(|m| format!("{m}:data_dir=\"{}\"", disk.path().join(m).display()));
@@ -130,6 +132,7 @@ fn full_disks_are_named_and_prevent_no_failover() {
 }
 
 #[test]
+#[ignore = "release: it waits for a disk to count as hung or full"]
 fn a_hung_disk_is_named_at_rest_and_a_hung_save_ends_the_process() {
     let lab = Lab::up_faulty("hung");
     let owner = lab.steady();

@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, holds, text, until};
 use crate::status::others;
@@ -58,6 +59,7 @@ fn a_drill_measures_ec2_and_the_routes_and_leaves_the_vip_where_it_was() {
 }
 
 #[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn a_drill_reports_the_connections_that_a_move_breaks() {
     let lab = Lab::up("drillbad");
     lab.relay_is_ready();
@@ -81,6 +83,7 @@ fn a_drill_reports_the_connections_that_a_move_breaks() {
 }
 
 #[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn a_drill_counts_resets_without_forwarding() {
     let lab = Lab::up_with("drillreset", &["--set", "relay.limit_s=0"]);
     for protocol in [&["--path", "/"][..], &["--tcp"]] {
@@ -97,6 +100,7 @@ fn causes(leg: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn a_drill_blames_hanging_connections_on_tracking() {
     let lab = Lab::up("drillhang");
     let owner = lab.relay_is_ready();
@@ -119,6 +123,7 @@ fn a_drill_blames_hanging_connections_on_tracking() {
 }
 
 #[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn a_drill_names_a_member_that_the_client_cannot_reach() {
     let lab = Lab::up("drillcut");
     let to = others(&lab.relay_is_ready())[0];
@@ -142,6 +147,7 @@ fn zones_serve_themselves(lab: &Lab) -> String {
 }
 
 #[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn a_zonal_drill_drains_the_clients_member_and_brings_it_back() {
     let lab = Lab::up_with("drillzonal", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
     let owner = zones_serve_themselves(&lab);
@@ -170,6 +176,7 @@ fn a_zonal_drill_drains_the_clients_member_and_brings_it_back() {
 }
 
 #[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn an_interrupted_zonal_drill_undrains_the_member() {
     let lab = Lab::up_with("drillint", &["--routing", "zonal", "--set", "policy.min_hold_s=2"]);
     let owner = zones_serve_themselves(&lab);
@@ -190,6 +197,7 @@ fn an_interrupted_zonal_drill_undrains_the_member() {
 }
 
 #[test]
+#[ignore = "release: it drills one more case, and each drill takes half a minute"]
 fn a_drill_of_an_elastic_ip_needs_force_and_measures_its_lag() {
     for (routing, moves) in [("single", 2), ("zonal", 1)] {
         let options =
@@ -197,7 +205,7 @@ fn a_drill_of_an_elastic_ip_needs_force_and_measures_its_lag() {
         let lab = Lab::up_with("drilleip", &options);
         lab.says("az-a", "steady", |status| status.state == "steady");
         until("the Elastic IP has arrived", BOUND, || {
-            let address = &lab.json(&["addresses"])[0];
+            let address = &lab.ask(&Request::Addresses)[0];
             holds(address["member"].is_string() && address["member"] == address["effective_member"], || {
                 address.to_string()
             })

@@ -48,6 +48,7 @@ fn fault_39_one_table_that_fails_stops_no_other() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_40_a_missing_route_is_named_and_left_alone() {
     let lab = Lab::up("missing");
     let owner = lab.steady();
@@ -75,6 +76,7 @@ fn fault_40_a_missing_route_is_named_and_left_alone() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_37_a_lost_answer_does_no_harm() {
     let lab = Lab::up("lost");
     let first = lab.steady();
@@ -92,6 +94,7 @@ fn fault_37_a_lost_answer_does_no_harm() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_43_who_keeps_changing_a_route_is_shown() {
     let lab = Lab::up("contend");
     let owner = lab.steady();
@@ -162,6 +165,7 @@ fn a_table_that_is_tagged_is_managed_and_one_that_is_untagged_is_left_alone() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_38_status_shows_the_policy_that_is_missing() {
     let lab = Lab::up("denied");
     let owner = lab.relay_is_ready();

@@ -22,6 +22,7 @@ fn another_owns(lab: &Lab, first: &str) -> String {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn fault_26_an_owner_cut_off_from_ec2_hands_over_and_stays_where_nobody_reaches_it() {
     let lab = Lab::up("noec2");
     let first = lab.relay_is_ready();
@@ -60,6 +61,7 @@ fn fault_26_an_owner_cut_off_from_ec2_hands_over_and_stays_where_nobody_reaches_
 
 /// Whatever an attempt may take: a leader that does not judge yet would leave the VIP to nobody.
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn fault_26_a_member_comes_to_judge_although_ec2_hangs() {
     let lab = Lab::up_with("hangstart", &["--set", "aws.attempt_timeout_ms=60000"]);
     let first = lab.steady();
@@ -74,6 +76,7 @@ fn fault_26_a_member_comes_to_judge_although_ec2_hangs() {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn fault_26_a_paused_group_stays_with_an_owner_cut_off_from_ec2() {
     let lab = Lab::up("noec2paused");
     let first = lab.steady();
@@ -98,6 +101,7 @@ fn fault_26_a_paused_group_stays_with_an_owner_cut_off_from_ec2() {
 
 /// Its own looks fail for half a minute before it says so.
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn fault_54_who_is_cut_off_from_ec2_is_no_target_and_not_chosen() {
     let lab = Lab::up("noec2to");
     let first = lab.steady();

@@ -1,6 +1,7 @@
 //! Elastic IPs, as a client on the internet sees them.
 
 use serde_json::Value;
+use vip_lab::control::Request;
 
 use crate::clients::Expect as _;
 use crate::doctor::{bad, fails};
@@ -40,7 +41,7 @@ impl Lab {
     }
 
     fn allocation(&self, id: &str) -> Value {
-        self.json(&["addresses"])
+        self.ask(&Request::Addresses)
             .as_array()
             .unwrap()
             .iter()
@@ -78,6 +79,7 @@ fn the_address_follows_a_planned_move_a_kill_and_a_zone_loss() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_slow_association_is_made_once() {
     let (lab, first) = Lab::public("eipslow", &PATIENT_CHECK);
     lab.ok(&["ec2", "delay", "3400", "--action", "AssociateAddress"]);
@@ -88,6 +90,7 @@ fn a_slow_association_is_made_once() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn routes_are_repaired_and_addresses_move_while_only_their_read_fails() {
     let lab = Lab::up_with("eipread", &["--elastic-ips", "1", "--set", "aws.reconcile_s=1"]);
     let first = lab.steady();
@@ -107,6 +110,7 @@ fn routes_are_repaired_and_addresses_move_while_only_their_read_fails() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn the_overlay_address_fails_over_without_secondary_addresses() {
     let none = ["az-a=0", "az-b=0", "az-c=0"].map(|count| ["--secondary-ips", count]).concat();
     let lab = Lab::up_with("eipnone", &[&["--elastic-ips", "1"], &none[..]].concat());
@@ -117,6 +121,7 @@ fn the_overlay_address_fails_over_without_secondary_addresses() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_frozen_former_owner_sends_no_call() {
     let (lab, first) = Lab::public("eipfrozen", &[]);
     lab.ok(&["freeze", &first, "--only", "vipd"]);
@@ -138,6 +143,7 @@ fn a_frozen_former_owner_sends_no_call() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn an_address_that_is_moved_or_deleted_by_hand_comes_back() {
     let (lab, owner) = Lab::public("eiphand", &["--set", "aws.reconcile_s=1"]);
     let other = others(&owner)[0];
@@ -151,6 +157,7 @@ fn an_address_that_is_moved_or_deleted_by_hand_comes_back() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn an_address_that_is_moved_by_hand_stays_with_zonal_routing() {
     let (lab, _) = Lab::public("eipstays", &[&["--routing", "zonal"][..], &PATIENT_CHECK].concat());
     let owner = lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal").owner.unwrap();
@@ -172,6 +179,7 @@ fn an_address_that_is_moved_by_hand_stays_with_zonal_routing() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_member_without_a_free_secondary_address_is_no_target() {
     let (lab, owner) = Lab::public("eipunfit", &["--secondary-ips", "az-c=0"]);
     let (code, refused) = lab.vipctl_json(&owner, &["transfer-leader", "--to", "az-c"]);
@@ -197,6 +205,7 @@ fn a_member_without_a_free_secondary_address_is_no_target() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn the_policy_covers_a_member_whose_interface_is_unknown() {
     let (lab, owner) = Lab::public("eippolicy", &[]);
     // The restart makes the others forget the absent member's interface.
@@ -267,6 +276,7 @@ fn zonal_routing_gives_each_member_one_address_and_gives_it_back_on_request() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn doctor_names_a_host_that_calls_from_a_secondary_address() {
     let (lab, _) = Lab::public("eipsource", &[]);
     let (route, source) = (lab.inside("az-a", &["ip", "-4", "route", "show", "default"]), secondary("az-a"));

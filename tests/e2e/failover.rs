@@ -48,6 +48,7 @@ fn where_the_time_went(lab: &Lab, owner: &str, moved: &Value) {
 
 /// From the pre-vote on it is the election that takes the time, also while the candidate saves its own vote.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_vote_that_is_long_in_saving_is_told_as_the_elections_time() {
     const SAVES: u32 = 150;
     let lab = Lab::up_faulty("elect");
@@ -156,6 +157,7 @@ fn fault_79_the_vip_leaves_a_dead_haproxy() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_83_unhealthy_everywhere_it_stays_and_moves_to_the_first_that_is_well() {
     let lab = Lab::up("sick");
     let owner = lab.steady();
@@ -193,6 +195,7 @@ fn fault_04_no_connection_fails_while_haproxy_outlives_vipd() {
 /// One follower is unhealthy, the other one healthy and behind: what it is to apply stands still, while it goes on voting
 /// and acknowledging.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_85_an_unhealthy_owner_waits_for_the_only_healthy_member_to_catch_up() {
     let lab = Lab::up_faulty("lagging");
     let owner = lab.steady();

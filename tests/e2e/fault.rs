@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, holds, programs, until};
 
@@ -69,7 +70,7 @@ impl Lab {
     /// Waits until the member's vipd has ended; by which signal.
     pub fn ends(&self, member: &str) -> u64 {
         until(&format!("the vipd of {member} ends"), BOUND, || {
-            let status = self.json(&["status"]);
+            let status = self.ask(&Request::Status);
             let mut all = status["processes"].as_array().unwrap().iter();
             let vipd = all.find(|p| p["member"] == member && p["process"] == "vipd").unwrap();
             holds(vipd["running"] == false, || vipd.to_string())?;

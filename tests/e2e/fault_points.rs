@@ -46,6 +46,7 @@ fn fault_points_are_in_the_build_for_tests_and_in_no_other() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_pause_stops_one_task_a_stall_the_process_and_a_mistake_ends_it() {
     let lab = Lab::up_faulty("actions");
     let owner = lab.steady();

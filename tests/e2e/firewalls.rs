@@ -8,10 +8,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
 use crate::lab::{BOUND, Lab, MEMBERS, VIP, holds, measured, text, until};
+use crate::machine;
 use crate::relay::end_later;
 use crate::status::others;
 
@@ -42,12 +44,16 @@ const BUS_CONFIG: &str = r#"<busconfig>
 </busconfig>"#;
 
 #[test]
+#[ignore = "release: it needs firewalld and ufw"]
 fn firewalld_breaks_no_connection_in_a_move_or_a_reload() {
+    machine::whole("it loads the machine");
     moves_and_reloads_behind(Program::Firewalld);
 }
 
 #[test]
+#[ignore = "release: it needs firewalld and ufw"]
 fn ufw_breaks_no_connection_in_a_move_or_a_reload() {
+    machine::whole("it loads the machine");
     moves_and_reloads_behind(Program::Ufw);
 }
 
@@ -130,7 +136,7 @@ impl Lab {
     }
 
     fn assert_packets_enter_at(&self, member: &str) {
-        let routes = self.json(&["routes"]);
+        let routes = self.ask(&Request::Routes);
         assert!(
             routes.as_array().unwrap().iter().all(|route| route["effective_member"] == member),
             "{routes}"

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::lab::{BOUND, Lab, holds, until};
+use crate::machine;
 use crate::status::others;
 
 /// The link is away and back within a second, so often.
@@ -11,7 +12,9 @@ const HALF: Duration = Duration::from_millis(500);
 
 /// Timings that each flap outlasts. Five minutes of it in virtual time: `decide/tests/reaching.rs`.
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn fault_28_a_flapping_link_moves_the_vip_once_and_terms_do_not_run_away() {
+    machine::whole("its leases are short");
     let lab = Lab::up_as("flap", &["--heartbeat", "50", "--election", "150,300"]);
     let first = lab.steady();
     let ask = others(&first)[0];

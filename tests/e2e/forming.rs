@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use vip_lab::control::Request;
+
 use crate::lab::{BOUND, Lab, MEMBERS, until};
 
 /// A newcomer is taken in once its old incarnation has been silent for 10 s; the rest is as in any other test.
@@ -37,6 +39,7 @@ fn fault_40_missing_routes_are_created_where_that_is_allowed() {
 
 /// IPv4 and IPv6: every one in every table, on the owner's interface, and all of them move.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn several_vips_of_both_families_move_together() {
     let vips = ["192.168.77.10/32", "192.168.77.11/32", "fd00:77::10/128"];
     let addresses = format!("vip.addresses={vips:?}");
@@ -48,7 +51,7 @@ fn several_vips_of_both_families_move_together() {
             s.state == "steady" && all.len() == 9 && all.iter().all(|r| r.in_sync)
         });
         let owner = status.owner.unwrap();
-        let routes = lab.json(&["routes"]);
+        let routes = lab.ask(&Request::Routes);
         let to = crate::status::eni(&owner);
         let all = routes.as_array().unwrap();
         assert!(all.len() == 9 && all.iter().all(|r| r["target"] == to.as_str()), "{routes}");

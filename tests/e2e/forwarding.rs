@@ -8,8 +8,11 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 use std::time::Duration;
 
+use vip_lab::control::Request;
+
 use crate::clients::Expect as _;
 use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, VIP, holds, text, until};
+use crate::machine;
 use crate::relay::end_later;
 use crate::status::others;
 
@@ -38,7 +41,7 @@ impl Lab {
 
     /// The member at which the client's packets enter.
     fn entry(&self) -> String {
-        self.json(&["routes"])[0]["effective_member"].as_str().unwrap().to_owned()
+        self.ask(&Request::Routes)[0]["effective_member"].as_str().unwrap().to_owned()
     }
 
     /// Waits until another member answers the client, whose packets still enter at `entry`. Returns that member.
@@ -101,6 +104,7 @@ fn a_killed_haproxy_is_replaced_before_the_routes_follow() {
 
 #[test]
 fn a_frozen_haproxy_is_replaced_and_its_clients_are_told() {
+    machine::whole("it keeps the default health timeout");
     let (lab, first) = Lab::with_stuck_routes("lagfrozen", &DEFAULT_CHECK);
     let mut waiting = lab.within("client", || TcpStream::connect((VIP, 8080))).unwrap();
     waiting.set_read_timeout(Some(BOUND)).unwrap();
@@ -160,6 +164,7 @@ fn a_crash_or_a_freeze_of_vipd_alone_resets_no_connection() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_route_to_the_wrong_member_costs_no_request() {
     let (lab, owner) = Lab::with_stuck_routes("wrongroute", &[]);
     let wrong = others(&owner)[0];
@@ -188,6 +193,7 @@ fn the_routed_member_serves_when_vipd_is_gone_everywhere() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn forwarding_outlasts_the_loss_of_the_quorum() {
     let (lab, first) = Lab::with_stuck_routes("noquorum", &[]);
     lab.ok(&["kill", &first, "--only", "haproxy"]);
@@ -202,6 +208,7 @@ fn forwarding_outlasts_the_loss_of_the_quorum() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_drain_waits_until_no_packet_enters_at_the_member() {
     let (lab, first) = Lab::with_stuck_routes("lagdrain", &[]);
     let _load = lab.load(&first);
@@ -219,6 +226,7 @@ fn a_drain_waits_until_no_packet_enters_at_the_member() {
 
 /// The router's "too big" enters at the new owner, and the former owner has the connection.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_former_owner_learns_of_a_narrow_path() {
     let lab = Lab::up("narrow");
     let first = lab.relay_is_ready();

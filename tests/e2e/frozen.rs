@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::calls::Call;
 use crate::lab::{BOUND, Lab, holds, until};
+use crate::machine;
 use crate::status::{eni, others};
 
 fn ns(time: Duration) -> u64 {
@@ -31,7 +32,9 @@ fn a_thawed_owner_calls_no_more(lab: &Lab, frozen: Duration) {
 
 /// Fast enough that a second is longer than lease and election.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_02_an_owner_frozen_for_1_s_calls_no_more() {
+    machine::whole("its leases are short");
     let lab = Lab::up_as("frozen1", &["--heartbeat", "50", "--election", "200,350"]);
     a_thawed_owner_calls_no_more(&lab, Duration::from_secs(1));
 }
@@ -42,6 +45,7 @@ fn fault_02_an_owner_frozen_for_5_s_calls_no_more() {
 }
 
 #[test]
+#[ignore = "release: it waits for a minute"]
 fn fault_02_an_owner_frozen_for_60_s_calls_no_more() {
     a_thawed_owner_calls_no_more(&Lab::up("frozen60"), Duration::from_secs(60));
 }
@@ -49,6 +53,7 @@ fn fault_02_an_owner_frozen_for_60_s_calls_no_more() {
 /// All members stand still for longer than a lease, and the owner goes on before the others: nobody else has claimed, it
 /// still leads as far as it knows, and it sees a wrong route. What it lacks is the lease.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_24_an_owner_that_wakes_before_its_group_calls_nothing_until_the_group_answers() {
     let lab = Lab::up("suspended");
     let first = lab.steady();
@@ -90,6 +95,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(300);
 /// What no fence can stop (FENCING.md, section 4) happens, and does no lasting harm.
 #[test]
 fn fault_03_a_write_that_was_frozen_behind_its_check_is_repaired() {
+    machine::whole("it asserts a time");
     let lab = Lab::up_faulty("window");
     let first = lab.steady();
     lab.arm(&first, "vpc.body.checked", "stall@1");

@@ -5,10 +5,13 @@ use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
 use crate::lab::{BOUND, DEFAULT_CHECK, Lab, holds, text, until};
+use crate::machine;
 use crate::status::others;
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_80_the_owner_whose_haproxy_is_frozen_hands_over() {
+    machine::whole("it keeps the default health timeout");
     let lab = Lab::up_with("hapfrozen", &DEFAULT_CHECK);
     let first = lab.steady();
     lab.ok(&["freeze", &first, "--only", "haproxy"]);
@@ -26,6 +29,7 @@ fn fault_80_the_owner_whose_haproxy_is_frozen_hands_over() {
 
 /// az-a has no socket, az-b a file in its place, az-c one who talks nonsense: nobody's health is known.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_81_members_that_cannot_ask_haproxy_say_so_and_the_vip_is_served() {
     let dir = tempfile::tempdir().unwrap();
     let (absent, file, nonsense) =

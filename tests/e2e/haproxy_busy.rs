@@ -81,6 +81,7 @@ fn a_rush_of_clients_moves_nothing_and_status_names_maxconn() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_disabled_frontend_moves_the_vip_unless_the_check_is_switched_off() {
     let lab = Lab::up_with("frontend", &["--set", "health.http="]);
     let first = lab.steady();
@@ -102,6 +103,7 @@ fn a_disabled_frontend_moves_the_vip_unless_the_check_is_switched_off() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn servers_that_are_down_everywhere_move_nothing_until_one_member_has_one_again() {
     let lab = Lab::up_with("servers", &["--set", "health.http=", "--set", "policy.min_hold_s=0"]);
     let owner = lab.add_backend();

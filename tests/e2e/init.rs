@@ -60,6 +60,7 @@ fn the_script_prepares_what_init_has_found_and_can_be_run_twice() {
 }
 
 #[test]
+#[ignore = "release: it starts the AWS CLI dozens of times"]
 fn pruning_and_undoing_remove_only_what_the_script_has_added() {
     let lab = Lab::up_with("initundo", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -93,6 +94,7 @@ fn pruning_and_undoing_remove_only_what_the_script_has_added() {
 }
 
 #[test]
+#[ignore = "release: it starts the AWS CLI dozens of times"]
 fn the_offered_commands_end_the_tracking() {
     let lab = Lab::up_with("inittrack", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -119,6 +121,7 @@ fn the_offered_commands_end_the_tracking() {
 }
 
 #[test]
+#[ignore = "release: it starts the AWS CLI dozens of times"]
 fn a_zonal_route_starts_at_the_member_in_its_zone() {
     let lab = Lab::up_with("initzonal", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -133,6 +136,7 @@ fn a_zonal_route_starts_at_the_member_in_its_zone() {
 }
 
 #[test]
+#[ignore = "release: it starts the AWS CLI dozens of times"]
 fn the_script_for_elastic_ips_assigns_only_the_missing_addresses() {
     let lab = Lab::up_with("initeip", &["--no-vipd"]);
     let moto = Moto::start(&lab);

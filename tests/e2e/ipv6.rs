@@ -80,6 +80,7 @@ fn packets_to_an_ipv6_vip_reach_the_owner_and_the_next_one_after_a_failover() {
 
 /// EC2's source/dest check drops IPv6 as well: without it the lab would show nothing.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn without_its_route_an_ipv6_vip_is_reached_by_nobody() {
     let lab = Lab::up_with("sixnone", &["--vip", "fd00:77::10/128", "--no-vipd", "--initial-route", "a"]);
     lab.inside("az-a", &["ip", "address", "add", "fd00:77::10/128", "dev", "lo"]);

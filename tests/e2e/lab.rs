@@ -1,21 +1,33 @@
 //! One lab for one test, by the vip-lab program; taken down whatever happens.
 
+use std::cell::Cell;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use futures_util::TryStreamExt as _;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
+use vip_lab::control::{self, Request};
+
+use crate::lab_process::{lab_directory, with_priority};
+use crate::machine;
 
 /// No test waits longer for anything, unless it says why.
 pub const BOUND: Duration = Duration::from_secs(10);
 
-/// The pause between two looks at a condition grows from the first to the longest. Most looks start a program, which takes
-/// the processor from the labs.
+/// The pause between two looks at a condition grows from the first to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+
+/// The pause after a look that has started a program, which takes the processor from the labs.
+const PAUSE_AFTER_PROGRAM: Duration = Duration::from_millis(500);
+
+thread_local! {
+    static HAS_STARTED_PROGRAM: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Timings with which the labs of several tests can share a busy machine.
 pub const SLOW_TIMINGS: [&str; 6] =
@@ -40,12 +52,18 @@ pub const PATIENT_CHECK: [&str; 2] = ["--set", "health.timeout_ms=5000"];
 pub fn until<T>(what: &str, bound: Duration, mut ready: impl FnMut() -> Result<T, String>) -> T {
     let start = Instant::now();
     loop {
+        HAS_STARTED_PROGRAM.set(false);
         match ready() {
             Ok(value) => return value,
             Err(why) if start.elapsed() > bound => panic!("{what}: not within {bound:?}: {why}"),
+            Err(_) if HAS_STARTED_PROGRAM.get() => std::thread::sleep(PAUSE_AFTER_PROGRAM),
             Err(_) => std::thread::sleep((start.elapsed() / 4).clamp(FIRST_PAUSE, LONGEST_PAUSE)),
         }
     }
+}
+
+pub fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
 /// `Err` with the words where it does not hold.
@@ -83,7 +101,8 @@ impl Lab {
         assert!(program.exists(), "{} is missing: cargo build --workspace --bins", program.display());
         // Runs of two checkouts may meet on one machine.
         let name = format!("{name}{}", std::process::id() % 100_000);
-        let dir = std::env::temp_dir().join(format!("vipd-e2e-{name}"));
+        let dir = lab_directory(&format!("vipd-e2e-{name}"));
+        machine::share();
         let lab = Self { name, dir };
         lab.ok(&[&["up"], options].concat());
         lab
@@ -91,8 +110,7 @@ impl Lab {
 
     /// A verb of vip-lab, however it ends.
     pub fn run(&self, verb: &[&str]) -> Output {
-        let mut command = Command::new(programs().join("vip-lab"));
-        command.args(["--name", &self.name, "--dir"]).arg(&self.dir).args(verb).output().unwrap()
+        self.command(verb).output().unwrap()
     }
 
     /// A verb that must succeed; what it printed.
@@ -106,6 +124,11 @@ impl Lab {
         serde_json::from_str(&self.ok(verb)).unwrap()
     }
 
+    /// The lab's own response to a request. Unlike [`Lab::json`], this starts no program.
+    pub fn ask(&self, request: &Request) -> Value {
+        control::ask(&self.dir, request).unwrap()
+    }
+
     /// A command inside a namespace that must succeed; what it printed.
     pub fn inside(&self, who: &str, command: &[&str]) -> String {
         self.ok(&[&["ns", who, "--"], command].concat())
@@ -113,7 +136,11 @@ impl Lab {
 
     /// vip-lab itself, for a verb that goes on beside the test.
     pub fn command(&self, verb: &[&str]) -> Command {
-        let mut command = Command::new(programs().join("vip-lab"));
+        HAS_STARTED_PROGRAM.set(true);
+        let program = programs().join("vip-lab");
+        // The lab's daemon passes its priority on to vipd and HAProxy.
+        let has_priority = matches!(verb.first(), Some(&("up" | "load")));
+        let mut command = if has_priority { with_priority(&program) } else { Command::new(program) };
         command.args(["--name", &self.name, "--dir"]).arg(&self.dir).args(verb);
         command
     }
@@ -168,9 +195,15 @@ impl Lab {
         });
     }
 
-    /// Whether the VIP is on the member's loopback now.
+    /// Whether the member's host has the VIP now.
     pub fn has_address(&self, member: &str) -> bool {
-        self.inside(member, &["ip", "-o", "address", "show", "dev", "lo"]).contains(VIP)
+        let find = async {
+            let (connection, netlink, _) = rtnetlink::new_connection().unwrap();
+            tokio::spawn(connection);
+            let mut found = netlink.address().get().set_address_filter(VIP.parse().unwrap()).execute();
+            found.try_next().await.unwrap().is_some()
+        };
+        self.within(member, || block_on(find))
     }
 
     pub fn address_goes(&self, member: &str) {
@@ -193,7 +226,7 @@ impl Lab {
 
     /// CLOCK_BOOTTIME in nanoseconds, as in the log of EC2's calls.
     pub fn now_ns(&self) -> u64 {
-        self.json(&["status"])["now_boot_ns"].as_u64().unwrap()
+        vip_lab::clock::boot_ns()
     }
 
     /// What there is to see of a test that failed.

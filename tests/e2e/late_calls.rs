@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use vip_lab::control::Request;
+
 use crate::lab::{BOUND, Lab, holds, measured, until};
+use crate::machine;
 use crate::status::others;
 
 /// Longer than it takes to elect, claim and swap with slow timings.
@@ -13,6 +16,7 @@ const REPAIRED_WITHIN: Duration = Duration::from_millis(2300);
 
 #[test]
 fn fault_45_a_call_that_ec2_executes_late_is_repaired() {
+    machine::whole("it asserts a time");
     let lab = Lab::up("held");
     let first = lab.steady();
     let late = ["ec2", "late", HELD_MS, "--action", "ReplaceRoute", "--table", "rtb-0b", "--times", "1"];
@@ -52,7 +56,7 @@ fn fault_44_a_failover_needs_no_imds() {
     let lab = Lab::up("noimds");
     let first = lab.steady();
     lab.ok(&["imds", "off", "--credentials", "off"]);
-    assert_eq!(lab.json(&["status"])["imds"]["on"], false);
+    assert_eq!(lab.ask(&Request::Status)["imds"]["on"], false);
     lab.ok(&["kill", &first, "--only", "vipd"]);
     let second = lab.taken_over_from(&first);
     // One that starts without it waits, and says what for.

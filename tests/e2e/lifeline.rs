@@ -58,6 +58,7 @@ fn a_killed_owner_is_noticed_by_the_end_of_its_lifelines() {
 }
 
 #[test]
+#[ignore = "release: its first election takes 15 seconds"]
 fn resets_of_every_connection_between_the_members_move_nothing() {
     let (lab, owner) = patient("rst");
     let before = lab.status(&owner).unwrap();
@@ -81,6 +82,7 @@ fn resets_of_every_connection_between_the_members_move_nothing() {
 
 /// A leader that hands over lives on: whoever held on to it lets go, and nothing comes of its exit.
 #[test]
+#[ignore = "release: its first election takes 15 seconds"]
 fn an_owner_that_stops_hands_over_and_its_exit_moves_nothing() {
     let (lab, first) = patient("bye");
     let ended = lab.json(&["stop", &first, "--only", "vipd"]);

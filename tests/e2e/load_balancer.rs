@@ -179,6 +179,7 @@ fn zonal_lab(name: &str) -> Lab {
 }
 
 #[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
 fn servers_follow_dns_and_the_own_zone_comes_first() {
     let lab = zonal_lab("lbdns");
     let servers = start_application(&lab);
@@ -204,6 +205,7 @@ fn servers_follow_dns_and_the_own_zone_comes_first() {
 }
 
 #[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
 fn a_client_keeps_its_server_when_its_member_is_drained() {
     let lab = zonal_lab("lbstick");
     start_application(&lab);
@@ -228,6 +230,7 @@ fn a_client_keeps_its_server_when_its_member_is_drained() {
 }
 
 #[test]
+#[ignore = "release: it tests a recipe of the manual, mostly HAProxy's part"]
 fn frequent_reloads_move_nothing_and_fail_no_request() {
     let lab = zonal_lab("lbreload");
     start_application(&lab);

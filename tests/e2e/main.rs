@@ -6,13 +6,11 @@
 //!          ---> calls     EC2's log: no call outside the claim (FENCING.md, F-a)
 //!          ---> load      what a client saw
 //!          ---> fault     vipd-faults: what goes wrong inside, and proof that it did
+//!          ---> machine   how much of the machine the test needs
 //! ```
 //!
-//! Timings are slow and only order and outcome are asserted, under one bound: what is measured is printed. It needs what
-//! the lab needs (root, ip, nft, haproxy), `./cluster/setup.sh moto awscli` for moto.rs, init.rs and pilot.rs,
-//! `./cluster/setup.sh promtool` for metrics.rs and monitoring.rs,
-//! `./cluster/setup.sh firewalls` for firewalls.rs, and for fault points vipd-faults (`fault.rs`). Each test has its own lab:
-//! `cargo test --workspace --test e2e -- --test-threads=3`.
+//! Timings are slow and only order and outcome are asserted, under one bound: what is measured is printed. Each test has its own
+//! lab. `./cluster/test.sh e2e` installs and builds what the tests need, and runs those of the default tier.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
@@ -22,7 +20,10 @@ mod calls;
 mod clients;
 mod fault;
 mod lab;
+#[path = "../common/lab_process.rs"]
+mod lab_process;
 mod load;
+mod machine;
 mod stalls;
 mod status;
 #[path = "../common/tool.rs"]

@@ -59,6 +59,7 @@ fn names(answer: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_49_a_removed_leader_hands_over_first_and_does_no_harm() {
     let lab = Lab::up("removed");
     let old = lab.steady();
@@ -133,6 +134,7 @@ fn fault_49_an_owner_that_is_asked_to_remove_itself_hands_over_and_goes() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_50_a_removal_that_would_lose_the_quorum_is_exit_4() {
     let lab = Lab::up("rmquorum");
     let owner = lab.steady();
@@ -158,6 +160,7 @@ fn fault_50_a_removal_that_would_lose_the_quorum_is_exit_4() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_51_a_clone_of_a_living_member_is_refused() {
     // The fourth host runs az-b's file, with an empty directory. In the clear: a clone would have az-b's
     // certificate too.
@@ -192,6 +195,7 @@ fn fault_51_a_clone_of_a_living_member_is_refused() {
 
 /// Its host comes back with another address. It runs, so that a second member of its name would be refused.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_running_member_at_another_address_keeps_its_directory_and_its_vote() {
     let lab = Lab::up("readdressed");
     let owner = lab.steady();
@@ -268,6 +272,7 @@ fn ask_but(not: &[&str]) -> &'static str {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_57_two_members_work_while_both_live_and_are_warned_of() {
     let lab = Lab::up_with("two", &["--zones", "2"]);
     let status = lab.says("az-a", "steady", |s| s.state == "steady");

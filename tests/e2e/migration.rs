@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
+use vip_lab::control::Request;
 use vip_lab::spec::LINK;
 
 use crate::lab::{BOUND, Lab, holds, text, until};
@@ -132,7 +133,7 @@ impl Hosts<'_> {
     /// Waits until a client on the internet is served through a private address with this ending. Returns the host.
     fn serves_on(&self, ending: &str) -> String {
         until(&format!("the Elastic IP is served on *{ending}"), BOUND + BOUND, || {
-            let address = &self.lab.json(&["addresses"])[0];
+            let address = &self.lab.ask(&Request::Addresses)[0];
             let (_, body) = self.lab.get("internet", "203.0.113.10:8080", "/")?;
             let is_there = address["private_ip"].as_str().is_some_and(|ip| ip.ends_with(ending));
             holds(is_there && address["member"] == body.trim(), || address.to_string())?;
@@ -153,6 +154,7 @@ impl Drop for Hosts<'_> {
 }
 
 #[test]
+#[ignore = "release: it needs keepalived; tests/vipctl covers the import"]
 fn a_keepalived_pair_with_an_elastic_ip_migrates_and_goes_back() {
     let addresses = ["--no-vipd", "--no-overlay", "--elastic-ips", "1", "--secondary-ips", "az-c=0"];
     let lab = Lab::up_with("migration", &[&addresses[..], &["--set", "members.az-c.witness=true"]].concat());

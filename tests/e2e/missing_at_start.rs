@@ -9,6 +9,7 @@ use crate::lab::{BOUND, Lab, until};
 use crate::status::others;
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_member_whose_disk_was_full_when_it_started_comes_back_by_itself() {
     let lab = Lab::up_faulty("room");
     let owner = lab.steady();
@@ -22,6 +23,7 @@ fn a_member_whose_disk_was_full_when_it_started_comes_back_by_itself() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_witness_joins_without_imds_and_without_a_region() {
     let lab = Lab::up_with("region", &["--set", "members.az-c.witness=true"]);
     let first = lab.says("az-a", "an owner", |s| s.owner.is_some()).owner.unwrap();
@@ -103,6 +105,7 @@ fn a_key_that_appears_later_is_read() {
 
 /// systemd starts vipd again after this exit code, and not after 2.
 #[test]
+#[ignore = "release: it waits for a minute"]
 fn a_configuration_that_does_not_appear_in_a_minute_is_no_reason_to_give_up() {
     let dir = tempfile::tempdir().unwrap();
     let manager = UnixDatagram::bind(dir.path().join("notify")).unwrap();

@@ -146,6 +146,7 @@ fn colour(panel: &Value, value: f64) -> &Value {
 }
 
 #[test]
+#[ignore = "release: it waits for Prometheus to raise alerts"]
 fn a_dead_haproxy_raises_an_alert_whether_the_vip_moves_or_is_held() {
     let monitor = Monitor::up("monheld", false);
     let lab = &monitor.lab;
@@ -162,6 +163,7 @@ fn a_dead_haproxy_raises_an_alert_whether_the_vip_moves_or_is_held() {
 }
 
 #[test]
+#[ignore = "release: it waits for Prometheus to raise alerts"]
 fn the_probe_sees_an_owner_that_only_clients_cannot_reach() {
     let monitor = Monitor::up("monprobe", true);
     let rule = "table inet cut { chain in { type filter hook input priority 0; ip daddr 192.168.77.10 tcp dport 8080 drop; }; }";
@@ -170,6 +172,7 @@ fn the_probe_sees_an_owner_that_only_clients_cannot_reach() {
 }
 
 #[test]
+#[ignore = "release: it waits for Prometheus to raise alerts"]
 fn no_panel_is_green_when_every_member_is_dead() {
     let monitor = Monitor::up("mondead", false);
     monitor.lab.ok(&["kill", "all"]);
@@ -179,6 +182,7 @@ fn no_panel_is_green_when_every_member_is_dead() {
 
 /// The group counts such a move as ended long before the routes have changed.
 #[test]
+#[ignore = "release: it waits for Prometheus to raise alerts"]
 fn the_phases_of_a_move_include_the_wait_for_ec2() {
     const WAIT: Duration = Duration::from_secs(12);
     let lab = Lab::up("monphases");

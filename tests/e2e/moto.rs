@@ -117,6 +117,7 @@ fn moto_shows_the_new_owner_in_every_table() {
 
 /// moto has its own idea of subnets, zones and associations.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn moto_shows_each_table_in_its_zone() {
     let lab = Lab::up_with("motozones", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -129,6 +130,7 @@ fn moto_shows_each_table_in_its_zone() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn moto_shows_the_elastic_ip_on_each_new_owner() {
     let lab = Lab::up_with("motoeip", &["--no-vipd"]);
     let moto = Moto::start(&lab);
@@ -202,6 +204,7 @@ fn moto_moves_routes_of_another_account_by_assume_role() {
 /// moto carries a ReplaceRoute with DryRun out, which EC2 never does. Each member notices it once, asks no more, and
 /// the owner puts the routes right.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn moto_ignores_dry_run_and_is_asked_once_by_each_member() {
     let lab = Lab::up_with("motodry", &["--no-vipd"]);
     let moto = Moto::start(&lab);

@@ -56,6 +56,7 @@ fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn restarts_of_vipd_move_no_elastic_ip_with_single_routing() {
     restarts_keep_the_elastic_ips("keepsingle", "single");
 }
@@ -66,11 +67,13 @@ fn restarts_of_vipd_move_no_elastic_ip_with_zonal_routing() {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn the_leadership_does_not_return_to_a_closed_port() {
     leadership_avoids_a_closed_port("backclosed", |_, _| {});
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn an_owner_with_a_closed_unused_port_keeps_its_clients() {
     leadership_avoids_a_closed_port("bothclosed", |lab, owner| {
         lab.drop_arriving(owner, "tcp dport 8082");
@@ -149,6 +152,7 @@ fn a_cut_between_two_zones_moves_no_table() {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn a_zone_behind_a_cut_keeps_its_haproxy_when_its_vipd_dies() {
     let (lab, owner) = Lab::zonal("cutsilent", &PATIENT_CHECK);
     let [silent, third] = others(&owner)[..] else { panic!() };

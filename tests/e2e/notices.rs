@@ -2,6 +2,8 @@
 
 use std::thread::scope;
 
+use vip_lab::control::Request;
+
 use crate::clients::Expect as _;
 use crate::elastic::PUBLIC;
 use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
@@ -34,7 +36,7 @@ fn leaves(lab: &Lab, how: Leave, host: &str, client: &str) {
             }
         });
         until("no packet enters at the host", BOUND * 2, || {
-            let routes = lab.json(&["routes"]);
+            let routes = lab.ask(&Request::Routes);
             let enters = routes.as_array().unwrap().iter().any(|route| route["effective_member"] == host);
             holds(!enters, || routes.to_string())
         });
@@ -65,6 +67,7 @@ fn a_shutdown_of_the_owner_fails_no_request() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_shutdown_repeats_a_handover_that_was_refused() {
     let lab = Lab::up_with("refused", &PATIENT_CHECK);
     let owner = lab.relay_is_ready();
@@ -83,6 +86,7 @@ fn a_shutdown_repeats_a_handover_that_was_refused() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_host_that_is_elected_during_its_shutdown_hands_over_again() {
     let lab = Lab::up_with("reelected", &PATIENT_CHECK);
     let (owner, held) = (lab.relay_is_ready(), lab.clients(5));
@@ -114,21 +118,25 @@ fn a_termination_of_the_owner_fails_no_request() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_shutdown_in_a_zone_fails_no_request() {
     zone_member_leaves("zshutdown", Leave::ShutDown, false);
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_spot_interruption_in_the_zone_of_the_owner_fails_no_request() {
     zone_member_leaves("zspot", Leave::Spot, true);
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_termination_in_a_zone_fails_no_request() {
     zone_member_leaves("zhook", Leave::Termination, false);
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn only_a_notice_that_is_near_moves_an_elastic_ip_even_in_a_pause() {
     let (lab, owner) = Lab::public("eipnotice", &PATIENT_CHECK);
     let (since, [second, third]) = (lab.now_ns(), others(&owner).try_into().unwrap());
@@ -149,6 +157,7 @@ fn only_a_notice_that_is_near_moves_an_elastic_ip_even_in_a_pause() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn hosts_that_leave_together_do_not_wait_for_each_other() {
     let lab = Lab::up_with("together", &PATIENT_CHECK);
     let _held = (lab.relay_is_ready(), lab.clients(5));
@@ -171,6 +180,7 @@ fn hosts_that_leave_together_do_not_wait_for_each_other() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_shutdown_waits_for_open_connections_only_until_its_limit() {
     let lab = Lab::up_with("waitlimit", &["--set", "policy.shutdown_wait_s=12"]);
     let (owner, _held) = (lab.relay_is_ready(), lab.clients(5));

@@ -77,6 +77,7 @@ fn fault_54_and_69_a_drained_owner_hands_over_and_owns_nothing_until_undrained()
 
 /// Its last report is younger than a second: the end of its lifeline says more.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_54_who_has_died_this_moment_is_no_target() {
     let lab = Lab::up("deadtarget");
     let first = lab.steady();
@@ -143,6 +144,7 @@ fn while_paused_only_a_dead_or_stopping_leader_makes_it_move() {
 
 /// It is in the ledger, as a drain is.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_pause_outlives_every_process() {
     let lab = Lab::up("pausekept");
     let first = lab.steady();
@@ -198,6 +200,7 @@ fn with_failback_the_vip_returns_to_the_highest_priority() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_69_orders_to_a_group_without_a_quorum_are_exit_3() {
     let lab = Lab::up("orders");
     let owner = lab.steady();

@@ -36,6 +36,7 @@ pub fn environment(lab: &Lab) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "release: it starts the AWS CLI dozens of times"]
 fn the_documented_commands_work_with_the_aws_cli() {
     let lab = Lab::up_with("pilot", &["--no-vipd", "--initial-route", "none"]);
     for member in MEMBERS {

@@ -82,6 +82,7 @@ fn a_member_whose_firewall_closes_the_port_loses_its_clients() {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn a_port_that_only_the_members_cannot_reach_moves_nothing() {
     let lab = Lab::up_with("veto", &PATIENT_CHECK);
     let owner = lab.relay_is_ready();
@@ -99,6 +100,7 @@ fn a_port_that_only_the_members_cannot_reach_moves_nothing() {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn a_port_that_is_closed_everywhere_moves_nothing_and_is_not_called_served() {
     let lab = Lab::up_with("allclosed", &PATIENT_CHECK);
     let owner = lab.relay_is_ready();
@@ -115,6 +117,7 @@ fn a_port_that_is_closed_everywhere_moves_nothing_and_is_not_called_served() {
 }
 
 #[test]
+#[ignore = "release: the simulation or a unit test proves the same decision"]
 fn members_with_closed_ports_get_no_clients_by_a_notice_or_by_advice() {
     let lab = Lab::up_with("twoclosed", &PATIENT_CHECK);
     let owner = lab.relay_is_ready();

@@ -8,6 +8,7 @@ use vip_lab::load::held::{Clients, Seen};
 
 use crate::clients::Expect as _;
 use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, VIP, holds, text, until};
+use crate::machine;
 use crate::status::others;
 
 /// As many clients as each test has.
@@ -110,7 +111,9 @@ fn a_transfer_resets_no_connection_and_status_shows_what_is_left() {
 
 /// The relay of a member that has just started is not set up yet.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_member_takes_no_planned_move_before_it_can_forward() {
+    machine::whole("it races the start of a member's relay");
     let lab = Lab::up_faulty("relaylate");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
@@ -177,7 +180,9 @@ fn restarts_of_vipd_on_either_side_reset_no_connection() {
 }
 
 #[test]
+#[ignore = "release: it makes dozens of moves"]
 fn moves_in_a_row_and_back_reset_no_connection() {
+    machine::half("no request may be lost");
     let lab = Lab::up("inarow");
     let first = lab.relay_is_ready();
     let [second, third] = others(&first)[..] else { panic!("three members") };
@@ -201,6 +206,7 @@ fn moves_in_a_row_and_back_reset_no_connection() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_failback_resets_no_connection() {
     let sets = [
         "--set",
@@ -222,7 +228,9 @@ fn a_failback_resets_no_connection() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_former_owner_that_dies_leaves_nobody_waiting() {
+    machine::whole("a stalled HAProxy's clients send nothing that could be reset");
     let lab = Lab::up("formerdies");
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
@@ -246,7 +254,9 @@ fn a_former_owner_that_dies_leaves_nobody_waiting() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_former_owners_connections_outlast_a_stall_of_haproxy_but_not_a_freeze() {
+    machine::whole("it keeps the default health timeout");
     let lab = Lab::up_with("formerstall", &DEFAULT_CHECK);
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
@@ -281,6 +291,7 @@ fn a_former_owners_connections_outlast_a_stall_of_haproxy_but_not_a_freeze() {
 
 /// Packets are lost that the new owner forwards. Its TCP port answers all the time.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_closed_udp_port_is_named_and_leaves_nobody_waiting() {
     let lab = Lab::up("closedudp");
     let first = lab.relay_is_ready();
@@ -316,7 +327,9 @@ fn a_closed_udp_port_is_named_and_leaves_nobody_waiting() {
 
 /// Nobody renews the address of a former owner whose vipd is stopped.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn connections_are_reset_when_the_address_of_a_stopped_former_owner_expires() {
+    machine::whole("a stalled HAProxy's clients send nothing that could be reset");
     let lab = Lab::up_with("expires", &["--set", "vip.lifetime_s=3"]);
     let first = lab.relay_is_ready();
     let clients = lab.clients(CLIENTS);
@@ -347,6 +360,7 @@ fn connections_that_outlive_the_limit_are_reset_and_drain_says_so() {
 
 /// As the package does when it is removed.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn connections_are_reset_when_the_relay_of_a_former_owner_is_removed() {
     let lab = Lab::up("relayremoved");
     let first = lab.relay_is_ready();
@@ -374,6 +388,7 @@ fn after_a_failover_lost_connections_are_reset_at_once() {
 
 /// The move is as it would be without the relay, and operators know it beforehand.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn without_a_relay_a_move_resets_connections_and_says_so() {
     let lab = Lab::up_with("norelay", &["--set", "relay.limit_s=0"]);
     let first = lab.steady();
@@ -401,6 +416,7 @@ fn without_a_relay_a_move_resets_connections_and_says_so() {
 
 /// As where the kernel lacks `tcp_diag`.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_member_that_cannot_list_its_connections_says_so_before_a_move() {
     let lab = Lab::up_faulty("relaylist");
     let first = lab.relay_is_ready();
@@ -438,13 +454,16 @@ impl Lab {
 
 /// `cargo test --workspace --test e2e a_thousand_switchovers -- --ignored`
 #[test]
-#[ignore = "one a second is made, so it takes 20 minutes"]
+#[ignore = "by hand: one move a second is made, so it takes 20 minutes"]
 fn a_thousand_switchovers_reset_no_connection() {
+    machine::half("no request may be lost");
     switchovers("thousand", 1_000);
 }
 
 #[test]
+#[ignore = "release: it makes dozens of moves"]
 fn a_hundred_switchovers_reset_no_connection() {
+    machine::half("no request may be lost");
     switchovers("hundredkept", 100);
 }
 
@@ -487,25 +506,32 @@ enum Reason {
 
 /// `cargo test --workspace --test e2e a_hundred_moves_for_each_reason -- --ignored`
 #[test]
-#[ignore = "it takes about 20 minutes"]
+#[ignore = "by hand: it takes about 20 minutes"]
 fn a_hundred_moves_for_each_reason_reset_no_connection() {
+    machine::half("no request may be lost");
     for reason in [Reason::Restart, Reason::Drain, Reason::Failback] {
         moves_by(reason, 100);
     }
 }
 
 #[test]
+#[ignore = "release: it makes dozens of moves"]
 fn restarts_in_a_row_reset_no_connection() {
+    machine::half("no request may be lost");
     moves_by(Reason::Restart, 8);
 }
 
 #[test]
+#[ignore = "release: it makes dozens of moves"]
 fn drains_in_a_row_reset_no_connection() {
+    machine::half("no request may be lost");
     moves_by(Reason::Drain, 20);
 }
 
 #[test]
+#[ignore = "release: it makes dozens of moves"]
 fn failbacks_in_a_row_reset_no_connection() {
+    machine::half("no request may be lost");
     moves_by(Reason::Failback, 10);
 }
 

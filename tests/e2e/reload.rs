@@ -2,6 +2,7 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
 use crate::status::others;
@@ -11,7 +12,7 @@ const READ: [&str; 2] = ["the configuration was reloaded", "the old configuratio
 
 impl Lab {
     pub fn pid(&self, member: &str) -> Pid {
-        let status = self.json(&["status"]);
+        let status = self.ask(&Request::Status);
         let all = status["processes"].as_array().unwrap();
         let vipd = all.iter().find(|p| p["member"] == member && p["process"] == "vipd").unwrap();
         Pid::from_raw(i32::try_from(vipd["pid"].as_i64().unwrap()).unwrap()).unwrap()
@@ -135,6 +136,7 @@ fn a_reload_takes_over_tables_health_and_log() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_reload_in_the_middle_of_a_move_is_no_other_move() {
     let lab = Lab::up_with("midmove", &["--set", "aws.attempt_timeout_ms=5000"]);
     let owner = lab.steady();
@@ -174,6 +176,7 @@ fn a_reload_in_the_middle_of_a_move_is_no_other_move() {
 /// The contract's damping: a sick owner does not give the VIP back to the one that lost it a moment ago. Whoever looks
 /// is told so, and the policy is taken over by a reload.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_28_a_move_that_waits_for_min_hold_is_said_and_a_reload_ends_it() {
     let sets = ["policy.min_hold_s=600", "policy.failback=true", "members.az-a.priority=200"];
     let lab = Lab::up_with("minhold", &sets.map(|set| ["--set", set]).concat());
@@ -216,6 +219,7 @@ fn fault_28_a_move_that_waits_for_min_hold_is_said_and_a_reload_ends_it() {
 
 /// A leader agrees with what its file says now, not with what it said at the start.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn what_a_reload_says_of_a_member_is_not_undone_when_it_leads() {
     let lab = Lab::up("described");
     let owner = lab.steady();
@@ -240,6 +244,7 @@ fn what_a_reload_says_of_a_member_is_not_undone_when_it_leads() {
 
 /// It changes nothing yet, and neither is it lost.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_61_a_reload_before_there_is_a_group_is_kept_and_said() {
     let lab = Lab::up_with("early", &["--no-vipd"]);
     lab.ok(&["start", "az-a", "--only", "vipd"]);

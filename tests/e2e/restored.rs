@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
+use vip_lab::control::Request;
 
 use crate::lab::{BOUND, Lab, holds, until};
 use crate::status::others;
@@ -73,18 +74,20 @@ fn stop_while_starting_over(name: &str, point: &str, is_deferred: bool) {
         lab.release(member, point);
     }
     until("vipd has exited", BOUND, || {
-        let status = lab.json(&["status"]);
+        let status = lab.ask(&Request::Status);
         let is_it = |p: &Value| p["member"] == member && p["process"] == "vipd" && p["exit"]["code"] == 0;
         holds(status["processes"].as_array().unwrap().iter().any(is_it), || status.to_string())
     });
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_stop_signal_is_not_lost_while_a_member_starts_over() {
     stop_while_starting_over("overstop", "start.over", true);
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_stop_signal_is_not_lost_just_before_the_exec() {
     stop_while_starting_over("execstop", "start.exec", false);
 }

@@ -1,6 +1,7 @@
 //! One member after the other, under load: replaced, or started with other timings.
 
 use crate::lab::{BOUND, Lab, MEMBERS, until};
+use crate::machine;
 use crate::status::others;
 
 /// Those that do not own first, as the runbook says.
@@ -62,7 +63,9 @@ fn hosts_are_replaced_one_after_the_other_and_no_new_connection_fails() {
 
 /// FENCING.md, hole 3: while a leader grants and is granted leases of different lengths, never two permits.
 #[test]
+#[ignore = "release: it replaces or restarts every member in turn"]
 fn hole_3_a_rolling_change_of_timings_there_and_back_loses_no_new_connection() {
+    machine::whole("its leases are short");
     let lab = Lab::up_as("timings", &["--profile", "steady"]);
     let first = lab.steady();
     let load = lab.load(&first);

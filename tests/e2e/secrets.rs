@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::machine;
 use crate::status::others;
 
 /// What the lab's IMDS gives to whoever asks for the role's credentials, and how each token begins by which
@@ -75,6 +76,7 @@ fn report(lab: &Lab, member: &str) -> String {
 
 #[test]
 fn no_secret_is_in_a_log_or_an_answer_whatever_the_filter() {
+    machine::whole("it loads the machine");
     let lab = Lab::up_with("secrets", &["--set", "log.filter=\"trace\"", "--set", "aws.reconcile_s=1"]);
     let owner = lab.steady();
     lab.accepts_moves(&owner, others(&owner)[0]);

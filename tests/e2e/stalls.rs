@@ -35,11 +35,13 @@ fn a_blocked_nftables_does_not_cost_the_owner_its_lease() {
 
 /// Requests about interfaces and addresses wait for the RTNL lock.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_blocked_rtnetlink_does_not_cost_the_owner_its_lease() {
     the_owner_outlasts_a_stall("rtnllock", "net.send");
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn parsing_a_large_answer_of_ec2_does_not_cost_the_owner_its_lease() {
     the_owner_outlasts_a_stall("parsing", "vpc.parsed");
 }

@@ -1,11 +1,18 @@
 //! What the members say, by vipctl's JSON, and what EC2 shows.
 
 use std::process::Output;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::Value;
+use vip_lab::control::Request;
+use vipd::proto::StatusRequest;
+use vipd::proto::admin_client::AdminClient;
 
-use crate::lab::{BOUND, Lab, MEMBERS, holds, text, until};
+use crate::lab::{BOUND, Lab, MEMBERS, block_on, holds, text, until};
+
+/// A healthy group responds within milliseconds.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// `vipctl status -o json`, as far as the tests ask.
 #[derive(Debug, Deserialize)]
@@ -124,7 +131,19 @@ impl Lab {
         (output.status.code().unwrap(), json)
     }
 
+    /// What `vipctl status -o json` prints. Waits call this often, so it starts vipctl only if the member cannot get the
+    /// group's status. vipctl then shows the member's own view.
     pub fn status(&self, member: &str) -> Result<Status, String> {
+        let socket = format!("unix:{}", self.dir.join(member).join("admin.sock").display());
+        let response = block_on(async {
+            let mut admin = AdminClient::connect(socket).await.map_err(|error| format!("{error:?}"))?;
+            let response =
+                tokio::time::timeout(STATUS_TIMEOUT, admin.get_status(StatusRequest { local: false }));
+            Ok::<_, String>(response.await.ok().and_then(Result::ok))
+        })?;
+        if let Some(status) = response {
+            return Ok(serde_json::from_value(serde_json::to_value(status.into_inner()).unwrap()).unwrap());
+        }
         let output = self.vipctl(member, &["status", "--timeout", "2s"]);
         serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stdout))
     }
@@ -160,7 +179,7 @@ impl Lab {
 
     /// Who has each table's route.
     pub fn routes(&self) -> Vec<(String, Option<String>)> {
-        let routes = self.json(&["routes"]);
+        let routes = self.ask(&Request::Routes);
         let route =
             |r: &Value| (r["table"].as_str().unwrap().to_owned(), r["target"].as_str().map(str::to_owned));
         routes.as_array().unwrap().iter().map(route).collect()

@@ -91,6 +91,7 @@ fn faults_of_haproxy_and_of_members_fit_one_screen() {
 }
 
 #[test]
+#[ignore = "release: it checks the wording of many faults in a row"]
 fn faults_of_ec2_fit_one_screen() {
     let lab = Lab::with_four_tables("screenec2");
     let owner = lab.calm_owner();
@@ -124,6 +125,7 @@ fn faults_of_ec2_fit_one_screen() {
 }
 
 #[test]
+#[ignore = "release: it checks the wording of many faults in a row"]
 fn faults_between_one_member_and_ec2_fit_one_screen() {
     let lab = Lab::with_four_tables("screenone");
     let owner = lab.calm_owner();
@@ -151,6 +153,7 @@ fn faults_between_one_member_and_ec2_fit_one_screen() {
 }
 
 #[test]
+#[ignore = "release: it checks the wording of many faults in a row"]
 fn a_closed_peer_port_and_a_disabled_frontend_fit_one_screen() {
     let lab = Lab::with_four_tables("screenpeer");
     let owner = lab.calm_owner();
@@ -165,6 +168,7 @@ fn a_closed_peer_port_and_a_disabled_frontend_fit_one_screen() {
 }
 
 #[test]
+#[ignore = "release: it checks the wording of many faults in a row"]
 fn faults_with_zonal_routing_fit_one_screen() {
     let (lab, owner) = Lab::zonal("screenzones", &[&["--tables", "4"][..], &PATIENT_CHECK].concat());
     let [second, third] = others(&owner)[..] else { panic!("three members") };

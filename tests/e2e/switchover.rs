@@ -50,6 +50,7 @@ fn fault_09_sigterm_hands_over_first() {
 
 /// EC2 answers no change: the route never moves, and the unit's own patience must not be needed.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_09_a_stop_that_cannot_end_is_bounded() {
     let lab = Lab::up("termhangs");
     let first = lab.steady();
@@ -85,6 +86,7 @@ fn fault_09_a_stop_that_cannot_end_is_bounded() {
 
 /// The former owner forwards the packets of a table that EC2 does not change yet.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_39_a_switchover_that_stops_at_one_table_fails_no_new_connection_there() {
     let lab = Lab::up("stuck");
     let first = lab.relay_is_ready();
@@ -110,6 +112,7 @@ fn fault_39_a_switchover_that_stops_at_one_table_fails_no_new_connection_there()
 
 /// Whoever is not answered in time asks again, and so may others.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_67_a_repeated_request_is_one_move() {
     let lab = Lab::up("again");
     let first = lab.steady();
@@ -138,6 +141,7 @@ fn fault_67_a_repeated_request_is_one_move() {
 
 /// To different members, in the same moment. EC2 takes its time, so that the second comes while the first moves.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn fault_55_of_two_transfers_at_once_one_wins_and_the_other_learns_of_it() {
     let lab = Lab::up("twoatonce");
     let mut owner = lab.steady();

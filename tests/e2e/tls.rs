@@ -146,6 +146,7 @@ fn fault_64_who_is_revoked_is_refused_after_a_reload() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn replaced_files_are_taken_without_a_reload_and_a_member_that_could_not_start_is_not_in_service() {
     let lab = Lab::up("replace");
     let owner = lab.steady();

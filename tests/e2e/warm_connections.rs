@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::Duration;
 
+use vip_lab::control::Request;
+
 use crate::calls::Call;
 use crate::lab::{BOUND, Lab, MEMBERS, holds, measured, until};
 
@@ -39,6 +41,7 @@ fn the_swaps_of_a_failover_find_their_connections_open() {
 
 /// While EC2 answers no read: what the new owner swaps it knew before.
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_table_that_a_tag_names_is_known_before_the_owner_dies() {
     let tag = "aws.route_table_tag=\"vipd:own=yes\"";
     let lab = Lab::up_with("warmtag", &["--route-table", "rtb-0a", "--route-table", "rtb-0b", "--set", tag]);
@@ -74,6 +77,7 @@ fn a_table_that_a_tag_names_is_known_before_the_owner_dies() {
 /// With so many tables one answer has all of them (docs/AWS.md, "What it costs"). Credentials are renewed by such a read,
 /// minutes before they end, so that no failover waits for them.
 #[test]
+#[ignore = "release: it waits for a minute"]
 fn a_group_at_rest_reads_its_routes_twelve_times_a_minute_and_renews_its_credentials_early() {
     const LIFETIME: Duration = Duration::from_secs(250);
     // A list and a tag together are the hardest case: EC2 has no filter for both.
@@ -96,7 +100,7 @@ fn a_group_at_rest_reads_its_routes_twelve_times_a_minute_and_renews_its_credent
     }
 
     let issued = || -> Vec<u64> {
-        let status = lab.json(&["status"]);
+        let status = lab.ask(&Request::Status);
         let all = status["imds"]["issued"].as_array().unwrap();
         let of_owner = all.iter().filter(|one| one["member"] == *owner);
         of_owner.map(|one| one["at_boot_ns"].as_u64().unwrap()).collect()

@@ -1,12 +1,14 @@
 //! With zonal routing every zone serves itself. Each zone has a client, which sees whose HAProxy answers.
 
 use serde_json::Value;
+use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
 use crate::doctor::{bad, fails};
 use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, programs, text, until};
 use crate::load::Load;
+use crate::machine;
 use crate::relay::end_later;
 use crate::status::others;
 use crate::upgrade::released;
@@ -86,7 +88,7 @@ impl Lab {
     /// Waits until the packets of a zone enter at a member that is `wanted`.
     pub fn packets_enter(&self, zone: &str, wanted: impl Fn(&str) -> bool) {
         until(&format!("the packets of {zone} follow the route"), BOUND, || {
-            let routes = self.json(&["routes"]);
+            let routes = self.ask(&Request::Routes);
             let route =
                 routes.as_array().unwrap().iter().find(|route| route["table"] == table(zone)).unwrap();
             holds(wanted(route["effective_member"].as_str().unwrap()), || route.to_string())
@@ -136,6 +138,7 @@ fn no_byte_crosses_a_zone_and_operators_see_who_serves() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_table_of_several_zones_follows_the_leader_and_no_other_does() {
     // The first table has the subnets of az-a and az-c.
     let lab =
@@ -205,7 +208,9 @@ fn a_killed_haproxy_is_replaced_by_the_kernel_alone() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_frozen_haproxy_is_replaced_while_ec2_is_down() {
+    machine::whole("it keeps the default health timeout");
     let (lab, owner) = Lab::zonal("zonefrozen", &DEFAULT_CHECK);
     let frozen = others(&owner)[0];
     lab.ok(&["ec2", "error", "Unavailable"]);
@@ -225,6 +230,7 @@ fn a_frozen_haproxy_is_replaced_while_ec2_is_down() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_host_serves_itself_as_soon_as_its_vipd_is_back() {
     let (lab, owner) = Lab::zonal("zoneback", &[]);
     let member = others(&owner)[0];
@@ -243,7 +249,9 @@ fn a_host_serves_itself_as_soon_as_its_vipd_is_back() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn a_pause_keeps_the_connections_of_a_stalled_haproxy() {
+    machine::whole("it keeps the default health timeout");
     let (lab, owner) = Lab::zonal("zonepause", &DEFAULT_CHECK);
     let member = others(&owner)[0];
     let held = lab.hold_from(member);
@@ -258,6 +266,7 @@ fn a_pause_keeps_the_connections_of_a_stalled_haproxy() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn status_does_not_call_a_lost_zone_served() {
     let (lab, owner) = Lab::zonal("zonealone", &[]);
     let [lost, other] = others(&owner)[..] else { panic!("three members") };
@@ -273,6 +282,7 @@ fn status_does_not_call_a_lost_zone_served() {
 }
 
 #[test]
+#[ignore = "release: a variant of a case in the default tier"]
 fn an_added_table_that_is_right_is_not_written() {
     let (lab, owner) = Lab::zonal("zoneadded", &PATIENT_CHECK);
     let added = table(others(&owner)[0]);

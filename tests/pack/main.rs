@@ -18,9 +18,8 @@
 //!   boot      another in the place of a lost one, by the script that Auto Scaling's hosts boot with
 //! ```
 //!
-//! It needs root, and `./cluster/setup.sh haproxy iproute2 util-linux systemd systemd-container python3-venv dpkg-dev
-//! rpm promtool cargo-deb awscli curl`; where one of these is missing, a test fails. Everything that is started lives in network
-//! namespaces of its own.
+//! `./cluster/test.sh packages` installs what these tests need, and runs them as root. Everything that they start lives
+//! in network namespaces of its own.
 
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
@@ -31,6 +30,8 @@ mod files;
 mod follow;
 mod group;
 mod groups;
+#[path = "../common/lab_process.rs"]
+mod lab_process;
 mod notify;
 mod others;
 mod package;

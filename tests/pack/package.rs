@@ -333,6 +333,7 @@ fn fault_06_systemd_ends_a_stalled_member_and_starts_another() {
 }
 
 #[test]
+#[ignore = "release: it waits for systemd's start limit"]
 fn fault_07_systemd_gives_up_on_a_crash_loop() {
     let booted = configured("");
     drop_in(&booted, "RestartSec=100ms");

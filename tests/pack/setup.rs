@@ -14,6 +14,7 @@ use crate::package::package;
 use crate::tool::cache;
 use crate::tools::{BOUND, holds, read, text, until};
 use crate::walk::{APPLICATION, Ends, MEMBERS, Vpc, application, install_haproxy, ip};
+use crate::year::{after_edit, the_group_is_removed};
 
 /// The CLI takes seconds to start. A test that changes no interface makes `~/answers`, and each is then read only once.
 const AWS: &str = r#"#!/bin/sh
@@ -165,6 +166,7 @@ fn the_same_commands_renew(operator: &Operator<'_>, host: &Booted) {
 
 /// A host that version 0.3 has installed has no record, and a bundle may name any path.
 #[test]
+#[ignore = "release: it boots a host for rare cases of `install`"]
 fn install_drops_and_overwrites_nothing_unasked() {
     let host = with_package(Booted::up());
     let script = "ip link add eth0 type veth peer name other; ip address add 10.0.3.10/24 dev eth0
@@ -224,11 +226,15 @@ fn the_readmes_lines_lead_to_a_vip_that_answers() {
             let doctor = hosts[1].run(&["vipctl", "doctor"]);
             holds(doctor.status.success(), || text(&doctor.stdout))
         });
+        let said = after_edit(&operator, "$a [policy]\\nmin_hold_s = 7");
+        assert_eq!(said.matches("policy.min_hold_s").count(), hosts.len(), "{said}");
         the_same_commands_renew(&operator, &hosts[0]);
     });
+    the_group_is_removed(&vpc, &operator, &hosts);
 }
 
 #[test]
+#[ignore = "release: it boots a host for a variant of `install`"]
 fn a_witness_is_installed_without_haproxy() {
     let host = with_package(Booted::up());
     let script = "userdel haproxy; ! getent group haproxy || groupdel haproxy

@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 /// No test waits longer for anything, unless it says why.
 pub const BOUND: Duration = Duration::from_secs(10);
 
+/// The pause between two looks at a condition. Nearly every look starts a program.
+const PAUSE: Duration = Duration::from_millis(400);
+
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 pub fn repo(path: &str) -> PathBuf {
@@ -40,7 +43,7 @@ pub fn until<T>(what: &str, bound: Duration, mut ready: impl FnMut() -> Result<T
         match ready() {
             Ok(value) => return value,
             Err(why) if start.elapsed() > bound => panic!("{what}: not within {bound:?}: {why}"),
-            Err(_) => std::thread::sleep(Duration::from_millis(20)),
+            Err(_) => std::thread::sleep(PAUSE),
         }
     }
 }

@@ -21,6 +21,7 @@ use serde_json::Value;
 
 use crate::boot::{boot, completes_its_termination};
 use crate::booted::Booted;
+use crate::lab_process::{lab_directory, with_priority};
 use crate::package::package;
 use crate::tools::{BOUND, holds, ok, run, text, until};
 
@@ -52,7 +53,7 @@ impl Vpc {
 
     pub fn up_with(name: &str, options: &[&str]) -> Self {
         let name = format!("{name}{}", std::process::id() % 100_000);
-        let dir = std::env::temp_dir().join(format!("vipd-{name}"));
+        let dir = lab_directory(&format!("vipd-{name}"));
         let vpc = Self { name, dir };
         vpc.ok(&[&["up", "--no-vipd", "--initial-route", "none"], options].concat());
         // The hosts bring HAProxy with them.
@@ -62,7 +63,7 @@ impl Vpc {
 
     pub fn run(&self, verb: &[&str]) -> Output {
         let program = Path::new(env!("CARGO_BIN_EXE_vipd")).with_file_name("vip-lab");
-        run(Command::new(program).args(["--name", &self.name, "--dir"]).arg(&self.dir).args(verb))
+        run(with_priority(&program).args(["--name", &self.name, "--dir"]).arg(&self.dir).args(verb))
     }
 
     pub fn ok(&self, verb: &[&str]) -> String {
@@ -328,6 +329,7 @@ fn served_by(member: &str) {
 }
 
 #[test]
+#[ignore = "release: it boots four hosts; `setup` covers the README's way"]
 fn a_new_user_comes_to_a_group_of_three_that_serves() {
     let vpc = Vpc::up("walk");
     prepare_aws(&vpc);

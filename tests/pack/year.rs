@@ -38,7 +38,7 @@ fn carry_out(operator: &Operator<'_>, arguments: &str) -> String {
     steps.iter().map(|step| operator.ok(step.as_str().unwrap())).collect()
 }
 
-fn after_edit(operator: &Operator<'_>, script: &str) -> String {
+pub fn after_edit(operator: &Operator<'_>, script: &str) -> String {
     operator.ok(&format!("sed -i '{script}' edge/group.toml"));
     carry_out(operator, "")
 }
@@ -216,7 +216,7 @@ fn a_member_with_another_name_takes_over(vpc: &Vpc, operator: &Operator<'_>, hos
     answers(vpc, "internet", PUBLIC);
 }
 
-fn the_group_is_removed(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
+pub fn the_group_is_removed(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
     // A killed vipd leaves the most behind.
     hosts[1].ok(&["sh", "-c", "systemctl kill --signal KILL vipd; systemctl stop vipd"]);
     for host in hosts {
@@ -230,6 +230,7 @@ fn the_group_is_removed(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]) {
 }
 
 #[test]
+#[ignore = "release: it runs every task of the manual, for minutes"]
 fn a_group_lives_through_every_task_and_fails_no_request() {
     let vpc = Vpc::up_with("year", &["--zones", "4", "--elastic-ips", "1"]);
     let mut hosts: Vec<_> = std::thread::scope(|scope| {

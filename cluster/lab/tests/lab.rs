@@ -36,7 +36,7 @@ impl Lab {
 
     fn bare(name: &str, more: &[&str]) -> Self {
         let name = format!("{name}{}", std::process::id() % 10_000);
-        let dir = std::env::temp_dir().join(format!("vip-lab-{name}"));
+        let dir = PathBuf::from(format!("/dev/shm/vip-lab-{name}"));
         let lab = Self { name, dir };
         lab.ok(&[&["up", "--no-vipd"], more].concat());
         lab

@@ -1,115 +1,156 @@
 #!/usr/bin/env bash
-# Runs every test, from units to the lab and moto. Installs what is missing, and says so.
-#   ./cluster/test.sh          all of it
-#   ./cluster/test.sh quick    without the lab: nothing is installed
+# Runs the tests (docs/TESTING.md), and installs what they need. A failed step does not end the run.
+#   ./cluster/test.sh [STEP...]            the default tier, which CI runs: every feature at least once
+#   ./cluster/test.sh release [STEP...]    the release tier: also the slow tests, the searches and the fuzzers
+#   ./cluster/test.sh quick                only what needs no root and installs nothing
 set -euo pipefail
 cd "$(dirname "$0")/.."
-
-mode="${1:-all}"
-case "$mode" in
-all | quick) ;;
-*)
-    echo "error: there is no mode \"$mode\"" >&2
-    echo "next: ./cluster/test.sh, or ./cluster/test.sh quick" >&2
-    exit 2
-    ;;
-esac
-
-say() { printf '\n== %s (after %d min %02d s)\n' "$*" $((SECONDS / 60)) $((SECONDS % 60)); }
-
 # shellcheck source=cluster/setup.sh
 source cluster/setup.sh
-setup_toolchain
 
-if [ "$mode" = all ]; then
-    if [ "$(id -u)" != 0 ]; then
+QUICK=(format build lints units)
+DEFAULT=(tools "${QUICK[@]}" simulation adapters demo packages programs e2e)
+RELEASE=("${DEFAULT[@]}" slow-e2e benchmarks dependencies fuzz)
+
+# These test targets need root or moto.
+ADAPTERS=(health lab model net relay)
+# The step `units` runs every test target that is not listed here, so a new target cannot be forgotten.
+ELSEWHERE=("${ADAPTERS[@]}" e2e pack sim)
+
+step_tools() {
+    if ((EUID != 0)); then
         echo "error: the tests make network namespaces and mounts, which needs root" >&2
         echo "next: run it as root, or ./cluster/test.sh quick" >&2
         exit 2
     fi
-    say "what the tests need"
     setup haproxy iproute2 nftables ethtool ca-certificates util-linux curl python3-venv moto awscli \
-        systemd systemd-container dpkg-dev rpm promtool firewalls keepalived cargo-deb cargo-deny cargo-fuzz
-fi
-
-# beside NAME COMMAND...: runs it meanwhile, into the log NAME.log. `set -m` makes it a process group of its own, so that
-# all of it can be ended. With `chrt --idle 0` a command gets the time that nobody else wants, with `nice` it gives way.
-declare -A running=()
-beside() {
-    set -m
-    "${@:2}" </dev/null >"$logs/$1.log" 2>&1 &
-    running[$1]=$!
-    set +m
+        systemd systemd-container dpkg-dev rpm promtool
+    if [[ "$VIPD_TIER" == release ]]; then setup firewalls keepalived; fi
 }
-# ended NAME: waits for it, and fails if it has failed.
-ended() {
-    local group="${running[$1]}" outcome=0
-    wait "$group" || outcome=$?
-    unset "running[$1]"
-    tail -n "$((outcome == 0 ? 3 : 10000))" "$logs/$1.log"
-    return "$outcome"
+
+step_format() { cargo fmt --all -- --check; }
+
+step_build() { cargo build --workspace --bins --tests; }
+
+step_lints() { ./cluster/scripts/lint.sh; }
+
+step_units() {
+    local targets
+    targets="$(cargo metadata --no-deps --format-version 1 | grep -oP '"kind":\["test"\][^}]*?"name":"\K[^"]+' |
+        grep -vxF "${ELSEWHERE[@]/#/-e}" | sed 's/^/--test=/')"
+    # shellcheck disable=SC2086
+    run_tests --lib --bins $targets
 }
-logs="${CARGO_TARGET_DIR:-target}"
-trap 'for group in "${running[@]}"; do kill -- "-$group" 2>/dev/null || true; done' EXIT
 
-say "format"
-cargo fmt --all -- --check
+step_simulation() { ./cluster/scripts/sim.sh; }
 
-say "build"
-cargo build --workspace --all-targets
+step_adapters() { RUST_TEST_THREADS=4 run_lab_tests "${ADAPTERS[@]/#/--test=}"; }
 
-say "lints"
-./cluster/scripts/lint.sh
+step_demo() { nice -n -10 ./cluster/demo.sh; }
 
-if [ "$mode" = quick ]; then
-    say "units, configuration, vipctl, the source's own rules"
-    cargo test --workspace --lib --bins --test arrows --test config --test peers --test tls --test vipctl --test vpc
-    exit 0
-fi
+step_packages() { RUST_TEST_THREADS=3 run_lab_tests --test pack; }
 
-say "what may be in the dependency tree: licences, bans, sources (deny.toml)"
-./cluster/scripts/deny.sh
+# The other builds of vipd that the e2e tests run: one with fault points (docs/FAULTS.md), and the previous release.
+step_programs() {
+    cargo build --workspace --features vipd/fault-points --bin vipd-faults
+    setup released
+}
 
-say "units and adapters; the simulation and the fuzz build start in the background, with logs in $logs"
-# The fuzz targets and the simulation have builds of their own. They get only the time that the other tests leave.
-beside simulation chrt --idle 0 ./cluster/scripts/sim.sh
-beside fuzz chrt --idle 0 ./cluster/scripts/fuzz.sh --build
-# Units compute, and adapters wait.
-beside units nice cargo test --workspace --lib --bins --test arrows --test config --test vipctl --test vpc
-cargo test --workspace --test peers --test tls --test net --test relay --test health
-say "vipd-faults, with the fault points (docs/FAULTS.md)"
-cargo build --workspace --features vipd/fault-points --bin vipd-faults
-ended units
-say "the released versions, from which the tests upgrade"
-setup released
+# The tests themselves limit how many labs run at a time (tests/e2e/machine.rs).
+step_e2e() {
+    step_programs
+    VIPD_IGNORED='' RUST_TEST_THREADS=$((2 * $(nproc))) run_lab_tests --test e2e
+}
 
-say "the lab itself"
-cargo test --workspace --test lab -- --test-threads=4
-say "the demo, with which the README begins"
-./cluster/demo.sh
-say "what ships beside the programs: alerts, the systemd unit, the Debian package on a booted systemd"
-cargo test --workspace --test pack -- --test-threads=2
-say "the group, end to end, on the lab's EC2 and on moto"
-in_pairs=(chaos:: in_a_row a_hundred_switchovers)
-# These tests load the machine.
-alone=(abuse:: compare:: firewalls:: whatever_the_filter)
-# These depend on timeouts that are shorter than the stalls that other labs cause. Version 0.1, for example, swaps the routes
-# after 50 ms even if the kernel has not added the address yet.
-alone+=(flap:: frozen_for_1_s rolling_change_of_timings before_it_can_forward members_of_0_1)
-# These keep the default health timeout (DEFAULT_CHECK), so such a stall would fail an HAProxy that they have not frozen.
-alone+=(a_frozen_haproxy_is_replaced whose_haproxy_is_frozen outlast_a_stall_of_haproxy costs_another_service a_stalled_haproxy)
-# These lose a host's connections silently, and expect a reset for each. If HAProxy stalls at that moment, its clients are
-# waiting for a response, and send nothing that could be reset (docs/FORWARDING.md).
-alone+=(stopped_former_owner_expires that_dies_leaves_nobody_waiting)
-# Each of the others has its own lab with slow timings. Four labs would saturate two cores.
-cargo test --workspace --test e2e -- --test-threads=3 "${in_pairs[@]/#/--skip=}" "${alone[@]/#/--skip=}"
-say "chaos, and moves in a row, where not one request may be lost"
-cargo test --workspace --test e2e -- --test-threads=2 "${in_pairs[@]}"
-say "the tests that need the machine for themselves"
-cargo test --workspace --test e2e -- --test-threads=1 "${alone[@]}"
-say "the group in virtual time: 1 000 seeds, and every guard taken out"
-ended simulation
-say "fuzz targets: ten seconds each (./cluster/scripts/fuzz.sh 3600: an hour each)"
-ended fuzz
-./cluster/scripts/fuzz.sh 10
-say "every test has passed"
+step_slow-e2e() {
+    step_programs
+    VIPD_IGNORED=--ignored RUST_TEST_THREADS=$((2 * $(nproc))) run_lab_tests --test e2e
+}
+
+step_benchmarks() { cargo build --workspace --benches; }
+
+step_dependencies() { ./cluster/scripts/deny.sh; }
+
+step_fuzz() { ./cluster/scripts/fuzz.sh 10; }
+
+run_tests() { cargo test --workspace --no-fail-fast "$@"; }
+
+# Each step can run alone, so it first makes sure of the tools and the programs.
+run_lab_tests() {
+    step_tools
+    cargo build --workspace --bins
+    run_tests "$@"
+}
+
+# The whole machine's processor time in seconds. `times` would miss the labs' daemons, which are not our children.
+processor_seconds() {
+    awk -v hz="$(getconf CLK_TCK)" '$1 == "cpu" { print int(($2 + $3 + $4 + $7 + $8) / hz) }' /proc/stat
+}
+
+minutes() { printf '%d:%02d' $(($1 / 60)) $(($1 % 60)); }
+
+row() { printf '%-14s %8s %10s  %s\n' "$@"; }
+
+# run_step NAME: shows the step's output, keeps it in a log, and adds a row to the summary.
+run_step() {
+    local started=$SECONDS processor result=passed
+    processor="$(processor_seconds)"
+    printf '\n== %s (after %s)\n' "$1" "$(minutes $SECONDS)"
+    # As the condition of an `if`, the step would go on after a failed command.
+    set +e
+    (
+        set -e
+        "step_$1"
+    ) 2>&1 | tee "$logs/$1.log"
+    if ((PIPESTATUS[0] != 0)); then result="FAILED, see $logs/$1.log" failed+=("$1"); fi
+    set -e
+    rows+=("$(row "$1" "$(minutes $((SECONDS - started)))" "$(minutes $(($(processor_seconds) - processor)))" "$result")")
+}
+
+summary() {
+    local files=("${steps[@]/#/$logs/}")
+    files=("${files[@]/%/.log}")
+    printf '\n== the ten slowest tests, in seconds\n'
+    awk '/^queued: / { queued[$2] = $4 }
+        /^test .* <[0-9.]+s>$/ { printf "%7.1f  %s\n", substr($NF, 2) - queued[$2], $2 }' "${files[@]}" |
+        sort -rn | sed -n 1,10p
+    printf '\n== the steps, in minutes\n'
+    row step wall processor ''
+    printf '%s\n' "${rows[@]}"
+    row all "$(minutes $SECONDS)" "$(minutes $(($(processor_seconds) - first_processor)))" ''
+    if ((${#failed[@]} == 0)); then
+        printf '\nevery step has passed\n'
+        return 0
+    fi
+    printf '\nerror: these steps have failed: %s\n' "${failed[*]}"
+    grep -hE '^test .* \.\.\. FAILED' "${files[@]}" || true
+    echo "next: fix them, and repeat only these: ./cluster/test.sh ${VIPD_TIER:+$VIPD_TIER }${failed[*]}"
+    return 1
+}
+
+export VIPD_TIER='' VIPD_IGNORED=''
+case "${1:-}" in
+quick) known=("${QUICK[@]}") && shift ;;
+release) known=("${RELEASE[@]}") VIPD_TIER=release VIPD_IGNORED=--include-ignored && shift ;;
+all) known=("${DEFAULT[@]}") && shift ;;
+*) known=("${DEFAULT[@]}") ;;
+esac
+if (($#)); then steps=("$@"); else steps=("${known[@]}"); fi
+for step in "${steps[@]}"; do
+    if [[ " ${known[*]} " != *" $step "* || "$step" == *' '* ]]; then
+        echo "error: this tier has no step \"$step\"" >&2
+        echo "next: ./cluster/test.sh [quick | release] [STEP...]; this tier has: ${known[*]}" >&2
+        exit 2
+    fi
+done
+# Without root, say so before anything is built.
+if ((EUID != 0)) && [[ "${steps[0]}" == tools ]]; then step_tools; fi
+
+setup_toolchain
+host="$(rustc --print host-tuple | tr a-z- A-Z_)"
+export "CARGO_TARGET_${host}_RUNNER=cluster/scripts/run-tests.sh"
+logs="${CARGO_TARGET_DIR:-target}/test-logs"
+mkdir -p "$logs"
+rows=() failed=() first_processor="$(processor_seconds)"
+for step in "${steps[@]}"; do run_step "$step"; done
+summary

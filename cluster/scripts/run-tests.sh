@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# Cargo's runner for the test programs of cluster/test.sh. It prints each test's time, and selects the tier.
+#
+# VIPD_IGNORED is --include-ignored or --ignored in the release tier. Of the ignored tests, only those marked
+# `#[ignore = "release: REASON"]` then run. The others are child processes of a test, or are started by hand.
+set -euo pipefail
+# Times and reasons are unstable options of the test harness. Cargo must not see this variable, or it would build again.
+export RUSTC_BOOTSTRAP=1
+options=(-Zunstable-options --report-time)
+if [[ -n "${VIPD_IGNORED:-}" ]]; then
+    list="$("$1" -Zunstable-options --list --format json)"
+    mapfile -t others < <(sed -nE '/"ignore_message": "release: /d; s/.*"name": "([^"]+)", "ignore": true.*/\1/p' <<<"$list")
+    options+=("$VIPD_IGNORED" --exact "${others[@]/#/--skip=}")
+fi
+exec "$@" "${options[@]}"

@@ -27,6 +27,8 @@ mknod "$0/up/run" c 0 0
 mount -t overlay overlay -o "lowerdir=/,upperdir=$0/up,workdir=$0/work" "$0/root"
 mkdir -m 755 "$0/root/run"
 rm -rf "$0"/root/etc/systemd/system/*.wants
+# Otherwise each installation of the package would index all manual pages of this machine.
+rm -f "$0/root/var/lib/man-db/auto-update"
 printf '[Unit]\nDescription=Nothing by itself\n' >"$0/root/etc/systemd/system/nothing.target"
 exec systemd-nspawn --quiet --directory="$0/root" "$@" --register=no --keep-unit --boot systemd.unit=nothing.target
 "#;

@@ -19,11 +19,9 @@ MOTO_VERSION=5.2.5
 AWSCLI_VERSION=1.45.11
 CARGO_DENY_VERSION=0.20.2
 CARGO_FUZZ_VERSION=0.13.2
-# The commit of each released version.
+# The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
-    [0.1]=61e0bb98dc69423a2633fb301c79b6a29eb9379e
-    [0.2]=6119fa593f7f6204edc180647d4ea783b4ae31fb
-    [0.3]=f5e3e67366a0369206ece52aa710953f224f7672
+    [0.4]=d339dee9817a372d076192e401c69c7d25dc2620
 )
 
 # True if what the package is needed for exists, however it was installed.
@@ -169,8 +167,7 @@ setup_cargo_fuzz() {
     setup_cargo cargo-fuzz "$CARGO_FUZZ_VERSION"
 }
 
-# Builds the released versions that are missing. They share one source and one target directory, so that each dependency is
-# compiled at most once.
+# Builds vipd and vipctl of the previous release, unless they exist.
 setup_released() {
     local root dir version commit
     root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
@@ -178,16 +175,16 @@ setup_released() {
     rm -rf "$dir/build"
     for version in "${!RELEASED[@]}"; do
         commit="${RELEASED[$version]}"
-        if [[ -x "$dir/$version/vipd" && "$(cat "$dir/$version/commit" 2>/dev/null)" == "$commit" ]]; then continue; fi
+        if [[ -x "$dir/$version/vipctl" && "$(cat "$dir/$version/commit" 2>/dev/null)" == "$commit" ]]; then continue; fi
         if ! git -C "$root" cat-file -e "$commit^{commit}"; then
             echo "setup: this checkout lacks commit ${commit:0:7}, from which vipd $version is built: git fetch --unshallow" >&2
             return 1
         fi
         echo "setup: building vipd $version in $dir/$version (a few minutes)" >&2
-        if [[ ! -d "$dir/build" ]]; then setup_copy_dependencies "${CARGO_TARGET_DIR:-$root/target}" "$dir/build/target"; fi
+        setup_copy_dependencies "${CARGO_TARGET_DIR:-$root/target}" "$dir/build/target"
         setup_build_commit "$root" "$commit" "$dir/build"
         rm -rf "${dir:?}/$version"
-        install -D "$dir/build/target/debug/vipd" "$dir/$version/vipd"
+        install -D -t "$dir/$version" "$dir"/build/target/debug/{vipd,vipctl}
         # This file comes last, because it marks the build as complete.
         echo "$commit" >"$dir/$version/commit"
     done
@@ -204,16 +201,14 @@ setup_copy_dependencies() {
     rm -rf "$2"/debug/{build,.fingerprint}/vip*
 }
 
-# setup_build_commit REPOSITORY COMMIT DIRECTORY: builds the vipd of that commit as DIRECTORY/target/debug/vipd.
+# setup_build_commit REPOSITORY COMMIT DIRECTORY: builds vipd and vipctl of that commit in DIRECTORY/target/debug.
 setup_build_commit() {
     mkdir -p "$3/source"
-    # Like a switch of branches, this touches only the files that differ from the last version. If it touched the
-    # crate that these versions vendor, cargo would compile openraft again.
-    GIT_INDEX_FILE="$3/index" git -C "$1" --work-tree="$3/source" read-tree -u --reset "$2"
+    git -C "$1" archive "$2" | tar -xC "$3/source"
     (
         cd "$3/source"
         export CARGO_TARGET_DIR="$3/target" RUSTC_WRAPPER="${RUSTC_WRAPPER-$1/cluster/scripts/rustc.sh}"
-        cargo build --quiet --locked --workspace --bin vipd >&2
+        cargo build --quiet --locked --workspace --bin vipd --bin vipctl >&2
     )
 }
 

@@ -8,7 +8,6 @@ use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, until};
 use crate::probes::contacts;
 use crate::relay::end_later;
 use crate::status::others;
-use crate::upgrade::released;
 
 /// The wait after one failed failback: twice the default of `policy.min_hold_s`.
 const FAILBACK_BACKOFF: Duration = Duration::from_secs(20);
@@ -176,42 +175,4 @@ fn a_zone_behind_a_cut_keeps_its_haproxy_when_its_vipd_dies() {
     assert!(lab.swaps_since(since).is_empty());
     let advice = format!("if its clients fail: vipctl drain {silent}");
     lab.says(&owner, "the way out", |s| s.problems.iter().any(|problem| problem.contains(&advice)));
-}
-
-#[test]
-fn a_host_that_is_too_old_to_join_is_told_so() {
-    let (lab, owner) = Lab::zonal("tooold", &[]);
-    let old = others(&owner)[0];
-    lab.ok(&["kill", old, "--only", "vipd"]);
-    std::fs::remove_dir_all(lab.dir.join(old).join("data")).unwrap();
-    lab.configure(&[&format!("{old}:vip.routing=")]);
-    lab.ok(&["install", old, released("0.2").to_str().unwrap()]);
-    lab.ok(&["start", old, "--only", "vipd"]);
-    let why = "runs a version of vipd before 0.3";
-    until("both sides know the cause", BOUND * 2, || {
-        let problems = lab.status(&owner)?.problems;
-        let is_told = problems.iter().any(|problem| problem.contains(why)) && lab.vipd_log(old).contains(why);
-        holds(is_told, || format!("{problems:?}"))
-    });
-}
-
-#[test]
-fn an_operator_cannot_add_a_host_that_is_too_old() {
-    let lab = Lab::up_with_a_newcomer("addold", &["--routing", "zonal"]);
-    lab.says("az-a", "steady", |s| s.state == "steady" && s.routing == "zonal");
-    lab.ok(&["kill", "az-d", "--only", "vipd"]);
-    std::fs::remove_dir_all(lab.dir.join("az-d").join("data")).unwrap();
-    lab.configure(&["az-d:vip.routing="]);
-    lab.ok(&["install", "az-d", released("0.2").to_str().unwrap()]);
-    lab.ok(&["start", "az-d", "--only", "vipd"]);
-    let owner = lab.status("az-a").unwrap().owner.unwrap();
-    lab.says("az-d", "it asks to join", |s| s.problems.iter().any(|problem| problem.contains("member add")));
-    let why = "az-d runs a version of vipd before 0.3";
-    for change in [&["add"][..], &["replace", others(&owner)[0]]] {
-        let (code, answer) =
-            lab.member_verb(&owner, &[change, &["az-d", "--peer", "10.0.4.10:7400"]].concat());
-        assert!(code == 4 && answer.to_string().contains(why), "{change:?} exits with {code}: {answer}");
-    }
-    lab.logs("az-d", why);
-    assert_eq!(lab.status(&owner).unwrap().members.len(), MEMBERS.len());
 }

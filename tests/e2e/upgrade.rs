@@ -1,11 +1,13 @@
-//! A released vipd and this one in one group, as while members are upgraded one after the other, and when they go back.
+//! The previous release and this vipd in one group, as while members are upgraded one after the other, and when they go back.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use serde_json::Value;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
-use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, programs, until};
+use crate::lab::{BOUND, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, programs, text, until};
 use crate::rolling::owner_last;
 use crate::status::others;
 
@@ -14,13 +16,16 @@ const CLIENTS: usize = 50;
 /// How late the routes take effect during a rolling upgrade.
 const LAG_MS: &str = "1500";
 
-/// Where `cluster/setup.sh released` has put it.
-pub fn released(version: &str) -> PathBuf {
+/// The previous release, which is the only other version that works in a group with this one.
+const PREVIOUS: &str = "0.4";
+
+/// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
+fn released(program: &str) -> PathBuf {
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
-    let vipd = cache.join("vipd/released").join(version).join("vipd");
-    assert!(vipd.exists(), "{} is missing: ./cluster/setup.sh released", vipd.display());
-    vipd
+    let path = cache.join("vipd/released").join(PREVIOUS).join(program);
+    assert!(path.exists(), "{} is missing: ./cluster/setup.sh released", path.display());
+    path
 }
 
 impl Lab {
@@ -45,13 +50,6 @@ impl Lab {
         self.client_reaches(to);
     }
 
-    /// Versions 0.1 and 0.2 take no part in forwarding.
-    fn warns_of_resets_by(&self, owner: &str, older: &str) {
-        let (code, would) = self.vipctl_json(owner, &["transfer-leader", "--to", older, "--dry-run"]);
-        let warning = would["warnings"][0].as_str().unwrap_or_default();
-        assert!(code == 0 && warning.contains("runs an older version of vipd"), "{would}");
-    }
-
     fn routes_have_taken_effect(&self) {
         until("the routes take effect", BOUND, || {
             let routes = self.json(&["routes"]);
@@ -61,7 +59,7 @@ impl Lab {
     }
 
     /// As docs/UPGRADE.md has it: install, restart, wait.
-    pub fn runs_from_now_on(&self, member: &str, vipd: &Path) {
+    fn runs_from_now_on(&self, member: &str, vipd: &Path) {
         self.stops_for(member, vipd);
         self.starts_again(member);
     }
@@ -84,25 +82,36 @@ impl Lab {
     }
 }
 
+/// The VIP moves between the versions in both directions at each step.
 #[test]
-fn members_of_0_1_are_upgraded_and_go_back() {
-    upgrade_and_go_back("upgrade1", "0.1");
-}
-
-#[test]
-fn members_of_0_2_are_upgraded_and_go_back() {
-    upgrade_and_go_back("upgrade2", "0.2");
-}
-
-#[test]
-fn members_of_0_3_are_upgraded_and_go_back() {
-    upgrade_and_go_back("upgrade3", "0.3");
+fn members_are_upgraded_and_go_back() {
+    let (old, new) = (released("vipd"), programs().join("vipd"));
+    let lab = Lab::running("upgrade", &old, &[]);
+    let mut owner = lab.relay_is_ready();
+    let load = lab.load(&owner);
+    for vipd in [new, old] {
+        let [second, third, last] = owner_last(&owner)[..] else { panic!() };
+        for member in [second, third] {
+            lab.runs_from_now_on(member, &vipd);
+            // From one version to the other, and back.
+            lab.vip_moves(last, member);
+            lab.vip_moves(member, last);
+        }
+        lab.runs_from_now_on(last, &vipd);
+        owner = lab.steady();
+        assert!(
+            others(last).contains(&owner.as_str()),
+            "{last} was the last to go, and handed over to {owner}"
+        );
+    }
+    load.end(&lab, &owner).assert_only_what_straddled_a_swap_failed(&lab, "upgrade and back", &owner);
+    lab.assert_fenced();
 }
 
 /// An earlier move has left connections on a former owner. The routes are late, so each version forwards to the other.
 #[test]
-fn a_rolling_upgrade_from_0_3_resets_no_connection() {
-    let lab = Lab::running("upgradekeeps", &released("0.3"), &PATIENT_CHECK);
+fn a_rolling_upgrade_resets_no_connection() {
+    let lab = Lab::running("upgradekeeps", &released("vipd"), &PATIENT_CHECK);
     if lab.relay_is_ready() != "az-c" {
         lab.move_to("az-c");
     }
@@ -126,9 +135,9 @@ fn a_rolling_upgrade_from_0_3_resets_no_connection() {
 /// Each restart moves a zone's table away and back. Connections that are opened meanwhile stay with the substitute,
 /// through that member's own upgrade too.
 #[test]
-fn a_rolling_upgrade_from_0_3_resets_no_connection_with_zonal_routing() {
+fn a_rolling_upgrade_resets_no_connection_with_zonal_routing() {
     let options = [&["--routing", "zonal", "--set", "policy.min_hold_s=2"], &PATIENT_CHECK[..]].concat();
-    let lab = Lab::running("upgradezonal", &released("0.3"), &options);
+    let lab = Lab::running("upgradezonal", &released("vipd"), &options);
     let client = |member: &str| member.replace("az-", "client-");
     let hold = |member: &str| lab.clients_from(&client(member), &format!("{VIP}:8080"), CLIENTS);
     let serves_in_zones = || MEMBERS.into_iter().for_each(|member| lab.reaches(&client(member), VIP, member));
@@ -157,38 +166,35 @@ fn a_rolling_upgrade_from_0_3_resets_no_connection_with_zonal_routing() {
     }
 }
 
+#[test]
+fn the_previous_vipctl_drives_this_version() {
+    let lab = Lab::up("oldvipctl");
+    let owner = lab.relay_is_ready();
+    let (asked, target) = (others(&owner)[0], others(&owner)[1]);
+    let endpoint = format!("unix:{}", lab.dir.join(asked).join("admin.sock").display());
+    let vipctl = |arguments: &[&str]| {
+        let mut command = Command::new(released("vipctl"));
+        let output = command.args(["--endpoint", &endpoint]).args(arguments).output().unwrap();
+        assert!(output.status.success(), "vipctl {arguments:?}: {output:?}");
+        text(&output.stdout)
+    };
+    assert!(vipctl(&["--version"]).starts_with(&format!("vipctl {PREVIOUS}.")));
+    vipctl(&["in-service", "--all", "--wait", "30s"]);
+    vipctl(&["transfer-leader", "--to", target]);
+    lab.client_reaches(target);
+    vipctl(&["drain", &owner]);
+    let status: Value = serde_json::from_str(&vipctl(&["-o", "json", "status"])).unwrap();
+    let drained = status["members"].as_array().unwrap().iter().find(|member| member["drained"] == true);
+    assert!(status["owner"] == target && drained.is_some_and(|member| member["name"] == owner), "{status}");
+    vipctl(&["undrain", &owner]);
+    assert!(vipctl(&["status"]).contains(env!("CARGO_PKG_VERSION")));
+    assert!(vipctl(&["history"]).contains(target));
+    assert!(vipctl(&["member", "list"]).contains(asked));
+}
+
 /// Each connection carries one more request first.
 fn assert_none_broke(held: Vec<Clients>, what: &str) {
     for (n, clients) in held.into_iter().enumerate() {
         clients.end().unwrap().assert_none_broke(&format!("{what}, group {n} of the connections"));
     }
-}
-
-/// The VIP moves between the versions in both directions at each step.
-fn upgrade_and_go_back(name: &str, version: &str) {
-    let (old, new) = (released(version), programs().join("vipd"));
-    let old_forwards = !matches!(version, "0.1" | "0.2");
-    let lab = Lab::running(name, &old, &[]);
-    let mut owner = if old_forwards { lab.relay_is_ready() } else { lab.steady() };
-    let load = lab.load(&owner);
-    for (vipd, is_newer) in [(new, true), (old, false)] {
-        let [second, third, last] = owner_last(&owner)[..] else { panic!() };
-        for member in [second, third] {
-            lab.runs_from_now_on(member, &vipd);
-            // From one version to the other, and back.
-            lab.vip_moves(last, member);
-            if is_newer && !old_forwards {
-                lab.warns_of_resets_by(member, last);
-            }
-            lab.vip_moves(member, last);
-        }
-        lab.runs_from_now_on(last, &vipd);
-        owner = lab.steady();
-        assert!(
-            others(last).contains(&owner.as_str()),
-            "{last} was the last to go, and handed over to {owner}"
-        );
-    }
-    load.end(&lab, &owner).assert_only_what_straddled_a_swap_failed(&lab, "upgrade and back", &owner);
-    lab.assert_fenced();
 }

@@ -6,12 +6,11 @@ use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
 use crate::doctor::{bad, fails};
-use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, programs, text, until};
+use crate::lab::{BOUND, DEFAULT_CHECK, Lab, MEMBERS, PATIENT_CHECK, VIP, holds, text, until};
 use crate::load::Load;
 use crate::machine;
 use crate::relay::end_later;
 use crate::status::others;
-use crate::upgrade::released;
 
 /// How many connections each zone's client holds.
 const HELD: usize = 30;
@@ -364,22 +363,4 @@ fn the_routing_changes_in_both_directions_without_a_failed_request() {
     end_later(held).assert_none_broke("opened with zonal routing");
     traffic.assert_undisturbed(&lab, "two changes of the routing", &owner);
     others(&owner).into_iter().for_each(|member| lab.address_goes(member));
-}
-
-#[test]
-fn zonal_routing_waits_until_the_last_member_is_upgraded() {
-    let older =
-        ["--no-vipd", "--routing", "zonal", "--set", "az-c:vip.routing=", "--set", "members.az-c.priority=1"];
-    let lab = Lab::up_with("zoneold", &[&older[..], &SHORT_HOLD].concat());
-    lab.ok(&["install", "az-c", released("0.2").to_str().unwrap()]);
-    lab.ok(&["start", "all", "--only", "vipd"]);
-    if lab.says("az-a", "an owner", |s| s.owner.is_some() && s.state != "moving").owner.unwrap() == "az-c" {
-        lab.make_move("az-a");
-    }
-    let says_why = |s: &crate::status::Status| s.problems.iter().any(|p| p.contains("upgrade or start az-c"));
-    let owner = lab.says("az-a", "zonal routing is off", says_why).owner.unwrap();
-    lab.zone_reaches("az-c", &owner);
-    lab.configure(&["az-c:vip.routing=zonal"]);
-    lab.runs_from_now_on("az-c", &programs().join("vipd"));
-    lab.serves_in_zones();
 }

@@ -16,7 +16,7 @@ use crate::tools::{BOUND, holds, ok, read, repo, text, until};
 
 const UNIT: &str = "vipd.service";
 
-/// `/etc/vipd/vipd.toml` of the released package (commit 61e0bb9). If the text changes, an upgrade asks each user whether to
+/// `/etc/vipd/vipd.toml` of every released package since 0.1. If the text changes, an upgrade asks each user whether to
 /// replace their configuration by it.
 const RELEASED_CONFFILE: &str = "\
 # vipd's configuration. Nothing is set yet, and vipd does not start: take the example of this host's zone from
@@ -109,7 +109,8 @@ fn the_package_is_installed_and_starts_nothing_by_itself() {
     booted.ok(&["test", "-f", "/etc/vipd/vipd.toml"]);
 }
 
-/// Makes the released package of the present one. Only the configuration files matter here.
+/// Makes a package with the configuration files of 0.1, which has the fewest, out of the present one. Only those files
+/// matter here: a group that stops and starts all members may upgrade from any release.
 fn released() -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
     let (root, deb) = (dir.path().join("root"), dir.path().join("vipd.deb"));

@@ -152,8 +152,8 @@ impl Reports {
         }
     }
 
-    /// Sends this member's tunnel secret to the other members. They take the secret as a sign that this host has
-    /// installed the relay rules of this vipd version.
+    /// Sends this member's tunnel secret to the other members. Call it once the relay rules are installed, because
+    /// the other members use the secret at once.
     pub fn publish_secret(&self, secret: Secret) {
         self.secrets.publish(secret);
         self.changed.notify_one();

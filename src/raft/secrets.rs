@@ -8,8 +8,7 @@ use tokio::sync::watch;
 
 use crate::model::{Name, Secret};
 
-/// Holds this member's tunnel secret, and the latest secret received from each other member. Members that run version
-/// 0.3 or older have no secret.
+/// Holds this member's tunnel secret, and the latest secret received from each other member.
 #[derive(Debug, Default)]
 pub struct Secrets {
     own: OnceLock<Secret>,

@@ -11,9 +11,6 @@ use std::ops::RangeInclusive;
 /// the next lower value: `AskNew` becomes `BackFromNew`, `Probe` becomes `Answer`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Leg {
-    /// This leg and the next are used by the search protocol of version 0.3.
-    OlderFirst = 202,
-    OlderSearch = 201,
     /// The receiver keeps the packet, whether or not it has the connection.
     Last = 200,
     AskNew = 199,
@@ -31,7 +28,7 @@ pub(super) enum Leg {
 impl Leg {
     /// The range of TTLs that the legs use. It extends one below the lowest leg, because routing may decrement the TTL
     /// once more.
-    pub(super) const TTLS: RangeInclusive<u8> = Self::Answer as u8 - 1..=Self::OlderFirst as u8;
+    pub(super) const TTLS: RangeInclusive<u8> = Self::Answer as u8 - 1..=Self::Last as u8;
 
     pub(super) const fn ttl_before_dup(self) -> u8 {
         self as u8 + 1

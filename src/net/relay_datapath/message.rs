@@ -20,7 +20,7 @@ use crate::decide::{Directions, HostState};
 use crate::model::{Name, Secret};
 
 /// The source port of a probe. `PROBED_PORT` is its destination port, the well-known "discard" port.
-pub(super) const PROBE: u16 = 1;
+const PROBE: u16 = 1;
 const PROBED_PORT: u16 = 9;
 
 /// The base source port of an answer to a probe. The responder adds its [`Finding`] bits to this value.
@@ -39,8 +39,7 @@ impl Finding {
 }
 
 /// The flags that a directions message carries in its source port. If the flag for a role is not set, the receiver
-/// turns that role's switch off. Version 0.3 ignores `NO_HOLDERS`, `AT_REST` and `HOLDS`. That version has only one
-/// kind of holder, and recognizes it by the `LIKELY` flag.
+/// turns that role's switch off.
 pub(super) const NO_HOLDERS: u16 = 0x200;
 pub(super) const DIRECTIONS: u16 = 0x100;
 pub(super) const AT_REST: u16 = 0x80;
@@ -53,7 +52,7 @@ pub(super) const SPARE: u16 = 0x10;
 pub(super) const BY_OWNER: u16 = 0x8;
 pub(super) const NEW: u16 = 0x4;
 const LIKELY: u16 = 0x2;
-/// Marks the member that is visited last in a version 0.3 search.
+/// Always sent together with `NEW`. The rules of version 0.4 read it too.
 const LAST: u16 = 0x1;
 pub(super) const ANY_LIKELY: u16 = NEW | LIKELY | LAST;
 
@@ -105,35 +104,29 @@ impl Messenger {
         let mut subjects: Vec<&Peer> = members().filter(|member| member.name != host.name).collect();
         let takes_new = |member: &Peer| directions.new.as_ref() == Some(&member.name);
         subjects.sort_by_key(|subject| !takes_new(subject));
-        // Version 0.3 does not support `AT_REST`, and does not distinguish likely holders from other holders.
-        let is_older = |member: &Peer| member.secret.is_none();
         let holds = |member: &Peer| directions.holders.contains(&member.name);
-        let has_older = is_older(host) || subjects.iter().any(|subject| is_older(subject) && holds(subject));
         let has_target = subjects.iter().any(|subject| takes_new(subject));
         let bit = |bit, is_set| if is_set { bit } else { 0 };
         let shared = DIRECTIONS
             | sender
             | bit(NO_HOLDERS, !has_target && !subjects.iter().any(|subject| holds(subject)))
-            | bit(AT_REST, !has_older && !directions.is_searching(&host.name));
+            | bit(AT_REST, !directions.is_searching(&host.name));
         for subject in subjects {
             let bits = shared
                 | bit(NEW | LAST, takes_new(subject))
                 | bit(NEW_ELSEWHERE, has_target && !takes_new(subject))
                 | bit(SPARE, directions.spare.as_ref() == Some(&subject.name))
                 | bit(HOLDS, holds(subject))
-                | bit(LIKELY, directions.likely.contains(&subject.name) || (has_older && holds(subject)));
+                | bit(LIKELY, directions.likely.contains(&subject.name));
             for vip in &self.vips {
                 self.send_datagram(host, &subject.name, (*vip, bits).into(), *vip);
             }
         }
     }
 
-    /// Sends a release message to `host`, unless it runs version 0.3, which does not support that message.
     pub(super) fn release(&self, host: &Name) {
         let mut members = self.others.iter().chain([&self.own]);
-        let Some(host) = members.find(|member| member.name == *host && member.secret.is_some()) else {
-            return;
-        };
+        let Some(host) = members.find(|member| member.name == *host) else { return };
         for vip in &self.vips {
             self.send_datagram(host, &self.own.name, (*vip, RELEASE).into(), *vip);
         }
@@ -143,11 +136,8 @@ impl Messenger {
         for (vip, other) in
             self.vips.iter().flat_map(|vip| self.others.iter().map(move |other| (*vip, other)))
         {
+            let Some(secret) = other.secret else { continue };
             let source = device::gateway(self.own.address.port(), Family::of(vip), &other.name);
-            let Some(secret) = other.secret else {
-                self.send_datagram(other, &self.own.name, (source, PROBE).into(), vip);
-                continue;
-            };
             let ports = [PROBE, PROBED_PORT].map(u16::to_be_bytes).concat();
             let secrets = [secret, self.secret].map(Secret::to_bytes).concat();
             let segment = [&ports[..], &TCP_HEADER_REST, &secrets].concat();
@@ -168,12 +158,10 @@ impl Messenger {
     }
 
     fn send_datagram(&self, host: &Peer, subject: &Name, source: SocketAddr, vip: IpAddr) {
-        let secret = host.secret.map(Secret::to_bytes).unwrap_or_default();
+        let Some(secret) = host.secret.map(Secret::to_bytes) else { return };
         let header = [source.port(), host.address.port(), UDP_HEADER + secret.len() as u16, 0];
         let datagram = [&header.map(u16::to_be_bytes).concat()[..], &secret].concat();
-        // Use `OlderSearch` as the TTL, because it is still a valid `Leg` after a decrement. Version 0.3 decrements the
-        // TTL when it sends a probe back.
-        self.send(host, subject, vip, &ip_packet(source.ip(), vip, UDP, Leg::OlderSearch, &datagram));
+        self.send(host, subject, vip, &ip_packet(source.ip(), vip, UDP, Leg::Last, &datagram));
     }
 
     /// Wraps `packet` in an Ethernet frame and a VXLAN header (RFC 7348, section 5), and sends it to `host`.

@@ -91,7 +91,7 @@ pub struct Peer {
     pub name: Name,
     /// The resolved address of its peer port. The tunnel uses the UDP port with the same number.
     pub address: SocketAddr,
-    /// The member's tunnel secret. `None` if it has not reported one; it is then treated as a member of version 0.3.
+    /// The member's tunnel secret. Until the member has reported one, it gets neither directions nor probes.
     pub secret: Option<Secret>,
 }
 

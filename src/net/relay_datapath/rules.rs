@@ -8,7 +8,6 @@
 //! | [`search`] | how any other packet finds the member that has its socket |
 //! | [`responses`] | what the VIP sends: handshakes and resets |
 //! | [`messages`] | directions and probes |
-//! | [`older`] | what members of version 0.3 expect |
 //!
 //! [`sets`](super::sets) describes the state that the rules keep.
 //!
@@ -17,7 +16,6 @@
 //! and interface names are checked by [`quotable`].
 
 mod messages;
-mod older;
 mod opening;
 mod responses;
 mod search;
@@ -159,7 +157,7 @@ impl<'a> Table<'a> {
             vec![sets::declarations(self.family, &self.rules.others), self.hooks(), self.tunnel_port()];
         if let Some(vips) = &self.vips {
             parts.extend([self.opening(), self.search(vips), self.responses(vips), self.messages()]);
-            parts.extend([self.older_chains(), self.exits()]);
+            parts.push(self.exits());
         }
         let name = format!("{} {}", self.ip, table(self.port));
         let (parts, protocol) = (parts.concat(), self.family.ether_type());
@@ -169,8 +167,7 @@ impl<'a> Table<'a> {
     }
 
     /// Returns the base chains, which every packet on this host traverses. While the host is not searching, client
-    /// traffic is accepted within the first two rules of each chain. More rules are evaluated if the host uses NAT or a
-    /// member runs version 0.3.
+    /// traffic is accepted within the first two rules of each chain. More rules are evaluated if the host uses NAT.
     fn hooks(&self) -> String {
         let Self { ip, ttl, is_tcp, port, .. } = self;
         let (mac, lowest_leg) = (self.rules.mac, Leg::TTLS.start());
@@ -219,9 +216,9 @@ impl<'a> Table<'a> {
         let is_from_client = format!("{ip} daddr {vips} {ttl} < {} {is_tcp}", Leg::TTLS.start());
         let stays = format!("meta protocol != @{SEARCHING} {flow} != @elsewhere");
         let mut rules = format!("{is_from_client} tcp flags & syn == 0 {stays} accept\n");
-        // Add a fast path for SYNs, except in two cases. With NAT, the socket lookup would never match a SYN's
-        // destination address. While a member runs version 0.3, every handshake must be recorded in the set `young`.
-        if !self.rules.has_nat && !self.has_older() {
+        // Add a fast path for SYNs, except with NAT. There the socket lookup would never match a SYN's destination
+        // address.
+        if !self.rules.has_nat {
             rules += &format!(
                 "{is_from_client} tcp flags & (syn | ack) == syn {stays} iifname {outside} \
                  socket transparent <= 1 {} accept\n",

@@ -2,6 +2,8 @@
 //! directions eventually stops forwarding and serves its clients itself.
 //!
 //! A *switch* is a set with one possible element, and is on while it has that element. Other sets hold connections.
+//!
+//! A set keeps its elements through an upgrade only if its name, type and default timeout stay the same.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,8 +13,7 @@ use super::{
     STALL_LIFETIME, TRAFFIC_LIFETIME,
 };
 
-/// While this switch is on, every packet without a local socket starts a search among the other members. The set has
-/// the same name as in version 0.3, so the switch stays on through an upgrade.
+/// While this switch is on, every packet without a local socket starts a search among the other members.
 pub(super) const SEARCHING: &str = "active";
 
 /// On if a packet has recently started a search only because its connection is in the set `elsewhere`.
@@ -64,7 +65,7 @@ pub(super) fn declarations(family: Family, others: &BTreeSet<Peer>) -> String {
     let mut sets = vec![
         // Connections that are still in their handshake with this host. A connection is added if its SYN arrives
         // through the tunnel, or while this host is searching. The rules give each element the timeout
-        // `QUEUED_LIFETIME`. The default timeout is the same as in version 0.3, so that the set survives an upgrade.
+        // `QUEUED_LIFETIME`.
         flows("young", HANDSHAKE_LIFETIME),
         // Handshakes that this host has answered with a SYN cookie. They have no socket yet.
         flows("cookies", COOKIE_LIFETIME),

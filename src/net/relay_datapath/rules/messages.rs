@@ -15,11 +15,7 @@ const SECRET_OF_PROBER: &str = "@th,288,128";
 
 impl Table<'_> {
     pub(super) fn messages(&self) -> String {
-        let message = if self.has_older() {
-            "goto older_message\n".to_owned()
-        } else {
-            format!("{}goto directions\ndrop\n", self.has_secret(SECRET_IN_DIRECTIONS))
-        };
+        let message = format!("{}goto directions\ndrop\n", self.has_secret(SECRET_IN_DIRECTIONS));
         chain("message", &message) + &self.directions() + &self.probes()
     }
 
@@ -82,12 +78,12 @@ impl Table<'_> {
             Leg::Probe,
             Leg::Answer
         );
-        chain("probe", &probe) + &chain("answer", &(self.findings("tcp", &Finding::ALL) + "goto to_sender\n"))
+        chain("probe", &probe) + &chain("answer", &(self.findings() + "goto to_sender\n"))
     }
 
     /// Returns the rules that encode this host's state in the source port of an answer. There is one rule for each
-    /// combination of `findings`, and the last matching rule wins.
-    pub(super) fn findings(&self, protocol: &str, findings: &[Finding]) -> String {
+    /// combination of findings, and the last matching rule wins.
+    fn findings(&self) -> String {
         let condition = |finding: &Finding| match finding {
             Finding::Address => "fib daddr type local ".to_owned(),
             Finding::Traffic => format!("meta protocol @{ENTERED} "),
@@ -97,10 +93,10 @@ impl Table<'_> {
         // the probe may be addressed to a VIP that is not configured here.
         let own_vip = self.rules.vips.iter().map(|vip| vip.ip()).find(|vip| Family::of(*vip) == self.family);
         let mut rules = own_vip.map_or(String::new(), |vip| format!("{} daddr set {vip}\n", self.ip));
-        for bits in 0..1 << findings.len() {
+        for bits in 0..1 << Finding::ALL.len() {
             let conditions: String =
-                findings.iter().filter(|finding| bits & **finding as u16 != 0).map(condition).collect();
-            rules += &format!("{conditions}{protocol} sport set {}\n", message::FIRST_ANSWER + bits);
+                Finding::ALL.iter().filter(|finding| bits & **finding as u16 != 0).map(condition).collect();
+            rules += &format!("{conditions}tcp sport set {}\n", message::FIRST_ANSWER + bits);
         }
         rules
     }

@@ -11,15 +11,12 @@ impl Table<'_> {
         let Self { outside, flow, .. } = self;
         let mac = self.rules.mac;
         // The set `young` lists the handshakes that this host is serving, so that their remaining packets are not
-        // forwarded. A SYN that came directly from a client is normally recorded only while the host is searching. If a
-        // member runs version 0.3, every SYN is recorded. That member may start a search at any time, and its search
-        // visits this host only once.
-        let is_needed = if self.has_older() { String::new() } else { format!("meta protocol @{SEARCHING} ") };
+        // forwarded. A SYN that came directly from a client is recorded only while the host is searching.
         let note = format!("update @young {{ {flow} timeout {}s }}", QUEUED_LIFETIME.as_secs());
         let opening = format!(
             "iifname {outside} ether daddr != {mac} jump opening_enters\n\
              delete @elsewhere {{ {flow} }}\n\
-             {is_needed}delete @offered {{ {flow} }} {note} accept\n\
+             meta protocol @{SEARCHING} delete @offered {{ {flow} }} {note} accept\n\
              ether daddr {mac} {note}\n"
         );
         // If the host uses NAT, do not check for a listener, because no socket ever matches the packet's destination.

@@ -57,7 +57,7 @@ impl Table<'_> {
         );
         let from_tunnel = format!(
             "{ttl} vmap {{ {} : goto asked, {} : goto asked, {} : goto asked, {} : goto ask_likely, \
-             {} : goto ask_next_likely, {} : goto ask_next_holder, {} : goto older_visit, {} : goto older_visit }}\n\
+             {} : goto ask_next_likely, {} : goto ask_next_holder }}\n\
              goto stay\n",
             Leg::AskNew,
             Leg::AskLikely,
@@ -65,8 +65,6 @@ impl Table<'_> {
             Leg::BackFromNew,
             Leg::BackFromLikely,
             Leg::BackFromHolder,
-            Leg::OlderFirst,
-            Leg::OlderSearch,
         );
         chain("vip", &vip)
             + &chain("enters", &enters)
@@ -78,8 +76,7 @@ impl Table<'_> {
     fn lead(&self) -> String {
         let flow = &self.flow;
         let search = format!(
-            "{flow} @offered jump completed\njump keep_own\n{}{}goto ask_likely\n",
-            self.defer_to_older(),
+            "{flow} @offered jump completed\njump keep_own\n{}goto ask_likely\n",
             self.send_to_new(Leg::AskNew)
         );
         // Record the connection in `elsewhere`, so that its packets are still forwarded after `SEARCHING` turns off.

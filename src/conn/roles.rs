@@ -26,7 +26,6 @@ pub const TABLE: &[(&str, &[Role])] = &[
     ("/vipd.v1.Peer/Transfer", &[Member]),
     ("/vipd.v1.Peer/Report", &[Member]),
     ("/vipd.v1.Peer/Forward", &[Member]),
-    ("/vipd.v1.Peer/Relay", &[Member]),
     ("/grpc.health.v1.Health/Check", &[Operator, Viewer]),
     ("/grpc.health.v1.Health/Watch", &[Operator, Viewer]),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", &[Operator, Viewer]),

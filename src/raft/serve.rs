@@ -219,10 +219,7 @@ impl PeerService {
     fn expect_takeover(&self, request: &TransferLeaderRequest<TypeConfig>, stated_sync: Duration) {
         let target = Incarnation(*request.to_node_id());
         if target != self.0.me {
-            // Also use the disk sync time from the target's own report, because a leader that runs version 0.2 does not
-            // send `stated_sync`.
-            let reported = self.0.node(target).map(|node| self.0.reports.sync_time(&node.name));
-            self.0.contacts.note_transfer(stated_sync.max(reported.unwrap_or_default()));
+            self.0.contacts.note_transfer(stated_sync);
         } else if self.0.contacts.note_asked_to_lead(Term(request.from_leader().leader_id.term)) {
             runtime::spawn(takeover::retry_until_synced(Arc::clone(&self.0), request.clone()));
         }
@@ -426,15 +423,6 @@ impl Peer for PeerService {
             tunnel_secret: self.0.reports.secrets.field(),
         };
         Ok(Response::new(answer))
-    }
-
-    /// Acknowledges the list of connections that version 0.2 sends before a handover. The list is ignored, but the
-    /// sender waits for the acknowledgement before it hands over.
-    async fn relay(&self, request: Request<proto::RelayRequest>) -> Answer<proto::RelayResponse> {
-        let (principal, request) = open(request)?;
-        self.admit(&principal, request.envelope.as_ref())?;
-        fault!(wait "serve.relay", error(e) => return Err(internal(e)));
-        Ok(Response::new(proto::RelayResponse::default()))
     }
 
     async fn forward(&self, request: Request<proto::ForwardRequest>) -> Answer<proto::ForwardResponse> {

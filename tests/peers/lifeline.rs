@@ -380,7 +380,6 @@ nothing_else! {
     snapshot: SnapshotRequest -> SnapshotResponse,
     transfer: TransferRequest -> TransferResponse,
     forward: ForwardRequest -> ForwardResponse,
-    relay: RelayRequest -> RelayResponse,
 }
 
 #[tokio::test]

@@ -11,9 +11,9 @@ use vipd::model::{GroupId, Term, Time};
 use vipd::proto::peer_client::PeerClient;
 use vipd::proto::{
     AppendRequest, Blank, Entry, Envelope, ExamineRequest, FormRequest, ForwardRequest, HelloRequest,
-    JoinRequest, LogId, MembersRequest, Membership, OrderRequest, RaftNode, RaftVote, RelayRequest,
-    ReportRequest, SnapshotRequest, StatusRequest, TransferLeaderRequest, TransferRequest, VoteRequest,
-    Voters, append_response, entry,
+    JoinRequest, LogId, MembersRequest, Membership, OrderRequest, RaftNode, RaftVote, ReportRequest,
+    SnapshotRequest, StatusRequest, TransferLeaderRequest, TransferRequest, VoteRequest, Voters,
+    append_response, entry,
 };
 use vipd::raft::{Answer, Delegated, Verb, Who};
 use vipd::tls::{Credentials, ExpectedPeer, Principal, Transport};
@@ -260,10 +260,6 @@ impl Scene {
                 let verb = Some(Verb::Order(OrderRequest { order: 1, ..OrderRequest::default() }));
                 let (who, role) = ("spiffe://edge/operator/alice".into(), "operator".into());
                 client.forward(ForwardRequest { envelope, verb, who, role }).await.map(drop)
-            }
-            "Relay" => {
-                let request = RelayRequest { envelope, member: name.into(), part: 1, ..Default::default() };
-                client.relay(request).await.map(drop)
             }
             other => panic!("{other}: write its message here"),
         }

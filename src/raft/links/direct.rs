@@ -126,5 +126,4 @@ methods! {
     Transfer: transfer(TransferRequest) -> TransferResponse;
     Report: report(ReportRequest) -> ReportResponse;
     Forward: forward(ForwardRequest) -> ForwardResponse;
-    Relay: relay(RelayRequest) -> RelayResponse;
 }

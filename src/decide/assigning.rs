@@ -143,7 +143,7 @@ impl Engine {
         }
         let assigner = owning.assigner_mut();
         if !self.ledger.all_upgraded {
-            if self.needs_upgraded_members() && self.older_members().next().is_none() {
+            if self.needs_upgraded_members() && self.unknown_or_too_old().next().is_none() {
                 assigner.since = now.time;
                 if assigner.upgrade.is_due(now.time) {
                     out.push(assigner.upgrade.propose(now.time, Command::AllUpgraded));
@@ -314,7 +314,7 @@ impl Engine {
     fn can_assign(&self, route: &RouteKey, routing: Routing, owning: &Owning) -> bool {
         let is_early = routing == Routing::Single && self.needs_first_assignment(owning.assigner());
         let is_known = self.ledger.assignment.servers.contains_key(&route.resource());
-        self.assigns_elastic_ips(routing) && (is_known || (self.is_read(route, owning) && !is_early))
+        is_known || (self.is_read(route, owning) && !is_early)
     }
 
     fn is_read(&self, route: &RouteKey, owning: &Owning) -> bool {
@@ -331,25 +331,8 @@ impl Engine {
                 .any(|(name, record)| record.standing.takes() && self.can_receive(route, name));
         route.is_elastic()
             && !self.ledger.assignment.servers.contains_key(&route.resource())
-            && self.assigns_elastic_ips(self.routing())
             && self.is_read(route, owning)
             && has_taker
-    }
-
-    /// Returns true if Elastic IPs are assigned to servers, and false if they simply follow the owner. With single
-    /// routing, they are assigned only if all members run a version that supports it.
-    fn assigns_elastic_ips(&self, routing: Routing) -> bool {
-        routing == Routing::Zonal || self.members_without_servers().next().is_none()
-    }
-
-    /// Returns the other members that run a version before 0.4. Those versions do not support assigning Elastic IPs
-    /// with single routing. A member that has not reported yet is assumed to run an old version, unless the ledger
-    /// already has an assignment of Elastic IPs.
-    fn members_without_servers(&self) -> impl Iterator<Item = &Name> {
-        let is_in_use = self.ledger.assignment.has_elastic_ips();
-        let others =
-            self.raft.nodes.values().map(|member| &member.name).filter(|name| **name != self.settings.me);
-        others.filter(move |name| !self.peers.get(*name).map_or(is_in_use, |peer| peer.assigns_elastic_ips))
     }
 
     /// Returns true if the owner of a new group should delay route changes until the first assignment is made.
@@ -362,12 +345,11 @@ impl Engine {
         self.settings.tunable.routing == Routing::Zonal || !self.settings.elastic_ips.is_empty()
     }
 
-    /// The other members that have not reported support for zonal routing and Elastic IPs (version 0.3).
-    fn older_members(&self) -> impl Iterator<Item = &Name> {
+    /// The other members that have not reported yet, or are too old. They might be unable to read an assignment.
+    fn unknown_or_too_old(&self) -> impl Iterator<Item = &Name> {
         let others =
             self.raft.members().map(|(_, member)| &member.name).filter(|name| **name != self.settings.me);
-        let is_older = |name: &&Name| self.peers.get(*name).is_none_or(|peer| peer.routing.is_none());
-        others.filter(is_older)
+        others.filter(|name| self.peers.get(*name).is_none_or(|peer| peer.too_old.is_some()))
     }
 
     /// The reachable members whose `vip.routing` differs from the local one. Witnesses do not count.
@@ -380,11 +362,10 @@ impl Engine {
 
 /// Read access for `status` and the driver.
 impl Engine {
-    /// Returns the members that are not known to run version 0.3 or later. They prevent the group from enabling zonal
-    /// routing and Elastic IPs.
+    /// Returns the members that prevent the group from enabling zonal routing and Elastic IPs.
     pub fn upgrade_waits_for(&self) -> Vec<&Name> {
         let waits = self.needs_upgraded_members() && !self.ledger.all_upgraded;
-        self.older_members().filter(|_| waits).collect()
+        self.unknown_or_too_old().filter(|_| waits).collect()
     }
 
     /// Whether routes are assigned to this member.
@@ -393,12 +374,5 @@ impl Engine {
         let elastic_ips = self.elastic_ips().iter().cloned().map(Resource::ElasticIp);
         let mut resources = tables.cloned().map(Resource::Table).chain(elastic_ips);
         resources.any(|resource| self.ledger.server_of(&resource) == Some(&self.settings.me))
-    }
-
-    /// Returns the members whose version is too old to support assigning Elastic IPs with single routing. Until they
-    /// are upgraded, the Elastic IPs move with every change of owner.
-    pub fn elastic_ips_follow_owner_for(&self) -> Vec<&Name> {
-        let matters = self.routing() == Routing::Single && !self.elastic_ips().is_empty();
-        self.members_without_servers().filter(|name| matters && self.peers.contains_key(*name)).collect()
     }
 }

@@ -39,7 +39,7 @@ impl Engine {
             Event::AddressTimedOut { vip, error } => self.addresses.on_timed_out(now, vip, error),
             Event::AddressesBlocked(why) => self.addresses.on_blocked(why),
             Event::Relay(view) => self.relay.on_view(view, out),
-            Event::Peer(name, peer) => self.on_peer_report(now, name, peer),
+            Event::Peer(name, peer) => self.on_peer_report(now, name, peer, out),
             Event::Ineligible(why) => {
                 // This event comes from a fresh check of the network interface, so it overrides what we inferred from
                 // earlier swaps and reads.
@@ -141,7 +141,11 @@ impl Engine {
     /// Stores the report of another member. If the owner newly reports that it cannot reach EC2, this member reads the
     /// routes at once. The read tests our own connectivity, because the owner needs to know which members can still
     /// reach EC2.
-    fn on_peer_report(&mut self, now: Now, name: Name, mut peer: Peer) {
+    fn on_peer_report(&mut self, now: Now, name: Name, mut peer: Peer, out: &mut Vec<Effect>) {
+        let known = self.peers.get(&name).and_then(|before| before.too_old);
+        if let Some(release) = peer.too_old.filter(|release| Some(*release) != known) {
+            out.push(Effect::Report(Notice::TooOld(name.clone(), release)));
+        }
         let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
         if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
             self.routes.read_by(now.time);

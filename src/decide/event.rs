@@ -14,7 +14,7 @@ use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
 use crate::model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
 use crate::model::{
     AllocationId, Checkup, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation, Member, Name,
-    Resource, RouteKey, Routing, Term, Time, Vip, WallMs,
+    Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
 };
 
 /// The part of Raft's state that the engine needs.
@@ -141,31 +141,27 @@ pub struct Peer {
     pub denied: BTreeMap<Resource, String>,
     /// How the peer describes itself: its incarnation, and the `Member` settings in its local configuration file.
     pub says: Option<(Incarnation, Member)>,
-    /// The member's relay state; `None` if its relay is switched off, or if its version has no relay.
+    /// The peer's release, if it is too old to work in a group with this one.
+    pub too_old: Option<Release>,
+    /// The member's relay state; `None` if its relay is switched off, or if its version is too old.
     pub relay: Option<RelayReport>,
-    /// The peer's disk problem; `None` if the disk is healthy or the peer's version does not report disk problems.
+    /// The peer's disk problem; `None` if the disk is healthy.
     pub disk: Option<DiskProblem>,
     /// The members that the peer hears from and considers healthy and eligible to own the VIP.
     pub healthy_peers: BTreeSet<Name>,
-    /// The routing mode in the peer's configuration file; `None` if its version supports neither zonal routing nor
-    /// Elastic IPs.
+    /// The routing mode in the peer's configuration file; `None` if the report names no mode that we know.
     pub routing: Option<Routing>,
     pub zone_id: Option<String>,
     /// The private address on which the peer receives each Elastic IP.
     pub private_ips: BTreeMap<AllocationId, Ipv4Addr>,
     /// True if the peer's vipd is shutting down.
     pub is_stopping: bool,
-    /// True if the peer's health check has only just failed, and it is too early to tell whether it fails on the other
-    /// members too.
-    pub may_share_failure: bool,
     /// How long the other members may take to detect a health check failure after this peer has detected it
-    /// ([`Checkup::spread`]). `None` if the peer's version does not report this.
-    pub failure_spread: Option<Duration>,
+    /// ([`Checkup::spread`]).
+    pub failure_spread: Duration,
     /// True if the peer's whole host is shutting down.
     pub is_host_stopping: bool,
     pub leads_without_quorum: bool,
-    /// Whether the peer's version supports assigning Elastic IPs under single routing.
-    pub assigns_elastic_ips: bool,
     /// What the peer knows about its connectivity to each other member.
     pub contacts: BTreeMap<Name, Contact>,
     /// The addresses at which the peer can be probed.
@@ -494,10 +490,8 @@ pub enum Refusal {
     NotThere(Name, String, String),
     #[error("at {0} answers {1}, not {2}")]
     AnotherThere(String, String, Name),
-    #[error(
-        "{0} runs a version of vipd before 0.3, which cannot read the log of a group with zonal routing or Elastic IPs: upgrade vipd on {0}"
-    )]
-    TooOld(String),
+    #[error("{0} runs vipd {1}, which is too old for this group")]
+    TooOld(Name, Release),
     #[error("the change of the members did not finish: {0}")]
     Unchanged(String),
 }
@@ -539,7 +533,7 @@ impl Refusal {
             | Refusal::Changing
             | Refusal::NotThere(..)
             | Refusal::AnotherThere(..)
-            | Refusal::TooOld(_)
+            | Refusal::TooOld(..)
             | Refusal::NoQuorum => true,
             Refusal::CalledOff(..)
             | Refusal::NotInTime(..)
@@ -620,7 +614,7 @@ impl Refusal {
             Refusal::AnotherThere(..) => {
                 "compare the address with the file of the member that you mean; if its host was in another group that has ended, empty its data_dir first"
             }
-            Refusal::TooOld(_) => "repeat the request after the upgrade",
+            Refusal::TooOld(..) => UPGRADE_ADVICE,
             Refusal::Unchanged(_) => {
                 "vipctl member list shows the members; keep every host until it shows no change under way, and then you may repeat the request"
             }
@@ -712,6 +706,8 @@ pub enum Notice {
     },
     /// The verdict on an unreachable local service port has changed. `None` means that no port has a verdict any more.
     PortClosed(Option<(u16, super::Closure)>),
+    /// Another member has begun to report a release that is too old.
+    TooOld(Name, Release),
     /// AWS's most urgent notice for this host has changed.
     Host(Option<HostNotice>),
     /// This member is shutting down, but cannot hand over until the current move to member `to` has finished.

@@ -105,7 +105,7 @@ impl Engine {
             closure: self.closed_port().map(|(_, closure)| closure),
             is_host_stopping: self.is_host_stopping(),
             notice: self.host_notice(),
-            failure_spread: Some(self.checkup.spread),
+            failure_spread: self.checkup.spread,
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
             are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
             ..Peer::default()

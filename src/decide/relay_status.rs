@@ -47,9 +47,6 @@ impl Engine {
             Some(Some(RelayReport { problem: Some(why), .. })) => {
                 Some(format!("{to} cannot forward them: {why}"))
             }
-            Some(Some(RelayReport { forwards: false, .. })) => {
-                Some(format!("{to} runs an older version of vipd, which cannot take them over from this one"))
-            }
             Some(_) if view.probed.get(to).is_some_and(|probed| probed.is_silent()) => {
                 let peer = self.raft.member(to).map(|member| member.peer.as_str()).unwrap_or_default();
                 let port = peer.rsplit(':').next().unwrap_or_default();
@@ -70,7 +67,6 @@ impl Engine {
         let report = RelayReport {
             problem: view.problem.clone(),
             open,
-            forwards: true,
             unreached: silent.map(|(name, _)| name.clone()).collect(),
             is_idle: self.relay.has_no_connections(),
         };

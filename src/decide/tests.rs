@@ -30,6 +30,7 @@ mod shared_failure;
 mod silence;
 mod standing;
 mod stop;
+mod too_old;
 mod transcripts;
 mod turns;
 mod unknown_health;

@@ -43,6 +43,10 @@ fn finding(check: &'static str, problem: &Problem) -> Finding {
         }
         Kind::RouteWrong => (Level::Warn, "clients there reach the wrong member, or none"),
         Kind::RouteUnread => (Level::Warn, "a wrong route would go unnoticed"),
+        Kind::TooOld => (
+            Level::Fail,
+            "no packets are forwarded to or from such a member, and it is the last choice as the owner",
+        ),
         Kind::Paused => (Level::Warn, "an unhealthy owner keeps the VIP"),
         Kind::MoveWaits => (Level::Warn, "only a failover from a dead owner does not wait"),
         Kind::LearnerLingers => {
@@ -283,7 +287,7 @@ fn zones(status: &proto::Status) -> Option<Finding> {
 
 fn state_of_group(status: &proto::Status) -> Vec<Finding> {
     let check = "state";
-    // Fall back to `summary` if the status has no problem of this kind. A leader of version 0.3 does not label its
+    // Fall back to `summary` if the status has no problem of this kind. A leader before version 0.4 does not label its
     // problems with a kind.
     let reported = |kind: Kind, summary: &str| {
         let problem = status.problem_details.iter().find(|problem| problem.kind() == kind);
@@ -357,7 +361,11 @@ fn agree(status: &proto::Status) -> Vec<Finding> {
         .collect();
     let versions: BTreeSet<&str> =
         status.members.iter().map(|m| m.version.as_str()).filter(|v| !v.is_empty()).collect();
-    if versions.len() > 1 {
+    let too_old = status.problem_details.iter().filter(|problem| problem.kind() == Kind::TooOld);
+    let too_old = findings("configuration", too_old.cloned());
+    if !too_old.is_empty() {
+        all.extend(too_old);
+    } else if versions.len() > 1 {
         let versions: Vec<_> = versions.into_iter().collect();
         all.push(Finding::new(
             Level::Warn,

@@ -125,7 +125,7 @@ fn not_probed(listed: &proto::ServicePorts) -> Finding {
     } else {
         (
             "this member offers no port to the probes",
-            "it needs version 0.4, a haproxy.cfg that vipd can read, and a policy.on_unreachable other than \"off\"",
+            "it needs a haproxy.cfg that vipd can read, and a policy.on_unreachable other than \"off\"",
         )
     };
     let why = "vipd cannot notice that a host firewall or a security group shuts this member's clients out";

@@ -6,7 +6,7 @@ use super::Driver;
 use crate::decide::{Change, Exit, Notice, Refusal, Waits};
 use crate::ledger::{Kind, Phases, Reassignment, cause};
 use crate::model::route::{Outcome, Swap};
-use crate::model::{Checkup, EniId, Health, Name, Observed, Resource, RouteKey};
+use crate::model::{Checkup, EniId, Health, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
 use crate::net::Interface;
 use crate::proto;
 use crate::vpc::Cloud;
@@ -232,6 +232,11 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                     port,
                     verdict = closure.word(),
                     "no other member can connect to a service port of this host any more"
+                );
+            }
+            Notice::TooOld(member, release) => {
+                tracing::warn!(
+                    "{member} runs vipd {release}, which is too old for this group: {UPGRADE_ADVICE}"
                 );
             }
             Notice::PortClosed(None) => {

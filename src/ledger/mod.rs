@@ -10,7 +10,7 @@
 //!   Moved      the move of E has ended: its phases and request ids
 //!   Calm       no call of an earlier claim can take effect any more
 //!
-//!   AllUpgraded   every member has version 0.3, so the next two commands and Elastic IPs may be used
+//!   AllUpgraded   every member can read them, so the next two commands and Elastic IPs may be used
 //!   Assign        the owner assigns route tables and Elastic IPs to members, or ends zonal routing
 //!   Confirm       a read shows that these lead to their new members
 //!
@@ -117,7 +117,7 @@ pub enum Command {
         version: u64,
         at: WallMs,
         layout: Option<Layout>,
-        /// The member that serves each Elastic IP under single routing. Empty unless every member runs version 0.4.
+        /// The member that serves each Elastic IP under single routing. Absent before version 0.4.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         elastic_ips: BTreeMap<Resource, Name>,
         /// The reasons for the reassignments, keyed by the member that loses resources.

@@ -11,7 +11,6 @@ use openraft::vote::RaftLeaderId as _;
 
 use super::Shared;
 use super::form::hello;
-use super::join::check_version;
 use super::types::{Node, Raft, RaftMetrics, TypeConfig};
 use crate::clock;
 use crate::decide::{Change, Refusal};
@@ -188,7 +187,6 @@ async fn wait_for(shared: &Shared, member: &Member, until: Time) -> Result<Incar
 async fn learn(shared: &Shared, id: Incarnation, member: &Member, until: Time) -> Result<(), Refusal> {
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| Refusal::Changing)?;
     let node = Node::from(member);
-    check_version(shared, &node, None).await?;
     add_learner(shared, id, node, until.since(clock::now()).max(CATCH_UP_WAIT)).await?;
     // Remove stale learners with the same name. A stale learner is left behind when a learner's data directory is
     // wiped, and nothing else would remove it.

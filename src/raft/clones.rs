@@ -60,8 +60,6 @@ pub enum StrayKind {
     /// The host asks to join under the name of a running member, but has a different data directory. It may be a
     /// replacement that was started too early, or a clone that has restarted with an empty directory.
     Namesake,
-    /// The host asks to join, or an operator has tried to add it, but its version cannot read the group's log.
-    TooOld,
 }
 
 /// Tracks clones of the other members, and whether this process is itself a clone.
@@ -249,9 +247,6 @@ impl Hosts {
             }
             StrayKind::Clone => {
                 tracing::warn!(%member, source, "a second host runs as a clone of a member: stop vipd on that host");
-            }
-            StrayKind::TooOld => {
-                tracing::warn!(%member, source, "a host asks to join with a version that cannot read this group's log: upgrade it");
             }
             StrayKind::Namesake => {
                 tracing::warn!(%member, source, "a second host asks to join in the name of a running member: refused");

@@ -77,17 +77,6 @@ fn not_there(name: String, peer: String, from: Option<IpAddr>) -> JoinError {
     }
 }
 
-/// Builds the error for a newcomer whose name the group does not know. If an operator has just failed to add the newcomer
-/// because of its version, the error says so.
-fn not_a_member(shared: &Shared, name: String) -> JoinError {
-    let strays = shared.clones.strays(clock::now());
-    if strays.iter().any(|stray| stray.member == name && stray.kind == StrayKind::TooOld) {
-        Refusal::TooOld(name).into()
-    } else {
-        JoinError::NoMember(name)
-    }
-}
-
 /// Handles a join request by adding the newcomer to the group. This member must be the leader, and the newcomer must
 /// answer at the address recorded in the membership. `from` is the source address of the request.
 pub(super) async fn admit(
@@ -101,7 +90,7 @@ pub(super) async fn admit(
     let of_name: Vec<(Incarnation, Node)> =
         shared.nodes().into_iter().filter(|(_, node)| node.name == name).collect();
     let voter = of_name.iter().find(|(id, _)| change::is_voter(shared, *id));
-    let Some((_, node)) = voter.or(of_name.first()) else { return Err(not_a_member(shared, name)) };
+    let Some((_, node)) = voter.or(of_name.first()) else { return Err(JoinError::NoMember(name)) };
     let old: BTreeSet<Incarnation> = of_name.iter().map(|(id, _)| *id).filter(|id| *id != newcomer).collect();
     if old.is_empty() {
         // There is no old incarnation to replace. If an operator added this learner, the operator also has to promote
@@ -118,7 +107,6 @@ pub(super) async fn admit(
         }
         Ok(_) | Err(_) => return Err(not_there(name, node.peer.clone(), from)),
     }
-    check_version(shared, node, from).await?;
     let _one_at_a_time = shared.changing.try_lock().map_err(|_| JoinError::Busy)?;
     for id in &old {
         let silent = clock::now().since(silent_since(shared, *id));
@@ -150,30 +138,6 @@ fn silent_since(shared: &Shared, id: Incarnation) -> Time {
     let contacts = &shared.contacts;
     let as_follower = shared.clones.last_answer(id).unwrap_or(contacts.started()).min(contacts.led_since());
     contacts.last_answer(id).unwrap_or_default().max(as_follower)
-}
-
-/// Refuses a newcomer that cannot read this group's log, and records the refusal for `status`.
-pub(super) async fn check_version(shared: &Shared, node: &Node, from: Option<IpAddr>) -> Result<(), Refusal> {
-    if shared.applied.borrow().ledger.all_upgraded && is_before_0_3(shared, node).await {
-        shared.clones.note_refused(&node.name, from, StrayKind::TooOld, clock::now());
-        return Err(Refusal::TooOld(node.name.clone()));
-    }
-    Ok(())
-}
-
-/// Returns true if the newcomer runs a version before 0.3. Join requests carry no version number, so the leader finds
-/// out by sending a join request back to the newcomer.
-async fn is_before_0_3(shared: &Shared, node: &Node) -> bool {
-    let request = shared.join_request(false);
-    let call =
-        shared.links.call(&node.name, &node.peer, ASK_DEADLINE, |mut c| async move { c.join(request).await });
-    call.await.is_ok_and(|answer| is_refusal_before_0_3(&answer))
-}
-
-/// Only versions 0.3 and later set `by_leader` in a refusal. No version sets it when it accepts the request, as a removed
-/// member does if it still believes that it leads.
-fn is_refusal_before_0_3(answer: &proto::JoinResponse) -> bool {
-    !answer.taken_in && answer.by_leader.is_none()
 }
 
 impl Shared {
@@ -210,15 +174,14 @@ impl Shared {
     }
 }
 
-/// The leader's latest reason for refusing a join request, keyed by address. A member older than version 0.3 does not
-/// state whether it is the leader, so its refusals are always recorded.
+/// The leader's latest reason for refusing a join request, keyed by address.
 #[derive(Default)]
 pub(super) struct JoinRefusals(BTreeMap<String, String>);
 
 impl JoinRefusals {
     /// Records an answer. Returns the reason of a refusal only if it has changed, so that each reason is logged once.
     pub(super) fn news(&mut self, address: &str, answer: &proto::JoinResponse) -> Option<String> {
-        if answer.reason.is_empty() || answer.by_leader == Some(false) {
+        if answer.reason.is_empty() || !answer.by_leader() {
             self.0.remove(address);
             return None;
         }
@@ -260,30 +223,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_follower_does_not_hide_the_leaders_refusal() {
+    fn a_follower_does_not_hide_the_leaders_refusal() {
         let refusal = |reason: &str, by_leader| proto::JoinResponse {
             reason: reason.to_owned(),
             by_leader,
             ..Default::default()
         };
         let mut refusals = JoinRefusals::default();
-        let answers = [
-            ("a", refusal("too many", Some(true))),
-            ("b", refusal("no leader", None)),
-            ("c", refusal("no leader", Some(false))),
-        ];
+        let answers = [("a", refusal("too many", Some(true))), ("b", refusal("no leader", Some(false)))];
         let mut logged =
             || answers.iter().filter_map(|(address, answer)| refusals.news(address, answer)).count();
-        assert_eq!([logged(), logged()], [2, 0]);
-        assert_eq!(refusals.summary(), "too many; no leader");
-    }
-
-    #[test]
-    fn only_a_refusal_shows_that_a_newcomer_is_too_old() {
-        let answer = |taken_in, by_leader| proto::JoinResponse { taken_in, by_leader, ..Default::default() };
-        assert!(is_refusal_before_0_3(&answer(false, None)));
-        assert!(!is_refusal_before_0_3(&answer(false, Some(false))));
-        assert!(!is_refusal_before_0_3(&answer(true, None)));
+        assert_eq!([logged(), logged()], [1, 0]);
+        assert_eq!(refusals.summary(), "too many");
     }
 
     #[test]

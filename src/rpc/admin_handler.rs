@@ -9,6 +9,7 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::delegated;
+use super::status::problems::add_too_old;
 use super::status::{REASSIGNMENT, routes};
 use crate::config::reachable_address;
 use crate::decide::{
@@ -356,7 +357,8 @@ impl AdminHandler {
     async fn view(&self, local: bool) -> Result<proto::Status, Failure> {
         if !local {
             let verb = raft::Verb::Status(proto::StatusRequest { local: true });
-            if let Ok(raft::Answer::Status(status)) = self.delegate(verb, LEADER_TIMEOUT).await {
+            if let Ok(raft::Answer::Status(mut status)) = self.delegate(verb, LEADER_TIMEOUT).await {
+                add_too_old(&mut status);
                 return Ok(status);
             }
         }

@@ -43,6 +43,7 @@ pub enum TargetFilter {
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct OwnerRank<'a> {
     grade: Grade,
+    is_too_old: bool,
     has_closed_port: bool,
     outlook: Outlook,
     /// A disk problem makes the member a worse candidate, because it can delay the member's election. Disk problems are
@@ -122,10 +123,10 @@ impl Facts<'_> {
 
     /// Returns true if `member` is expected to campaign. A member that cannot reach EC2 or lacks a permission still
     /// campaigns, though with a worse rank, because the group needs a leader even if EC2 rejects all members. A member
-    /// whose log lags also campaigns, in the usual order, because it is unaware of the lag.
+    /// whose log lags also campaigns, in the usual order, because it is unaware of the lag. So does one that is too old.
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
-            Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) => true,
+            Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) | Refusal::TooOld(..) => true,
             Refusal::Unhealthy(..) => member.coverage() == Coverage::Partial,
             _ => false,
         })
@@ -134,7 +135,12 @@ impl Facts<'_> {
 
 fn rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     let applied = member.last_report().map_or(0, |report| report.applied);
-    OwnerRank { applied: Reverse(applied), is_quarantined: member.is_quarantined(), ..election_rank(member) }
+    OwnerRank {
+        applied: Reverse(applied),
+        is_too_old: member.is_too_old(),
+        is_quarantined: member.is_quarantined(),
+        ..election_rank(member)
+    }
 }
 
 /// Returns the rank that determines the order in which followers campaign. This rank ignores the applied log index.
@@ -143,6 +149,7 @@ fn rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
 fn election_rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     OwnerRank {
         grade: member.capability().grade(),
+        is_too_old: false,
         has_closed_port: member.has_closed_port(),
         outlook: member.outlook(),
         has_sick_disk: member.disk().is_some(),
@@ -185,7 +192,12 @@ impl Facts<'_> {
         };
         let cut_off = report.cut_off.as_ref().map(|why| Refusal::CutOff(name.clone(), why.clone()));
         let denied = report.denied.values().next().map(|why| Refusal::Denied(name.clone(), why.clone()));
-        [unhealthy, cut_off, denied].into_iter().flatten().chain(self.unready(name, report)).collect()
+        let too_old = report.too_old.map(|release| Refusal::TooOld(name.clone(), release));
+        [too_old, unhealthy, cut_off, denied]
+            .into_iter()
+            .flatten()
+            .chain(self.unready(name, report))
+            .collect()
     }
 
     /// The transient objections: the member's log lags, or the member is in quarantine.
@@ -216,6 +228,8 @@ impl Facts<'_> {
             // for those tables too.
             Refusal::Denied(..) if matches!(filter, Named(_)) => !self.is_denied_more(member),
             Refusal::Denied(..) => needs_no_access || member.access != Access::NoTable,
+            // Such a member is the last resort: a move to it resets the open connections, but an outage is worse.
+            Refusal::TooOld(..) => needs_no_access || self.own_capability().outcome() >= Coverage::Partial,
             Refusal::Quarantined(_) => matches!(filter, Any | Owner(_)),
             _ => false,
         }

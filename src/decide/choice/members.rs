@@ -127,6 +127,10 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.quarantined)
     }
 
+    pub fn is_too_old(&self) -> bool {
+        self.last_report().is_some_and(|report| report.too_old.is_some())
+    }
+
     pub fn is_stopping(&self) -> bool {
         self.last_report().is_some_and(|report| report.is_stopping)
     }

@@ -38,7 +38,8 @@ pub enum Standing {
     Partial,
     /// HAProxy has probably never started.
     Absent,
-    /// It is not yet known whether the member serves. Meanwhile it keeps its resources, but gets no new ones.
+    /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
+    /// gets no new ones.
     InDoubt,
     /// The member serves, but is drained or stopping.
     Leaving,
@@ -275,12 +276,11 @@ impl Facts<'_> {
         self.keeps_elastic_ips(silent.name(), record) && !self.members.iter().any(could_serve)
     }
 
-    /// Tracks how long a health check has been failing, if the cause may be external to the host. Members running
-    /// version 0.3 track this themselves and report the result.
+    /// Tracks how long a health check has been failing, if the cause may be external to the host.
     fn judge_failure(&self, record: &mut StandingRecord, member: &MemberState<'_>) {
         let Some(report) = member.last_report() else { return };
-        let spread = report.failure_spread.filter(|spread| report.health.is_unhealthy() && !spread.is_zero());
-        record.failing = spread.map(|_| {
+        let may_be_external = report.health.is_unhealthy() && !report.failure_spread.is_zero();
+        record.failing = may_be_external.then(|| {
             let passes = |other: &MemberState<'_>| {
                 let may_serve =
                     other.current_report().is_some() && !other.is_drained && !other.agreed.witness;
@@ -291,10 +291,8 @@ impl Facts<'_> {
                 |(passed, _): &(bool, Time)| *passed == another_passes || mutant::on(Mutant::SharedFailure);
             record.failing.filter(is_unchanged).unwrap_or((another_passes, self.now))
         });
-        record.may_share_failure = match record.failing.zip(spread) {
-            Some(((_, since), spread)) => self.now.since(since) < spread,
-            None => report.failure_spread.is_none() && report.may_share_failure,
-        };
+        record.may_share_failure =
+            record.failing.is_some_and(|(_, since)| self.now.since(since) < report.failure_spread);
     }
 
     fn reported_standing(&self, record: &StandingRecord, member: &MemberState<'_>) -> Standing {
@@ -307,6 +305,8 @@ impl Facts<'_> {
             // This state is short-lived: the member either adds the missing address at once, or reports that it is
             // unhealthy.
             _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
+            // No packets are forwarded to or from such a member, so every move would reset connections.
+            Coverage::Full | Coverage::Unknown if member.is_too_old() => Standing::InDoubt,
             Coverage::Full => Standing::Serving,
             Coverage::Unknown => Standing::Unknown,
             Coverage::Partial => Standing::Partial,

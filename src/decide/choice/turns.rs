@@ -203,8 +203,8 @@ impl Facts<'_> {
             }
             let present = self.coverage_behind(state);
             let is_refused = state.route.vip().is_some_and(|vip| report.refused.contains(&vip));
-            // `Unknown` does not count as better than `Absent`, for two reasons. An `Absent` HAProxy may be running,
-            // with only its socket path misconfigured. Also, version 0.2 reports a missing socket as `Unknown`.
+            // `Unknown` does not count as better than `Absent`, because an `Absent` HAProxy may be running, with only
+            // its socket path misconfigured.
             let is_doubtful = coverage == Coverage::Unknown && present == Coverage::Absent;
             coverage < present && !is_doubtful && !is_refused
         };

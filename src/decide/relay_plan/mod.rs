@@ -318,7 +318,7 @@ impl Relay {
             return false;
         }
         match peers.get(name) {
-            Some(Peer { relay: Some(report), .. }) => report.forwards && report.problem.is_none(),
+            Some(Peer { relay: Some(report), .. }) => report.problem.is_none(),
             Some(Peer { reachable: true, .. }) => false,
             // We have no relay report from `name`, and its vipd is silent. Assume that forwarding works, because its
             // kernel responds to probes.

@@ -55,8 +55,6 @@ pub struct RelayReport {
     pub problem: Option<String>,
     /// How many connections the member still serves as a former owner.
     pub open: u64,
-    /// Whether the member runs a version of vipd that can forward new connections.
-    pub forwards: bool,
     /// The peers that do not answer the member's probes.
     pub unreached: BTreeSet<Name>,
     /// Whether the member has just counted its connections and found none.

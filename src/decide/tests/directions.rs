@@ -88,7 +88,7 @@ fn an_owner_takes_no_new_connection_that_it_could_not_answer() {
 #[test]
 fn former_owners_hold_connections_until_the_limit() {
     let mut w = third_owner();
-    w.peer("b", |p| p.relay = Some(RelayReport { open: 3, forwards: true, ..RelayReport::default() }));
+    w.peer("b", |p| p.relay = Some(RelayReport { open: 3, ..RelayReport::default() }));
     assert_eq!(w.holders(), ["a", "b", "c"]);
     assert!(w.plan().directions.is_searching(&name("a")));
     assert_eq!(w.engine.relay_status(w.now, &name("b")).remaining.map(|(open, _)| open), Some(3));
@@ -222,7 +222,7 @@ fn a_follower_passes_new_connections_only_to_an_owner_that_serves() {
     assert_eq!(World::former().takes_new().as_deref(), Some("b"));
     let cases: [fn(&mut World); 4] = [
         |w| w.finds(silent("b", secs(3))),
-        |w| drop(w.peer("b", |p| p.relay = Some(RelayReport::default()))),
+        |w| drop(w.peer("b", |p| p.relay = None)),
         |w| {
             w.peer("b", |p| {
                 takes_part(p);

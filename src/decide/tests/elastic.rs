@@ -134,27 +134,22 @@ fn a_member_with_too_few_addresses_does_not_claim() {
 }
 
 #[test]
-fn elastic_ips_wait_for_an_older_member() {
+fn elastic_ips_wait_for_a_member_that_is_too_old() {
     let mut w = World::with(|setup| setup.elastic_ips = vec![own()]);
     w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
     w.associate(own(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
-    w.peer("b", |peer| peer.routing = Some(Routing::Single));
+    w.peer("c", |peer| peer.too_old = Release::too_old("0.2.0"));
     w.lead(1);
     w.run(secs(5));
     let is_elastic = |effect: &Effect| matches!(effect, Effect::Swap(swap, _) if swap.route.is_elastic());
     assert_eq!((w.engine.upgrade_waits_for(), w.told(is_elastic).len()), (vec![&name("c")], 0));
-    w.peer("c", |peer| peer.routing = Some(Routing::Single));
+    w.peer("c", |_| {});
     w.run(ms(100));
     assert_eq!(w.told(is_elastic).len(), 1);
 }
 
-/// All members have version 0.4, and b serves the Elastic IP. Its port answers this member's probes.
+/// b serves the Elastic IP, and its port answers this member's probes. b has been the owner, and this member is elected.
 fn served_by_b(report: impl Fn(&mut Peer)) -> World {
-    after_b(true, report)
-}
-
-/// b has owned the Elastic IP, and this member is elected.
-fn after_b(is_assigned: bool, report: impl Fn(&mut Peer)) -> World {
     let mut w = World::with(|setup| {
         (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own()])
     });
@@ -166,10 +161,7 @@ fn after_b(is_assigned: bool, report: impl Fn(&mut Peer)) -> World {
         (w.ledger.claim.as_ref().expect("a claim").epoch, [(Resource::ElasticIp(own()), name("b"))].into());
     let assign =
         Command::Assign { epoch, version: 0, at: WallMs(0), layout: None, elastic_ips, reasons: [].into() };
-    if is_assigned {
-        w.apply(Term(1), &assign);
-    }
-    w.peer("c", |peer| peer.assigns_elastic_ips = true);
+    w.apply(Term(1), &assign);
     b_reports(&mut w, report);
     b_answers(&mut w, true);
     w.lead(2);
@@ -179,7 +171,7 @@ fn after_b(is_assigned: bool, report: impl Fn(&mut Peer)) -> World {
 
 fn b_reports(w: &mut World, change: impl Fn(&mut Peer)) {
     w.peer("b", |peer| {
-        (peer.assigns_elastic_ips, peer.eni) = (true, Some(eni("eni-b")));
+        peer.eni = Some(eni("eni-b"));
         peer.private_ips = [(own(), Ipv4Addr::new(10, 0, 2, 11))].into();
         change(peer);
     });
@@ -263,7 +255,7 @@ fn after_restart_of_b(failback: bool, listed: &[u16], open: &[u16], closed: &[u1
     w.event(Event::Configured(Tunable { failback, ..super::reload::as_it_is(&w) }));
     w.raft(|view| view.nodes.get_mut(&B).expect("a member").priority = 200);
     let of_owner = Contact { ports: Ports { open: set(&[80, 443]), closed: set(&[]) }, ..Contact::default() };
-    w.peer("c", |peer| (peer.assigns_elastic_ips, peer.contacts) = (true, [(name("a"), of_owner)].into()));
+    w.peer("c", |peer| peer.contacts = [(name("a"), of_owner)].into());
     let ports = [(name("b"), Ports { open: set(open), closed: set(closed) })].into();
     w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
     b_reports(&mut w, |peer| {
@@ -317,7 +309,7 @@ fn with_two_closed_ports(failback: bool, verdict_of_b: Option<Closure>, with_cli
         used: Some(PortUse { with_clients: with_clients.iter().copied().collect(), ..PortUse::default() }),
     }));
     let of_owner = Contact { ports: all_but(443), ..Contact::default() };
-    w.peer("c", |peer| (peer.assigns_elastic_ips, peer.contacts) = (true, [(name("a"), of_owner)].into()));
+    w.peer("c", |peer| peer.contacts = [(name("a"), of_owner)].into());
     w.run(timing::UNREACHABLE_LIMIT + ms(200));
     w
 }
@@ -354,7 +346,7 @@ fn served_ports_are_remembered_while_sampling_restarts() {
 fn no_notice_takes_served_clients_to_a_closed_port() {
     let mut w = with_two_closed_ports(false, Some(Closure::Unconfirmed), &[80, 9000]);
     let contacts = w.engine.peers[&name("c")].contacts.clone();
-    w.peer("c", |peer| (peer.assigns_elastic_ips, peer.quarantined, peer.contacts) = (true, true, contacts));
+    w.peer("c", |peer| (peer.quarantined, peer.contacts) = (true, contacts));
     w.gets_notice(HostNotice::new(NoticeKind::ScheduledEvent, Some(WallMs(0))));
     w.run(secs(12));
     assert_eq!(w.transfers(), []);
@@ -369,7 +361,7 @@ fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wron
         let (reached, wrong) =
             (Some(w.now), is_wrong.then(|| (RouteKey::Elastic { allocation: own() }, None)));
         w.peer("c", |peer| {
-            (peer.assigns_elastic_ips, peer.reached) = (true, reached);
+            peer.reached = reached;
             (peer.eni, peer.private_ips) =
                 (Some(eni("eni-c")), [(own(), Ipv4Addr::new(10, 0, 3, 11))].into());
             peer.wrong_routes.extend(wrong);
@@ -395,13 +387,6 @@ fn an_elastic_ip_leaves_a_drained_member_that_still_serves_it() {
     w.apply(Term(2), &Command::Drain { member: name("b") });
     w.run(ms(100));
     assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own() }], at("eni-a"));
-}
-
-#[test]
-fn elastic_ips_follow_the_owner_while_a_member_has_version_0_3() {
-    let w = after_b(false, |peer| peer.assigns_elastic_ips = false);
-    assert_eq!((w.associations(), w.ledger.assignment.version), (1, 0));
-    assert_eq!(w.engine.elastic_ips_follow_owner_for(), [&name("b")]);
 }
 
 #[test]

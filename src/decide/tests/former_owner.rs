@@ -11,7 +11,7 @@ pub(super) const LIMIT: Duration = Duration::from_secs(600);
 
 pub(super) fn takes_part(peer: &mut Peer) {
     peer.has_addresses = true;
-    peer.relay = Some(RelayReport { forwards: true, ..RelayReport::default() });
+    peer.relay = Some(RelayReport::default());
 }
 
 /// The owner of a group that has the relay.
@@ -115,25 +115,18 @@ fn limits(w: &World) -> Vec<Duration> {
 #[test]
 fn a_move_that_resets_connections_is_known_beforehand() {
     type Case = (&'static str, fn(&mut World));
-    let cases: [Case; 8] = [
+    let cases: [Case; 7] = [
         ("relay.limit_s is 0 on a", |_| {}),
         ("a cannot keep them: no module vxlan", |w| {
             w.finds(|view| view.problem = Some("no module vxlan".into()))
         }),
         ("b cannot forward them: no nft", |w| {
             w.peer("b", |p| {
-                p.relay = Some(RelayReport {
-                    problem: Some("no nft".into()),
-                    forwards: true,
-                    ..RelayReport::default()
-                })
+                p.relay = Some(RelayReport { problem: Some("no nft".into()), ..RelayReport::default() })
             });
         }),
         ("b runs an older version of vipd, or has relay.limit_s = 0", |w| {
             drop(w.peer("b", |p| p.relay = None))
-        }),
-        ("b runs an older version of vipd, which cannot take them over from this one", |w| {
-            w.peer("b", |p| p.relay = Some(RelayReport::default()));
         }),
         (
             "no packet gets through the tunnel to b and back: open UDP 7400 between the members, and allow outbound \

@@ -270,7 +270,6 @@ impl Chaos {
             relay: dice.one_in(2).then(|| RelayReport {
                 problem: None,
                 open: dice.below(3),
-                forwards: !dice.one_in(4),
                 unreached: dice.one_in(8).then(|| name(dice.pick(&["a", "b", "c"]))).into_iter().collect(),
                 is_idle: dice.one_in(2),
             }),

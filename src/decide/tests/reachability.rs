@@ -86,7 +86,7 @@ fn a_member_with_an_open_port_still_serves_some_clients() {
 
 #[test]
 fn one_observer_moves_nothing() {
-    // The other observer reaches the port, or sends no probes, as with version 0.3.
+    // The other observer reaches the port, or sends no probes.
     for (other, expected) in [(with_closed(&[]), None), (Contact::default(), Some(Closure::Unconfirmed))] {
         let mut w = World::with_ports(|_| {});
         w.observes("b", with_closed(BOTH), with_closed(&[]));

@@ -19,7 +19,6 @@ fn private_ips(who: &str) -> [Ipv4Addr; 2] {
 fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) {
     w.reports(who, |peer| {
         peer.private_ips = allocations().into_iter().zip(private_ips(who)).collect();
-        peer.assigns_elastic_ips = true;
         change(peer);
     });
 }

@@ -174,13 +174,13 @@ fn the_leader_asks_about_a_server_before_its_report_expires() {
 
 #[test]
 fn zonal_routing_waits_for_an_older_member_and_for_every_file() {
-    for routing in [None, Some(Routing::Single)] {
+    for too_old in [Release::too_old("0.2.0"), None] {
         let mut w = World::zonal_with(|_| {});
-        w.reports("c", |peer| peer.routing = routing);
+        w.reports("c", |peer| (peer.too_old, peer.routing) = (too_old, Some(Routing::Single)));
         w.lead(1);
         w.run(secs(8));
-        assert_eq!((w.targets(), w.ledger.all_upgraded), ("aaa".into(), routing.is_some()));
-        assert_eq!(w.engine.upgrade_waits_for().len(), usize::from(routing.is_none()));
+        assert_eq!((w.targets(), w.ledger.all_upgraded), ("aaa".into(), too_old.is_none()));
+        assert_eq!(w.engine.upgrade_waits_for().len(), usize::from(too_old.is_some()));
         w.reports("c", |_| {});
         w.run(ms(500));
         assert_eq!(w.targets(), "abc");
@@ -318,7 +318,7 @@ fn a_table_returns_after_min_hold_and_later_after_each_relapse() {
 #[test]
 fn a_failure_that_may_be_shared_moves_nothing() {
     let mut w = World::in_zones();
-    w.reports("b", |peer| (peer.health, peer.may_share_failure) = (Health::Unhealthy("503".into()), true));
+    w.reports("b", |peer| (peer.health, peer.failure_spread) = (Health::Unhealthy("503".into()), secs(3)));
     w.run(secs(1));
     assert_eq!(w.targets(), "abc");
 }
@@ -631,9 +631,7 @@ fn a_host_searches_only_while_a_move_may_have_left_connections_elsewhere() {
         w.apply(Term(1), &Command::Drain { member: name(who) });
     }
     w.run(secs(2));
-    w.reports("b", |peer| {
-        peer.relay = Some(RelayReport { forwards: true, is_idle: true, ..RelayReport::default() })
-    });
+    w.reports("b", |peer| peer.relay = Some(RelayReport { is_idle: true, ..RelayReport::default() }));
     assert_eq!((w.targets(), state(&w)), ("aaa".into(), (true, "bc".into())));
     reports_idle(&mut w, true);
     assert!(!state(&w).0);

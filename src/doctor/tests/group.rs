@@ -72,6 +72,18 @@ fn three_of_three_in_three_zones_are_well() {
 }
 
 #[test]
+fn a_member_that_is_too_old_fails_without_the_advice_to_go_on() {
+    let mut status = status(three());
+    for (member, version) in status.members.iter_mut().zip(["0.5.0", "0.5.0", "0.3.0"]) {
+        member.version = version.into();
+    }
+    crate::rpc::status::problems::add_too_old(&mut status);
+    let found = bad(&status);
+    let [(Level::Fail, "configuration", finding)] = &found[..] else { panic!("{found:?}") };
+    assert!(finding.starts_with("az-c runs vipd 0.3"), "{finding}");
+}
+
+#[test]
 fn fault_57_two_members_survive_nothing_and_are_told_so() {
     let found = bad(&status(vec![member('a'), member('b')]));
     let two = (Level::Fail, "quorum", "two members only: a majority of two is two".to_owned());

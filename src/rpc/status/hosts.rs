@@ -26,13 +26,6 @@ impl View<'_> {
         let mut all = per_member(members, |m, _| self.clone_of(m, members).or_else(|| self.rival(m)));
         all.extend(per_member(members, |m, _| self.namesake(m, members)));
         all.extend(per_member(members, |m, who| self.unresolved_names(m, who)));
-        all.extend(self.strays.iter().filter(|stray| stray.kind == StrayKind::TooOld).map(|stray| {
-            let summary = format!(
-                "{} runs a version of vipd before 0.3, which cannot read this group's log",
-                stray.member
-            );
-            Problem::new(Kind::TooOld, summary).of_members([&stray.member]).with_remedy("upgrade vipd there")
-        }));
         all
     }
 

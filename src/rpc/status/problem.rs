@@ -59,7 +59,6 @@ words! {
         MoveResets = "move-resets",
         TunnelBroken = "tunnel-broken",
         ProbesFail = "probes-fail",
-        OlderMembers = "older-members",
         NoMetrics = "no-metrics",
         _ => Other = "other"
     }
@@ -92,7 +91,6 @@ impl Kind {
             | Self::MoveResets
             | Self::TunnelBroken
             | Self::ProbesFail
-            | Self::OlderMembers
             | Self::NoMetrics => Severity::Warning,
             _ => Severity::Error,
         }
@@ -273,7 +271,7 @@ fn per_cause<'a, T: 'a>(
 }
 
 impl proto::Status {
-    /// Returns all problems and warnings. A member that runs version 0.3 sends them only as lines of text, which are
+    /// Returns all problems and warnings. A vipd before 0.4 sends them only as lines of text, which are
     /// converted to problems of kind `Other`.
     pub fn all_problems(&self) -> Vec<Problem> {
         if !self.problem_details.is_empty() {

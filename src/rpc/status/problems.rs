@@ -6,10 +6,10 @@ use super::{View, notices, ports, read_disk, relay, routes, unmanaged};
 use crate::clock;
 use crate::config::OnQuorumLoss;
 use crate::decide::Closure;
-use crate::model::{DiskProblem, WallMs, truncate};
+use crate::model::{DiskProblem, Release, UPGRADE_ADVICE, WallMs, truncate};
 use crate::proto::{self, Problem};
 use crate::rpc::config_drift::{Difference, differences};
-use crate::rpc::words::HealthState;
+use crate::rpc::words::{GroupState, HealthState};
 use crate::tls::Lifetime;
 
 /// The advice shown when a member ranks below another member because more of its frontends or backends are down.
@@ -40,7 +40,7 @@ impl View<'_> {
         all.extend(differing_settings(members));
         all.extend(self.host_problems(members));
         all.extend(relay::problems(status));
-        all.extend(self.elastic_ips_follow_owner());
+        all.extend(too_old(members));
         all.extend(held(status));
         let owner = self.engine.ledger().owner().and_then(|name| self.eni_of(name));
         let enis: Vec<&str> = members.iter().map(|m| m.eni.as_str()).collect();
@@ -55,15 +55,6 @@ impl View<'_> {
         all.extend(lingering(status));
         all.sort_by_key(Problem::kind);
         all
-    }
-
-    fn elastic_ips_follow_owner(&self) -> Option<Problem> {
-        let older = self.engine.elastic_ips_follow_owner_for();
-        let summary = format!(
-            "every change of the owner moves the Elastic IPs until these are upgraded: {}",
-            Names::of(&older)
-        );
-        (!older.is_empty()).then(|| Problem::new(Kind::OlderMembers, summary).of_members(older))
     }
 
     /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
@@ -359,6 +350,30 @@ pub(super) fn expiry(m: &proto::Member) -> Option<Problem> {
 fn second_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
     let processes = m.second_haproxy.filter(|_| m.reachable)?;
     Some(two_haproxys([processes.older, processes.newer], who))
+}
+
+/// Reports the members whose version does not work in a group with this one.
+fn too_old(members: &[proto::Member]) -> Vec<Problem> {
+    per_member(members, |m, who| {
+        let summary = format!(
+            "{who} {} vipd {}, but vipd {} works only beside {} or newer, so moves reset the open connections",
+            who.pick("runs", "run"),
+            Release::too_old(&m.version)?,
+            env!("CARGO_PKG_VERSION"),
+            Release::PREVIOUS
+        );
+        Some(Problem::new(Kind::TooOld, summary).with_remedy(UPGRADE_ADVICE))
+    })
+}
+
+/// Adds the members that are too old to the leader's status. A leader that runs an older version does not report them.
+pub fn add_too_old(status: &mut proto::Status) {
+    for problem in too_old(&status.members) {
+        status.add_problem(problem);
+        if status.state() == GroupState::Steady {
+            status.state = GroupState::Degraded.into();
+        }
+    }
 }
 
 /// Builds the problem for a host on which two HAProxy processes are accepting clients. The older process usually has an

@@ -3,7 +3,7 @@
 
 use super::problem::{Kind, per_member};
 use super::{View, millis};
-use crate::model::Name;
+use crate::model::{Name, Release};
 use crate::proto::{self, Problem};
 
 impl View<'_> {
@@ -12,7 +12,8 @@ impl View<'_> {
         let report = self.engine.relay_report(self.now)?;
         let state = proto::RelayState {
             problem: report.problem.unwrap_or_default(),
-            can_forward: report.forwards,
+            // Version 0.4 forwards nothing to a member that does not say this.
+            can_forward: true,
             unreached: report.unreached.iter().map(Name::to_string).collect(),
             idle: report.is_idle,
             counted: self.engine.has_counted_connections(),
@@ -33,8 +34,7 @@ impl View<'_> {
             return reported;
         }
         let last_report = self.engine.peers().get(name).and_then(|peer| peer.relay.as_ref());
-        let remembered = last_report
-            .map(|report| proto::RelayState { can_forward: report.forwards, ..Default::default() });
+        let remembered = last_report.map(|_| proto::RelayState { can_forward: true, ..Default::default() });
         reported.or(remembered).map(|state| self.with_own_knowledge(name, state))
     }
 
@@ -107,11 +107,12 @@ pub fn failing_handshakes(members: &[proto::Member]) -> impl Iterator<Item = Pro
 }
 
 /// Reports each pair of running members that cannot reach each other through the tunnel. Skips pairs that include the
-/// owner, because [`targets`] covers them.
+/// owner, because [`targets`] covers them, and those with a member that is too old to use the tunnel.
 pub fn broken_paths(members: &[proto::Member], owner: Option<&str>) -> Vec<Problem> {
     let misses = |from: &proto::Member, to: &proto::Member| {
         let relay = from.relay.as_ref().filter(|relay| relay.problem.is_empty());
         from.reachable
+            && Release::too_old(&from.version).is_none()
             && Some(from.name.as_str()) != owner
             && relay.is_some_and(|relay| relay.unreached.contains(&to.name))
     };
@@ -136,16 +137,6 @@ pub(super) fn problems(status: &proto::Status) -> Vec<Problem> {
     let (members, owner) = (&status.members, status.owner.as_deref());
     let mut all = lost_connections(members, owner);
     all.extend(failing_handshakes(members).chain(broken_paths(members, owner)));
-    let is_older =
-        |member: &&proto::Member| ["0.1.", "0.2.", "0.3."].iter().any(|old| member.version.starts_with(old));
-    let older: Vec<&str> = members.iter().filter(is_older).map(|member| member.name.as_str()).collect();
-    if !older.is_empty() && has_relay(members, owner) {
-        let summary = format!(
-            "forwarding works as in version 0.3, without secrets and also at rest, until these are upgraded: {}",
-            older.join(", ")
-        );
-        all.push(Problem::new(Kind::OlderMembers, summary).of_members(older));
-    }
     all
 }
 

@@ -7,7 +7,9 @@ use super::{View, millis, routes};
 use crate::clock;
 use crate::config::Config;
 use crate::decide::{Closure, Contact, Peer, Permission, Ports, RelayReport, Role};
-use crate::model::{Disk, EniId, Health, Incarnation, Member, Name, Resource, RouteKey, Routing, Time};
+use crate::model::{
+    Disk, EniId, Health, Incarnation, Member, Name, Release, Resource, RouteKey, Routing, Time,
+};
 use crate::net::ports::ADDRESSES_MAX;
 use crate::proto;
 use crate::rpc::config_drift::health_settings;
@@ -108,6 +110,7 @@ impl View<'_> {
             failure_may_be_shared: d.may_share_failure(),
             failure_spread_ms: Some(millis(d.checkup().spread)),
             host_stopping: d.is_host_stopping(),
+            // Version 0.4 assigns no Elastic IPs with single routing unless every member says this.
             assigns_elastic_ips: true,
             wrong_routes: d.wrong_routes().map(routes::wrong_route).collect(),
             contacts: d.contacts().into_iter().map(contact).collect(),
@@ -227,6 +230,7 @@ fn read_member(member: &proto::Member) -> Option<(Incarnation, Member)> {
 
 /// Parses a report that arrived at `at`.
 pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
+    let too_old = Release::too_old(&member.version);
     Peer {
         reachable,
         heard: at,
@@ -252,7 +256,8 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .map(|(table, right)| (table, right.error.clone()))
             .collect(),
         says: read_member(member),
-        relay: member.relay.as_ref().map(read_relay),
+        too_old,
+        relay: member.relay.as_ref().filter(|_| too_old.is_none()).map(read_relay),
         disk: read_disk(member).and_then(|disk| disk.problem()),
         healthy_peers: member.healthy_peers.iter().filter_map(|name| name.parse().ok()).collect(),
         routing: member.routing.as_deref().and_then(Routing::of_word),
@@ -261,11 +266,9 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .filter_map(|(allocation, ip)| Some((allocation.parse().ok()?, ip.parse().ok()?)))
             .collect(),
         is_stopping: member.stopping,
-        may_share_failure: member.failure_may_be_shared,
-        failure_spread: member.failure_spread_ms.map(Duration::from_millis),
+        failure_spread: Duration::from_millis(member.failure_spread_ms()),
         is_host_stopping: member.host_stopping,
         leads_without_quorum: member.leads_without_quorum,
-        assigns_elastic_ips: member.assigns_elastic_ips,
         contacts: member.contacts.iter().filter_map(read_contact).collect(),
         service_ports: member
             .service_ports
@@ -304,7 +307,6 @@ fn read_relay(relay: &proto::RelayState) -> RelayReport {
     RelayReport {
         problem,
         open: relay.connections,
-        forwards: relay.can_forward,
         unreached: relay.unreached.iter().filter_map(|name| name.parse().ok()).collect(),
         is_idle: relay.idle,
     }

@@ -3,7 +3,7 @@
 use super::View;
 use super::problem::{Kind, Names, per_resource};
 use crate::model::route::{Destination, create_command};
-use crate::model::{AllocationId, EniId, Name, Observed, RouteKey, Routing, Vip};
+use crate::model::{AllocationId, EniId, Name, Observed, Release, RouteKey, Routing, Vip};
 use crate::proto::{self, Problem};
 use crate::rpc::words::RouteState;
 
@@ -112,7 +112,10 @@ impl View<'_> {
             (Routing::Single, _) => "the Elastic IPs are",
         };
         if !older.is_empty() {
-            let summary = format!("{features} off until every member has reported with version 0.3");
+            let summary = format!(
+                "{features} off until every member has reported version {} or newer",
+                Release::PREVIOUS
+            );
             let remedy = format!("upgrade or start {}", older.join(", "));
             all.push(Problem::new(Kind::UpgradeNeeded, summary).of_members(older).with_remedy(remedy));
         }

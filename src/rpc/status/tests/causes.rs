@@ -57,6 +57,26 @@ fn members_share_a_denial_only_if_its_remedy_is_the_same() {
 }
 
 #[test]
+fn members_that_are_too_old_share_a_problem_that_names_the_way_out() {
+    let mut scene = Scene::steady();
+    let mut of_older_leader = scene.view().status();
+    for (name, version) in [("az-b", "0.4.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
+        scene.say(name, proto::Member { version: version.into(), ..standby(name) });
+        assert_eq!(scene.view().status().problems.is_empty(), version == "0.4.0");
+    }
+    let (problem, status) = (scene.only_problem(), scene.view().status());
+    assert_eq!((problem.key.as_str(), status.clients.as_str()), ("too-old", "served"));
+    assert!(problem.summary.starts_with("az-b and az-c run vipd 0.3, but"), "{problem:?}");
+    assert!(problem.remedy.contains("one version at a time, or stop"), "{problem:?}");
+
+    of_older_leader.members.clone_from(&status.members);
+    for mut completed in [of_older_leader, status.clone()] {
+        problems::add_too_old(&mut completed);
+        assert_eq!((completed.state.as_str(), &completed.problems), ("degraded", &status.problems));
+    }
+}
+
+#[test]
 fn routes_with_one_fault_share_a_problem() {
     let mut scene = Scene::of_three();
     scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });

@@ -1,7 +1,7 @@
-//! A data directory of each format, as the vipd wrote it that introduced the format.
-//!
-//! Each one is az-a's of a lab of that vipd, with today's vipctl beside it, after these steps. There are enough orders
+//! Data directories that released versions have written. Each one is az-a's in a lab of that vipd, and has enough orders
 //! for a snapshot and a purged log.
+//!
+//! `format-N.tar.gz` is of the version that introduced the format, with today's vipctl beside it:
 //!
 //! ```console
 //! $ vip-lab up --vipd OLD/vipd
@@ -11,16 +11,31 @@
 //! $ vip-lab stop az-a --only vipd
 //! $ rm /run/vip-lab/vip/az-a/data/lock; tar -czf format-N.tar.gz -C /run/vip-lab/vip/az-a/data .
 //! ```
+//!
+//! `zonal-VERSION.tar.gz` is of a group with zonal routing and Elastic IPs, with that version's vipctl. az-a was the owner:
+//!
+//! ```console
+//! $ vip-lab up --vipd OLD/vipd --routing zonal --elastic-ips 3     # wait until each zone serves itself
+//! $ for i in $(seq 300); do vip-lab vipctl az-a -- pause; vip-lab vipctl az-a -- resume; done
+//! $ vip-lab vipctl az-a -- drain az-b; sleep 8; vip-lab vipctl az-a -- pause
+//! $ vip-lab stop az-a --only vipd
+//! $ tar --exclude=./lock --exclude=./tunnel-secrets -czf zonal-VERSION.tar.gz -C /run/vip-lab/vip/az-a/data .
+//! ```
 
 use std::process::{Command, Stdio};
 
 use super::super::head::FORMAT;
 use super::*;
+use crate::ledger::Assignment;
 
 /// Of commit 61e0bb9.
 const FORMAT_1: &[u8] = include_bytes!("format-1.tar.gz");
 
 const WRITTEN: [&[u8]; 1] = [FORMAT_1];
+
+/// Of the commits f5e3e67 and d339dee.
+const ZONAL: [(&str, &[u8]); 2] =
+    [("0.3", include_bytes!("zonal-0.3.tar.gz")), ("0.4", include_bytes!("zonal-0.4.tar.gz"))];
 
 fn unpack(archive: &[u8], to: &Path) {
     let mut tar = Command::new("tar").arg("-xzC").arg(to).stdin(Stdio::piped()).spawn().unwrap();
@@ -58,5 +73,41 @@ async fn a_directory_of_each_format_is_opened_and_goes_on() {
             log(&mut open(dir.path()).unwrap()).await.last().unwrap().log_id,
             id(term + 1, last.index + 1)
         );
+    }
+}
+
+/// Describes `assignment` as `resource=server` pairs.
+fn servers(assignment: &Assignment) -> String {
+    let pairs = assignment.servers.iter().map(|(resource, server)| format!("{resource}={server}"));
+    pairs.collect::<Vec<_>>().join(" ")
+}
+
+#[tokio::test]
+async fn a_zonal_group_with_elastic_ips_of_each_release_is_opened() {
+    for (version, archive) in ZONAL {
+        let dir = tempfile::tempdir().unwrap();
+        unpack(archive, dir.path());
+        let mut store = open(dir.path()).unwrap();
+        let mut machine = LedgerStateMachine::new(Arc::new(store.clone())).unwrap();
+        let snapshot = machine.applied().borrow().clone();
+        let assignment = &snapshot.ledger.assignment;
+        assert!(snapshot.ledger.all_upgraded && assignment.is_zonal, "{version}");
+        assert_eq!(
+            servers(assignment),
+            "rtb-0a=az-a rtb-0b=az-b rtb-0c=az-c eipalloc-01=az-a eipalloc-02=az-b eipalloc-03=az-c",
+            "{version}"
+        );
+        let zones: Vec<_> = assignment.zones.values().map(|zone| zone.as_str()).collect();
+        assert_eq!(zones, ["eu-west-1a", "eu-west-1b", "eu-west-1c"], "{version}");
+
+        // The drain and its reassignment are in the log behind the snapshot.
+        let behind = log(&mut store).await.into_iter().filter(|entry| entry.log_id.index > snapshot.index);
+        apply(&mut machine, behind.collect()).await;
+        let ledger = machine.applied().borrow().ledger.clone();
+        assert_eq!(ledger.drained.iter().collect::<Vec<_>>(), [&name("az-b")], "{version}");
+        assert!(ledger.paused.is_some() && !ledger.assignment.has_server(&name("az-b")), "{version}");
+        assert_eq!(ledger.assignment.servers.len(), 6, "{version}");
+        let drain = ledger.assignment.history.iter().find(|moved| moved.reason == "az-b is drained");
+        assert_eq!(drain.map(|moved| moved.from.as_str()), Some("az-b"), "{version}");
     }
 }

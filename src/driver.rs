@@ -31,6 +31,7 @@ use self::inputs::Update;
 use self::lease_low::LeaseLow;
 use self::log::Lasting;
 use crate::clock;
+use crate::cloud::Cloud;
 use crate::config::{Config, InForce};
 use crate::decide::timing::REPORT_TIMEOUT;
 use crate::decide::{
@@ -52,7 +53,6 @@ use crate::rpc::status::{LocalHost, View};
 use crate::runtime;
 use crate::systemd::Pulse;
 use crate::tls::Credentials;
-use crate::vpc::Cloud;
 
 /// The capacity of the event queue. It holds two seconds of acknowledgements from six members at the fastest timing
 /// profile.

@@ -36,7 +36,7 @@ pub const TARGETS: &[Target] = &[
 /// A message of another member. The first byte selects the kind, and the rest is its protobuf.
 pub fn peer(data: &[u8]) {
     match raft::fuzz::peer(data) {
-        Some(raft::fuzz::Said::Report(member)) => drop(rpc::status::read_health(&member)),
+        Some(raft::fuzz::Said::Report(member)) => drop(crate::api::report::read_health(&member)),
         Some(raft::fuzz::Said::Forward(verb)) => rpc::admin_handler::fuzz::verb(&verb),
         None => {}
     }

@@ -3,11 +3,15 @@
 #[macro_use]
 pub mod fault;
 
+pub mod api;
 pub mod bundle;
 pub mod clock;
+pub mod cloud;
 pub mod config;
 pub mod conn;
+pub mod datapath;
 pub mod decide;
+pub mod diagnosis;
 pub mod dns;
 #[cfg(feature = "aws")]
 pub mod doctor;
@@ -17,12 +21,10 @@ pub mod fuzz;
 pub mod health;
 pub mod ledger;
 mod log_limit;
-mod max_age;
 pub mod metrics;
 pub mod model;
 pub mod mutant;
 pub mod net;
-pub mod probes;
 pub mod raft;
 pub mod relay_task;
 pub mod rpc;
@@ -31,11 +33,5 @@ pub mod systemd;
 pub mod tls;
 pub mod vpc;
 
-/// The generated code for the messages and services in `proto/vipd/v1`.
-pub mod proto {
-    #![allow(missing_docs, clippy::all, clippy::allow_attributes_without_reason, reason = "generated code")]
-    tonic::include_proto!("vipd.v1");
-
-    /// The descriptors of all services, for gRPC reflection.
-    pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/vipd.bin"));
-}
+pub use api::proto;
+pub use datapath::probes;

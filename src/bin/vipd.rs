@@ -40,7 +40,7 @@ use place::InsideTheVpc;
 #[derive(Parser)]
 #[command(
     version,
-    long_version = env!("VIPD_VERSION"),
+    long_version = vipd::api::LONG_VERSION,
     after_help = "VIPD_LOG sets the log's filter (info, vipd=debug, ...); VIPD_MEMBER the member's name.\n\
 SIGHUP reads the file again: tables, routing, health, policy and log, and what the files of [tls] hold; the rest takes a restart, \
 and the log says so.\n\

@@ -23,7 +23,6 @@ use super::limiter::{ConnectionLimiter, ConnectionSlot};
 use super::limits;
 use super::socket::SocketAuthenticator;
 use crate::log_limit::Refusals;
-use crate::raft::lifeline::Lifelines;
 use crate::tls::{ConnectError, Port, Principal, Role, Transport, Wire};
 
 /// The maximum number of unidentified connections per port. At the limit, each new connection evicts the oldest. To
@@ -138,19 +137,19 @@ impl Acceptor {
     }
 }
 
-/// Accepts connections on the peer port, and returns a stream of the gRPC connections. Lifelines are kept open by
-/// background tasks instead.
-pub(crate) fn members(
+/// Accepts connections on the peer port, and returns a stream of the gRPC connections. Lifelines go to `on_lifeline`
+/// instead, and count towards `UNKNOWN_MAX` until it returns.
+pub(crate) fn members<F: Future<Output = ()> + Send>(
     listener: TcpListener,
     transport: &Transport,
     limiter: ConnectionLimiter,
-    lifelines: Lifelines,
+    on_lifeline: impl FnOnce(Wire, Principal) -> F + Clone + Send + Sync + 'static,
     age: Age,
 ) -> Connections<Rewound> {
     let acceptor = Acceptor::new(transport, Port::Peer, limiter);
     let (sender, calls) = mpsc::channel(CALLS_MAX);
     tokio::spawn(accept(Port::Peer, listener, move |stream, from| {
-        let (acceptor, sender, lifelines) = (acceptor.clone(), sender.clone(), lifelines.clone());
+        let (acceptor, sender, on_lifeline) = (acceptor.clone(), sender.clone(), on_lifeline.clone());
         async move {
             let Some((wire, principal)) = acceptor.handshake(stream, from).await else { return };
             match detect(wire).await {
@@ -158,12 +157,7 @@ pub(crate) fn members(
                     let Some(caller) = acceptor.reserve(from, principal) else { return };
                     let _ = sender.send(Ok(Known::new(wire, caller, age))).await;
                 }
-                Some(Protocol::Lifeline(wire)) => {
-                    // A lifeline counts towards `UNKNOWN_MAX` until its greeting is verified. It then moves to a new
-                    // task, so that `accept` can no longer evict it.
-                    let Some(greeted) = lifelines.greet(wire, &principal).await else { return };
-                    drop(tokio::spawn(lifelines.hold(greeted)));
-                }
+                Some(Protocol::Lifeline(wire)) => on_lifeline(wire, principal).await,
                 None => tracing::debug!(%from, "closed a connection that is neither HTTP/2 nor a lifeline"),
             }
         }

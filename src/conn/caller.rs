@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::limiter::ConnectionSlot;
-use crate::max_age::MaxAge;
+use crate::conn::max_age::MaxAge;
 use crate::tls::Principal;
 
 /// When a connection reaches this age, vipd asks the client to close it (HTTP/2 GOAWAY). This prevents a caller from

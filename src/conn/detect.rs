@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-use crate::raft::lifeline::PREFACE;
 use crate::tls::Wire;
 
 /// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// The preface that identifies a connection as a lifeline. It has the same length as HTTP/2's preface, and no other
+/// protocol starts with these bytes.
+pub const LIFELINE: [u8; 24] = *b"LIFELINE vipd/1\r\n\r\nFIN\r\n";
 
 /// The timeout for receiving the preface. A member sends the preface immediately, and TCP retransmits a lost packet
 /// within one second (RFC 6298).
@@ -31,7 +34,7 @@ pub(crate) async fn detect(mut wire: Wire) -> Option<Protocol> {
     tokio::time::timeout(PREFACE_TIMEOUT, wire.read_exact(&mut preface)).await.ok()?.ok()?;
     match preface {
         HTTP2 => Some(Protocol::Http2(Rewound { preface, given: 0, wire })),
-        PREFACE => Some(Protocol::Lifeline(wire)),
+        LIFELINE => Some(Protocol::Lifeline(wire)),
         _ => None,
     }
 }

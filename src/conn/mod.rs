@@ -12,10 +12,11 @@
 pub mod accept;
 pub mod authorize;
 pub mod caller;
-mod detect;
+pub mod detect;
 pub mod inflight_bytes;
 pub mod limiter;
 pub mod limits;
+pub mod max_age;
 pub mod roles;
 pub mod socket;
 pub mod truncate_errors;

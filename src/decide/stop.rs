@@ -6,12 +6,13 @@
 
 use std::time::Duration;
 
-use super::timing::{ADDRESS_LINGER, ASSOCIATION_LAG, LAST_ROUTE_WAIT, STOP_DEADLINE, STOP_RETRY};
+use super::timing::{ADDRESS_LINGER, LAST_ROUTE_WAIT, STOP_DEADLINE, STOP_RETRY};
 use super::{
     Answer, Effect, Engine, Notice, Refusal, Request, RequestId, Requested, RequestedBy, TransferMode,
     WhilePaused,
 };
 use crate::ledger::Cause;
+use crate::model::route::ASSOCIATION_LAG;
 use crate::model::{Routing, Time};
 
 /// The request id for the handover at shutdown. It cannot collide with the driver's ids, which count up from 0.

@@ -207,9 +207,6 @@ pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);
 /// inconclusive. The wait is about as long as it would take to move the Elastic IP.
 pub(super) const ELASTIC_IP_PATIENCE: Duration = Duration::from_secs(3);
 
-/// How long packets may still arrive at an Elastic IP's previous server after EC2 shows the new association.
-pub const ASSOCIATION_LAG: Duration = Duration::from_secs(8);
-
 /// How long a host delays its shutdown after EC2 shows that its last route has moved away. The host waits even if no
 /// packets arrive.
 pub(super) const LAST_ROUTE_WAIT: Duration = Duration::from_secs(5);

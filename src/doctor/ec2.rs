@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::finding::{Finding, Level};
+use crate::api::problem::{Kind, per_resource};
 use crate::config::{Config, SourceDestCheck};
 use crate::model::route::{ROUTES_MAX, UnmanagedRoute, create_command, split_advice};
 use crate::model::{EniId, Resource, RouteTableId, Vip};
 use crate::proto;
-use crate::rpc::status::problem::{Kind, per_resource};
 use crate::rpc::status::unmanaged;
 use crate::vpc::CloudError;
 use crate::vpc::ec2::{EniFacts, InstanceEni, TableFacts};

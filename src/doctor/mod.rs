@@ -14,19 +14,8 @@
 //! The EC2 checks first collect all responses, and then evaluate them without further IO. Files are read relative to a
 //! root directory, which tests can replace.
 
-pub mod agents;
-pub mod certificate;
-pub mod disk;
 pub mod ec2;
 pub mod elastic;
-pub mod finding;
-pub mod group;
-pub mod haproxy;
-pub mod health;
-pub mod host;
-pub mod own_ports;
-pub mod service_ports;
-pub mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -40,17 +29,21 @@ use tokio::sync::{mpsc, watch};
 
 use self::finding::{Finding, Level};
 use self::host::Root;
+use crate::api::problem::Kind;
+use crate::api::report;
+use crate::api::words::GroupState;
 use crate::clock;
 use crate::config::iam::{Policies, Whereabouts};
 use crate::config::{Config, InForce, SourceDestCheck};
 use crate::decide::Event;
-use crate::model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Routing, Time, Vip};
+use crate::diagnosis::{address, host_prerequisites};
+pub use crate::diagnosis::{
+    agents, certificate, disk, finding, group, haproxy, health, host, own_ports, service_ports, stopped,
+};
+use crate::model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip};
 use crate::net::survey::{self, Network};
 use crate::proto;
 use crate::rpc::admin_handler::Examiner;
-use crate::rpc::status::problem::Kind;
-use crate::rpc::status::{self, routes};
-use crate::rpc::words::GroupState;
 use crate::vpc::ec2::Ec2;
 use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 
@@ -349,7 +342,7 @@ impl Doctor {
         let config = self.config();
         let (health, health_reason) = {
             let health = self.health.borrow();
-            let (word, reason) = status::health(&health.health);
+            let (word, reason) = report::health(&health.health);
             (word.into(), reason.to_owned())
         };
         let name = config.member.to_string();
@@ -405,26 +398,6 @@ fn loops(root: &Root, vips: &[Vip], rules: &[(Vip, String)]) -> Vec<Finding> {
     families.into_iter().filter_map(first_of).map(|vip| host::ip_forward(root, *vip, rules)).collect()
 }
 
-/// Checks the host's prerequisites for serving the VIP.
-fn host_prerequisites(
-    root: &Root,
-    network: &io::Result<Network>,
-    config: &Config,
-    private_ips: &[Vip],
-) -> Vec<Finding> {
-    let mut all = vec![host::interface(root, &config.vip.interface)];
-    match network {
-        Ok(network) => {
-            all.extend(haproxy::bind(root, network, &[&config.vip.addresses, private_ips].concat()))
-        }
-        Err(error) => all.push(haproxy::unlisted(error)),
-    }
-    all.extend(health::missing_socket(root, &config.health));
-    all.extend(host::rp_filter(root, &config.vip.addresses));
-    all.extend(agents::agents(root, &config.vip.interface));
-    all
-}
-
 /// Returns the private addresses that the Elastic IPs map to on `member`. HAProxy must listen on these, just as it must
 /// on a VIP.
 fn private_ips(member: &proto::Member) -> Vec<Vip> {
@@ -462,45 +435,6 @@ fn right(table: &Resource, result: &Result<(), CloudError>) -> Option<proto::Rig
         age_ms: 0,
         error: denied.unwrap_or_default(),
     })
-}
-
-fn address(status: &proto::Status, me: &proto::Member) -> Option<Finding> {
-    let owns = status.owner.as_ref() == Some(&me.name) && status.state() != GroupState::Moving;
-    let check = "address";
-    let is_zonal = routes::is_zonal(status) || me.routing.as_deref() == Some(Routing::Zonal.word());
-    match (owns, me.vip_local) {
-        _ if me.configured_vips.is_empty() && !me.configured_elastic_ips.is_empty() => None,
-        (_, true) if is_zonal => {
-            Some(Finding::ok(check, "this member has the VIP, as every member does with zonal routing"))
-        }
-        (_, false) if is_zonal => Some(Finding::new(
-            Level::Fail,
-            check,
-            "the VIP is not on this member's interface",
-            "this member cannot serve its zone",
-            "journalctl -u vipd; who takes it away? ip monitor address",
-        )),
-        (true, true) => Some(Finding::ok(check, "the owner has the VIP")),
-        (true, false) => Some(Finding::new(
-            Level::Fail,
-            check,
-            "this member owns the VIP, and the address is not on its interface",
-            "HAProxy's answers do not come from the VIP",
-            "journalctl -u vipd; who takes it away? ip monitor address",
-        )),
-        (false, true) if me.relay.as_ref().is_some_and(|relay| relay.connections > 0) => {
-            Some(Finding::ok(check, "this member keeps the address for connections from before a move"))
-        }
-        (false, true) if status.state() != GroupState::Moving && status.has_quorum() => Some(Finding::new(
-            Level::Warn,
-            check,
-            "this member does not own the VIP, and has the address",
-            "its own connections to the VIP stay here instead of reaching the owner",
-            "wait: vipd removes it when no route leads here and the connections from before a move have ended (vipctl status \
-             counts them); if it stays, who puts it there? ip monitor address",
-        )),
-        (false, _) => None,
-    }
 }
 
 impl Examiner for Doctor {

@@ -3,14 +3,14 @@
 use std::cell::OnceCell;
 use std::time::Duration;
 
+use crate::api::clients::Clients;
+use crate::api::relay::{forwarding, has_relay, targets};
 use crate::clock;
 use crate::decide::{Engine, Role};
 use crate::metrics::{Gauge, Sample};
 use crate::model::{DiskProblem, NoticeKind, Routing};
 use crate::proto::{Member, RelayState, Route, Status};
 use crate::rpc::status::View;
-use crate::rpc::status::clients::Clients;
-use crate::rpc::status::relay::{forwarding, has_relay, targets};
 use crate::tls::{Credentials, Lifetime};
 
 /// What the gauges are read from.

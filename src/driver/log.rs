@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::Driver;
+use crate::datapath::Interface;
 use crate::decide::{Change, Exit, Notice, Refusal, Waits};
 use crate::ledger::{Kind, Phases, Reassignment, cause};
 use crate::model::route::{Outcome, Swap};
 use crate::model::{Checkup, EniId, Health, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
-use crate::net::Interface;
 use crate::proto;
 use crate::vpc::Cloud;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Driver;
 use super::gauges::{AT_ONCE, EACH_SECOND, Row, Snapshot};
 use crate::clock;
-use crate::net::Interface;
+use crate::datapath::Interface;
 use crate::rpc::http::Readiness;
 use crate::vpc::Cloud;
 

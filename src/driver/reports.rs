@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::Driver;
 use crate::clock;
+use crate::datapath::Interface;
 use crate::decide::timing::REPORT_TIMEOUT;
 use crate::decide::{Event, Peer};
 use crate::model::Name;
-use crate::net::Interface;
 use crate::rpc::status::report::read_report;
 use crate::vpc::Cloud;
 

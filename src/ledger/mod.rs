@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 pub use self::assignment::{Assignment, Layout, Reassignment};
 use self::cause::known_cause;
 pub use self::cause::{Cause, Reason};
+pub use crate::model::MoveKind as Kind;
 use crate::model::{Epoch, Name, Resource, RouteKey, Term, WallMs};
 use crate::mutant::{self, Mutant};
 
@@ -226,31 +227,6 @@ pub struct Handover {
     )]
     pub stored_cause: Option<Cause>,
     pub at: WallMs,
-}
-
-/// The type of an ownership change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Kind {
-    /// The group's first claim.
-    First,
-    /// Unplanned.
-    Failover,
-    /// Planned.
-    Switchover,
-    /// The owner claimed the VIP again. Nothing moved.
-    Renewal,
-}
-
-impl Kind {
-    pub fn label(self) -> &'static str {
-        match self {
-            Kind::First => "first",
-            Kind::Failover => "failover",
-            Kind::Switchover => "switchover",
-            Kind::Renewal => "renewal",
-        }
-    }
 }
 
 /// The duration of each phase of a move, in microseconds. Each phase starts when the previous one ends, so the phases

@@ -34,6 +34,9 @@ pub struct Stamp {
 /// up to 3.4 s. A call that times out has to be retried, and AWS may charge for the retry.
 pub const ASSOCIATION_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// How long packets may still arrive at an Elastic IP's previous server after EC2 shows the new association.
+pub const ASSOCIATION_LAG: Duration = Duration::from_secs(8);
+
 /// The result of one read of the route tables and the Elastic IPs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ObservedRoutes {

@@ -58,7 +58,7 @@ pub enum NetError {
 
 /// The kind of request that failed. The meaning of an errno depends on the request.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Asked<'a> {
+pub enum Asked<'a> {
     FindInterface(&'a str),
     List,
     Add(Vip, &'a str),
@@ -86,7 +86,7 @@ impl Asked<'_> {
     }
 
     /// Converts the netlink `error` that this request returned into a `NetError`.
-    pub(super) fn failed(self, error: rtnetlink::Error) -> NetError {
+    pub fn failed(self, error: rtnetlink::Error) -> NetError {
         let rtnetlink::Error::NetlinkError(refusal) = error else {
             return match error {
                 rtnetlink::Error::RequestFailed => NetError::Closed,
@@ -114,12 +114,12 @@ impl Asked<'_> {
 }
 
 /// Returns true if a removal failed only because the address, rule or interface is already gone.
-pub(super) fn is_absent(error: &rtnetlink::Error) -> bool {
+pub fn is_absent(error: &rtnetlink::Error) -> bool {
     is_one_of(error, &[EADDRNOTAVAIL, ENODEV, ENOENT])
 }
 
 /// Returns true if an add request failed because the entry already exists.
-pub(super) fn is_there(error: &rtnetlink::Error) -> bool {
+pub fn is_there(error: &rtnetlink::Error) -> bool {
     is_one_of(error, &[EEXIST])
 }
 

@@ -24,8 +24,8 @@ use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use super::NetError;
+use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
-use super::watcher::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 use crate::model::Vip;
 
 /// The protocol number that marks vipd's rules (`proto` in `ip rule`). It lets vipd recognize and adopt the rules left
@@ -91,19 +91,19 @@ async fn told(lifted: oneshot::Receiver<()>) {
 
 /// A blackhole rule for one VIP on one interface.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct Rule {
-    pub(super) vip: Vip,
-    pub(super) interface: String,
-    pub(super) priority: u32,
+pub struct Rule {
+    pub vip: Vip,
+    pub interface: String,
+    pub priority: u32,
 }
 
 /// The attributes of a network interface that this module needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Link {
-    pub(super) index: u32,
-    pub(super) name: String,
+pub struct Link {
+    pub index: u32,
+    pub name: String,
     /// True for a software device such as a bridge, veth or tunnel. False for an ENI.
-    pub(super) is_virtual: bool,
+    pub is_virtual: bool,
 }
 
 struct Rules {
@@ -238,7 +238,7 @@ async fn news(monitor: &mut Monitor, wait: Duration) -> bool {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Family {
+pub enum Family {
     V4,
     V6,
 }
@@ -258,7 +258,7 @@ fn outside(links: Vec<Link>, gateways: &BTreeSet<u32>) -> impl Iterator<Item = S
 
 /// Lists the interfaces on which packets from the VPC may arrive. The interface of the preferred default route comes
 /// first.
-pub(super) async fn outside_interfaces() -> Result<Vec<String>, NetError> {
+pub async fn outside_interfaces() -> Result<Vec<String>, NetError> {
     ask(|handle| async move {
         let (mut links, routes) = (list_links(&handle).await?, list_routes(&handle).await?);
         let default = default_interface(&routes);

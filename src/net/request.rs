@@ -41,7 +41,7 @@ static SENDER: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
 
 /// Runs `work` on a new netlink socket, for at most `NETLINK_TIMEOUT`. Opening a socket takes only a few microseconds.
 /// With a shared socket we would have to track responses that never arrived, and reopen the socket when it breaks.
-pub(super) async fn ask<T, F>(work: impl FnOnce(Handle) -> F) -> Result<T, NetError>
+pub async fn ask<T, F>(work: impl FnOnce(Handle) -> F) -> Result<T, NetError>
 where
     F: Future<Output = Result<T, NetError>>,
 {
@@ -72,7 +72,7 @@ where
 
 /// The interface's index. The name is looked up for each request, because an interface can be deleted and created again
 /// under the same name.
-pub(super) async fn find_interface(handle: &Handle, name: &str) -> Result<u32, NetError> {
+pub async fn find_interface(handle: &Handle, name: &str) -> Result<u32, NetError> {
     let asked = Asked::FindInterface(name);
     let request = handle
         .link()
@@ -86,18 +86,14 @@ pub(super) async fn find_interface(handle: &Handle, name: &str) -> Result<u32, N
 
 /// How long the kernel keeps an address without a refresh.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Lifetime {
+pub enum Lifetime {
     Forever,
     Ends,
 }
 
 /// Returns the kernel's address entries for `vips` on interface `index`. The prefix length is ignored, because it does
 /// not affect whether the kernel accepts packets for the address.
-pub(super) async fn list(
-    handle: &Handle,
-    index: u32,
-    vips: &[Vip],
-) -> Result<Vec<(Vip, AddressMessage)>, NetError> {
+pub async fn list(handle: &Handle, index: u32, vips: &[Vip]) -> Result<Vec<(Vip, AddressMessage)>, NetError> {
     let mut found = Vec::new();
     let mut answers = std::pin::pin!(handle.address().get().set_link_index_filter(index).execute());
     while let Some(message) = answers.try_next().await.map_err(|e| Asked::List.failed(e))? {
@@ -110,7 +106,7 @@ pub(super) async fn list(
 }
 
 /// The addresses of global scope on the interface with this index.
-pub(super) async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAddr>, NetError> {
+pub async fn list_global(handle: &Handle, index: u32) -> Result<Vec<IpAddr>, NetError> {
     let answers = handle.address().get().set_link_index_filter(index).execute();
     let all: Vec<_> = answers.try_collect().await.map_err(|e| Asked::List.failed(e))?;
     Ok(all
@@ -132,7 +128,7 @@ fn local(message: &AddressMessage) -> Option<IpAddr> {
 }
 
 /// Returns the remaining lifetime of the address in seconds, or [`FOREVER`] if the address is permanent.
-pub(super) fn valid_s(message: &AddressMessage) -> u32 {
+pub fn valid_s(message: &AddressMessage) -> u32 {
     let valid = |attribute: &AddressAttribute| match attribute {
         AddressAttribute::CacheInfo(info) => Some(info.ifa_valid),
         _ => None,
@@ -141,7 +137,7 @@ pub(super) fn valid_s(message: &AddressMessage) -> u32 {
 }
 
 /// Returns the lifetime of each VIP in `found`. A VIP with several entries is `Forever` if any entry is `Forever`.
-pub(super) fn lifetimes(found: &[(Vip, AddressMessage)]) -> BTreeMap<Vip, Lifetime> {
+pub fn lifetimes(found: &[(Vip, AddressMessage)]) -> BTreeMap<Vip, Lifetime> {
     let mut seen = BTreeMap::new();
     for (vip, message) in found {
         let lifetime = if valid_s(message) == FOREVER { Lifetime::Forever } else { Lifetime::Ends };
@@ -158,7 +154,7 @@ pub(super) fn lifetimes(found: &[(Vip, AddressMessage)]) -> BTreeMap<Vip, Lifeti
 
 /// Adds the address, or renews it if it exists. A `lifetime_s` of 0 makes the address permanent, even if it already
 /// exists with a finite lifetime.
-pub(super) async fn add(
+pub async fn add(
     handle: &Handle,
     index: u32,
     vip: Vip,
@@ -169,7 +165,7 @@ pub(super) async fn add(
 }
 
 /// Like [`add`], but with an explicit `prefix_len`.
-pub(super) async fn set(
+pub async fn set(
     handle: &Handle,
     index: u32,
     vip: Vip,
@@ -192,7 +188,7 @@ pub(super) async fn set(
 }
 
 /// Removes an address entry returned by [`list`]. Succeeds if the entry is already gone.
-pub(super) async fn remove(handle: &Handle, found: AddressMessage) -> Result<(), NetError> {
+pub async fn remove(handle: &Handle, found: AddressMessage) -> Result<(), NetError> {
     match handle.address().del(found).execute().await {
         Err(error) if !is_absent(&error) => Err(Asked::Remove.failed(error)),
         Ok(()) | Err(_) => Ok(()),
@@ -200,7 +196,7 @@ pub(super) async fn remove(handle: &Handle, found: AddressMessage) -> Result<(),
 }
 
 /// Lists all network interfaces.
-pub(super) async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
+pub async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
     let request = handle.link().get().set_filter_mask(AddressFamily::Unspec, vec![LinkExtentMask::SkipStats]);
     let mut answers = std::pin::pin!(request.execute());
     let mut found = Vec::new();
@@ -221,7 +217,7 @@ pub(super) async fn list_links(handle: &Handle) -> Result<Vec<Link>, NetError> {
 }
 
 /// Lists the IPv4 and IPv6 routes in all of the kernel's routing tables.
-pub(super) async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, NetError> {
+pub async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, NetError> {
     let mut found = Vec::new();
     let v4 = RouteMessageBuilder::<std::net::Ipv4Addr>::new().build();
     let v6 = RouteMessageBuilder::<std::net::Ipv6Addr>::new().build();
@@ -232,7 +228,7 @@ pub(super) async fn list_routes(handle: &Handle) -> Result<Vec<RouteMessage>, Ne
     Ok(found)
 }
 
-pub(super) async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<RuleMessage>, NetError> {
+pub async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<RuleMessage>, NetError> {
     let version = match family {
         Family::V4 => IpVersion::V4,
         Family::V6 => IpVersion::V6,
@@ -241,7 +237,7 @@ pub(super) async fn list_rules(handle: &Handle, family: Family) -> Result<Vec<Ru
 }
 
 /// Adds a routing rule, like `ip rule add iif DEV to VIP blackhole`. Succeeds if the rule already exists.
-pub(super) async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> Result<(), NetError> {
+pub async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtocol) -> Result<(), NetError> {
     let mut request = handle.rule().add().input_interface(&rule.interface).priority(rule.priority);
     let message = request.message_mut();
     message.header.family = if rule.vip.ip().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
@@ -257,7 +253,7 @@ pub(super) async fn add_rule(handle: &Handle, rule: &Rule, protocol: RouteProtoc
 }
 
 /// Removes a rule returned by [`list_rules`]. Succeeds if the rule is already gone.
-pub(super) async fn remove_rule(handle: &Handle, found: RuleMessage) -> Result<(), NetError> {
+pub async fn remove_rule(handle: &Handle, found: RuleMessage) -> Result<(), NetError> {
     match handle.rule().del(found).execute().await {
         Err(error) if !is_absent(&error) => Err(Asked::RemoveRule.failed(error)),
         Ok(()) | Err(_) => Ok(()),

@@ -21,7 +21,7 @@ const DATAGRAM: usize = 1 << 15;
 const WORK_SLICE: Duration = Duration::from_millis(5);
 
 /// Calls `each` for every TCP socket that has the address family of `id` and is in one of `states`.
-pub(super) fn list(id: SocketId, states: StateFlags, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
+pub fn list(id: SocketId, states: StateFlags, mut each: impl FnMut(&InetResponse)) -> io::Result<()> {
     let bytes = encode(request(id, states), NLM_F_DUMP);
     let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
     socket.bind_auto()?;
@@ -56,7 +56,7 @@ pub(super) fn list(id: SocketId, states: StateFlags, mut each: impl FnMut(&InetR
 
 /// Aborts the sockets' connections. The kernel's responses are ignored, because a socket may already be gone. On a
 /// kernel without CONFIG_INET_DIAG_DESTROY, the sockets stay open until their programs time them out.
-pub(super) fn destroy(sockets: Vec<SocketId>) -> io::Result<()> {
+pub fn destroy(sockets: Vec<SocketId>) -> io::Result<()> {
     let socket = Socket::new(NETLINK_SOCK_DIAG)?;
     for id in sockets {
         let request = SockDiagDestroy::new(request(id, StateFlags::all()));

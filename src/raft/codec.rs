@@ -9,12 +9,11 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
+pub use crate::api::unpack::MAX_ENTRIES;
 use crate::ledger::{Command, Ledger, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT};
 use crate::proto;
 use crate::raft::types::{Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 
-/// The maximum number of entries in one append: over ten times openraft's default (`max_payload_entries`, 300).
-pub const MAX_ENTRIES: usize = 4096;
 /// The maximum number of nodes in a membership. A group has a handful of members, plus their old incarnations during
 /// replacements.
 pub const MAX_NODES: usize = 64;

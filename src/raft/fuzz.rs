@@ -15,7 +15,7 @@ use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire};
 use super::form::Founding;
 use super::reports::Reports;
 use super::types::TypeConfig;
-use super::unpack;
+use crate::api::unpack;
 use crate::ledger::Ledger;
 use crate::model::{GroupId, Name};
 use crate::proto;

@@ -30,16 +30,13 @@ use tokio::sync::oneshot;
 use super::types::{Node, Vote};
 use super::{Shared, quarantine};
 use crate::clock;
+pub use crate::conn::detect::LIFELINE as PREFACE;
 use crate::decide::Event;
 use crate::model::{Incarnation, Term, Time};
 use crate::mutant::{self, Mutant};
 use crate::proto;
 use crate::runtime;
 use crate::tls::{Principal, Wire};
-
-/// The preface that identifies a connection as a lifeline. It has the same length as HTTP/2's preface, and no other
-/// protocol starts with these bytes.
-pub const PREFACE: [u8; 24] = *b"LIFELINE vipd/1\r\n\r\nFIN\r\n";
 
 /// The only byte that the leader sends on a lifeline. It confirms that the leader has accepted the lifeline.
 const HELD: u8 = 6;

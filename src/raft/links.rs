@@ -20,7 +20,7 @@ use tower::util::BoxCloneSyncService;
 use self::cork::Corked;
 use super::lifeline::{self, Held};
 use crate::clock;
-use crate::max_age::MaxAge;
+use crate::conn::max_age::MaxAge;
 use crate::model::Time;
 use crate::proto;
 use crate::runtime;

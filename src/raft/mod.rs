@@ -31,10 +31,11 @@ mod reports;
 mod reverted;
 mod secrets;
 mod serve;
+#[cfg(feature = "sim")]
+pub mod simulated;
 pub mod store;
 mod takeover;
 pub mod types;
-pub(crate) mod unpack;
 
 use std::collections::BTreeMap;
 use std::future::Future;

@@ -7,6 +7,11 @@ use serde::{Deserialize, Serialize};
 use crate::ledger::Command;
 use crate::model::{Member, USUAL_PRIORITY};
 
+#[cfg(not(feature = "sim"))]
+type Runtime = openraft_rt_tokio::TokioRuntime;
+#[cfg(feature = "sim")]
+type Runtime = super::simulated::Runtime;
+
 openraft::declare_raft_types!(
     /// `leader_id_std` guarantees at most one leader per term, so the term alone is a sufficient fencing token
     /// (FENCING.md, hole 1). openraft's default would allow several leaders in one term.
@@ -17,7 +22,7 @@ openraft::declare_raft_types!(
         Node = Node,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = crate::runtime::Runtime,
+        AsyncRuntime = Runtime,
 );
 
 /// The record of one incarnation of a member in the Raft membership. The fields after `peer` have defaults, because

@@ -21,13 +21,13 @@ pub use self::addresses::resolve_own;
 use self::addresses::{Addresses, lookup};
 pub use self::secret_file::SecretFile;
 use crate::clock;
+use crate::datapath::relay_datapath::{
+    HANDSHAKE_GRACE, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
+};
 use crate::decide::timing::PROBE_INTERVAL;
 use crate::decide::{Gate, Permit, Probed, RelayPlan, RelayView, Sockets};
 use crate::model::{Name, Secret, Time};
 use crate::mutant::{self, Mutant};
-use crate::net::relay_datapath::{
-    HANDSHAKE_GRACE, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
-};
 use crate::raft::Group;
 use crate::runtime::{sleep, until};
 

@@ -10,7 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::delegated;
 use super::status::problems::add_too_old;
-use super::status::{REASSIGNMENT, routes};
+use crate::api::routes;
+use crate::api::words::FailureKind;
+use crate::api::words::REASSIGNMENT;
 use crate::config::reachable_address;
 use crate::decide::{
     Answer, Directive, MemberChange, Refusal, Requested, RequestedBy, TransferMode, WhilePaused,
@@ -20,7 +22,6 @@ use crate::log_limit::Refusals;
 use crate::model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
 use crate::proto;
 use crate::raft::{self, Group, Unanswered, Who};
-use crate::rpc::words::FailureKind;
 use crate::tls::Principal;
 
 /// Requests to the driver.

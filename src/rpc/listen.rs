@@ -104,7 +104,13 @@ fn serve_members(
     limiter: ConnectionLimiter,
     age: Age,
 ) {
-    let calls = accept::members(listener, transport, limiter, lifelines, age);
+    let on_lifeline = move |wire, principal| async move {
+        // Once its greeting is verified, a lifeline moves to a new task, so that `accept` can no longer evict it.
+        if let Some(greeted) = lifelines.greet(wire, &principal).await {
+            tokio::spawn(lifelines.hold(greeted));
+        }
+    };
+    let calls = accept::members(listener, transport, limiter, on_lifeline, age);
     tokio::spawn(async move {
         let server = &mut server(&limits::PEER_BOUNDS, age);
         panic_on_end("peer", server.add_service(service).serve_with_incoming(calls).await);

@@ -9,9 +9,9 @@
 pub mod admin;
 pub mod admin_handler;
 pub mod bind;
-pub mod config_drift;
 mod delegated;
 pub mod http;
 pub mod listen;
 pub mod status;
-pub mod words;
+
+pub use crate::api::{config_drift, words};

@@ -1,27 +1,25 @@
 //! The state of the group as operators see it.
 
-pub mod clients;
+mod clients;
 mod history;
 mod hosts;
-pub mod notices;
 mod outage;
 mod ports;
-pub mod problem;
-pub mod problems;
-pub mod relay;
+pub(super) mod problems;
+mod relay;
 pub mod report;
-pub mod routes;
+mod routes;
+pub mod unmanaged;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use self::clients::Clients;
-pub use self::history::{REASSIGNMENT, a_move};
-use self::problem::Severity;
-pub use self::problems::disk_remedy;
-pub use self::report::{health, read_disk, read_health};
+pub use self::history::a_move;
+use crate::api::clients::Clients;
+use crate::api::problem::Severity;
+use crate::api::words::{GroupState, HealthState, MemberRole};
 use crate::config::Config;
 use crate::decide::{Engine, Role, Waits};
 use crate::dns::Unresolved;
@@ -29,10 +27,7 @@ use crate::model::route::UnmanagedRoute;
 use crate::model::{EniId, Incarnation, Member, Name, Time, WallMs, cut};
 use crate::proto;
 use crate::raft::{Heard, Stray};
-use crate::rpc::words::{GroupState, HealthState, MemberRole};
 use crate::tls::Lifetime;
-
-pub mod unmanaged;
 
 /// Facts about this member's host.
 #[derive(Clone, Debug)]
@@ -87,7 +82,7 @@ impl View<'_> {
         // A host outside the group receives no reports, so it cannot tell whether clients are served.
         if !self.is_outside() {
             let may_be_outdated = d.may_have_missed_a_move(self.has_quorum());
-            clients = if may_be_outdated { Clients::Unknown } else { Clients::over(&routes) };
+            clients = if may_be_outdated { Clients::Unknown } else { clients::summarize(&routes) };
             outage = self.outage(&members, &routes, may_be_outdated);
         }
         let claim = d.ledger().claim.as_ref();

@@ -12,9 +12,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 #[cfg(not(feature = "sim"))]
-pub use real::{Runtime, random_u64, sleep, spawn, timeout};
+pub use real::{random_u64, sleep, spawn, timeout};
 #[cfg(feature = "sim")]
-pub use simulated::{Runtime, random_u64, sleep, spawn, timeout};
+pub use simulated::{random_u64, sleep, spawn, timeout};
 
 /// The error returned when a [`timeout`] expires.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -5,9 +5,6 @@ use std::time::Duration;
 
 use super::Elapsed;
 
-/// The runtime that openraft uses.
-pub type Runtime = openraft_rt_tokio::TokioRuntime;
-
 /// Runs `task` in the background until it completes or the process exits.
 pub fn spawn<F>(task: F)
 where

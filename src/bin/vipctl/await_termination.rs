@@ -6,10 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
-use vipd::decide::timing::ASSOCIATION_LAG;
+use vipd::api::notices::read_notice;
+use vipd::model::route::ASSOCIATION_LAG;
 use vipd::model::{NoticeKind, Outlook};
 use vipd::proto::{Member, Route, Status};
-use vipd::rpc::status::notices::read_notice;
 
 use crate::client::Client;
 use crate::error::Error;

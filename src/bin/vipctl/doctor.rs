@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use vipd::doctor::finding::Level;
-use vipd::doctor::stopped;
+use vipd::diagnosis::finding::Level;
+use vipd::diagnosis::stopped;
 use vipd::proto::{Diagnosis, Finding};
 
 use crate::client::Client;

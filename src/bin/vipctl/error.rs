@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use prost::Message as _;
 use serde::Serialize;
 use tonic::Code;
+use vipd::api::words::FailureKind;
 use vipd::proto::Failure;
-use vipd::rpc::words::FailureKind;
 
 use crate::Output;
 use crate::render::{self, Tone, Width, tone};

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 use serde::Deserialize;
+use vipd::api::config_drift::{Difference, Setting, differences};
 use vipd::config::iam::{Policies, Whereabouts};
 use vipd::config::{Config, region_of_zone};
 use vipd::proto::{IamPolicies, Status};
-use vipd::rpc::config_drift::{Difference, Setting, differences};
 
 use crate::client::Client;
 use crate::error::{Error, Kind};

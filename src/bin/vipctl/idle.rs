@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use vipd::api::relay::forwarding;
+use vipd::api::routes::is_zonal;
+use vipd::api::words::HealthState;
 use vipd::proto::{Member, RelayState, Status};
-use vipd::rpc::status::relay::forwarding;
-use vipd::rpc::status::routes::is_zonal;
-use vipd::rpc::words::HealthState;
 
 use crate::client::Client;
 use crate::error::{Error, Kind};

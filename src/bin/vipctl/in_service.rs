@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
+use vipd::api::words::HealthState;
 use vipd::proto::{Member, Status};
-use vipd::rpc::words::HealthState;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};

@@ -72,7 +72,7 @@ Example:
 
 /// Ask a vipd group how it is, and move its VIP
 #[derive(Parser)]
-#[command(name = "vipctl", version, long_version = env!("VIPD_VERSION"), after_help = EXIT_CODES)]
+#[command(name = "vipctl", version, long_version = vipd::api::LONG_VERSION, after_help = EXIT_CODES)]
 pub struct Cli {
     #[command(flatten)]
     global: Global,

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use vipd::api::words::MemberRole;
 use vipd::proto::members_request::Change;
 use vipd::proto::{Member, Members, MembersRequest, Newcomer, Status};
-use vipd::rpc::words::MemberRole;
 
 use crate::client::Client;
 use crate::error::Error;

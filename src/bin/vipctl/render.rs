@@ -12,7 +12,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde::Serialize;
 use textwrap::core::display_width;
 use textwrap::{Options, WordSplitter};
-use vipd::ledger;
+use vipd::model::MoveKind;
 use vipd::proto::Move;
 
 use crate::error::{Error, Kind};
@@ -166,7 +166,7 @@ pub fn ms(value: f64) -> String {
 
 /// Formats the move's kind: `failover`, `switchover`, `first` or `reassignment`. A failover gets the warning colour.
 pub fn move_kind(m: &Move) -> String {
-    tone(if m.kind == ledger::Kind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
+    tone(if m.kind == MoveKind::Failover.label() { Tone::Warn } else { Tone::Good }, &m.kind)
 }
 
 /// Formats a move as a summary line, followed by a waterfall chart of its phases.
@@ -178,7 +178,7 @@ pub fn whole_move(m: &Move) -> String {
 pub fn move_in_words(m: &Move) -> String {
     let from = match &m.from {
         Some(from) => format!("{} ->", clean(from)),
-        None if m.kind == ledger::Kind::First.label() => "owner".to_owned(),
+        None if m.kind == MoveKind::First.label() => "owner".to_owned(),
         None => "to".to_owned(),
     };
     let mut words = format!("{} {from} {}", move_kind(m), tone(Tone::Bold, &m.to));

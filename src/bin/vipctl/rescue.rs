@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use vipd::api::words::{HealthState, RouteState};
 use vipd::config::region_of_zone;
 use vipd::proto::{Member, Route, Status, VipRoutes};
-use vipd::rpc::words::{HealthState, RouteState};
 
 use crate::client::Client;
 use crate::error::{Error, Kind};

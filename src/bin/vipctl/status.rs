@@ -4,13 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use vipd::api::clients::Clients;
+use vipd::api::problem::{self, Names, Severity, per_resource};
+use vipd::api::relay::forwarding;
+use vipd::api::routes::is_zonal;
+use vipd::api::words::{GroupState, HealthState, MemberRole, RouteState};
 use vipd::model::cut;
 use vipd::proto::{Member, Move, Problem, Route, Status};
-use vipd::rpc::status::clients::Clients;
-use vipd::rpc::status::problem::{self, Names, Severity, per_resource};
-use vipd::rpc::status::relay::forwarding;
-use vipd::rpc::status::routes::is_zonal;
-use vipd::rpc::words::{GroupState, HealthState, MemberRole, RouteState};
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};
@@ -395,7 +395,7 @@ pub fn route_table(status: &Status, problems: &[Problem]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use vipd::rpc::status::problem::Kind;
+    use vipd::api::problem::Kind;
 
     use super::*;
 

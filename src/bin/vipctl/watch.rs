@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use tokio::time::MissedTickBehavior;
+use vipd::api::problem;
+use vipd::api::words::HealthState;
 use vipd::proto::Status;
-use vipd::rpc::status::problem;
-use vipd::rpc::words::HealthState;
 
 use crate::Output;
 use crate::client::Client;

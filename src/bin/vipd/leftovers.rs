@@ -8,8 +8,8 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use vipd::config::Config;
+use vipd::datapath::Addresses;
 use vipd::model::Vip;
-use vipd::net::Addresses;
 
 const FILE: &str = "addresses";
 

@@ -9,11 +9,11 @@ use anyhow::Context as _;
 use tokio::sync::watch;
 
 use vipd::config::Config;
+use vipd::datapath::relay_datapath::{Host, KernelRelay, Relay as _, RelayError};
 use vipd::decide::{Gate, RelayPlan, RelayView};
 use vipd::doctor::haproxy;
 use vipd::doctor::host::Root;
 use vipd::model::Secret;
-use vipd::net::relay_datapath::{Host, KernelRelay, Relay as _, RelayError};
 use vipd::raft::Group;
 use vipd::relay_task::{self, SecretFile, Task};
 
@@ -100,7 +100,7 @@ async fn own_address(host: &str, found: &watch::Sender<RelayView>) -> SocketAddr
 pub fn remove_all() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let removed = runtime.map_err(anyhow::Error::from);
-    match removed.and_then(|runtime| Ok(runtime.block_on(vipd::net::relay_datapath::remove_all())?)) {
+    match removed.and_then(|runtime| Ok(runtime.block_on(vipd::datapath::relay_datapath::remove_all())?)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!(

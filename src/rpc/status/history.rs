@@ -3,11 +3,9 @@
 use prost::Message as _;
 
 use super::View;
+use crate::api::words::REASSIGNMENT;
 use crate::ledger::{Move, Phases, Reassignment};
 use crate::proto;
-
-/// The `kind` of a history entry that moves routes between members without changing the owner.
-pub const REASSIGNMENT: &str = "reassignment";
 
 /// The maximum size of a history response. It is limited because any viewer may request the history. With two route
 /// tables, all stored moves take 74 KiB. With many tables, EC2's request ids may use up to half of the limit. Once they

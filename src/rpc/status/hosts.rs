@@ -4,8 +4,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::View;
-use super::problem::{Kind, Names, per_member};
 use super::problems::open_port;
+use crate::api::problem::{Kind, Names, per_member};
 use crate::proto::{self, Problem};
 use crate::raft::{Stray, StrayKind};
 

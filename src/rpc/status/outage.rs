@@ -4,15 +4,15 @@
 use super::View;
 use super::clients::{JudgedRoute, Target};
 use super::ports::closed_port;
-use super::problem::{Kind, Names};
 use super::problems::{cannot_serve, not_healthy};
-use super::relay::{forwards_to, has_failing_handshakes};
-use super::routes::{in_words, key};
+use crate::api::problem::{Kind, Names};
+use crate::api::relay::{forwards_to, has_failing_handshakes};
+use crate::api::routes::{in_words, key};
+use crate::api::words::RouteState;
 use crate::config::OnQuorumLoss;
 use crate::decide::{Members, Verdict};
 use crate::model::Name;
 use crate::proto::{self, Problem};
-use crate::rpc::words::RouteState;
 
 impl View<'_> {
     pub(super) fn judge_routes<'a>(

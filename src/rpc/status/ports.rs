@@ -1,6 +1,6 @@
 //! Interprets the results of the service port probes for `status`.
 
-use super::problem::{Kind, Names};
+use crate::api::problem::{Kind, Names};
 use crate::decide::Closure;
 use crate::proto::{self, Problem};
 

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use super::notices::{self, read_notice};
-use super::{View, millis, routes};
+use super::{View, millis};
+use crate::api::config_drift::health_settings;
+use crate::api::notices::{self, read_notice};
+use crate::api::report::{health, read_disk, read_health};
+use crate::api::words::MemberRole;
 use crate::clock;
 use crate::config::Config;
 use crate::decide::{Closure, Contact, Peer, Permission, Ports, RelayReport, Role};
-use crate::model::{
-    Disk, EniId, Health, Incarnation, Member, Name, Release, Resource, RouteKey, Routing, Time,
-};
+use crate::model::{EniId, Health, Incarnation, Member, Name, Release, Resource, RouteKey, Routing, Time};
 use crate::net::ports::ADDRESSES_MAX;
 use crate::proto;
-use crate::rpc::config_drift::health_settings;
-use crate::rpc::words::{HealthState, MemberRole};
 
 impl View<'_> {
     /// This member's report about itself.
@@ -112,7 +111,7 @@ impl View<'_> {
             host_stopping: d.is_host_stopping(),
             // Version 0.4 assigns no Elastic IPs with single routing unless every member says this.
             assigns_elastic_ips: true,
-            wrong_routes: d.wrong_routes().map(routes::wrong_route).collect(),
+            wrong_routes: d.wrong_routes().map(wrong_route).collect(),
             contacts: d.contacts().into_iter().map(contact).collect(),
             service_ports: d.service_ports().iter().map(ToString::to_string).collect(),
             closed_port: d.closed_port().map(|(port, _)| port.into()),
@@ -157,6 +156,14 @@ impl View<'_> {
     }
 }
 
+fn wrong_route((route, target): (&RouteKey, &Option<EniId>)) -> proto::WrongRoute {
+    proto::WrongRoute {
+        resource: route.id().to_owned(),
+        address: route.vip().map(|vip| vip.to_string()).unwrap_or_default(),
+        target: target.as_ref().map(ToString::to_string).unwrap_or_default(),
+    }
+}
+
 fn contact((member, contact): (Name, Contact)) -> proto::Contact {
     proto::Contact {
         member: member.to_string(),
@@ -181,35 +188,6 @@ fn timings(config: &Config) -> String {
     let t = &config.timing;
     let [heartbeat, least, most] = [t.heartbeat, t.election_min, t.election_max].map(millis);
     format!("heartbeat {heartbeat} ms, election {least} to {most} ms")
-}
-
-/// Converts a `Health` to its wire format: a state and a reason string.
-pub fn health(health: &Health) -> (HealthState, &str) {
-    match health {
-        Health::Healthy => (HealthState::Healthy, ""),
-        Health::NotChecked => (HealthState::Healthy, "no health check is configured"),
-        Health::Unhealthy(why) => (HealthState::Unhealthy, why),
-        Health::Unknown(why) | Health::Absent(why) => (HealthState::Unknown, why),
-    }
-}
-
-/// Reads the health from a report.
-pub fn read_health(member: &proto::Member) -> Health {
-    match member.health() {
-        _ if member.haproxy_absent => Health::Absent(member.health_reason.clone()),
-        HealthState::Healthy => Health::Healthy,
-        HealthState::Unhealthy => Health::Unhealthy(member.health_reason.clone()),
-        HealthState::Unknown => Health::Unknown(member.health_reason.clone()),
-    }
-}
-
-/// Reads the state of the disk from a report. Returns `None` if the member's version of vipd does not report it.
-pub fn read_disk(member: &proto::Member) -> Option<Disk> {
-    Some(Disk {
-        sync: Duration::try_from_secs_f64(member.disk_sync_ms? / 1000.0).unwrap_or_default(),
-        pending: Duration::from_millis(member.disk_pending_ms.unwrap_or_default()),
-        free_bytes: member.disk_free_bytes,
-    })
 }
 
 /// Parses a member's report into its incarnation and a `Member`. The `Member` holds the settings from the sender's own

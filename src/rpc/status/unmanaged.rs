@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::problem::Kind;
+use crate::api::problem::Kind;
 use crate::config::AwsConfig;
 use crate::model::route::UnmanagedRoute;
 use crate::proto::Problem;

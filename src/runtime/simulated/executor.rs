@@ -327,7 +327,7 @@ impl Sleep {
         poll_fn(|cx| self.poll_limit(work.as_mut(), cx)).await
     }
 
-    pub(super) fn poll_limit<F: Future>(
+    pub fn poll_limit<F: Future>(
         &mut self,
         work: Pin<&mut F>,
         cx: &mut Context<'_>,

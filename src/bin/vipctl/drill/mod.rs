@@ -14,11 +14,11 @@ use clap::Args;
 use hyper::http::uri::PathAndQuery;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use vipd::api::relay::targets;
+use vipd::api::routes::{elastic_ips_move, is_zonal};
+use vipd::api::words::GroupState;
 use vipd::model::Vip;
 use vipd::proto::{Move, Status, TransferLeaderRequest, TransferLeaderResponse, VipRoutes};
-use vipd::rpc::status::relay::targets;
-use vipd::rpc::status::routes::{elastic_ips_move, is_zonal};
-use vipd::rpc::words::GroupState;
 
 use self::causes::{Cause, Circumstances};
 use self::clients::{Clients, Failure, Frontend, Seen};

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
+use vipd::api::relay::targets;
+use vipd::api::routes::elastic_ips_move;
 use vipd::proto::{Member, Move, OrderRequest, Route, Status};
-use vipd::rpc::status::relay::targets;
-use vipd::rpc::status::routes::elastic_ips_move;
 
 use super::clients::Clients;
 use super::signals::Signals;

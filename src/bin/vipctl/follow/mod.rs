@@ -12,13 +12,13 @@ use clap::Args;
 use serde::Serialize;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
+use vipd::api::words::HealthState;
 use vipd::proto::{HistoryRequest, Member, Status};
-use vipd::rpc::words::HealthState;
 
 use self::scripts::{Call, Scripts};
 use self::states::{Observation, Passed, State, States};
-use vipd::rpc::status::REASSIGNMENT;
-use vipd::rpc::status::routes::is_zonal;
+use vipd::api::routes::is_zonal;
+use vipd::api::words::REASSIGNMENT;
 
 use crate::client::{Client, Session};
 use crate::error::{Error, Kind};

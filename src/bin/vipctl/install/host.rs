@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use vipd::bundle::Bundle;
-use vipd::doctor::finding::Level;
-use vipd::doctor::host::Root;
-use vipd::doctor::{haproxy, host};
+use vipd::diagnosis::finding::Level;
+use vipd::diagnosis::host::Root;
+use vipd::diagnosis::{haproxy, host};
 use vipd::model::Vip;
 use vipd::net::survey::{self, Network};
 

@@ -152,7 +152,7 @@ async fn collect(global: &Global, config: &Path) -> Vec<Part> {
     let listen = Config::load_for_another_host(config).ok().and_then(|config| config.metrics_listen);
     parts.push(("metrics.txt", metrics(listen).await));
     parts.push(("version-system.txt", read(Path::new("/etc/os-release")).await));
-    parts.push(("version-vipctl.txt", Ok(format!("vipctl {}\n", env!("VIPD_VERSION")))));
+    parts.push(("version-vipctl.txt", Ok(format!("vipctl {}\n", vipd::api::LONG_VERSION))));
     parts
 }
 

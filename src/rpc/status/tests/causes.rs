@@ -2,7 +2,7 @@
 
 use super::clients::{active, standby};
 use super::*;
-use crate::rpc::status::problem::Kind;
+use crate::api::problem::Kind;
 
 impl Scene {
     fn steady() -> Self {

@@ -2,8 +2,8 @@
 
 use super::host::Host;
 use crate::config::HealthConfig;
-use crate::doctor::finding::Level;
-use crate::doctor::health::{judge, missing_socket};
+use crate::diagnosis::finding::Level;
+use crate::diagnosis::health::{judge, missing_socket};
 use crate::model::{Checkup, Health, ProxiesDown};
 use crate::proto;
 

@@ -1,9 +1,10 @@
 //! Checks the disk that holds the data directory, using the member's own measurements.
 
 use super::finding::{Finding, Level};
+use crate::api::advice::disk_remedy;
+use crate::api::report::read_disk;
 use crate::model::DiskProblem;
 use crate::proto;
-use crate::rpc::status::{disk_remedy, read_disk};
 
 /// Returns `None` if there are no measurements, which is the case until the member joins a group.
 pub fn judge(me: &proto::Member) -> Option<Finding> {

@@ -4,7 +4,7 @@ use super::problem::{Kind, Names};
 use crate::model::{HostNotice, NoticeKind, WallMs};
 use crate::proto::{self, Problem};
 
-pub(super) fn report(notice: HostNotice) -> proto::HostNotice {
+pub fn report(notice: HostNotice) -> proto::HostNotice {
     proto::HostNotice {
         kind: notice.kind.word().to_owned(),
         time: notice.time.map(WallMs::rfc3339),
@@ -19,7 +19,7 @@ pub fn read_notice(member: &proto::Member) -> Option<HostNotice> {
     Some(HostNotice { kind: NoticeKind::of_word(&notice.kind)?, time, is_near: notice.near })
 }
 
-pub(super) fn problem(member: &proto::Member, who: &Names) -> Option<Problem> {
+pub fn problem(member: &proto::Member, who: &Names) -> Option<Problem> {
     let notice = read_notice(member).filter(|_| member.reachable)?;
     let consequence = if notice.outlook().is_leaving() {
         who.pick(

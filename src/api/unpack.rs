@@ -11,8 +11,10 @@ use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-use super::codec::MAX_ENTRIES;
 use crate::proto;
+
+/// The maximum number of entries in one append: over ten times openraft's default (`max_payload_entries`, 300).
+pub const MAX_ENTRIES: usize = 4096;
 
 /// The size limit for messages that carry neither log entries nor a ledger. It is a hundred times what vipd needs.
 const SHORT_MAX_BYTES: usize = 64 * 1024;
@@ -70,7 +72,7 @@ fn has_at_most(left: &mut usize, mut bytes: &[u8], shape: &Shape) -> Result<bool
 }
 
 /// Checks that `bytes`, an encoded message of type `T`, is within the size or field limit for that type.
-pub(super) fn check<T: 'static>(bytes: &[u8]) -> Result<(), Status> {
+pub fn check<T: 'static>(bytes: &[u8]) -> Result<(), Status> {
     let kind = TypeId::of::<T>();
     let shape = if kind == TypeId::of::<proto::AppendRequest>() {
         &APPEND

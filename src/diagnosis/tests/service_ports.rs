@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::doctor::finding::{Finding, Level};
-use crate::doctor::service_ports::judge;
+use crate::diagnosis::finding::{Finding, Level};
+use crate::diagnosis::service_ports::judge;
 use crate::proto;
 
 const VIP: &str = "192.168.77.10";

@@ -2,12 +2,12 @@
 
 use super::finding::{Finding, Level};
 use super::host::Root;
+use crate::api::advice::{PROXIES_MAY_DIFFER, two_haproxys};
+use crate::api::problem::Names;
+use crate::api::words::HealthState;
 use crate::config::HealthConfig;
 use crate::model::{Checkup, Health, Name, ProxiesDown};
 use crate::proto;
-use crate::rpc::status::problem::Names;
-use crate::rpc::status::problems::{PROXIES_MAY_DIFFER, two_haproxys};
-use crate::rpc::words::HealthState;
 
 const CHECK: &str = "haproxy";
 

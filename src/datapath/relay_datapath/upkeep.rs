@@ -19,7 +19,7 @@ use super::rules::{self, Rules};
 use super::{Family, Host, Peer, RelayError, filters, nft};
 use crate::model::Vip;
 use crate::net::loops::outside_interfaces;
-use crate::net::watcher::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
+use crate::net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 
 #[derive(Debug)]
 pub(super) struct Upkeep {

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Finding, Level};
+use crate::api::advice::{NO_QUORUM, held, lingering};
+use crate::api::clients::Clients;
+use crate::api::config_drift::{Setting, differences, health_differences};
+use crate::api::problem::{Kind, Names};
+use crate::api::relay as moves;
+use crate::api::routes::{crossing, is_zonal, no_routes, out_of_sync};
 use crate::model::cut;
 use crate::proto::{self, Problem};
-use crate::rpc::config_drift::{Setting, differences, health_differences};
-use crate::rpc::status::clients::Clients;
-use crate::rpc::status::problem::{Kind, Names};
-use crate::rpc::status::problems::{NO_QUORUM, held, lingering};
-use crate::rpc::status::relay as moves;
-use crate::rpc::status::routes::{crossing, is_zonal, no_routes, out_of_sync};
 
 /// Returns all findings about the group. `answered` lists the members that have returned their own findings.
 pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding> {

@@ -65,6 +65,9 @@ words! {
     FailureKind { Usage = "usage", NoQuorum = "no-quorum", Refused = "refused", _ => Failed = "failed" }
 }
 
+/// The `kind` of a history entry that moves routes between members without changing the owner.
+pub const REASSIGNMENT: &str = "reassignment";
+
 impl proto::Status {
     pub fn state(&self) -> GroupState {
         GroupState::of(&self.state)

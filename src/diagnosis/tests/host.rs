@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::doctor::finding::{Finding, Level};
-use crate::doctor::host::Root;
-use crate::doctor::{self, agents, haproxy, host, own_ports};
+use crate::diagnosis::finding::{Finding, Level};
+use crate::diagnosis::host::Root;
+use crate::diagnosis::{self, agents, haproxy, host, own_ports};
 use crate::model::Vip;
 use crate::net::survey::{Listener, Network};
 

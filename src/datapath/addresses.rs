@@ -8,10 +8,11 @@ use std::time::Duration;
 use rtnetlink::Handle;
 use tokio::sync::watch;
 
-use super::request::{Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
-use super::{Interface, NetError, watcher};
+use super::{Interface, watcher};
 use crate::decide::Permit;
 use crate::model::Vip;
+use crate::net::request::{Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
+use crate::net::{NetError, monitor};
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -55,7 +56,7 @@ impl Addresses {
             last_index: AtomicU32::new(0),
         }));
         // Subscribe before the first listing, so that a change between the two is not lost.
-        let monitor = watcher::subscribe(&watcher::GROUPS)?;
+        let monitor = monitor::subscribe(&watcher::GROUPS)?;
         let seen = addresses.look().await?;
         if !addresses.has_interface() {
             return Err(NetError::NoInterface(interface.to_owned()));

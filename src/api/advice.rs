@@ -1,0 +1,65 @@
+//! The problems and remedies that `status` and `doctor` both show.
+
+use super::problem::{Kind, Names, per_member};
+use crate::model::DiskProblem;
+use crate::proto::{self, Problem};
+
+/// The message for a lost quorum when `policy.on_quorum_loss` has its default value.
+pub const NO_QUORUM: &str = "no quorum: the routes stay as they are, and the VIP cannot fail over";
+
+/// The advice shown when a member ranks below another member because more of its frontends or backends are down.
+pub const PROXIES_MAY_DIFFER: &str =
+    "if the members' proxies differ on purpose, set health.haproxy_serving = false on every member";
+
+/// Returns the remedy for a slow, full or stalled disk.
+pub fn disk_remedy(problem: DiskProblem) -> &'static str {
+    match problem {
+        DiskProblem::Slow(_) => {
+            "give the volume of data_dir more IOPS, or stop what else uses it (iostat -x 1 on that host)"
+        }
+        DiskProblem::Full(_) => "free some space on the volume of data_dir (df -h on that host)",
+        DiskProblem::Stalled(_) => {
+            "check the volume of data_dir (journalctl -k on that host), and replace the host if it does not recover"
+        }
+    }
+}
+
+/// Reports whether a pause or `policy.min_hold_s` is preventing the VIP from moving.
+pub fn held(status: &proto::Status) -> Vec<Problem> {
+    let paused = status.paused_since.as_ref().map(|since| {
+        Problem::new(
+            Kind::Paused,
+            format!("paused since {since}: the VIP moves only if the leader dies or stops"),
+        )
+        .with_remedy("vipctl resume")
+    });
+    let waits = status.waiting.as_ref().map(|proto::Waiting { to, left_ms, reason }| {
+        let (left, on) = (left_ms.div_ceil(1000), &status.seen_by);
+        let summary =
+            format!("the VIP waits {left} s on {on} (policy.min_hold_s) before it goes back to {to}");
+        let remedy = format!("vipctl transfer-leader --to {to} moves it now");
+        Problem::new(Kind::MoveWaits, summary).because(reason).of_members([on, to]).with_remedy(remedy)
+    });
+    paused.into_iter().chain(waits).collect()
+}
+
+/// Reports members that are stuck as learners because a membership change did not finish.
+pub fn lingering(status: &proto::Status) -> Vec<Problem> {
+    per_member(&status.members, |m, _| {
+        let name = &m.name;
+        let summary = format!("{name} is a learner for {} s, and no change is under way", m.learner_for_s?);
+        let remedy =
+            format!("vipctl member promote {name}, the same replace again, or vipctl member remove {name}");
+        Some(Problem::new(Kind::LearnerLingers, summary).with_remedy(remedy))
+    })
+}
+
+/// Builds the problem for a host on which two HAProxy processes are accepting clients. The older process usually has an
+/// outdated configuration.
+pub fn two_haproxys([older, newer]: [u32; 2], who: &Names) -> Problem {
+    let summary = format!(
+        "two HAProxy processes share the clients on {who}: process {older} was not stopped when process {newer} started"
+    );
+    let remedy = format!("kill -USR1 {older} there stops the older one once its connections have ended");
+    Problem::new(Kind::SecondHaproxy, summary).with_remedy(remedy)
+}

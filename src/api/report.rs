@@ -1,0 +1,36 @@
+//! Converts the health and the disk in a member's report to and from the domain types.
+
+use std::time::Duration;
+
+use super::words::HealthState;
+use crate::model::{Disk, Health};
+use crate::proto;
+
+/// Converts a `Health` to its wire format: a state and a reason string.
+pub fn health(health: &Health) -> (HealthState, &str) {
+    match health {
+        Health::Healthy => (HealthState::Healthy, ""),
+        Health::NotChecked => (HealthState::Healthy, "no health check is configured"),
+        Health::Unhealthy(why) => (HealthState::Unhealthy, why),
+        Health::Unknown(why) | Health::Absent(why) => (HealthState::Unknown, why),
+    }
+}
+
+/// Reads the health from a report.
+pub fn read_health(member: &proto::Member) -> Health {
+    match member.health() {
+        _ if member.haproxy_absent => Health::Absent(member.health_reason.clone()),
+        HealthState::Healthy => Health::Healthy,
+        HealthState::Unhealthy => Health::Unhealthy(member.health_reason.clone()),
+        HealthState::Unknown => Health::Unknown(member.health_reason.clone()),
+    }
+}
+
+/// Reads the state of the disk from a report. Returns `None` if the member's version of vipd does not report it.
+pub fn read_disk(member: &proto::Member) -> Option<Disk> {
+    Some(Disk {
+        sync: Duration::try_from_secs_f64(member.disk_sync_ms? / 1000.0).unwrap_or_default(),
+        pending: Duration::from_millis(member.disk_pending_ms.unwrap_or_default()),
+        free_bytes: member.disk_free_bytes,
+    })
+}

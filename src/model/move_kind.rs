@@ -1,0 +1,28 @@
+//! The kinds of change of the owner.
+
+use serde::{Deserialize, Serialize};
+
+/// The type of an ownership change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MoveKind {
+    /// The group's first claim.
+    First,
+    /// Unplanned.
+    Failover,
+    /// Planned.
+    Switchover,
+    /// The owner claimed the VIP again. Nothing moved.
+    Renewal,
+}
+
+impl MoveKind {
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::First => "first",
+            Self::Failover => "failover",
+            Self::Switchover => "switchover",
+            Self::Renewal => "renewal",
+        }
+    }
+}

@@ -12,7 +12,7 @@
 #              only their libraries and the program dbus-daemon are installed
 #   cargo-deny checks the dependencies against deny.toml; it is built from source, which takes a few minutes
 #   cargo-fuzz runs the fuzz targets; it is built from source too
-#   released   the released versions of vipd, from which the tests upgrade; they are built from the git history
+#   released   the previous release of vipd, from which the tests upgrade; it is built from the git history
 set -euo pipefail
 
 MOTO_VERSION=5.2.5

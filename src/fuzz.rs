@@ -4,16 +4,15 @@
 //! A target takes bytes as they would come from outside. It panics wherever vipd would panic. It also panics if vipd
 //! accepts a value that it then cannot pass on.
 
-use crate::bundle::{self, Bundle};
-use crate::config::Config;
-use crate::health;
-use crate::ledger::Ledger;
-use crate::net;
-use crate::raft;
-use crate::rpc;
-use crate::tls::Identity;
-#[cfg(feature = "aws")]
-use crate::vpc;
+use vipd_config::Config;
+use vipd_config::bundle::{self, Bundle};
+use vipd_engine::ledger::Ledger;
+use vipd_health as health;
+use vipd_net as net;
+use vipd_node::rpc;
+use vipd_raft as raft;
+use vipd_transport::tls::Identity;
+use vipd_vpc as vpc;
 
 /// A target's name, as in `tests/fuzz/fuzz_targets/`, and its function.
 pub type Target = (&'static str, fn(&[u8]));
@@ -29,14 +28,13 @@ pub const TARGETS: &[Target] = &[
     ("haproxy", haproxy),
     ("netlink", netlink),
     ("certificate", certificate),
-    #[cfg(feature = "aws")]
     ("ec2", ec2),
 ];
 
 /// A message of another member. The first byte selects the kind, and the rest is its protobuf.
 pub fn peer(data: &[u8]) {
     match raft::fuzz::peer(data) {
-        Some(raft::fuzz::Said::Report(member)) => drop(crate::api::report::read_health(&member)),
+        Some(raft::fuzz::Said::Report(member)) => drop(vipd_api::report::read_health(&member)),
         Some(raft::fuzz::Said::Forward(verb)) => rpc::admin_handler::fuzz::verb(&verb),
         None => {}
     }
@@ -116,7 +114,6 @@ pub fn certificate(data: &[u8]) {
 }
 
 /// An answer of EC2.
-#[cfg(feature = "aws")]
 pub fn ec2(data: &[u8]) {
     vpc::fuzz::ec2(data);
 }

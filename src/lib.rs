@@ -1,37 +1,31 @@
-//! vipd keeps an overlay IP on a healthy HAProxy. See `docs/ARCHITECTURE.md` for an overview of the modules.
+//! vipd keeps an overlay IP on a healthy HAProxy. `docs/ARCHITECTURE.md` has a picture of its crates.
+//!
+//! This library gives the tests and benchmarks one name for all crates, and holds the two parts that need nearly all of
+//! them: `doctor` and `fuzz`. Only [`proto`] is meant for other programs.
 
-#[macro_use]
-pub mod fault;
+#[cfg(vipd_sim)]
+compile_error!(
+    "the simulation's clock must not reach the programs: use cluster/scripts/sim.sh instead of --cfg vipd_sim"
+);
 
-pub mod api;
-pub mod bundle;
-pub mod clock;
-pub mod cloud;
-pub mod config;
-pub mod conn;
-pub mod datapath;
-pub mod decide;
-pub mod diagnosis;
-pub mod dns;
-#[cfg(feature = "aws")]
 pub mod doctor;
-pub mod driver;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-pub mod health;
-pub mod ledger;
-mod log_limit;
-pub mod metrics;
-pub mod model;
-pub mod mutant;
-pub mod net;
-pub mod raft;
-pub mod relay_task;
-pub mod rpc;
-pub mod runtime;
-pub mod systemd;
-pub mod tls;
-pub mod vpc;
 
-pub use api::proto;
-pub use datapath::probes;
+pub use vipd_api::proto;
+pub use vipd_config::{self as config, bundle};
+pub use vipd_datapath::probes;
+pub use vipd_engine::{decide, ledger};
+pub use vipd_health as health;
+pub use vipd_model::{self as model, mutant};
+pub use vipd_node::{driver, metrics, relay_task, rpc, systemd};
+pub use vipd_raft as raft;
+pub use vipd_runtime::{self as runtime, clock, dns, fault};
+pub use vipd_transport::{conn, tls};
+pub use vipd_vpc as vpc;
+
+/// The host's network settings, and the path of the clients' packets.
+pub mod net {
+    pub use vipd_datapath::{Addresses, Interface, relay_datapath, watch_ipv6};
+    pub use vipd_net::*;
+}

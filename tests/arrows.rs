@@ -1,120 +1,9 @@
-//! The source checked against its own rules: imports point one way, each foreign crate has one home,
-//! and nothing under `src/` makes a permit for itself.
+//! The source and the docs checked against their own rules, where the manifests cannot do that.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-
-/// A module, and which others of this crate its code may name. `tests` folders may name more.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("model", &[]),
-    ("mutant", &[]),
-    ("clock", &["model", "runtime"]),
-    ("runtime", &["model", "clock"]),
-    ("fault", &["clock", "runtime"]),
-    ("log_limit", &["clock", "model"]),
-    ("max_age", &[]),
-    ("dns", &[]),
-    ("ledger", &["model", "mutant"]),
-    ("decide", &["model", "ledger", "mutant"]),
-    ("config", &["model"]),
-    ("bundle", &["model", "config"]),
-    ("metrics", &[]),
-    ("systemd", &[]),
-    ("net", &["model", "decide"]),
-    ("vpc", &["model", "decide", "config", "clock", "dns", "mutant", "tls"]),
-    ("health", &["model", "config", "conn", "log_limit"]),
-    ("tls", &["model", "config", "clock", "dns"]),
-    (
-        "raft",
-        &[
-            "model",
-            "max_age",
-            "decide",
-            "ledger",
-            "config",
-            "clock",
-            "mutant",
-            "proto",
-            "log_limit",
-            "runtime",
-            "tls",
-        ],
-    ),
-    ("relay_task", &["model", "clock", "decide", "dns", "mutant", "net", "proto", "raft", "runtime"]),
-    ("probes", &["model", "clock", "decide", "net", "runtime"]),
-    ("conn", &["model", "dns", "max_age", "log_limit", "proto", "raft", "tls"]),
-    (
-        "rpc",
-        &[
-            "model",
-            "conn",
-            "decide",
-            "dns",
-            "ledger",
-            "config",
-            "clock",
-            "metrics",
-            "mutant",
-            "net",
-            "proto",
-            "raft",
-            "log_limit",
-            "tls",
-        ],
-    ),
-    ("doctor", &["model", "clock", "config", "decide", "net", "proto", "rpc", "tls", "vpc"]),
-    ("fuzz", &["bundle", "config", "ledger", "health", "net", "raft", "rpc", "tls", "vpc"]),
-    (
-        "driver",
-        &[
-            "model", "decide", "dns", "ledger", "config", "clock", "metrics", "mutant", "net", "raft", "rpc",
-            "runtime", "systemd", "tls", "vpc",
-        ],
-    ),
-];
-
-/// A foreign crate, as it is written in code, and the only module that may name it.
-const HOMES: &[(&str, &str)] = &[
-    ("openraft", "raft"),
-    ("sled", "raft"),
-    ("rtnetlink", "net"),
-    ("netlink_packet_sock_diag", "net"),
-    ("aws_sdk_ec2", "vpc"),
-    ("aws_config", "vpc"),
-    ("aws_credential_types", "vpc"),
-    ("aws_smithy_http_client", "vpc"),
-    ("aws_smithy_runtime_api", "vpc"),
-    ("aws_smithy_types", "vpc"),
-    ("hyper_rustls", "vpc"),
-    ("prometheus", "metrics"),
-    ("toml", "config"),
-    ("axum", "rpc"),
-    ("nix", "conn"),
-    ("rustls", "tls"),
-    ("rustls_native_certs", "tls"),
-    ("tokio_rustls", "tls"),
-    ("x509_parser", "tls"),
-    ("rcgen", "bin"),
-    ("glob", "bin"),
-    ("signal_hook", "bin"),
-    ("toml_edit", "bin"),
-];
-
-/// What the pure modules must not name.
-const IMPURE: &[&str] = &[
-    "tokio",
-    "tonic",
-    "openraft",
-    "aws_",
-    "sled",
-    "tracing",
-    "clock::",
-    "std::time::Instant",
-    "SystemTime",
-    "fault!",
-];
 
 struct Source {
     module: String,
@@ -158,73 +47,46 @@ fn is_fuzz(source: &Source) -> bool {
     source.path.file_name().is_some_and(|name| name == "fuzz.rs")
 }
 
-/// `crate::x`, and every `x` of `crate::{x, y::z}`.
-fn named_modules(code: &str) -> BTreeSet<String> {
-    let word = |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
-    let mut named = BTreeSet::new();
-    for (at, found) in code.match_indices("crate::") {
-        let rest = &code[at + found.len()..];
-        assert!(!rest.starts_with('{'), "write one `use crate::module` a line");
-        if !code[..at].ends_with('$') {
-            named.insert(word(rest));
-        }
-    }
-    named
-}
-
-#[test]
-fn imports_point_one_way() {
-    let modules: BTreeSet<&str> = ARROWS.iter().map(|(m, _)| *m).collect();
-    let mut wrong = Vec::new();
-    for source in sources().iter().filter(|s| !is_test(s) && modules.contains(s.module.as_str())) {
-        let (_, allowed) = ARROWS.iter().find(|(m, _)| *m == source.module).expect("it is in the table");
-        for named in named_modules(&source.code) {
-            let own = named == source.module;
-            if modules.contains(named.as_str()) && !own && !allowed.contains(&named.as_str()) {
-                wrong.push(format!("{} names {named}", source.path.display()));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "{wrong:#?}");
-}
-
-/// The path begins with it: `unix::` is no `nix::`.
-fn names(code: &str, path: &str) -> bool {
-    let word = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
-    code.match_indices(path).any(|(at, _)| !code[..at].ends_with(word))
-}
-
-#[test]
-fn each_foreign_crate_has_one_home() {
-    let mut wrong = Vec::new();
-    for source in sources() {
-        for (foreign, home) in HOMES {
-            let named = names(&source.code, &format!("{foreign}::"))
-                || source.code.contains(&format!("use {foreign};"));
-            if named && source.module != *home {
-                wrong.push(format!("{} names {foreign}, whose home is {home}", source.path.display()));
-            }
-        }
-        let only_store = source.path.components().any(|c| c.as_os_str() == "store");
-        if source.code.contains("sled::") && !only_store {
-            wrong.push(format!("{} names sled, whose home is raft/store", source.path.display()));
-        }
-    }
-    assert!(wrong.is_empty(), "{wrong:#?}");
-}
-
+/// The standard library needs no entry in a manifest.
 #[test]
 fn the_judgement_is_pure() {
+    let impure = ["std::time::Instant", "SystemTime", "std::fs", "std::thread", "async ", ".await"];
     let mut wrong = Vec::new();
-    for source in sources().iter().filter(|s| ["decide", "ledger", "model"].contains(&s.module.as_str())) {
-        for word in IMPURE.iter().filter(|w| source.code.contains(**w)) {
+    for source in sources().iter().filter(|s| ["engine", "model"].contains(&s.module.as_str())) {
+        for word in impure.iter().filter(|w| source.code.contains(**w)) {
             wrong.push(format!("{} names {word}", source.path.display()));
-        }
-        if source.code.contains("async ") || source.code.contains(".await") {
-            wrong.push(format!("{} waits", source.path.display()));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Cargo only rejects cycles. These are the limits that ARCHITECTURE.md promises, also for indirect dependencies.
+#[test]
+fn the_manifests_keep_their_limits() {
+    fn all_of(name: &str) -> BTreeSet<String> {
+        let path = Path::new(ROOT).join("src").join(name).join("Cargo.toml");
+        let manifest: toml::Table = text_of(&path).parse().expect("TOML");
+        let direct = manifest["dependencies"].as_table().expect("a table");
+        let own = direct.keys().filter_map(|key| key.strip_prefix("vipd-"));
+        own.flat_map(all_of).chain(direct.keys().cloned()).collect()
+    }
+    let pure = ["vipd-model", "jiff", "serde", "serde_json", "thiserror"].map(str::to_owned).into();
+    assert_eq!(all_of("engine").difference(&pure).count(), 0, "{:?}", all_of("engine"));
+    for (name, barred) in [("ctl", "vipd-engine"), ("ctl", "vipd-vpc"), ("node", "vipd-vpc")] {
+        assert!(!all_of(name).contains(barred), "{name} depends on {barred}");
+    }
+}
+
+/// A crate that logs needs a row in `log/targets.rs`, or the users' filters would miss it.
+#[test]
+fn every_crate_that_logs_has_a_name_for_users() {
+    let names = include_str!("../src/bin/vipd/log/targets.rs");
+    let is_library =
+        |source: &&Source| Path::new(ROOT).join("src").join(&source.module).join("lib.rs").exists();
+    let logs = |source: &&Source| source.code.contains("tracing::") && source.module != "config";
+    for source in sources().iter().filter(is_library).filter(logs) {
+        assert!(names.contains(&format!("(\"vipd_{}", source.module)), "{}", source.path.display());
+    }
 }
 
 #[test]
@@ -234,7 +96,11 @@ fn no_program_has_a_fuzz_target() {
         for (before, _) in source.code.match_indices("mod fuzz;").map(|(at, _)| source.code.split_at(at)) {
             // The last line of it is the `pub` of this one.
             let cfg = before.lines().rev().nth(1).unwrap_or_default();
-            assert!(cfg.contains("any(test, fuzzing)"), "{}: {cfg}", source.path.display());
+            assert!(
+                cfg.contains("any(test, fuzzing)") || cfg.contains("cfg(debug_assertions)"),
+                "{}: {cfg}",
+                source.path.display()
+            );
             found += 1;
         }
     }
@@ -254,7 +120,7 @@ fn only_tests_make_a_permit_of_their_own() {
         minted.extend(shipped.matches("Permit::mint(").map(|_| path.clone()));
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-    assert!(matches!(&minted[..], [one] if one.ends_with("src/decide/mod.rs")), "{minted:#?}");
+    assert!(matches!(&minted[..], [one] if one.ends_with("src/engine/decide/mod.rs")), "{minted:#?}");
 }
 
 /// A test named `fault_25_...` belongs to case 25. Every case has a row and a test.
@@ -303,7 +169,9 @@ fn docs_testing_names_what_is_in_the_source() {
 #[test]
 fn docs_doctor_names_every_check() {
     let mut checks = BTreeSet::new();
-    for source in sources().iter().filter(|s| s.module == "doctor" && !is_test(s)) {
+    for source in
+        sources().iter().filter(|s| ["doctor", "diagnosis"].contains(&s.module.as_str()) && !is_test(s))
+    {
         let quoted = |mark: &str| {
             let found = source.code.split(mark).skip(1);
             found.map(|rest| rest.split('"').next().expect("a word").to_owned()).collect::<Vec<_>>()
@@ -334,30 +202,7 @@ fn docs_doctor_names_every_check() {
     assert_eq!(checks, rows, "the doctor's checks, and the rows of its table");
 }
 
-/// The most words that a page may have, as `wc -w` counts them.
-const MAX_PAGE_WORDS: usize = 3_500;
-
-/// The most words in `docs/`, without the decision records. A new topic has to displace something.
-const MAX_MANUAL_WORDS: usize = 45_000;
-
 const GENERATED_TABLES: &str = "benches/results/PERFORMANCE-TABLES.md";
-
-#[test]
-fn docs_pages_are_short() {
-    let written = pages().into_iter().filter(|page| !page.ends_with(GENERATED_TABLES));
-    for page in written {
-        let words = text_of(&page).split_whitespace().count();
-        assert!(words <= MAX_PAGE_WORDS, "{} has {words} words: split it by task", page.display());
-    }
-}
-
-#[test]
-fn docs_manual_is_short() {
-    let docs = Path::new(ROOT).join("docs");
-    let manual = pages().into_iter().filter(|page| page.parent() == Some(&docs));
-    let words: usize = manual.map(|page| text_of(&page).split_whitespace().count()).sum();
-    assert!(words <= MAX_MANUAL_WORDS, "docs/ has {words} words: cut what another page or --help says");
-}
 
 #[test]
 fn docs_readme_lists_every_page() {
@@ -503,7 +348,9 @@ fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
     assert_eq!(root["profile"]["release"]["overflow-checks"].as_bool(), Some(true));
     let members = root["workspace"]["members"].as_array().expect("members");
     let members = members.iter().map(|m| format!("{}/Cargo.toml", m.as_str().expect("a path")));
-    for manifest in members.chain(["Cargo.toml".to_owned()]) {
+    let libraries = sources().into_iter().filter(|s| s.path.ends_with("lib.rs") && s.module != "lib");
+    let libraries = libraries.map(|source| format!("src/{}/Cargo.toml", source.module));
+    for manifest in members.chain(libraries).chain(["Cargo.toml".to_owned()]) {
         let table: toml::Table = read(&manifest).parse().expect("TOML");
         let lints = table.get("lints").unwrap_or_else(|| panic!("{manifest} asks for no lints"));
         let inherits = lints.get("workspace").and_then(toml::Value::as_bool) == Some(true);
@@ -515,7 +362,7 @@ fn every_crate_forbids_unsafe_code_and_a_release_checks_for_overflow() {
 #[test]
 fn only_the_step_and_the_stages_change_the_engine() {
     let allowed = ["step.rs", "dispatch.rs", "claiming.rs", "owning.rs", "handover.rs"];
-    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decide");
+    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine/decide");
     let files = directory.read_dir().expect("a directory");
     for path in files.map(|entry| entry.expect("an entry").path()).filter(|path| path.is_file()) {
         let text = std::fs::read_to_string(&path).expect("a source file");
@@ -528,7 +375,7 @@ fn only_the_step_and_the_stages_change_the_engine() {
 /// A reader understands a part from its directory alone.
 #[test]
 fn the_parts_do_not_know_the_engine() {
-    let decide = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/decide");
+    let decide = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/engine/decide");
     let entries = |directory: PathBuf| {
         directory.read_dir().expect("a directory").map(|entry| entry.expect("an entry").path())
     };

@@ -12,17 +12,16 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
-# The simulation is a build of its own, without the AWS SDK and with the switches of src/mutant.rs.
-options=(--package vipd --no-default-features --features sim --test sim)
+export RUSTC_WORKSPACE_WRAPPER="$PWD/cluster/scripts/sim-rustc.sh"
+options=(--workspace --test sim)
 
 # For a few seeds. It uses the dependencies that the other tests have built.
-quick() { cargo test --config profile.dev.package.vipd.opt-level=1 "${options[@]}" "$@"; }
+quick() { cargo test "${options[@]}" "$@"; }
 
 # For searches, which compute all the time. One codegen unit for each crate pays off: the build takes less processor time
 # than with the default of 16, and so does each seed. Link-time optimization brings no further gain.
 optimized() {
-    cargo test --release --config profile.release.codegen-units=1 --config profile.release.opt-level=3 \
-        --config profile.release.package.vip-lab.opt-level=0 "${options[@]}" "$@"
+    cargo test --release --config profile.release.codegen-units=1 --config profile.release.opt-level=3 "${options[@]}" "$@"
 }
 
 case "${1:-}" in

@@ -1,8 +1,9 @@
 //! The problems and remedies that `status` and `doctor` both show.
 
 use super::problem::{Kind, Names, per_member};
-use crate::model::DiskProblem;
+use super::words::GroupState;
 use crate::proto::{self, Problem};
+use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
 
 /// The message for a lost quorum when `policy.on_quorum_loss` has its default value.
 pub const NO_QUORUM: &str = "no quorum: the routes stay as they are, and the VIP cannot fail over";
@@ -62,4 +63,28 @@ pub fn two_haproxys([older, newer]: [u32; 2], who: &Names) -> Problem {
     );
     let remedy = format!("kill -USR1 {older} there stops the older one once its connections have ended");
     Problem::new(Kind::SecondHaproxy, summary).with_remedy(remedy)
+}
+
+/// Reports the members whose version does not work in a group with this one.
+pub fn too_old(members: &[proto::Member]) -> Vec<Problem> {
+    per_member(members, |m, who| {
+        let summary = format!(
+            "{who} {} vipd {}, but vipd {} works only beside {} or newer, so moves reset the open connections",
+            who.pick("runs", "run"),
+            Release::too_old(&m.version)?,
+            env!("CARGO_PKG_VERSION"),
+            Release::PREVIOUS
+        );
+        Some(Problem::new(Kind::TooOld, summary).with_remedy(UPGRADE_ADVICE))
+    })
+}
+
+/// Adds the members that are too old to the leader's status. A leader that runs an older version does not report them.
+pub fn add_too_old(status: &mut proto::Status) {
+    for problem in too_old(&status.members) {
+        status.add_problem(problem);
+        if status.state() == GroupState::Steady {
+            status.state = GroupState::Degraded.into();
+        }
+    }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use hyper::Uri;
 
-use crate::config::Config;
-use crate::model::{cut, truncate};
 use crate::proto;
+use vipd_config::Config;
+use vipd_model::{cut, truncate};
 
 /// The maximum number of differing values shown per setting. A few are enough to show the problem, and a member's
 /// configuration may list a thousand.

@@ -1,8 +1,8 @@
 //! Converts AWS's instance notices, such as Spot interruptions, for use in member reports and in `status`.
 
 use super::problem::{Kind, Names};
-use crate::model::{HostNotice, NoticeKind, WallMs};
 use crate::proto::{self, Problem};
+use vipd_model::{HostNotice, NoticeKind, WallMs};
 
 pub fn report(notice: HostNotice) -> proto::HostNotice {
     proto::HostNotice {

@@ -3,9 +3,9 @@
 
 use std::fmt;
 
-use crate::api::words::words;
-use crate::model::route::split_advice;
 use crate::proto::{self, Problem};
+use crate::words::words;
+use vipd_model::route::split_advice;
 
 words! {
     /// The kinds of problem, in the order in which `status` lists them. Current outages come first, followed by risks

@@ -1,8 +1,8 @@
 //! What a status says about forwarding, and about the connections that the next planned move would reset.
 
 use super::problem::{Kind, per_member};
-use crate::model::Release;
 use crate::proto::{self, Problem};
+use vipd_model::Release;
 
 /// Returns the possible targets of a planned move. Each target is paired with the reason why a move to it would reset
 /// the open connections, or with an empty string if they would survive.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::words::HealthState;
-use crate::model::{Disk, Health};
 use crate::proto;
+use vipd_model::{Disk, Health};
 
 /// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {

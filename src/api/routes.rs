@@ -2,9 +2,9 @@
 
 use super::problem::{Kind, Names, per_resource};
 use super::words::RouteState;
-use crate::model::route::create_command;
-use crate::model::{RouteKey, Routing};
 use crate::proto::{self, Problem};
+use vipd_model::route::create_command;
+use vipd_model::{RouteKey, Routing};
 
 pub fn no_routes(status: &proto::Status) -> Option<Problem> {
     status.vips.iter().all(|vip| vip.routes.is_empty()).then(|| {

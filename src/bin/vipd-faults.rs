@@ -1,4 +1,4 @@
-//! The daemon, built with the `fault-points` feature (src/fault.rs). The binary has a different name so that it does
+//! The daemon, built with the `fault-points` feature (src/runtime/fault.rs). The binary has a different name so that it does
 //! not overwrite the normal build.
 
 #[path = "vipd.rs"]

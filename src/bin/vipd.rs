@@ -28,10 +28,10 @@ use std::sync::Arc;
 
 use clap::{CommandFactory as _, Parser};
 
-use vipd::config::Config;
-use vipd::raft::store::StoreError;
-use vipd::systemd::dump_no_core;
-use vipd::tls::{Credentials, Files, LoadError, Transport};
+use vipd_config::Config;
+use vipd_node::systemd::dump_no_core;
+use vipd_raft::store::StoreError;
+use vipd_transport::tls::{Credentials, Files, LoadError, Transport};
 
 use phases::{StartOver, run};
 use place::InsideTheVpc;
@@ -40,7 +40,7 @@ use place::InsideTheVpc;
 #[derive(Parser)]
 #[command(
     version,
-    long_version = vipd::api::LONG_VERSION,
+    long_version = vipd_api::LONG_VERSION,
     after_help = "VIPD_LOG sets the log's filter (info, vipd=debug, ...); VIPD_MEMBER the member's name.\n\
 SIGHUP reads the file again: tables, routing, health, policy and log, and what the files of [tls] hold; the rest takes a restart, \
 and the log says so.\n\

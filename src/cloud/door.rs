@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::clock;
-use crate::decide::{Gate, Permit};
-use crate::mutant::{self, Mutant};
+use vipd_engine::decide::{Gate, Permit};
+use vipd_model::mutant::{self, Mutant};
+use vipd_runtime::clock;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::{Config, Routing, SourceDestCheck};
-use crate::model::EniId;
+use vipd_model::EniId;
 
 /// The ARN components that may be missing from the configuration. Each `None` becomes a `*`, so the policy still works
 /// but is broader than necessary.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use miette::Diagnostic;
 
 use super::filter::FilterError;
-use crate::model::ParseError;
+use vipd_model::ParseError;
 
 /// Why a file is refused.
 #[derive(Debug, thiserror::Error, Diagnostic)]

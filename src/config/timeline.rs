@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::{Config, OnQuorumLoss};
-use crate::model::CANDIDATE_STAGGER;
+use vipd_model::CANDIDATE_STAGGER;
 
 /// How long it takes to correct a wrong route, excluding one round trip to EC2. FENCING.md calls this time R (see F-c).
 const REPAIR_TIME: Duration = Duration::from_secs(2);

@@ -9,10 +9,11 @@ use rtnetlink::Handle;
 use tokio::sync::watch;
 
 use super::{Interface, watcher};
-use crate::decide::Permit;
-use crate::model::Vip;
-use crate::net::request::{Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
-use crate::net::{NetError, monitor};
+use vipd_engine::decide::Permit;
+use vipd_model::Vip;
+use vipd_net::request::{Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
+use vipd_net::{NetError, monitor};
+use vipd_runtime::fault;
 
 /// A handle to the overlay addresses on one interface. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::decide::Event;
-use crate::model::Vip;
+use vipd_engine::decide::Event;
+use vipd_model::Vip;
 
 /// How often `disable_ipv6` is polled. Each poll reads one small file in /proc, which hardly ever changes while vipd
 /// runs.

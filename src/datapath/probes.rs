@@ -1,4 +1,4 @@
-//! The task that probes the other members' service ports, following the plan from [`decide`](crate::decide).
+//! The task that probes the other members' service ports, following the plan from [`decide`](vipd_engine::decide).
 //!
 //! ```text
 //!   driver --ProbePlan--> task --half a handshake--> the other members' kernels
@@ -13,12 +13,12 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 
-use crate::clock;
-use crate::decide::timing::{PORT_PROBE_INTERVAL, PORT_PROBE_MISSES, PORT_PROBE_TIMEOUT};
-use crate::decide::{PortUse, Ports, ProbePlan, ProbeView};
-use crate::model::{Name, PortSet, Time};
-use crate::net::ports::{Clients, Prober};
-use crate::runtime::{self, until};
+use vipd_engine::decide::timing::{PORT_PROBE_INTERVAL, PORT_PROBE_MISSES, PORT_PROBE_TIMEOUT};
+use vipd_engine::decide::{PortUse, Ports, ProbePlan, ProbeView};
+use vipd_model::{Name, PortSet, Time};
+use vipd_net::ports::{Clients, Prober};
+use vipd_runtime::clock;
+use vipd_runtime::{self as runtime, until};
 
 /// The probe interval for a port that has never answered. It is long because a firewall may log each attempt.
 const BLIND_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,8 +9,8 @@ use tracing::{info, warn};
 
 use super::Addresses;
 use super::addresses::Seen;
-use crate::model::Vip;
-use crate::net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
+use vipd_model::Vip;
+use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 
 /// The netlink multicast groups that announce address changes and deleted or renamed interfaces.
 pub(super) const GROUPS: [MulticastGroup; 3] =

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use super::finding::{Finding, Level};
 use super::host::Root;
-use crate::config::Config;
-use crate::model::WallMs;
-use crate::tls::{Lifetime, describe, next_update};
+use vipd_config::Config;
+use vipd_model::WallMs;
+use vipd_transport::tls::{Lifetime, describe, next_update};
 
 const CHECK: &str = "tls";
 

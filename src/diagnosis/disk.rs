@@ -1,10 +1,10 @@
 //! Checks the disk that holds the data directory, using the member's own measurements.
 
 use super::finding::{Finding, Level};
-use crate::api::advice::disk_remedy;
-use crate::api::report::read_disk;
-use crate::model::DiskProblem;
-use crate::proto;
+use vipd_api::advice::disk_remedy;
+use vipd_api::proto;
+use vipd_api::report::read_disk;
+use vipd_model::DiskProblem;
 
 /// Returns `None` if there are no measurements, which is the case until the member joins a group.
 pub fn judge(me: &proto::Member) -> Option<Finding> {

@@ -1,6 +1,6 @@
 //! One line of a diagnosis.
 
-use crate::proto;
+use vipd_api::proto;
 
 /// How serious a finding is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Finding, Level};
-use crate::api::advice::{NO_QUORUM, held, lingering};
-use crate::api::clients::Clients;
-use crate::api::config_drift::{Setting, differences, health_differences};
-use crate::api::problem::{Kind, Names};
-use crate::api::relay as moves;
-use crate::api::routes::{crossing, is_zonal, no_routes, out_of_sync};
-use crate::model::cut;
-use crate::proto::{self, Problem};
+use vipd_api::advice::{NO_QUORUM, held, lingering};
+use vipd_api::clients::Clients;
+use vipd_api::config_drift::{Setting, differences, health_differences};
+use vipd_api::problem::{Kind, Names};
+use vipd_api::proto::{self, Problem};
+use vipd_api::relay as moves;
+use vipd_api::routes::{crossing, is_zonal, no_routes, out_of_sync};
+use vipd_model::cut;
 
 /// Returns all findings about the group. `answered` lists the members that have returned their own findings.
 pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding> {

@@ -19,9 +19,9 @@ use self::config::Bind;
 pub use self::config::sockets;
 use super::finding::{Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
-use crate::model::Vip;
-use crate::net::survey::{Listener, Network};
-use crate::proto;
+use vipd_api::proto;
+use vipd_model::Vip;
+use vipd_net::survey::{Listener, Network};
 
 const CHECK: &str = "haproxy-bind";
 

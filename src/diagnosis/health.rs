@@ -2,12 +2,12 @@
 
 use super::finding::{Finding, Level};
 use super::host::Root;
-use crate::api::advice::{PROXIES_MAY_DIFFER, two_haproxys};
-use crate::api::problem::Names;
-use crate::api::words::HealthState;
-use crate::config::HealthConfig;
-use crate::model::{Checkup, Health, Name, ProxiesDown};
-use crate::proto;
+use vipd_api::advice::{PROXIES_MAY_DIFFER, two_haproxys};
+use vipd_api::problem::Names;
+use vipd_api::proto;
+use vipd_api::words::HealthState;
+use vipd_config::HealthConfig;
+use vipd_model::{Checkup, Health, Name, ProxiesDown};
 
 const CHECK: &str = "haproxy";
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use super::finding::{Finding, Level};
-use crate::model::Vip;
+use vipd_model::Vip;
 
 /// The maximum number of bytes read from a file. It keeps a huge or endless file from exhausting the memory.
 const FILE_MAX: u64 = 2 * 1024 * 1024;

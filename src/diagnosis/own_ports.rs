@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use super::finding::{Finding, Level};
 use super::host::{Root, unread};
-use crate::config::Config;
+use vipd_config::Config;
 
 /// Despite the `ipv4` in their paths, these two sysctls also apply to IPv6.
 const RANGE: &str = "proc/sys/net/ipv4/ip_local_port_range";

@@ -10,9 +10,9 @@ use std::net::{IpAddr, SocketAddr};
 use super::finding::{Finding, Level};
 use super::haproxy;
 use super::host::Root;
-use crate::model::Vip;
-use crate::net::survey::Network;
-use crate::proto;
+use vipd_api::proto;
+use vipd_model::Vip;
+use vipd_net::survey::Network;
 
 const CHECK: &str = "service-ports";
 

@@ -6,11 +6,11 @@ use std::path::Path;
 use super::finding::{Finding, Level};
 use super::host::Root;
 use super::{certificate, host_prerequisites, own_ports};
-use crate::clock;
-use crate::config::{Config, ConfigError};
-use crate::net::survey::{self, Network};
-use crate::proto;
-use crate::tls::{Credentials, Files};
+use vipd_api::proto;
+use vipd_config::{Config, ConfigError};
+use vipd_net::survey::{self, Network};
+use vipd_runtime::clock;
+use vipd_transport::tls::{Credentials, Files};
 
 const CHECK: &str = "vipd";
 

@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::finding::{Finding, Level};
-use crate::api::problem::{Kind, per_resource};
-use crate::config::{Config, SourceDestCheck};
-use crate::model::route::{ROUTES_MAX, UnmanagedRoute, create_command, split_advice};
-use crate::model::{EniId, Resource, RouteTableId, Vip};
-use crate::proto;
-use crate::rpc::status::unmanaged;
-use crate::vpc::CloudError;
-use crate::vpc::ec2::{EniFacts, InstanceEni, TableFacts};
-use crate::vpc::own_vpc::ForeignTables;
-use crate::vpc::proxy::Reached;
+use vipd_api::problem::{Kind, per_resource};
+use vipd_api::proto;
+use vipd_config::{Config, SourceDestCheck};
+use vipd_model::route::{ROUTES_MAX, UnmanagedRoute, create_command, split_advice};
+use vipd_model::{EniId, Resource, RouteTableId, Vip};
+use vipd_node::rpc::status::unmanaged;
+use vipd_vpc::CloudError;
+use vipd_vpc::ec2::{EniFacts, InstanceEni, TableFacts};
+use vipd_vpc::own_vpc::ForeignTables;
+use vipd_vpc::proxy::Reached;
 
 const TABLES: &str = "route-tables";
 const ENI: &str = "source-dest-check";
@@ -270,7 +270,7 @@ pub fn silent(after: Duration) -> Finding {
 fn vip_outside(config: &Config, tables: &[TableFacts]) -> Vec<Finding> {
     let check = "vip-address";
     let local = || tables.iter().flat_map(|t| &t.local);
-    let one = |vip: &crate::model::Vip| match local().find(|cidr| cidr.contains(vip.ip())) {
+    let one = |vip: &vipd_model::Vip| match local().find(|cidr| cidr.contains(vip.ip())) {
         Some(cidr) => Finding::new(
             Level::Fail,
             check,

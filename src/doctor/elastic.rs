@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use super::finding::{Finding, Level};
-use crate::config::Config;
-use crate::model::route::{Destination, ElasticIp};
-use crate::model::{AllocationId, EniId};
-use crate::vpc::ec2::{Ec2, InterfaceAddresses};
-use crate::vpc::private_ips::Assigned;
-use crate::vpc::{CloudError, Stamp};
+use vipd_config::Config;
+use vipd_model::route::{Destination, ElasticIp};
+use vipd_model::{AllocationId, EniId};
+use vipd_vpc::ec2::{Ec2, InterfaceAddresses};
+use vipd_vpc::private_ips::Assigned;
+use vipd_vpc::{CloudError, Stamp};
 
 const ALLOCATION: &str = "elastic-ip";
 const GATEWAY: &str = "internet-gateway";

@@ -19,7 +19,7 @@ pub mod elastic;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -29,23 +29,23 @@ use tokio::sync::{mpsc, watch};
 
 use self::finding::{Finding, Level};
 use self::host::Root;
-use crate::api::problem::Kind;
-use crate::api::report;
-use crate::api::words::GroupState;
-use crate::clock;
-use crate::config::iam::{Policies, Whereabouts};
-use crate::config::{Config, InForce, SourceDestCheck};
-use crate::decide::Event;
-use crate::diagnosis::{address, host_prerequisites};
-pub use crate::diagnosis::{
+use vipd_api::problem::Kind;
+use vipd_api::proto;
+use vipd_api::report;
+use vipd_api::words::GroupState;
+use vipd_config::iam::{Policies, Whereabouts};
+use vipd_config::{Config, InForce, SourceDestCheck};
+use vipd_diagnosis::{address, of_the_host};
+pub use vipd_diagnosis::{
     agents, certificate, disk, finding, group, haproxy, health, host, own_ports, service_ports, stopped,
 };
-use crate::model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip};
-use crate::net::survey::{self, Network};
-use crate::proto;
-use crate::rpc::admin_handler::Examiner;
-use crate::vpc::ec2::Ec2;
-use crate::vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
+use vipd_engine::decide::Event;
+use vipd_model::{Checkup, EniId, Resource, RouteKey, RouteTableId, Time, Vip};
+use vipd_net::survey::{self, Network};
+use vipd_node::rpc::admin_handler::Examiner;
+use vipd_runtime::clock;
+use vipd_vpc::ec2::Ec2;
+use vipd_vpc::{Cloud as _, CloudError, Stamp, Swap, Verb};
 
 /// The maximum number of tables that one examination checks with a DryRun. The limit leaves about half of EC2's burst
 /// of 50 calls unused, even if seven members are examined at once. Tables beyond the limit keep their earlier result,
@@ -365,37 +365,6 @@ async fn network(config: &Config) -> io::Result<Network> {
     let mut network = survey::network().await?;
     network.listeners.retain(|listener| !own.contains(&listener.address));
     Ok(network)
-}
-
-/// Runs the checks that read the host's files. Scanning thousands of processes in `/proc` could delay heartbeats, so
-/// the checks run on a blocking thread.
-async fn of_the_host(
-    root: Root,
-    network: io::Result<Network>,
-    config: Arc<Config>,
-    witness: bool,
-    rules: Vec<(Vip, String)>,
-    private_ips: Vec<Vip>,
-) -> Vec<Finding> {
-    let read = move || {
-        let mut all = certificate::tls(&root, &config, clock::wall());
-        all.extend([host::scheduling(&root), host::locked_memory(&root)]);
-        all.push(own_ports::ephemeral(&root, &own_ports::addresses(&config)));
-        if !witness {
-            all.extend(host_prerequisites(&root, &network, &config, &private_ips));
-            all.extend(loops(&root, &config.vip.addresses, &rules));
-        }
-        all
-    };
-    // The default is never used: the task fails only if it panics, and a panic terminates the whole process.
-    tokio::task::spawn_blocking(read).await.unwrap_or_default()
-}
-
-/// Checks that the kernel drops a VIP's packets while another member has the VIP. Checks one VIP per IP version.
-fn loops(root: &Root, vips: &[Vip], rules: &[(Vip, String)]) -> Vec<Finding> {
-    let families: BTreeSet<_> = vips.iter().map(|vip| host::family(*vip)).collect();
-    let first_of = |family| vips.iter().find(|vip| host::family(**vip) == family);
-    families.into_iter().filter_map(first_of).map(|vip| host::ip_forward(root, *vip, rules)).collect()
 }
 
 /// Returns the private addresses that the Elastic IPs map to on `member`. HAProxy must listen on these, just as it must

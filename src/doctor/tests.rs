@@ -1,19 +1,19 @@
 //! The checks on EC2's answers.
 
-use crate::config::Config;
 use crate::doctor::certificate::{list, tls, validity};
 use crate::doctor::ec2::{Seen, judge, may_fix, permissions};
 use crate::doctor::finding::{Finding, Level};
 use crate::doctor::host::Root;
-use crate::model::route::UnmanagedRoute;
-use crate::model::{RouteTableId, WallMs};
-use crate::proto;
-use crate::tls::Lifetime;
-use crate::vpc::CloudError;
-use crate::vpc::ec2::{EniFacts, InstanceEni, TableFacts};
-use crate::vpc::proxy::Reached;
+use vipd_api::proto;
+use vipd_config::Config;
+use vipd_model::route::UnmanagedRoute;
+use vipd_model::{RouteTableId, WallMs};
+use vipd_transport::tls::Lifetime;
+use vipd_vpc::CloudError;
+use vipd_vpc::ec2::{EniFacts, InstanceEni, TableFacts};
+use vipd_vpc::proxy::Reached;
 
-pub(super) fn config(aws: &str) -> Config {
+fn config(aws: &str) -> Config {
     let text = format!(
         "cluster = \"edge\"\nmember = \"az-a\"\n[peer]\nlisten = \"10.0.1.10:7400\"\n[[members]]\nname = \"az-a\"\n\
          peer = \"10.0.1.10:7400\"\n[vip]\naddresses = [\"192.168.77.10/32\", \"fd00:77::10/128\"]\n[tls]\ninsecure = true\n\
@@ -195,8 +195,7 @@ fn forwarded_packets_on_another_interface_than_the_routes_are_a_warning() {
 
 #[test]
 fn a_table_that_is_not_managed_and_a_proxy_that_leads_nowhere_are_named() {
-    let (table, vip): (_, crate::model::Vip) =
-        ("rtb-0c".parse().unwrap(), "192.168.77.10/32".parse().unwrap());
+    let (table, vip): (_, vipd_model::Vip) = ("rtb-0c".parse().unwrap(), "192.168.77.10/32".parse().unwrap());
     let unmanaged =
         Ok(vec![UnmanagedRoute { destination: vip.to_string(), table, vip, target: "eni-0b".into() }]);
     let found = judge(&config(TWO), &Seen { unmanaged, ..seen(two()) });
@@ -341,11 +340,8 @@ fn fault_38_a_denied_table_is_named_with_the_line_to_add() {
     let create =
         CloudError::Unauthorized { action: "CreateRoute", resource: "arn:c".into(), message: "no".into() };
     let created = [(tables[0].clone(), Err(exists)), (tables[2].clone(), Err(create))];
-    let found = permissions(
-        &Vec::from_iter(tables.into_iter().map(crate::model::Resource::Table)),
-        &rights,
-        &created,
-    );
+    let found =
+        permissions(&Vec::from_iter(tables.into_iter().map(vipd_model::Resource::Table)), &rights, &created);
     let lines: Vec<_> = found.iter().map(|f| (f.level, f.finding.as_str())).collect();
     assert!(lines[0].1.starts_with("ec2:ReplaceRoute is denied on rtb-0b"), "{lines:?}");
     assert!(

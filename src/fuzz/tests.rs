@@ -1,6 +1,6 @@
 //! The corpora: what stands in them passes its target, and they hold a seed of every real message.
 //!
-//! `VIPD_WRITE_SEEDS=1 cargo test --lib fuzz` writes the seeds anew after a message has changed.
+//! `VIPD_WRITE_SEEDS=1 cargo test --workspace --lib fuzz` writes the seeds anew after a message has changed.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -79,9 +79,8 @@ fn seeds() -> Vec<Seed> {
     seeds.extend(rpc::admin_handler::fuzz::seeds().into_iter().map(named));
     seeds.extend(health::fuzz::seeds().into_iter().map(named));
     seeds.extend(net::fuzz::seeds().into_iter().map(named));
-    #[cfg(feature = "aws")]
-    seeds.extend(crate::vpc::fuzz::seeds().into_iter().map(named));
-    let body = bundle::tests::BODY;
+    seeds.extend(vipd_vpc::fuzz::seeds().into_iter().map(named));
+    let body = include_str!("../../tests/fuzz/seeds/bundle.json");
     let bundles = [
         ("body", body.to_owned()),
         ("sealed", bundle::seal(body)),
@@ -120,7 +119,7 @@ fn every_target_has_a_program_and_seeds_of_real_messages() {
     }
     let manifest = include_str!("../../tests/fuzz/Cargo.toml");
     let programs = manifest.lines().filter_map(|l| l.strip_prefix("name = \"")?.strip_suffix('"')).skip(1);
-    let programs: BTreeSet<&str> = programs.filter(|p| cfg!(feature = "aws") || *p != "ec2").collect();
+    let programs: BTreeSet<&str> = programs.collect();
     let targets: BTreeSet<&str> = TARGETS.iter().map(|(name, _)| *name).collect();
     assert_eq!(programs, targets, "tests/fuzz/Cargo.toml and TARGETS name the same");
     for (target, _) in TARGETS {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::judge::{Verdict, combine, combine_spreads};
 use super::proxies::{FIRST_CHECKS_S, Load, Reading};
-use crate::model::{Checkup, Health, ProxiesDown};
+use vipd_model::{Checkup, Health, ProxiesDown};
 
 /// How often to repeat the warning that one check is inconclusive while another check passes.
 const DOUBT_LOG_INTERVAL: Duration = Duration::from_secs(600);

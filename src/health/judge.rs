@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use crate::model::{Health, ProxiesDown, SERVER_SPREAD};
+use vipd_model::{Health, ProxiesDown, SERVER_SPREAD};
 
 /// The time allowed for another member's verdict to arrive, even if its host is under load.
 const REPORT_DELAY: Duration = Duration::from_millis(500);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::model::ProxiesDown;
+use vipd_model::ProxiesDown;
 
 /// Both commands need only the `user` privilege level. The arguments of `show stat` select frontends and backends, but
 /// not servers (management guide, section 9.3).

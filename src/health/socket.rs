@@ -271,7 +271,7 @@ fn understand(heard: &[u8]) -> Answer {
     }
 }
 
-#[cfg(any(test, fuzzing))]
+#[cfg(debug_assertions)]
 pub mod fuzz;
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use crate::model::Vip;
+use vipd_model::Vip;
 
 /// Error numbers (errno(3)). They are the same on every Linux architecture that EC2 has.
 const EPERM: i32 = 1;

@@ -26,7 +26,7 @@ use tracing::{info, warn};
 use super::NetError;
 use super::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 use super::request::{add_rule, ask, list_links, list_routes, list_rules, remove_rule};
-use crate::model::Vip;
+use vipd_model::Vip;
 
 /// The protocol number that marks vipd's rules (`proto` in `ip rule`). It lets vipd recognize and adopt the rules left
 /// behind by a killed process. The number is unassigned in iproute2's `rt_protos`.

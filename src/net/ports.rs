@@ -11,7 +11,7 @@ use rustix::net::sockopt;
 use tokio::net::TcpSocket;
 
 use super::{sock_diag, survey};
-use crate::model::{PORTS_MAX, Vip};
+use vipd_model::{PORTS_MAX, Vip};
 
 /// Each port is probed on at most two addresses: one IPv4 and one IPv6.
 pub const ADDRESSES_MAX: usize = 2 * PORTS_MAX;

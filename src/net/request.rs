@@ -22,7 +22,8 @@ use tokio::task::JoinSet;
 use super::NetError;
 use super::error::{Asked, is_absent, is_there};
 use super::loops::{Family, Link, Rule};
-use crate::model::Vip;
+use vipd_model::Vip;
+use vipd_runtime::fault;
 
 /// The timeout for a netlink request. The kernel answers within microseconds, unless another process holds its RTNL
 /// lock. One second is therefore ample, yet short enough for the engine to decide again on its next tick. A request may
@@ -260,5 +261,5 @@ pub async fn remove_rule(handle: &Handle, found: RuleMessage) -> Result<(), NetE
     }
 }
 
-#[cfg(any(test, fuzzing))]
+#[cfg(debug_assertions)]
 pub mod fuzz;

@@ -12,11 +12,12 @@ use openraft::vote::RaftLeaderId as _;
 use super::Shared;
 use super::form::hello;
 use super::types::{Node, Raft, RaftMetrics, TypeConfig};
-use crate::clock;
-use crate::decide::{Change, Refusal};
-use crate::model::{GroupId, Incarnation, Member, Time};
-use crate::mutant::{self, Mutant};
-use crate::runtime;
+use vipd_engine::decide::{Change, Refusal};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{GroupId, Incarnation, Member, Time};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
 
 /// How long a membership change may take. A change commits at most two entries, but may have to wait until a new
 /// leader's first entry is committed.

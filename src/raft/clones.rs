@@ -29,9 +29,9 @@ use tokio::sync::Notify;
 
 use super::Shared;
 use super::types::Node;
-use crate::decide::timing::REPORT_TIMEOUT;
-use crate::model::{Incarnation, Time};
-use crate::proto;
+use vipd_api::proto;
+use vipd_engine::decide::timing::REPORT_TIMEOUT;
+use vipd_model::{Incarnation, Time};
 
 /// How long a stray host stays listed after its last request. A clone that restarts with an empty directory
 /// (`reverted.rs`) is silent for 3 s before it asks to join, and should stay listed during that gap.

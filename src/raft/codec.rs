@@ -9,10 +9,10 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-pub use crate::api::unpack::MAX_ENTRIES;
-use crate::ledger::{Command, Ledger, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT};
-use crate::proto;
-use crate::raft::types::{Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use crate::types::{Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote};
+use vipd_api::proto;
+pub use vipd_api::unpack::MAX_ENTRIES;
+use vipd_engine::ledger::{Command, Ledger, MOVES_KEPT, REMOVED_KEPT, REQUEST_IDS_KEPT};
 
 /// The maximum number of nodes in a membership. A group has a handful of members, plus their old incarnations during
 /// replacements.
@@ -595,5 +595,7 @@ impl Wire for TransferAnswer {
     }
 }
 
+#[cfg(any(test, debug_assertions))]
+pub(crate) mod samples;
 #[cfg(test)]
-pub(in crate::raft) mod tests;
+mod tests;

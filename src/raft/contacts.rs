@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::clock;
-use crate::decide::{Elections, RaftView, Role};
-use crate::model::{Incarnation, Term, Time};
-use crate::runtime;
+use vipd_engine::decide::{Elections, RaftView, Role};
+use vipd_model::{Incarnation, Term, Time};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
 
 /// Times are nanoseconds on CLOCK_BOOTTIME.
 pub(super) struct Contacts {

@@ -1,7 +1,7 @@
 //! Requests that one member sends to another, either on an operator's behalf or on its own.
 
 use super::Verb;
-use crate::tls::Principal;
+use vipd_transport::tls::Principal;
 
 /// A request that another member delegated.
 #[derive(Clone, Debug)]

@@ -16,10 +16,11 @@ use super::Shared;
 use super::links::CallError;
 use super::store::StoreError;
 use super::types::Node;
-use crate::config::Member;
-use crate::model::{GroupId, Incarnation, Name, truncate};
-use crate::proto;
-use crate::runtime;
+use vipd_api::proto;
+use vipd_config::Member;
+use vipd_model::{GroupId, Incarnation, Name, truncate};
+use vipd_runtime as runtime;
+use vipd_runtime::fault;
 
 /// The interval at which the other members are polled while this member has no group.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);

@@ -15,10 +15,10 @@ use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire};
 use super::form::Founding;
 use super::reports::Reports;
 use super::types::TypeConfig;
-use crate::api::unpack;
-use crate::ledger::Ledger;
-use crate::model::{GroupId, Name};
-use crate::proto;
+use vipd_api::proto;
+use vipd_api::unpack;
+use vipd_engine::ledger::Ledger;
+use vipd_model::{GroupId, Name};
 
 /// The part of a peer's message that the rest of vipd has to understand.
 pub enum Said {
@@ -136,8 +136,6 @@ fn survives(ledger: &Ledger) {
     assert_eq!(&serde_json::from_slice::<Ledger>(&bytes).expect("and read"), ledger);
 }
 
-#[cfg(test)]
-pub(crate) use seeds::seeds;
+pub use seeds::seeds;
 
-#[cfg(test)]
 mod seeds;

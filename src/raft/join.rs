@@ -9,11 +9,12 @@ use std::time::Duration;
 use super::form::hello;
 use super::types::Node;
 use super::{Shared, StrayKind, change};
-use crate::clock;
-use crate::decide::Refusal;
-use crate::model::{GroupId, Incarnation, Time, truncate};
-use crate::proto;
-use crate::runtime;
+use vipd_api::proto;
+use vipd_engine::decide::Refusal;
+use vipd_model::{GroupId, Incarnation, Time, truncate};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
 
 /// How long the old incarnation must have been silent before it is replaced.
 const REPLACEMENT_SILENCE: Duration = Duration::from_secs(10);

@@ -29,14 +29,15 @@ use tokio::sync::oneshot;
 
 use super::types::{Node, Vote};
 use super::{Shared, quarantine};
-use crate::clock;
-pub use crate::conn::detect::LIFELINE as PREFACE;
-use crate::decide::Event;
-use crate::model::{Incarnation, Term, Time};
-use crate::mutant::{self, Mutant};
-use crate::proto;
-use crate::runtime;
-use crate::tls::{Principal, Wire};
+use vipd_api::proto;
+use vipd_engine::decide::Event;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Incarnation, Term, Time};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
+pub use vipd_transport::conn::detect::LIFELINE as PREFACE;
+use vipd_transport::tls::{Principal, Wire};
 
 /// The only byte that the leader sends on a lifeline. It confirms that the leader has accepted the lifeline.
 const HELD: u8 = 6;

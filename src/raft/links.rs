@@ -2,7 +2,7 @@
 //! it reaches its maximum age.
 
 mod cork;
-#[cfg(feature = "sim")]
+#[cfg(vipd_sim)]
 pub mod direct;
 
 use std::collections::BTreeMap;
@@ -19,12 +19,12 @@ use tower::util::BoxCloneSyncService;
 
 use self::cork::Corked;
 use super::lifeline::{self, Held};
-use crate::clock;
-use crate::conn::max_age::MaxAge;
-use crate::model::Time;
-use crate::proto;
-use crate::runtime;
-use crate::tls::{ConnectError, ExpectedPeer, Transport};
+use vipd_api::proto;
+use vipd_model::Time;
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_transport::conn::max_age::MaxAge;
+use vipd_transport::tls::{ConnectError, ExpectedPeer, Transport};
 
 /// A channel is discarded after this time without a response. After a partition, waiting for TCP's retransmission would
 /// delay recovery by several seconds.
@@ -108,9 +108,9 @@ pub type Carrier =
     BoxCloneSyncService<http::Request<tonic::body::Body>, http::Response<tonic::body::Body>, tonic::Status>;
 
 /// The gRPC client for one member's peer port.
-#[cfg(not(feature = "sim"))]
+#[cfg(not(vipd_sim))]
 pub(super) type Client = proto::peer_client::PeerClient<Carrier>;
-#[cfg(feature = "sim")]
+#[cfg(vipd_sim)]
 pub(super) type Client = direct::Client;
 
 /// Opens connections to other members, over either the real or the simulated network.
@@ -120,7 +120,7 @@ pub trait Dial: Send + Sync + 'static {
     fn dial(&self, member: &str, address: &str) -> Result<Carrier, CallError>;
 
     /// Returns a client that calls `member` at `address`.
-    #[cfg(not(feature = "sim"))]
+    #[cfg(not(vipd_sim))]
     fn client(&self, member: &str, address: &str) -> Result<Client, CallError> {
         let client = Client::new(self.dial(member, address)?);
         Ok(client.max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX))
@@ -128,7 +128,7 @@ pub trait Dial: Send + Sync + 'static {
 
     /// Returns a client that calls the virtual member at `address`. The default implementation fails, because virtual
     /// members exist only in the simulated network.
-    #[cfg(feature = "sim")]
+    #[cfg(vipd_sim)]
     fn client(&self, _member: &str, address: &str) -> Result<Client, CallError> {
         Err(CallError::Address(address.to_owned()))
     }

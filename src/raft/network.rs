@@ -17,13 +17,14 @@ use super::Shared;
 use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire, in_reach};
 use super::links::{CallError, Client};
 use super::types::{Node, Snapshot, TypeConfig, Vote};
-use crate::clock;
-use crate::decide::Event;
-use crate::model::disk::{SLOW_SYNC, STALLED_SYNC};
-use crate::model::{Incarnation, Term};
-use crate::mutant::{self, Mutant};
-use crate::proto;
-use crate::runtime;
+use vipd_api::proto;
+use vipd_engine::decide::Event;
+use vipd_model::disk::{SLOW_SYNC, STALLED_SYNC};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Incarnation, Term};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
 
 /// How long a candidate waits for a vote. The timeout is long because the voter must sync its vote to disk before
 /// responding, possibly after finishing an earlier sync.

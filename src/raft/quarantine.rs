@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::Shared;
-use crate::clock;
-use crate::model::Time;
-use crate::mutant::{self, Mutant};
-use crate::runtime;
+use vipd_model::Time;
+use vipd_model::mutant::{self, Mutant};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
 
 pub(super) struct Quarantine {
     /// How long a member is quarantined after it wrongly believed the leader dead: a lease plus its margin.

@@ -20,10 +20,10 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::Shared;
 use super::codec::MAX_NUMBER;
 use super::types::StoredMembership;
-use crate::clock;
-use crate::decide::MEMBERS_MAX;
-use crate::model::{Incarnation, Name, Term};
-use crate::mutant::{self, Mutant};
+use vipd_engine::decide::MEMBERS_MAX;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Incarnation, Name, Term};
+use vipd_runtime::clock;
 
 /// Returns the position of `membership`, defined as its log index plus 1, or 0 if it has no log entry.
 pub(super) fn position(membership: &StoredMembership) -> u64 {

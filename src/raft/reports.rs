@@ -13,11 +13,12 @@ use super::Shared;
 use super::reverted::OLDER_COPY;
 use super::secrets::Secrets;
 use super::types::Node;
-use crate::clock;
-use crate::decide::timing::{REPORT_DEADLINE, REPORT_INTERVAL};
-use crate::model::{Incarnation, Name, Secret, Time, truncate};
-use crate::proto;
-use crate::runtime;
+use vipd_api::proto;
+use vipd_engine::decide::timing::{REPORT_DEADLINE, REPORT_INTERVAL};
+use vipd_model::{Incarnation, Name, Secret, Time, truncate};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
 
 /// Each member's latest report and its arrival time. The report includes the measured round-trip time to that member.
 pub type Heard = BTreeMap<Name, (Time, Arc<proto::Member>)>;

@@ -33,12 +33,12 @@ use tokio::sync::watch;
 use super::Shared;
 use super::join::{JoinError, JoinRefusals};
 use super::types::Node;
-use crate::clock;
-use crate::decide::{MEMBERS_MAX, absent_after};
-use crate::model::{Incarnation, truncate};
-use crate::mutant::{self, Mutant};
-use crate::proto;
-use crate::runtime;
+use vipd_api::proto;
+use vipd_engine::decide::{MEMBERS_MAX, absent_after};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Incarnation, truncate};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
 
 /// The explanation that a member with a rolled-back directory sends to the other members. It appears in `status`.
 pub(super) const OLDER_COPY: &str = "its data directory is an older copy of itself, from a backup or a disk snapshot; it does not vote, and starts over \

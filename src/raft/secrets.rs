@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use tokio::sync::watch;
 
-use crate::model::{Name, Secret};
+use vipd_model::{Name, Secret};
 
 /// Holds this member's tunnel secret, and the latest secret received from each other member.
 #[derive(Debug, Default)]

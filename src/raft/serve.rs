@@ -15,14 +15,15 @@ use super::join::JoinError;
 use super::reverted::OLDER_COPY;
 use super::types::{Raft, Snapshot, TypeConfig, Vote};
 use super::{Delegated, Shared, Who, takeover};
-use crate::clock;
-use crate::decide::AppendVerdict;
-use crate::model::{GroupId, Incarnation, Name, Term};
-use crate::mutant::{self, Mutant};
-use crate::proto;
-use crate::proto::peer_server::Peer;
-use crate::runtime;
-use crate::tls::{Principal, Role};
+use vipd_api::proto;
+use vipd_api::proto::peer_server::Peer;
+use vipd_engine::decide::AppendVerdict;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{GroupId, Incarnation, Name, Term};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
+use vipd_transport::tls::{Principal, Role};
 
 type Answer<T> = Result<Response<T>, Status>;
 

@@ -15,9 +15,9 @@ use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-use crate::model::Time;
-use crate::runtime::Elapsed;
-use crate::runtime::simulated::{Host, JoinHandle, Sleep, nanos, now, random_u64, sleep_from_now};
+use vipd_model::Time;
+use vipd_runtime::Elapsed;
+use vipd_runtime::simulated::{Host, JoinHandle, Sleep, nanos, now, random_u64, sleep_from_now};
 
 /// The runtime that openraft uses: the simulated one, on the clock of the current member.
 #[derive(Debug)]

@@ -11,9 +11,9 @@ use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 
 use super::Shared;
 use super::types::TypeConfig;
-use crate::clock;
-use crate::decide::timing::LONGEST_TRANSFER;
-use crate::runtime;
+use vipd_engine::decide::timing::LONGEST_TRANSFER;
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
 
 /// The delay before each retry. With a fast disk, the retry is a no-op: a new term has already begun, so openraft
 /// ignores the request.

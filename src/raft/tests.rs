@@ -6,7 +6,7 @@ use openraft::type_config::TypeConfigExt as _;
 
 use super::store::Store;
 use super::*;
-use crate::tls::Transport;
+use vipd_transport::tls::Transport;
 
 /// A member with a directory of its own, in a group of two.
 pub(super) fn starting(

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ledger::Command;
-use crate::model::{Member, USUAL_PRIORITY};
+use vipd_engine::ledger::Command;
+use vipd_model::{Member, USUAL_PRIORITY};
 
-#[cfg(not(feature = "sim"))]
+#[cfg(not(vipd_sim))]
 type Runtime = openraft_rt_tokio::TokioRuntime;
-#[cfg(feature = "sim")]
+#[cfg(vipd_sim)]
 type Runtime = super::simulated::Runtime;
 
 openraft::declare_raft_types!(

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 pub use self::executor::{Simulation, Sleep, random_u64, true_now};
 pub use self::host::Host;
 use super::Elapsed;
-use crate::model::Time;
+use vipd_model::Time;
 
 /// Runs `task` as a task of the current member.
 pub fn spawn<F>(task: F)

@@ -20,7 +20,8 @@ use http_body::Body;
 use super::door::Door;
 use super::errors;
 use super::fenced_body::FencedBody;
-use crate::clock;
+use vipd_runtime::clock;
+use vipd_runtime::fault;
 
 /// The root element of an XML response must start within this many bytes. The XML declaration comes before it.
 const ROOT_WITHIN: usize = 512;

@@ -14,7 +14,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 
 use super::errors::{short, whole_chain};
-use crate::model::route::NEEDS_LOGIN;
+use vipd_model::route::NEEDS_LOGIN;
 
 /// The timeout of one fetch. It is needed because a `credential_process` may hang. After a timeout, the next request
 /// starts a new fetch.

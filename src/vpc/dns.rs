@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use aws_smithy_runtime_api::client::dns::{DnsFuture, ResolveDns, ResolveDnsError};
 
-use crate::dns::{self, Unresolved};
+use vipd_runtime::dns::{self, Unresolved};
 
 /// A DNS resolver that caches each result until [`refresh`](Resolver::refresh) updates it.
 #[derive(Clone, Debug, Default)]
@@ -96,9 +96,9 @@ mod tests {
             .region(aws_sdk_ec2::config::Region::new("eu-west-1"))
             .credentials_provider(aws_sdk_ec2::config::Credentials::new("id", "secret", None, None, "test"))
             .endpoint_url(format!("http://ec2.invalid:{port}"))
-            .http_client(crate::vpc::pool::Pool::new(
+            .http_client(crate::pool::Pool::new(
                 resolver,
-                crate::tls::public_client(),
+                vipd_transport::tls::public_client(),
                 Duration::from_secs(5),
             ))
             .build();

@@ -37,12 +37,13 @@ use super::{
     Cloud, CloudError, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, UnmanagedRoute, Verb, imds, routes,
     user_agent,
 };
-use crate::clock;
-use crate::config::AwsConfig;
-use crate::decide::{Gate, Permit};
-use crate::model::route::ASSOCIATION_TIMEOUT;
-use crate::model::route::READ_DEADLINE;
-use crate::model::{AllocationId, EniId, Name, RouteTableId, Vip};
+use vipd_config::AwsConfig;
+use vipd_engine::decide::{Gate, Permit};
+use vipd_model::route::ASSOCIATION_TIMEOUT;
+use vipd_model::route::READ_DEADLINE;
+use vipd_model::{AllocationId, EniId, Name, RouteTableId, Vip};
+use vipd_runtime::clock;
+use vipd_runtime::fault;
 
 const DESCRIBE: &str = "DescribeRouteTables";
 const DESCRIBE_INTERFACES: &str = "DescribeNetworkInterfaces";

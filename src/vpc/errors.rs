@@ -11,8 +11,8 @@ use aws_smithy_types::date_time::Format;
 use http_body_util::LengthLimitError;
 
 use super::CloudError;
-use crate::clock;
-use crate::decide::Fenced;
+use vipd_engine::decide::Fenced;
+use vipd_runtime::clock;
 
 /// The maximum length of text quoted from a response. It is enough for an EC2 error message with two ARNs.
 const TEXT_MAX: usize = 400;

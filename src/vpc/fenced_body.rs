@@ -19,6 +19,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
 use super::door::Door;
+use vipd_runtime::fault;
 
 /// A request body that checks the attempt's fence (`Door`) on each poll.
 pub(super) struct FencedBody {
@@ -58,9 +59,9 @@ mod tests {
 
     use super::super::door::Over;
     use super::*;
-    use crate::clock;
-    use crate::decide::{Fenced, Gate, Permit};
-    use crate::model::{Epoch, Term};
+    use vipd_engine::decide::{Fenced, Gate, Permit};
+    use vipd_model::{Epoch, Term};
+    use vipd_runtime::clock;
 
     type Polled = Option<Result<Frame<Bytes>, BoxError>>;
 

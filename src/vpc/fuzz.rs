@@ -28,10 +28,10 @@ use http_body_util::BodyExt as _;
 use super::ec2::Ec2;
 use super::http::bounded;
 use super::{Cloud, CloudError, Fenced, Outcome, Stamp, Swap, Verb};
-use crate::clock;
-use crate::config::{AwsConfig, SourceDestCheck};
-use crate::decide::{Gate, Permit};
-use crate::model::{Epoch, RouteKey, Term, Vip};
+use vipd_config::{AwsConfig, SourceDestCheck};
+use vipd_engine::decide::{Gate, Permit};
+use vipd_model::{Epoch, RouteKey, Term, Vip};
+use vipd_runtime::clock;
 
 /// The longest text from an answer that may be shown.
 const TEXT_MAX: usize = 2000;
@@ -182,7 +182,6 @@ fn short(error: Option<&CloudError>) {
     assert!(text.len() < TEXT_MAX, "{text}");
 }
 
-#[cfg(test)]
 const TABLES: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
     <DescribeRouteTablesResponse xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\"><requestId>r</requestId>\
     <routeTableSet><item><routeTableId>rtb-0a</routeTableId><vpcId>vpc-1</vpcId><ownerId>123456789012</ownerId>\
@@ -193,23 +192,19 @@ const TABLES: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n\
     </networkInterfaceId><state>blackhole</state></item></routeSet></item><item><routeTableId>rtb-0b</routeTableId>\
     <routeSet/></item></routeTableSet></DescribeRouteTablesResponse>";
 
-#[cfg(test)]
 const PAGED: &str = "<DescribeRouteTablesResponse><routeTableSet/><nextToken>more</nextToken>\
     </DescribeRouteTablesResponse>";
 
-#[cfg(test)]
 const INTERFACES: &str = "<DescribeNetworkInterfacesResponse xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\">\
     <requestId>r</requestId><networkInterfaceSet><item><networkInterfaceId>eni-0a</networkInterfaceId>\
     <availabilityZone>eu-west-1a</availabilityZone><sourceDestCheck>true</sourceDestCheck><vpcId>vpc-1</vpcId>\
     </item></networkInterfaceSet></DescribeNetworkInterfacesResponse>";
 
-#[cfg(test)]
 fn yes(action: &str) -> String {
     let space = "xmlns=\"http://ec2.amazonaws.com/doc/2016-11-15/\"";
     format!("<{action}Response {space}><requestId>r</requestId><return>true</return></{action}Response>")
 }
 
-#[cfg(test)]
 fn no(code: &str, message: &str) -> String {
     format!(
         "<Response><Errors><Error><Code>{code}</Code><Message>{message}</Message></Error></Errors>\
@@ -217,9 +212,8 @@ fn no(code: &str, message: &str) -> String {
     )
 }
 
-#[cfg(test)]
 /// Target, name, bytes.
-pub(crate) fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let denied = "You are not authorized to perform: ec2:ReplaceRoute on resource: \
                   arn:aws:ec2:eu-west-1:123456789012:route-table/rtb-0a because no policy allows it. Encoded \
                   authorization failure message: abc";

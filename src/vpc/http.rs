@@ -21,7 +21,8 @@ use http_body_util::{BodyExt as _, Limited};
 use super::dns::Resolver;
 use super::pool::Pool;
 use super::proxy::{Proxy, ProxyClient, Reached};
-use crate::tls;
+use vipd_runtime::fault;
+use vipd_transport::tls;
 
 /// The maximum size of a response body. A route is about 300 bytes of XML, and a table has up to 2000 routes. If a
 /// response exceeds the limit, the adapter requests fewer tables per page (`tables::PAGE_SIZES`).

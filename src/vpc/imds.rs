@@ -11,7 +11,8 @@ use aws_config::provider_config::ProviderConfig;
 use super::dns::Resolver;
 use super::errors::chain;
 use super::http::http_client;
-use crate::model::{EniId, ParseError};
+use vipd_model::{EniId, ParseError};
+use vipd_runtime::fault;
 
 /// The connect timeout and the read timeout. One second is generous, because IMDS is on the same host.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);

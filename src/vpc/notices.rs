@@ -12,9 +12,9 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, watch};
 
 use super::imds::Reader;
-use crate::config::InForce;
-use crate::decide::Event;
-use crate::model::{HostNotice, NoticeKind, WallMs};
+use vipd_config::InForce;
+use vipd_engine::decide::Event;
+use vipd_model::{HostNotice, NoticeKind, WallMs};
 
 /// AWS recommends polling at this interval for Spot interruptions, which are announced two minutes in advance.
 const READ_INTERVAL: Duration = Duration::from_secs(5);

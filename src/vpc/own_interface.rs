@@ -7,9 +7,9 @@ use tokio::sync::{mpsc, watch};
 
 use super::ec2::Ec2;
 use super::{CloudError, Stamp};
-use crate::config::{InForce, SourceDestCheck};
-use crate::decide::Event;
-use crate::model::EniId;
+use vipd_config::{InForce, SourceDestCheck};
+use vipd_engine::decide::Event;
+use vipd_model::EniId;
 
 /// How often the interface's attributes are read. Reloading the configuration triggers an immediate read.
 const READ_INTERVAL: Duration = Duration::from_secs(60);

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use aws_sdk_ec2::types::RouteTable;
 
-use crate::clock;
-use crate::model::{RouteTableId, Time};
+use vipd_model::{RouteTableId, Time};
+use vipd_runtime::clock;
 
 /// The minimum delay before retrying if neither EC2 nor IMDS returned the VPC id. Retries are spaced out because each
 /// one delays a read of the routes.

@@ -31,7 +31,7 @@ use tower::{Service, ServiceExt as _};
 
 use super::errors::find;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT};
-use crate::tls::PublicClient;
+use vipd_transport::tls::PublicClient;
 
 type Connection = MaybeHttpsStream<TokioIo<TcpStream>>;
 

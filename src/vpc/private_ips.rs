@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 
 use super::ec2::Ec2;
 use super::{Stamp, imds};
-use crate::model::EniId;
+use vipd_model::EniId;
 
 /// The private IPv4 addresses of an interface.
 #[derive(Clone, PartialEq, Eq, Debug)]

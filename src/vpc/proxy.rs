@@ -27,7 +27,7 @@ use super::dns::Resolver;
 use super::door::Over;
 use super::errors::{chain, find};
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
-use crate::decide::Fenced;
+use vipd_engine::decide::Fenced;
 
 /// The number of consecutive failures after which vipd abandons a previously working path. One failure is not enough,
 /// because EC2 itself may have caused it.

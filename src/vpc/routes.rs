@@ -8,7 +8,7 @@ use aws_sdk_ec2::types::{Route, RouteOrigin, RouteState, RouteTable};
 use super::ec2::TableFacts;
 use super::imds::Cidr;
 use super::{CloudError, ObservedRoutes, UnmanagedRoute};
-use crate::model::{EniId, Observed, RouteKey, RouteTableId, Vip};
+use vipd_model::{EniId, Observed, RouteKey, RouteTableId, Vip};
 
 const ACTION: &str = "DescribeRouteTables";
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aws_sdk_ec2::types::{Filter, RouteTable};
 
-use crate::clock;
-use crate::config::AwsConfig;
-use crate::model::{RouteTableId, Time};
+use vipd_config::AwsConfig;
+use vipd_model::{RouteTableId, Time};
+use vipd_runtime::clock;
 
 /// The page sizes to try, in tables per page, from EC2's maximum down to its minimum. vipd switches to the next smaller
 /// size if a response exceeds `ANSWER_MAX_BYTES` or times out. The smallest page fits within that limit even if every

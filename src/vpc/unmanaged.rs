@@ -7,8 +7,8 @@ use tokio::sync::watch;
 
 use super::ec2::Ec2;
 use super::{Stamp, UnmanagedRoute};
-use crate::config::InForce;
-use crate::decide::Gate;
+use vipd_config::InForce;
+use vipd_engine::decide::Gate;
 
 /// How often the owner reads the VPC's tables. Reloading the configuration triggers an immediate read.
 const READ_INTERVAL: Duration = Duration::from_secs(600);

@@ -1,8 +1,8 @@
 //! The suffix of every request's User-Agent header. It records in CloudTrail the term and epoch in which the request
 //! was made.
 
-use crate::model::Name;
-use crate::vpc::Stamp;
+use crate::Stamp;
+use vipd_model::Name;
 
 /// Returns a suffix like ` vipd/VERSION (cluster=edge; member=az-a; term=7; epoch=93)`, including the leading space.
 pub(super) fn tail(cluster: &Name, member: &Name, stamp: Stamp) -> String {

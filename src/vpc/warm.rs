@@ -9,7 +9,8 @@ use tokio::sync::watch;
 
 use super::Stamp;
 use super::ec2::Ec2;
-use crate::config::InForce;
+use vipd_config::InForce;
+use vipd_runtime::fault;
 
 /// How often a request is sent to keep each connection open. This is well below the idle timeout (`http.rs`).
 const WARM_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! vipd-faults: the same vipd with its fault points (src/fault.rs). Each member's are armed by files in
+//! vipd-faults: the same vipd with its fault points (src/runtime/fault.rs). Each member's are armed by files in
 //! `MEMBER/faults`; what happened stands in `MEMBER/faults/hits`.
 
 use std::path::{Path, PathBuf};

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
+use vip_lab::control::Request;
 use vip_lab::load::held::Clients;
 
 use crate::clients::Expect as _;
@@ -52,7 +53,7 @@ impl Lab {
 
     fn routes_have_taken_effect(&self) {
         until("the routes take effect", BOUND, || {
-            let routes = self.json(&["routes"]);
+            let routes = self.ask(&Request::Routes);
             let is_done = routes.as_array().unwrap().iter().all(|r| r["member"] == r["effective_member"]);
             holds(is_done, || routes.to_string())
         });

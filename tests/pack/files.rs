@@ -45,7 +45,7 @@ const LEFT_OUT: [&str; 2] = ["vipd_is_leader", "vipd_lifelines"];
 /// That each name is a metric: tests/e2e/metrics.rs.
 #[test]
 fn the_dashboard_shows_every_metric() {
-    let source = read("src/metrics.rs") + &read("src/driver/gauges.rs");
+    let source = read("src/node/metrics.rs") + &read("src/node/driver/gauges.rs");
     let names: BTreeSet<_> = source.split('"').filter(|word| word.starts_with("vipd_")).collect();
     assert!(names.len() >= 20, "{names:?}");
     let dashboard: Value = serde_json::from_str(&read("cluster/deploy/grafana/vipd.json")).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use vipd::model::Routing;
+use vipd_model::Routing;
 
 use crate::conditions::Trouble;
 use crate::disk::{DiskWeather, Unsaved};

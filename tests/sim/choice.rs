@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::{Observed, RouteMap, Routing};
-use vipd::runtime::simulated::true_now;
+use vipd_model::{Observed, RouteMap, Routing};
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
 use crate::conditions::{ALL_KNOWN, Trouble};

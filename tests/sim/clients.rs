@@ -7,8 +7,8 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use vipd::model::Vip;
-use vipd::runtime::simulated::true_now;
+use vipd_model::Vip;
+use vipd_runtime::simulated::true_now;
 
 use crate::kernels::{Fate, Kernels, Packet};
 use crate::referee::Referee;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use vipd::model::Routing;
+use vipd_model::Routing;
 
 use crate::chaos::{Act, Schedule};
 use crate::disk::Unsaved;

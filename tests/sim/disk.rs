@@ -16,12 +16,12 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
 
-use vipd::model::{GroupId, Incarnation};
-use vipd::mutant::{self, Mutant};
-use vipd::raft::store::{DurableState, Probe, StoreError};
-use vipd::raft::types::{Entry, LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
-use vipd::runtime;
-use vipd::runtime::simulated::{Host, true_now};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{GroupId, Incarnation};
+use vipd_raft::store::{DurableState, Probe, StoreError};
+use vipd_raft::types::{Entry, LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use vipd_runtime as runtime;
+use vipd_runtime::simulated::{Host, true_now};
 
 /// What a directory holds.
 #[derive(Clone, Default)]

@@ -14,16 +14,16 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use vipd::clock;
-use vipd::decide::{Gate, Permit};
-use vipd::model::route::{
+use vipd_cloud::Cloud;
+use vipd_cloud::door::Door;
+use vipd_engine::decide::{Gate, Permit};
+use vipd_model::route::{
     CloudError, Destination, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb,
 };
-use vipd::model::{EniId, Epoch, Observed, Resource, RouteKey, RouteMap, RouteTableId};
-use vipd::runtime;
-use vipd::runtime::simulated::{Host, Simulation, true_now};
-use vipd::vpc::Cloud;
-use vipd::vpc::door::Door;
+use vipd_model::{EniId, Epoch, Observed, Resource, RouteKey, RouteMap, RouteTableId};
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::simulated::{Host, Simulation, true_now};
 
 use crate::elastic;
 use crate::invariants::Seen;

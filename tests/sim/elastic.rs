@@ -5,9 +5,9 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::route::{Destination, ElasticIp};
-use vipd::model::{AllocationId, RouteKey, RouteMap, Routing};
-use vipd::runtime::simulated::true_now;
+use vipd_model::route::{Destination, ElasticIp};
+use vipd_model::{AllocationId, RouteKey, RouteMap, Routing};
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::Act;
 use crate::conditions::Conditions;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::{Health, Routing};
-use vipd::runtime::simulated::true_now;
+use vipd_model::{Health, Routing};
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::Act;
 use crate::clients::Seen;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use vipd::model::Health;
-use vipd::runtime::simulated::true_now;
+use vipd_model::Health;
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
 use crate::conditions::{LastFault, Setup};

@@ -12,8 +12,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::{RouteKey, Routing, Vip};
-use vipd::runtime::simulated::true_now;
+use vipd_model::{RouteKey, Routing, Vip};
+use vipd_runtime::simulated::true_now;
 
 use crate::kernels::Packet;
 use crate::ports::Source;

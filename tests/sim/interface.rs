@@ -7,11 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use vipd::decide::Permit;
-use vipd::model::Vip;
-use vipd::net::{Interface, NetError};
-use vipd::runtime;
-use vipd::runtime::simulated::{Simulation, true_now};
+use vipd_datapath::Interface;
+use vipd_engine::decide::Permit;
+use vipd_model::Vip;
+use vipd_net::NetError;
+use vipd_runtime as runtime;
+use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::invariants::Lost;
 use crate::referee::Referee;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use vipd::model::{Health, Observed, RouteKey, RouteMap, Routing, Vip};
-use vipd::runtime::simulated::true_now;
+use vipd_model::{Health, Observed, RouteKey, RouteMap, Routing, Vip};
+use vipd_runtime::simulated::true_now;
 
 use crate::elastic;
 use crate::invariants::served::{Server, served};

@@ -1,19 +1,19 @@
 //! The members' kernels, as far as they forward: their switches, the messages that set them, and the path of a packet. It
-//! models `src/net/relay_datapath/rules/`, which `tests/relay` checks on a real kernel.
+//! models `src/datapath/relay_datapath/rules/`, which `tests/relay` checks on a real kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use vipd::decide::{Directions, HostState, Permit};
-use vipd::model::Name;
-use vipd::net::relay_datapath::{
+use vipd_datapath::relay_datapath::{
     ANSWER_LIFETIME, HOLDER_LIFETIME, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
     TRAFFIC_LIFETIME,
 };
-use vipd::runtime;
-use vipd::runtime::simulated::true_now;
+use vipd_engine::decide::{Directions, HostState, Permit};
+use vipd_model::Name;
+use vipd_runtime as runtime;
+use vipd_runtime::simulated::true_now;
 
 use crate::clients::Clients;
 use crate::interface::SimInterface;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::route::SubnetZones;
-use vipd::model::{RouteKey, Routing};
-use vipd::runtime::simulated::true_now;
+use vipd_model::route::SubnetZones;
+use vipd_model::{RouteKey, Routing};
+use vipd_runtime::simulated::true_now;
 
 use crate::conditions::Trouble;
 use crate::elastic;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use futures_util::future::pending;
 use tokio::sync::oneshot;
 
-use vipd::raft::{End, Held};
-use vipd::runtime::simulated::Simulation;
+use vipd_raft::{End, Held};
+use vipd_runtime::simulated::Simulation;
 
 use crate::wires::{Leg, Wires};
 

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use vipd::decide::{RaftView, Role};
-use vipd::model::Routing;
-use vipd::proto::{MembersRequest, Newcomer, members_request::Change};
-use vipd::runtime::simulated::true_now;
+use vipd_api::proto::{MembersRequest, Newcomer, members_request::Change};
+use vipd_engine::decide::{RaftView, Role};
+use vipd_model::Routing;
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, Roster};
 use crate::conditions::Conditions;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd::model::Routing;
+use vipd_model::Routing;
 
 use crate::conditions::Conditions;
 use crate::ec2::SwapTrouble;

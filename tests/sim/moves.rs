@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::Routing;
-use vipd::runtime::simulated::true_now;
+use vipd_model::Routing;
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
 use crate::disk::Unsaved;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use vipd::model::Routing;
-use vipd::mutant::Mutant;
+use vipd_model::Routing;
+use vipd_model::mutant::Mutant;
 
 use crate::chaos;
 use crate::choice;
@@ -388,7 +388,7 @@ const PAIRS: &[Pair] = &[
 fn is_asked(mutants: &[Mutant]) -> bool {
     let Ok(only) = std::env::var("VIPD_SIM_MUTANT") else { return true };
     let named = |mutant: &Mutant| format!("{mutant:?}") == only;
-    assert!(Mutant::ALL.iter().any(named), "there is no mutant {only}: src/mutant.rs lists them");
+    assert!(Mutant::ALL.iter().any(named), "there is no mutant {only}: src/model/mutant.rs lists them");
     mutants.iter().any(named)
 }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
-use vipd::decide::Stop;
-use vipd::model::{Health, RouteKey, Routing};
-use vipd::net::relay_datapath::NEW_TARGET_LIFETIME;
-use vipd::runtime::simulated::true_now;
+use vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME;
+use vipd_engine::decide::Stop;
+use vipd_model::{Health, RouteKey, Routing};
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{self, Act};
 use crate::conditions::Conditions;

@@ -5,9 +5,9 @@ use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use vipd::net::ports::{Clients, Prober};
-use vipd::runtime;
-use vipd::runtime::simulated::true_now;
+use vipd_net::ports::{Clients, Prober};
+use vipd_runtime as runtime;
+use vipd_runtime::simulated::true_now;
 
 use crate::interface::SimInterface;
 use crate::wires::Wires;

@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use vipd::config::Timing;
-use vipd::decide::{Gate, Permit, RaftView, Role};
-use vipd::ledger::Assignment;
-use vipd::model::route::Swap;
-use vipd::model::{
+use vipd_api::proto;
+use vipd_config::Timing;
+use vipd_engine::decide::{Gate, Permit, RaftView, Role};
+use vipd_engine::ledger::Assignment;
+use vipd_model::route::Swap;
+use vipd_model::{
     EniId, Incarnation, Name, Observed, Resource, RouteKey, RouteMap, RouteTableId, Term, Time, Vip,
 };
-use vipd::proto;
-use vipd::raft::direct::{Request, Response};
-use vipd::raft::store::Applied;
-use vipd::runtime::simulated::{Host, true_now};
+use vipd_raft::direct::{Request, Response};
+use vipd_raft::store::Applied;
+use vipd_runtime::simulated::{Host, true_now};
 
 use crate::disk::Disk;
 use crate::ec2::table_of;

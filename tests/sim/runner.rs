@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use vipd::mutant::{self, Mutant};
+use vipd_model::mutant::{self, Mutant};
 
 use crate::chaos::KINDS;
 use crate::referee::{Transcript, Violation};

@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use vipd::clock;
-use vipd::config::{Config, InForce};
-use vipd::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, RelayPlan, RelayView, Stop};
-use vipd::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
-use vipd::metrics::Metrics;
-use vipd::model::route::Stamp;
-use vipd::model::{Checkup, EniId, Health, Observed, Routing, Vip};
-use vipd::probes;
-use vipd::raft::Starting;
-use vipd::raft::direct::Port;
-use vipd::raft::store::DurableState as _;
-use vipd::relay_task;
-use vipd::rpc::admin_handler::AdminHandler;
-use vipd::rpc::http::Readiness;
-use vipd::rpc::status::LocalHost;
-use vipd::runtime;
-use vipd::runtime::simulated::{Host, true_now};
-use vipd::systemd::Pulse;
-use vipd::tls::{self, Principal};
+use vipd_config::{Config, InForce};
+use vipd_datapath::probes;
+use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, RelayPlan, RelayView, Stop};
+use vipd_model::route::Stamp;
+use vipd_model::{Checkup, EniId, Health, Observed, Routing, Vip};
+use vipd_node::driver::{Adapters, DROPPED, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
+use vipd_node::metrics::Metrics;
+use vipd_node::relay_task;
+use vipd_node::rpc::admin_handler::AdminHandler;
+use vipd_node::rpc::http::Readiness;
+use vipd_node::rpc::status::LocalHost;
+use vipd_node::systemd::Pulse;
+use vipd_raft::Starting;
+use vipd_raft::direct::Port;
+use vipd_raft::store::DurableState as _;
+use vipd_runtime as runtime;
+use vipd_runtime::clock;
+use vipd_runtime::simulated::{Host, true_now};
+use vipd_transport::tls::{self, Principal};
 
 use crate::clients::Clients;
 use crate::conditions::Setup;
@@ -377,8 +377,8 @@ struct Daemon {
     host: Host,
     handler: AdminHandler,
     metrics: Metrics,
-    group: watch::Sender<Option<vipd::raft::Group>>,
-    queries: mpsc::Receiver<vipd::rpc::admin_handler::Query>,
+    group: watch::Sender<Option<vipd_raft::Group>>,
+    queries: mpsc::Receiver<vipd_node::rpc::admin_handler::Query>,
     health: watch::Receiver<Checkup>,
     stop: watch::Receiver<Option<Stop>>,
     interface: SimInterface,
@@ -404,7 +404,7 @@ impl Daemon {
                 quarantined_until: clock::now() + quarantine,
                 applied: None,
                 applies_since: Duration::ZERO,
-                view: vipd::decide::RaftView::default(),
+                view: vipd_engine::decide::RaftView::default(),
                 number: self.life,
             },
         );
@@ -453,7 +453,7 @@ impl Daemon {
             let (me, address, gate) = (config.member.clone(), config.peer_listen, Arc::clone(&gate));
             let (group, kernel, plan) = (group.clone(), kernel.clone(), plan.clone());
             // The model of the kernel asks for no secret.
-            let secret = vipd::model::Secret::new([0; 16]);
+            let secret = vipd_model::Secret::new([0; 16]);
             runtime::spawn(relay_task::Task { me, address, secret, group, gate, kernel, plan, view }.run());
         }
         let ((probe_plan, planned), (found, probed)) =

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::{Observed, RouteMap, Routing};
-use vipd::proto;
-use vipd::runtime::simulated::{Simulation, true_now};
+use vipd_api::proto;
+use vipd_model::{Observed, RouteMap, Routing};
+use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::chaos::{Act, Cut, Schedule, What};
 use crate::conditions::{ALL_KNOWN, LastFault, Trouble};

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::rpc::status::clients::Clients;
-use vipd::runtime::simulated::true_now;
+use vipd_node::rpc::status::clients::Clients;
+use vipd_runtime::simulated::true_now;
 
 use crate::seat::seat_behind;
 use crate::stories::Broken;

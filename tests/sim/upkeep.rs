@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::runtime::simulated::true_now;
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::Act;
 use crate::conditions::{Conditions, Trouble};

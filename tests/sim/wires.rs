@@ -17,10 +17,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
-use vipd::raft::direct::{Client, Exchange, Port, Request, Response};
-use vipd::raft::{CallError, Carrier, Dial, Held, Lifelines};
-use vipd::runtime::simulated::{Host, Simulation, true_now};
-use vipd::tls::Principal;
+use vipd_raft::direct::{Client, Exchange, Port, Request, Response};
+use vipd_raft::{CallError, Carrier, Dial, Held, Lifelines};
+use vipd_runtime::simulated::{Host, Simulation, true_now};
+use vipd_transport::tls::Principal;
 
 use crate::lifelines::Lines;
 use crate::referee::Referee;

@@ -8,10 +8,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::mpsc;
 
-use vipd::decide::Stop;
-use vipd::model::{EniId, Health, Observed, RouteKey, Routing, Vip};
-use vipd::proto::{self, TransferLeaderRequest};
-use vipd::runtime::simulated::{Simulation, true_now};
+use vipd_api::proto::{self, TransferLeaderRequest};
+use vipd_engine::decide::Stop;
+use vipd_model::{EniId, Health, Observed, RouteKey, Routing, Vip};
+use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::chaos::{Act, Cut, Schedule, What};
 use crate::clients::{Clients, Host, Network};

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd::model::{Health, Routing};
-use vipd::net::relay_datapath::NEW_TARGET_LIFETIME;
-use vipd::runtime::simulated::true_now;
+use vipd_datapath::relay_datapath::NEW_TARGET_LIFETIME;
+use vipd_model::{Health, Routing};
+use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
 use crate::conditions::Conditions;

@@ -1,4 +1,4 @@
-//! The callers that are let in, and what each may call: `src/tls`, `src/conn/roles.rs` and what asks them.
+//! The callers that are let in, and what each may call: `src/transport/tls`, `src/transport/conn/roles.rs` and what asks them.
 
 mod age;
 #[path = "../common/anybody.rs"]

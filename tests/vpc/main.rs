@@ -1,6 +1,5 @@
 //! `vpc::ec2` and `vpc::imds` against a server on loopback. F-a, F-b: docs/FENCING.md; the
 //! numbers in the names: FAULTS.md.
-#![cfg(feature = "aws")]
 
 mod answers;
 mod by_proxy;

@@ -6,8 +6,8 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use vipd::metrics::{ConntrackAllowance, Metrics};
-use vipd::net::ethtool;
+use vipd_net::ethtool;
+use vipd_node::metrics::{ConntrackAllowance, Metrics};
 
 /// The polling interval. It is short because forwarding can fill the connection tracking table within about a minute.
 const READ_INTERVAL: Duration = Duration::from_secs(15);

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use vipd::config::{Config, InForce};
-use vipd::tls::Credentials;
+use vipd_config::{Config, InForce};
+use vipd_transport::tls::Credentials;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 

@@ -7,9 +7,9 @@
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use vipd::config::Config;
-use vipd::datapath::Addresses;
-use vipd::model::Vip;
+use vipd_config::Config;
+use vipd_datapath::Addresses;
+use vipd_model::Vip;
 
 const FILE: &str = "addresses";
 

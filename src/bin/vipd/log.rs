@@ -2,6 +2,8 @@
 
 #[path = "log/queue.rs"]
 mod queue;
+#[path = "log/targets.rs"]
+mod targets;
 
 use std::io::{self, Write};
 
@@ -13,7 +15,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, fmt, reload};
-use vipd::config::{FilterError, log_filter};
+use vipd_config::{FilterError, log_filter};
 
 pub use self::queue::Queue;
 
@@ -53,7 +55,7 @@ fn environment() -> Result<Option<String>, FilterError> {
 
 fn wanted(configured: Option<&str>) -> Result<EnvFilter, FilterError> {
     let text = environment()?;
-    let text = text.as_deref().or(configured).unwrap_or(USUAL);
+    let text = targets::with_module_paths(text.as_deref().or(configured).unwrap_or(USUAL));
     Ok(EnvFilter::builder().parse(format!("{QUIETER},{text}"))?)
 }
 
@@ -123,7 +125,7 @@ pub fn start(queue: Queue, format: Format, configured: Option<&str>) -> Result<F
             let plain = !io::stderr().is_terminal() || std::env::var_os("NO_COLOR").is_some();
             to.with(line.with_ansi(!plain).with_target(false)).init();
         }
-        Format::Json => to.with(line.json()).init(),
+        Format::Json => to.with(line.json().map_event_format(targets::Renamed)).init(),
     }
     Ok(Filter(Box::new(move |filter| handle.reload(filter))))
 }
@@ -161,5 +163,37 @@ mod tests {
         assert_eq!(told.len(), 3, "{said}");
         assert!(told[0].ends_with(r"no\n INFO this member owns the VIP by=az-b\r\nERROR forged"), "{said}");
         assert!(told[1].ends_with("the next one") && told[2].is_empty(), "{said}");
+    }
+
+    /// The targets of the lines that this filter lets through, if three crates log at the level debug.
+    fn logged_targets(filter: &str) -> Vec<String> {
+        let sink = Sink::default();
+        let to = sink.clone();
+        let json = lines(move || to.clone()).json().map_event_format(targets::Renamed);
+        let filter = EnvFilter::new(targets::with_module_paths(filter));
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(json).with(filter), || {
+            tracing::debug!(target: "vipd_raft::store", "a message");
+            tracing::debug!(target: "vipd_node::driver::log", "a message");
+            tracing::debug!(target: "vipd_datapath::watcher", "a message");
+        });
+        let said = sink.0.lock().unwrap();
+        let events = serde_json::Deserializer::from_slice(&said).into_iter::<serde_json::Value>();
+        events.map(|event| event.unwrap()["target"].as_str().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn filters_and_json_use_the_targets_that_users_know() {
+        let (store, driver, watcher) = ("vipd::raft::store", "vipd::driver::log", "vipd::net::watcher");
+        for (filter, expected) in [
+            ("info", &[][..]),
+            ("vipd=debug", &[store, driver, watcher]),
+            ("info,vipd::raft=debug", &[store]),
+            ("vipd::driver", &[driver]),
+            ("vipd::net=debug", &[watcher]),
+            ("vipd::net::watcher=info,vipd::net=debug", &[]),
+            ("debug,vipd::raft::store=warn", &[driver, watcher]),
+        ] {
+            assert_eq!(logged_targets(filter), expected, "{filter}");
+        }
     }
 }

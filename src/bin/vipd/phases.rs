@@ -11,29 +11,30 @@ use anyhow::Context as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use vipd::clock;
-use vipd::config::{Config, InForce};
-use vipd::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, Stop};
 use vipd::doctor::host::Root;
 use vipd::doctor::{Doctor, Place, haproxy};
-use vipd::driver::{Adapters, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
-use vipd::health;
-use vipd::metrics::Metrics;
-use vipd::model::Vip;
-use vipd::model::route::UnmanagedRoute;
-use vipd::net::ports::KernelProber;
-use vipd::net::{Addresses, LoopGuard, may_configure, watch_ipv6};
-use vipd::probes;
-use vipd::raft::store::Store;
-use vipd::raft::{Group, GrpcDialer, Starting};
-use vipd::rpc::admin_handler::{AdminHandler, Query};
-use vipd::rpc::http::Readiness;
-use vipd::rpc::listen;
-use vipd::rpc::status::LocalHost;
-use vipd::systemd::{Pulse, Systemd, lock_memory};
-use vipd::tls::Transport;
-use vipd::vpc::ec2::Ec2;
-use vipd::vpc::{Stamp, notices, own_interface, unmanaged, warm};
+use vipd_config::{Config, InForce};
+use vipd_datapath::probes;
+use vipd_datapath::{Addresses, watch_ipv6};
+use vipd_engine::decide::{Engine, Event, Gate, Now, ProbePlan, ProbeView, Stop};
+use vipd_health as health;
+use vipd_model::Vip;
+use vipd_model::route::UnmanagedRoute;
+use vipd_net::ports::KernelProber;
+use vipd_net::{LoopGuard, may_configure};
+use vipd_node::driver::{Adapters, Driver, EVENTS_MAX, Inputs, QUERIES_MAX, settings};
+use vipd_node::metrics::Metrics;
+use vipd_node::rpc::admin_handler::{AdminHandler, Query};
+use vipd_node::rpc::http::Readiness;
+use vipd_node::rpc::listen;
+use vipd_node::rpc::status::LocalHost;
+use vipd_node::systemd::{Pulse, Systemd, lock_memory};
+use vipd_raft::store::Store;
+use vipd_raft::{Group, GrpcDialer, Starting};
+use vipd_runtime::clock;
+use vipd_transport::tls::Transport;
+use vipd_vpc::ec2::Ec2;
+use vipd_vpc::{Stamp, notices, own_interface, unmanaged, warm};
 
 use super::place::{self, InsideTheVpc};
 use super::{ena, files, leftovers, log, private_ips, relay, reload, wait};
@@ -67,7 +68,7 @@ pub async fn run(
     let Some(store) = stop.unless_stopped(open_store(&config, &systemd, log_queue)).await.transpose()? else {
         return Ok(());
     };
-    vipd::fault!(wait "start.opened");
+    vipd_runtime::fault!(wait "start.opened");
     let (daemon, queues) = Daemon::new(config, transport, systemd, log_queue)?;
     let dial = Arc::new(GrpcDialer::new(daemon.transport.clone()));
     let starting =
@@ -75,7 +76,7 @@ pub async fn run(
     let Some(metrics_problem) = stop.unless_stopped(daemon.listen(&starting)).await.transpose()? else {
         return Ok(());
     };
-    vipd::fault!(wait "start.listening");
+    vipd_runtime::fault!(wait "start.listening");
     let host = daemon.prepare_host(&starting, metrics_problem).await?;
     daemon.report_ready().await;
 
@@ -92,7 +93,7 @@ pub async fn run(
             return ended.map(drop);
         }
     };
-    vipd::fault!(wait "start.grouped");
+    vipd_runtime::fault!(wait "start.grouped");
     daemon.group.send_replace(Some(found.group.clone()));
     let unmanaged = daemon.watch_ec2(&found, Arc::clone(&host.doctor)).await;
     tokio::spawn(daemon.watch_files(path, log, &found).run(
@@ -224,7 +225,7 @@ impl Daemon {
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let group = watch::Sender::new(None);
         let metrics = Metrics::new()?;
-        metrics.show(vipd::driver::gauges::at_start());
+        metrics.show(vipd_node::driver::gauges::at_start());
         log_queue.count_in(metrics.clone());
         let daemon = Self {
             in_force: watch::Sender::new(InForce::new(Arc::clone(&config))),
@@ -435,7 +436,7 @@ impl Daemon {
         };
         loops.lift().await;
         relay.end().await;
-        vipd::fault!(wait "stop.over");
+        vipd_runtime::fault!(wait "stop.over");
         ended
     }
 }
@@ -445,12 +446,12 @@ impl Daemon {
 async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow::Result<()> {
     tracing::warn!("{StartOver}");
     log_queue.wait_until_written();
-    vipd::fault!(wait "start.over");
+    vipd_runtime::fault!(wait "start.over");
     StopSignals::exit_at_once()?;
     if signals.unless_stopped(tokio::time::sleep(SIGNAL_DELIVERY)).await.is_none() {
         return Ok(());
     }
-    vipd::fault!(wait "start.exec");
+    vipd_runtime::fault!(wait "start.exec");
     Err(StartOver.into())
 }
 

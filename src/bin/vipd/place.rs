@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
-use vipd::config::Config;
-use vipd::metrics::Metrics;
-use vipd::model::Vip;
-use vipd::rpc::status::LocalHost;
-use vipd::vpc::ec2::{Ec2, Request};
-use vipd::vpc::{Stamp, imds};
+use vipd_config::Config;
+use vipd_model::Vip;
+use vipd_node::metrics::Metrics;
+use vipd_node::rpc::status::LocalHost;
+use vipd_vpc::ec2::{Ec2, Request};
+use vipd_vpc::{Stamp, imds};
 
 /// The error for a VIP that lies inside the VPC's address ranges (FAULTS 59). The ranges normally come from IMDS. If
 /// the configuration is complete enough to skip IMDS, they come from the route tables.

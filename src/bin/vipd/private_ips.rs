@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 
-use vipd::config::{Config, InForce};
-use vipd::decide::Event;
-use vipd::model::{EniId, Vip};
-use vipd::net::{Addresses, Interface as _, NetError};
-use vipd::vpc::Stamp;
-use vipd::vpc::ec2::Ec2;
-use vipd::vpc::private_ips::{self, Assigned};
+use vipd_config::{Config, InForce};
+use vipd_datapath::{Addresses, Interface as _};
+use vipd_engine::decide::Event;
+use vipd_model::{EniId, Vip};
+use vipd_net::NetError;
+use vipd_vpc::Stamp;
+use vipd_vpc::ec2::Ec2;
+use vipd_vpc::private_ips::{self, Assigned};
 
 /// The interval between reads of the interface's addresses. While there is a problem, `RETRY_PAUSE` applies instead. A
 /// reload triggers an immediate read.

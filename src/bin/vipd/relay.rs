@@ -8,14 +8,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use tokio::sync::watch;
 
-use vipd::config::Config;
-use vipd::datapath::relay_datapath::{Host, KernelRelay, Relay as _, RelayError};
-use vipd::decide::{Gate, RelayPlan, RelayView};
 use vipd::doctor::haproxy;
 use vipd::doctor::host::Root;
-use vipd::model::Secret;
-use vipd::raft::Group;
-use vipd::relay_task::{self, SecretFile, Task};
+use vipd_config::Config;
+use vipd_datapath::relay_datapath::{Host, KernelRelay, Relay as _, RelayError};
+use vipd_engine::decide::{Gate, RelayPlan, RelayView};
+use vipd_model::Secret;
+use vipd_node::relay_task::{self, SecretFile, Task};
+use vipd_raft::Group;
 
 /// How long vipd waits at exit for the relay to be removed from the kernel.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -100,7 +100,7 @@ async fn own_address(host: &str, found: &watch::Sender<RelayView>) -> SocketAddr
 pub fn remove_all() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let removed = runtime.map_err(anyhow::Error::from);
-    match removed.and_then(|runtime| Ok(runtime.block_on(vipd::datapath::relay_datapath::remove_all())?)) {
+    match removed.and_then(|runtime| Ok(runtime.block_on(vipd_datapath::relay_datapath::remove_all())?)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!(

@@ -11,10 +11,10 @@ use anyhow::Context as _;
 use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 
-use vipd::config::{Config, InForce};
-use vipd::systemd::Systemd;
-use vipd::tls::Credentials;
-use vipd::vpc::ec2::Ec2;
+use vipd_config::{Config, InForce};
+use vipd_node::systemd::Systemd;
+use vipd_transport::tls::Credentials;
+use vipd_vpc::ec2::Ec2;
 
 use super::log::Filter;
 

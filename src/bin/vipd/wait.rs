@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use vipd::config::{ConfigError, Mistake, Reason};
-use vipd::raft::store::{Store, StoreError};
-use vipd::systemd::{Pulse, Systemd};
-use vipd::tls::LoadError;
-use vipd::vpc::ec2::ConnectError;
-use vipd::vpc::imds::ImdsError;
+use vipd_config::{ConfigError, Mistake, Reason};
+use vipd_node::systemd::{Pulse, Systemd};
+use vipd_raft::store::{Store, StoreError};
+use vipd_transport::tls::LoadError;
+use vipd_vpc::ec2::ConnectError;
+use vipd_vpc::imds::ImdsError;
 
 /// The interval between retries.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,11 +7,11 @@ use toml::Spanned;
 
 use super::values::Checker;
 use super::{Unique, elastic, inner};
-use crate::config::raw::{self, Raw, Table, Word};
-use crate::config::reason::Reason;
-use crate::config::{AwsConfig, Routing, SourceDestCheck, VipConfig};
-use crate::model::route::ROUTES_MAX;
-use crate::model::{EniId, Name, RouteTableId, Vip};
+use crate::raw::{self, Raw, Table, Word};
+use crate::reason::Reason;
+use crate::{AwsConfig, Routing, SourceDestCheck, VipConfig};
+use vipd_model::route::ROUTES_MAX;
+use vipd_model::{EniId, Name, RouteTableId, Vip};
 
 pub(super) fn vip(c: &mut Checker, table: &Table<raw::Vip>) -> Option<VipConfig> {
     let at = table.as_ref().map(Spanned::span);

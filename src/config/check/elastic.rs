@@ -4,11 +4,11 @@ use std::net::Ipv4Addr;
 
 use super::values::Checker;
 use super::{Unique, inner};
-use crate::config::VipConfig;
-use crate::config::raw::{Raw, Words};
-use crate::config::reason::Reason;
-use crate::model::AllocationId;
-use crate::model::route::ELASTIC_IPS_MAX;
+use crate::VipConfig;
+use crate::raw::{Raw, Words};
+use crate::reason::Reason;
+use vipd_model::AllocationId;
+use vipd_model::route::ELASTIC_IPS_MAX;
 
 pub(super) fn allocations(c: &mut Checker, list: &Words) -> Vec<AllocationId> {
     let Some(list) = list else { return Vec::new() };

@@ -6,9 +6,9 @@ use toml::Spanned;
 
 use super::Unique;
 use super::values::Checker;
-use crate::config::raw;
-use crate::config::reason::Reason;
-use crate::config::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS};
+use crate::raw;
+use crate::reason::Reason;
+use crate::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS};
 
 /// The default interval and timeout. The median time to detect a frozen HAProxy is half an interval plus two timeouts:
 /// 400 ms. A busy HAProxy has 350 ms to answer, so a stall of 200 ms is tolerated.

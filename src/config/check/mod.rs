@@ -11,11 +11,11 @@ use super::report::{ConfigError, Text};
 use super::{
     Config, Environment, Host, MEMBER_ENV, Member, OnQuorumLoss, OnUnreachable, Policy, Routing, VipConfig,
 };
-use crate::model::{Name, USUAL_PRIORITY, Vip};
 pub use cloud::region_of_zone;
 pub use tls::key_exposure;
 use values::{Checker, host_of};
 pub use values::{check_socket_beside, reachable_address};
+use vipd_model::{Name, USUAL_PRIORITY, Vip};
 
 mod cloud;
 mod elastic;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::values::Checker;
-use crate::config::Timing;
-use crate::config::raw;
-use crate::config::reason::Reason;
-use crate::config::report::Place;
+use crate::Timing;
+use crate::raw;
+use crate::reason::Reason;
+use crate::report::Place;
 
 /// The heartbeat interval, the minimum election timeout and the maximum election timeout, in milliseconds.
 type Profile = (u64, u64, u64);

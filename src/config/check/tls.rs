@@ -9,9 +9,9 @@ use toml::Spanned;
 
 use super::inner;
 use super::values::Checker;
-use crate::config::raw::{self, Table, Word};
-use crate::config::reason::Reason;
-use crate::config::{Host, Tls};
+use crate::raw::{self, Table, Word};
+use crate::reason::Reason;
+use crate::{Host, Tls};
 
 pub(super) fn tls(c: &mut Checker, table: &Table<raw::Tls>, host: Host) -> Option<Tls> {
     let at = table.as_ref().map(Spanned::span);

@@ -7,10 +7,10 @@ use std::str::FromStr;
 
 use toml::Spanned;
 
-use crate::config::raw::{Number, Word};
-use crate::config::reason::Reason;
-use crate::config::report::{Mistake, Place, Text};
-use crate::model::ParseError;
+use crate::raw::{Number, Word};
+use crate::reason::Reason;
+use crate::report::{Mistake, Place, Text};
+use vipd_model::ParseError;
 
 /// `sun_path` holds 108 bytes, including the terminating NUL (unix(7)).
 const MAX_SOCKET_PATH_BYTES: usize = 107;

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use super::netfilter::{self, NFPROTO_UNSPEC, address, value};
-use crate::model::Vip;
+use vipd_model::Vip;
 
 /// Constants from linux/netfilter/nfnetlink_conntrack.h. The message type has the subsystem's ID in its high byte.
 const IPCTNL_MSG_CT_GET: u16 = 1 << 8 | 1;

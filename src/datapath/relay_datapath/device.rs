@@ -22,8 +22,8 @@ use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric, RouteScope};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
 use super::{Family, Peer, RelayError};
-use crate::model::Name;
-use crate::net::request::{ask, find_interface, list_routes};
+use vipd_model::Name;
+use vipd_net::request::{ask, find_interface, list_routes};
 
 /// The VXLAN network identifier (VNI). All groups use the same VNI, and are distinguished by their UDP ports.
 pub(super) const NETWORK: u32 = 77;
@@ -201,7 +201,7 @@ pub(super) async fn adopt_or_create(cluster: &Name, own: &Peer) -> Result<Device
         handle.link().set(settings.append_extra_attribute(quiet()).build()).execute().await
     })
     .await?;
-    find(port).await?.ok_or_else(|| crate::net::NetError::NoInterface(name(port)).into())
+    find(port).await?.ok_or_else(|| vipd_net::NetError::NoInterface(name(port)).into())
 }
 
 /// Returns link settings that disable address generation, and drop IPv4 packets that arrive in broadcast frames.
@@ -266,7 +266,7 @@ pub(super) async fn remove(port: u16) -> Result<(), RelayError> {
             })
             .await
         }
-        Err(crate::net::NetError::NoInterface(_)) => Ok(()),
+        Err(vipd_net::NetError::NoInterface(_)) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

@@ -2,8 +2,8 @@
 
 use std::io;
 
-use crate::model::Name;
-use crate::net::NetError;
+use vipd_model::Name;
+use vipd_net::NetError;
 
 /// Error numbers from errno(3).
 const EPERM: i32 = 1;

@@ -15,8 +15,8 @@ use rtnetlink::packet_route::tc::{
 
 use super::RelayError;
 use super::device::{Device, Mac, request};
-use crate::model::Vip;
-use crate::net::request::{ask, find_interface, list_links};
+use vipd_model::Vip;
+use vipd_net::request::{ask, find_interface, list_links};
 
 /// ETH_P_ALL (linux/if_ether.h), in network byte order.
 const EVERY_PROTOCOL: u16 = 3_u16.to_be();

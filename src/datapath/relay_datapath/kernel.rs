@@ -14,8 +14,9 @@ use super::{
     ANSWER_LIFETIME, Family, Host, Peer, Probes, Relay, RelayError, TRAFFIC_LIFETIME, blocking, conntrack,
     rules, sockets,
 };
-use crate::decide::{Directions, Permit};
-use crate::model::Name;
+use vipd_engine::decide::{Directions, Permit};
+use vipd_model::Name;
+use vipd_runtime::fault;
 
 /// How long a round of probes waits for answers. An answer that arrives later is picked up by the next round.
 const ANSWER_WAIT: Duration = Duration::from_millis(20);

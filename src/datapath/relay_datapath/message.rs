@@ -16,8 +16,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use super::device::{self, Mac};
 use super::leg::Leg;
 use super::{Family, Host, Peer};
-use crate::decide::{Directions, HostState};
-use crate::model::{Name, Secret};
+use vipd_engine::decide::{Directions, HostState};
+use vipd_model::{Name, Secret};
 
 /// The source port of a probe. `PROBED_PORT` is its destination port, the well-known "discard" port.
 const PROBE: u16 = 1;

@@ -17,8 +17,8 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::decide::{Directions, HostState, Permit};
-use crate::model::{Name, Secret, Vip};
+use vipd_engine::decide::{Directions, HostState, Permit};
+use vipd_model::{Name, Secret, Vip};
 
 mod conntrack;
 mod device;

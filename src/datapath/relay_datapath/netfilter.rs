@@ -8,6 +8,7 @@ use rtnetlink::sys::protocols::NETLINK_NETFILTER;
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, Socket, SocketAddr, TokioSocket};
 
 use super::Family;
+use vipd_runtime::fault;
 
 /// Constants from linux/netfilter/nfnetlink.h.
 const NFNLGRP_NFTABLES: u32 = 7;

@@ -53,7 +53,7 @@ async fn version() -> String {
     let output = Command::new("nft").arg("--version").kill_on_drop(true).output();
     match tokio::time::timeout(NFT_TIMEOUT, output).await {
         Ok(Ok(output)) if output.status.success() => {
-            crate::model::truncate(String::from_utf8_lossy(&output.stdout).trim())
+            vipd_model::truncate(String::from_utf8_lossy(&output.stdout).trim())
         }
         Ok(_) | Err(_) => "of an unknown version".to_owned(),
     }
@@ -76,7 +76,7 @@ fn refusal(message: &str) -> RelayError {
         RelayError::NoModule("nf_tables")
     } else {
         let first = message.lines().find(|line| !line.trim().is_empty()).unwrap_or("it gave no reason");
-        RelayError::Refused(crate::model::truncate(first))
+        RelayError::Refused(vipd_model::truncate(first))
     }
 }
 

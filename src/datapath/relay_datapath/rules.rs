@@ -28,7 +28,7 @@ use super::device::{self, Mac, Segments};
 use super::leg::Leg;
 use super::sets::{self, ENTERED, SEARCHING, turn_on};
 use super::{Family, Peer, message};
-use crate::model::{Secret, Vip};
+use vipd_model::{Secret, Vip};
 
 /// A hook priority that runs before the host's `raw` rules (-300), so that they cannot drop vipd's messages.
 const BEFORE_FIREWALL: i32 = -350;

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use netlink_packet_sock_diag::inet::{SocketId, StateFlags};
 
 use super::RelayError;
-use crate::model::Vip;
-use crate::net::sock_diag;
+use vipd_model::Vip;
+use vipd_net::sock_diag;
 
 /// Lists the connections to `vips`, including half-open and half-closed ones, but not those in TIME-WAIT.
 pub(super) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {

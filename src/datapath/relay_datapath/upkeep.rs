@@ -17,9 +17,9 @@ use super::device::{self, Device};
 use super::netfilter::{self, Changes, Table};
 use super::rules::{self, Rules};
 use super::{Family, Host, Peer, RelayError, filters, nft};
-use crate::model::Vip;
-use crate::net::loops::outside_interfaces;
-use crate::net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
+use vipd_model::Vip;
+use vipd_net::loops::outside_interfaces;
+use vipd_net::monitor::{LISTING_INTERVAL, LISTING_PAUSE, Monitor, RETRY_PAUSE, subscribe, sweep};
 
 #[derive(Debug)]
 pub(super) struct Upkeep {

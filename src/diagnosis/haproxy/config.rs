@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use super::launch::{self, Launch, Variables};
-use crate::diagnosis::host::Root;
+use crate::host::Root;
 
 /// The prefixes that may precede the `@` in a TCP address (HAProxy's manual, "Address formats").
 const TCP_PREFIXES: [&str; 9] = ["", "ipv4", "ipv6", "tcp", "tcp4", "tcp6", "mptcp", "mptcp4", "mptcp6"];

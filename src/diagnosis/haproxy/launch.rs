@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::diagnosis::host::Root;
+use crate::host::Root;
 
 /// The maximum number of processes to scan when looking for HAProxy.
 const PROCESSES_MAX: usize = 10_000;

@@ -1,8 +1,8 @@
 //! Ordinary forms of HAProxy's `bind` lines, each with the sockets that HAProxy makes of it.
 
 use super::host::{Host, bind, haproxy, vip};
-use crate::diagnosis::finding::Level;
-use crate::diagnosis::service_ports;
+use crate::finding::Level;
+use crate::service_ports;
 
 /// A host that serves port 80, and has `more` in its configuration.
 fn serving(more: &str, sockets: &[&str]) -> Host {

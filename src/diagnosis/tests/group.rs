@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::diagnosis::address;
-use crate::diagnosis::finding::{Finding, Level};
-use crate::diagnosis::group::judge;
-use crate::proto;
+use crate::address;
+use crate::finding::{Finding, Level};
+use crate::group::judge;
+use vipd_api::proto;
 
 fn member(letter: char) -> proto::Member {
     proto::Member {
@@ -77,7 +77,7 @@ fn a_member_that_is_too_old_fails_without_the_advice_to_go_on() {
     for (member, version) in status.members.iter_mut().zip(["0.5.0", "0.5.0", "0.3.0"]) {
         member.version = version.into();
     }
-    crate::api::advice::add_too_old(&mut status);
+    vipd_api::advice::add_too_old(&mut status);
     let found = bad(&status);
     let [(Level::Fail, "configuration", finding)] = &found[..] else { panic!("{found:?}") };
     assert!(finding.starts_with("az-c runs vipd 0.3"), "{finding}");

@@ -1,14 +1,14 @@
 //! What doctor says about the health checks.
 
 use super::host::Host;
-use crate::config::HealthConfig;
-use crate::diagnosis::finding::Level;
-use crate::diagnosis::health::{judge, missing_socket};
-use crate::model::{Checkup, Health, ProxiesDown};
-use crate::proto;
+use crate::finding::Level;
+use crate::health::{judge, missing_socket};
+use vipd_api::proto;
+use vipd_config::HealthConfig;
+use vipd_model::{Checkup, Health, ProxiesDown};
 
 fn config(health: &str) -> HealthConfig {
-    super::ec2::config(&format!("route_tables = [\"rtb-0a\"]\n[health]\n{health}")).health
+    super::config(&format!("route_tables = [\"rtb-0a\"]\n[health]\n{health}")).health
 }
 
 fn member(health: &str) -> proto::Member {

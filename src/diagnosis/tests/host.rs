@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::diagnosis::finding::{Finding, Level};
-use crate::diagnosis::host::Root;
-use crate::diagnosis::{self, agents, haproxy, host, own_ports};
-use crate::model::Vip;
-use crate::net::survey::{Listener, Network};
+use crate::finding::{Finding, Level};
+use crate::host::Root;
+use crate::{agents, haproxy, host, own_ports};
+use vipd_model::Vip;
+use vipd_net::survey::{Listener, Network};
 
 /// A host's files, and its network.
 pub(super) struct Host(tempfile::TempDir, pub Network);
@@ -411,7 +411,7 @@ fn the_time_service_is_seen_by_its_control_group() {
 /// Reading a pipe takes as long as its writer needs.
 #[tokio::test]
 async fn a_file_that_is_long_in_reading_keeps_the_thread_of_heartbeats_free() {
-    let config = Arc::new(super::ec2::config("route_tables = [\"rtb-0a\"]"));
+    let config = Arc::new(super::config("route_tables = [\"rtb-0a\"]"));
     let host = Host::new().with("etc/haproxy/other", "").listening(&["0.0.0.0:443"]);
     let pipe = host.0.path().join("etc/haproxy/haproxy.cfg");
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, rustix::fs::Mode::RWXU, 0)
@@ -426,7 +426,7 @@ async fn a_file_that_is_long_in_reading_keeps_the_thread_of_heartbeats_free() {
         })
     };
     let found =
-        tokio::spawn(doctor::of_the_host(host.root(), Ok(host.1.clone()), config, false, vec![], vec![]));
+        tokio::spawn(crate::of_the_host(host.root(), Ok(host.1.clone()), config, false, vec![], vec![]));
     // When this task runs again, the other one has had its turn.
     tokio::task::yield_now().await;
     assert!(!written.load(Ordering::SeqCst), "nothing else ran until the file was read");

@@ -1,8 +1,8 @@
 //! vipd's own ports and the ephemeral range.
 
 use super::host::Host;
-use crate::diagnosis::finding::{Finding, Level};
-use crate::diagnosis::own_ports::ephemeral;
+use crate::finding::{Finding, Level};
+use crate::own_ports::ephemeral;
 
 fn found(range: &str, reserved: &str) -> Finding {
     let host = Host::new()

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::diagnosis::finding::{Finding, Level};
-use crate::diagnosis::service_ports::judge;
-use crate::proto;
+use crate::finding::{Finding, Level};
+use crate::service_ports::judge;
+use vipd_api::proto;
 
 const VIP: &str = "192.168.77.10";
 

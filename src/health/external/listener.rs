@@ -14,10 +14,10 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::protocol::{Connection, Hello, Refusal, Request, printable};
-use crate::config::{ExternalCheck, InForce};
-use crate::conn::accept;
-use crate::conn::socket::UserDatabase;
-use crate::log_limit::Refusals;
+use vipd_config::{ExternalCheck, InForce};
+use vipd_runtime::log_limit::Refusals;
+use vipd_transport::conn::accept;
+use vipd_transport::conn::socket::UserDatabase;
 
 /// The maximum number of connections that are waiting to be authorized. At the limit, a new connection evicts the
 /// oldest. Authorized checkers are not counted, so other users cannot evict them.

@@ -20,9 +20,9 @@ use tokio::sync::{mpsc, watch};
 use self::listener::Checker;
 use self::monitor::{MonitorHandle, Verdicts};
 use super::judge::combine_spreads;
-use crate::config::{ExternalCheck, InForce, MAX_CHECKS};
-use crate::conn::socket::{SocketError, listen_for_everybody};
-use crate::model::{Checkup, Health};
+use vipd_config::{ExternalCheck, InForce, MAX_CHECKS};
+use vipd_model::{Checkup, Health};
+use vipd_transport::conn::socket::{SocketError, listen_for_everybody};
 
 /// Starts serving the checkers, and returns a receiver for the member's overall health. That health combines vipd's own
 /// checks (`own`) with the external checks. The task applies configuration reloads, and runs until the last receiver is

@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::listener::Checker;
 use super::protocol::{Outcome, Refusal, Request, printable};
-use crate::config::ExternalCheck;
-use crate::health::judge::{Judge, Probe};
-use crate::model::{Checkup, Health};
+use crate::judge::{Judge, Probe};
+use vipd_config::ExternalCheck;
+use vipd_model::{Checkup, Health};
 
 /// A check fails once it has had no checker for this long. This leaves enough time to restart the checker or vipd.
 const CHECKER_GRACE: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 //! The entry for the fuzz target (`crate::fuzz`).
 
 use super::{Answer, understand};
-use crate::health::Target;
+use crate::Target;
 
 /// At how many cuts the answer is read, as if it arrived in parts.
 const CUTS: usize = 64;
@@ -16,15 +16,14 @@ pub fn haproxy(data: &[u8]) {
         }
         known = heard;
     }
-    drop(crate::health::proxies::parse(&String::from_utf8_lossy(data)));
+    drop(crate::proxies::parse(&String::from_utf8_lossy(data)));
     if let Ok(url) = std::str::from_utf8(data) {
         drop(url.parse::<Target>());
     }
 }
 
 /// Target, name, bytes.
-#[cfg(test)]
-pub(crate) fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let serves = "\n> \n> Name: HAProxy\nPid: 7\nStopping: 0\nnode: a\n\n> ";
     vec![
         ("haproxy", "serves", serves.into()),

@@ -133,7 +133,7 @@ impl std::fmt::Display for Caller<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::route::CloudError;
+    use crate::route::CloudError;
 
     const TABLE: &str = "arn:aws:ec2:eu-west-1:123456789012:route-table/rtb-0a";
 

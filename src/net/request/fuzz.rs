@@ -4,8 +4,8 @@ use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 
 use super::{lifetimes, local};
-use crate::model::Vip;
-use crate::net::error::{Asked, is_absent};
+use crate::error::{Asked, is_absent};
+use vipd_model::Vip;
 
 /// Interprets one message from the kernel as the listing, an addition and a removal do.
 pub fn netlink(data: &[u8]) {
@@ -32,8 +32,7 @@ pub fn netlink(data: &[u8]) {
 }
 
 /// Target, name, bytes. The corpus also has answers of a real kernel.
-#[cfg(test)]
-pub(crate) fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     use rtnetlink::packet_core::{NLM_F_MULTIPART, NetlinkHeader};
     use rtnetlink::packet_route::AddressFamily;
     use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};

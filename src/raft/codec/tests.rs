@@ -4,37 +4,23 @@ use std::fmt::Debug;
 
 use prost::Message;
 
+use super::samples::*;
 use super::*;
-use crate::model::{Term, WallMs};
-
-pub(in crate::raft) fn id(term: u64, index: u64) -> LogId {
-    LogId::new_term_index(term, index)
-}
-
-fn node(name: &str) -> Node {
-    Node {
-        name: name.to_owned(),
-        peer: format!("{name}.example:7400"),
-        admin: Some(format!("{name}.example:7401")),
-        zone: Some("eu-west-1a".to_owned()),
-        priority: Some(200),
-        witness: true,
-    }
-}
+use vipd_model::{Term, WallMs};
 
 /// A claim on as many routes as a file may ask for is one entry, however long their names are.
 #[test]
 fn the_longest_claim_fits_into_an_entry() {
-    let vip: crate::model::Vip = "fd00:1111:2222:3333:4444:5555:6666:7777/128".parse().unwrap();
+    let vip: vipd_model::Vip = "fd00:1111:2222:3333:4444:5555:6666:7777/128".parse().unwrap();
     let route =
-        |n: usize| crate::model::RouteKey::Overlay { table: format!("rtb-{n:017x}").parse().unwrap(), vip };
+        |n: usize| vipd_model::RouteKey::Overlay { table: format!("rtb-{n:017x}").parse().unwrap(), vip };
     let claim = |n: usize| Command::Claim {
         member: "m".repeat(63).parse().unwrap(),
         term: Term(u64::MAX),
         at: WallMs(u64::MAX),
         routes: (0..n).map(route).collect(),
     };
-    let max = crate::model::route::ROUTES_MAX;
+    let max = vipd_model::route::ROUTES_MAX;
     let length = serde_json::to_vec(&claim(max)).unwrap().len();
     assert!(length <= MAX_COMMAND_BYTES, "{length}");
     // The bound is no tighter than it has to be.
@@ -57,112 +43,6 @@ fn a_node_of_old_data_is_as_usual() {
     assert_eq!((member.priority, member.witness, member.admin), (100, false, None));
     let json = r#"{"name":"az-a","peer":"az-a:7400"}"#;
     assert_eq!(serde_json::from_str::<Node>(json).unwrap(), node);
-}
-
-fn membership() -> Membership {
-    let nodes = BTreeMap::from([(1, node("az-a")), (u64::MAX, node("az-b")), (3, node("az-c"))]);
-    Membership::new(vec![[1].into(), [1, u64::MAX].into()], nodes).unwrap()
-}
-
-fn entry(term: u64, index: u64, payload: EntryPayload<Command, Membership>) -> Entry {
-    Entry { log_id: id(term, index), payload }
-}
-
-fn note(text: &str) -> Command {
-    let name = |text: &str| text.parse().expect("a name");
-    Command::Handover {
-        from: name("az-a"),
-        to: name("az-b"),
-        term: Term(3),
-        reason: text.to_owned(),
-        cause: None,
-        at: WallMs(1),
-    }
-}
-
-/// A command of every kind, in a log from its beginning, as a group would agree on them.
-pub(in crate::raft) fn commands() -> Vec<Entry> {
-    use crate::ledger::Phases;
-    use crate::model::{Epoch, RouteKey};
-    let name = |text: &str| text.parse().expect("a name");
-    let route = |table: &str| RouteKey::Overlay {
-        table: table.parse().expect("a table"),
-        vip: "192.168.77.10/32".parse().expect("a VIP"),
-    };
-    let routes = vec![route("rtb-0a"), route("rtb-0b")];
-    let phases = Phases { detect: Some(312_000), elect: Some(9_000), ..Phases::default() };
-    let claim = |member: &str, at| Command::Claim {
-        member: name(member),
-        term: Term(3),
-        at: WallMs(at),
-        routes: routes.clone(),
-    };
-    let all = [
-        Command::Pause { at: WallMs(1) },
-        Command::Resume,
-        Command::Drain { member: name("az-c") },
-        Command::Undrain { member: name("az-c") },
-        claim("az-b", 4),
-        Command::Intent { epoch: Epoch(4), serial: 1, routes: routes.clone() },
-        Command::Outcome { epoch: Epoch(4), serial: 1, settled: vec![route("rtb-0a")] },
-        note("asked by an operator"),
-        Command::Recall { term: Term(3), at: WallMs(1) },
-        claim("az-a", 5),
-        Command::Moved {
-            epoch: Epoch(9),
-            phases,
-            total_us: 352_000,
-            in_sync: true,
-            request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned()],
-        },
-        Command::Calm { epoch: Epoch(9) },
-    ];
-    (0..).zip(all).map(|(index, command)| entry(3, index, EntryPayload::Normal(command))).collect()
-}
-
-fn entries() -> Vec<Entry> {
-    let note = |text: &str| EntryPayload::Normal(note(text));
-    vec![
-        entry(3, 8, EntryPayload::Blank),
-        entry(3, 9, note("a \"quoted\" one, für alle")),
-        entry(4, 10, EntryPayload::Membership(membership())),
-        entry(7, 11, note("")),
-    ]
-}
-
-pub(in crate::raft) fn append() -> AppendEntriesRequest<TypeConfig> {
-    AppendEntriesRequest {
-        vote: Vote::new_committed(7, 1),
-        prev_log_id: Some(id(2, 7)),
-        entries: entries(),
-        leader_commit: Some(id(3, 9)),
-    }
-}
-
-pub(in crate::raft) fn vote_request() -> VoteRequest<TypeConfig> {
-    let vote = Vote::new(8, 0xffff_0000_1111_2222);
-    VoteRequest {
-        vote,
-        last_log_id: Some(id(7, 11)),
-        leadership_transfer_from: Some(Vote::new_committed(7, 1)),
-    }
-}
-
-pub(in crate::raft) fn push() -> SnapshotPush {
-    let mut ledger = Ledger::default();
-    ledger.apply(9, 3, &note("kept"));
-    SnapshotPush {
-        vote: Some(Vote::new_committed(7, 1)),
-        meta: SnapshotMeta {
-            last_log_id: Some(id(3, 9)),
-            last_membership: StoredMembership::new(Some(id(2, 4)), membership()),
-        },
-        data: serde_json::to_vec(&ledger).unwrap(),
-    }
-}
-
-pub(in crate::raft) fn transfer() -> TransferLeaderRequest<TypeConfig> {
-    TransferLeaderRequest::new(Vote::new_committed(7, 1), 3, Some(id(7, 11)))
 }
 
 /// Through the message and its bytes.
@@ -296,12 +176,12 @@ fn what_no_honest_member_says_is_refused() {
 
 /// As long as an honest group can make it.
 fn full() -> Ledger {
-    use crate::ledger::{Kind, Move, Phases};
-    use crate::model::{Epoch, RouteKey};
-    let name = |i: usize| -> crate::model::Name { format!("{i:063}").parse().unwrap() };
+    use vipd_engine::ledger::{Kind, Move, Phases};
+    use vipd_model::{Epoch, RouteKey};
+    let name = |i: usize| -> vipd_model::Name { format!("{i:063}").parse().unwrap() };
     let us = Some(u64::MAX);
     let a_move = |i: usize| Move {
-        stored_cause: Some(crate::ledger::Cause::Membership),
+        stored_cause: Some(vipd_engine::ledger::Cause::Membership),
         kind: Kind::Switchover,
         from: Some(name(i)),
         to: name(i),
@@ -317,7 +197,7 @@ fn full() -> Ledger {
     let vip = "192.168.77.10/32".parse().unwrap();
     let route = |i: usize| RouteKey::Overlay { table: format!("rtb-{i:017x}").parse().unwrap(), vip };
     // One intent has so many; routes that were changed by hand, or found by a tag, have intents of their own.
-    let routes = 0..2 * crate::model::route::ROUTES_MAX;
+    let routes = 0..2 * vipd_model::route::ROUTES_MAX;
     Ledger {
         unsettled: routes.map(|i| (route(i), u64::MAX)).collect(),
         stray: true,
@@ -331,12 +211,12 @@ fn full() -> Ledger {
     }
 }
 
-fn full_assignment() -> crate::ledger::Assignment {
-    use crate::model::{Epoch, Name, Resource, RouteTableId};
+fn full_assignment() -> vipd_engine::ledger::Assignment {
+    use vipd_model::{Epoch, Name, Resource, RouteTableId};
     let name = |i: usize| -> Name { format!("{:063}", i % 7).parse().unwrap() };
     let table = |i: usize| -> RouteTableId { format!("rtb-{i:017x}").parse().unwrap() };
-    let tables = || 0..crate::model::route::ROUTES_MAX;
-    let reassignment = |i| crate::ledger::Reassignment {
+    let tables = || 0..vipd_model::route::ROUTES_MAX;
+    let reassignment = |i| vipd_engine::ledger::Reassignment {
         from: name(i),
         to: name(i),
         resources: (0..8).map(|i| Resource::Table(table(i))).collect(),
@@ -347,7 +227,7 @@ fn full_assignment() -> crate::ledger::Assignment {
         version: MAX_NUMBER,
         at: WallMs(u64::MAX),
     };
-    crate::ledger::Assignment {
+    vipd_engine::ledger::Assignment {
         version: MAX_NUMBER,
         is_zonal: true,
         zones: tables().map(|i| (table(i), name(i))).collect(),
@@ -363,11 +243,11 @@ fn an_assignment_of_every_table_fits_into_one_entry() {
     let full = full_assignment();
     let command = Command::Assign {
         elastic_ips: Default::default(),
-        epoch: crate::model::Epoch(MAX_NUMBER),
+        epoch: vipd_model::Epoch(MAX_NUMBER),
         version: MAX_NUMBER,
         at: WallMs(u64::MAX),
         reasons: full.servers.values().map(|name| (name.clone(), "x".repeat(200))).collect(),
-        layout: Some(crate::ledger::Layout::new(&full.zones, &full.servers)),
+        layout: Some(vipd_engine::ledger::Layout::new(&full.zones, &full.servers)),
     };
     assert!(serde_json::to_vec(&command).unwrap().len() <= MAX_COMMAND_BYTES);
 }
@@ -392,7 +272,7 @@ fn fault_66_a_ledger_is_counted_through_and_no_longer_than_entries_make_it() {
         "removed members are 257, more than 256"
     );
     assert_eq!(
-        with(&|l| l.members.extend(["x".parse::<crate::model::Name>().unwrap()])),
+        with(&|l| l.members.extend(["x".parse::<vipd_model::Name>().unwrap()])),
         "members are 65, more than 64"
     );
     let ids = with(&|l| l.moves[0].request_ids.push(String::new()));
@@ -409,7 +289,7 @@ fn fault_66_a_ledger_is_counted_through_and_no_longer_than_entries_make_it() {
         );
     }
     // The store reads as many values as entries have made.
-    let many: BTreeSet<crate::model::Name> = (0..70_000).map(|i| format!("{i}").parse().unwrap()).collect();
+    let many: BTreeSet<vipd_model::Name> = (0..70_000).map(|i| format!("{i}").parse().unwrap()).collect();
     let drained = serde_json::to_vec(&Ledger { drained: many, ..Ledger::default() }).unwrap();
     assert!(sent(drained.clone()).is_err());
     let kept = proto::SnapshotRequest { data: drained, ..push().to_proto().unwrap() };
@@ -463,9 +343,9 @@ fn a_command_too_long_for_the_log_is_refused_before_it_is_proposed() {
     assert!(matches!(command_bytes(&long), Err(CodecError::TooLong { .. })));
     assert!(entry(1, 1, EntryPayload::Normal(long)).to_proto().is_err());
     // The longest that an owner proposes when a move is over: 64 request ids of 64 bytes.
-    let ids = vec!["r".repeat(64); crate::ledger::REQUEST_IDS_KEPT];
-    let phases = crate::ledger::Phases { detect: Some(u64::MAX), ..Default::default() };
-    let epoch = crate::model::Epoch(MAX_NUMBER);
+    let ids = vec!["r".repeat(64); vipd_engine::ledger::REQUEST_IDS_KEPT];
+    let phases = vipd_engine::ledger::Phases { detect: Some(u64::MAX), ..Default::default() };
+    let epoch = vipd_model::Epoch(MAX_NUMBER);
     let moved = Command::Moved { epoch, phases, total_us: u64::MAX, in_sync: true, request_ids: ids };
     assert!(command_bytes(&moved).is_ok());
 }

@@ -1,9 +1,9 @@
 //! Real messages, made from the codec's own examples.
 
 use super::*;
-use crate::model::{Term, WallMs};
-use crate::raft::codec::tests::{append, commands, id, push, transfer, vote_request};
-use crate::raft::types::Vote;
+use crate::codec::samples::{append, commands, id, push, transfer, vote_request};
+use crate::types::Vote;
+use vipd_model::{Term, WallMs};
 
 fn envelope() -> proto::Envelope {
     proto::Envelope {
@@ -132,7 +132,7 @@ fn group() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// The target, the name and the bytes of each seed.
-pub(crate) fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let mut seeds: Vec<_> = raft().into_iter().chain(group()).map(|(name, b)| ("peer", name, b)).collect();
     seeds.push(("log", "entries", append().to_proto().expect("an example").encode_to_vec()));
     let every = AppendEntriesRequest { prev_log_id: None, entries: commands(), ..append() };

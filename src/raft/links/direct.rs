@@ -9,11 +9,11 @@ use prost::Message as _;
 use tonic::Status;
 
 use super::MESSAGE_MAX;
-use crate::proto;
-use crate::proto::peer_client::PeerClient;
-use crate::proto::peer_server::{Peer as _, PeerServer};
-use crate::raft::{PeerService, Starting};
-use crate::tls::Principal;
+use crate::{PeerService, Starting};
+use vipd_api::proto;
+use vipd_api::proto::peer_client::PeerClient;
+use vipd_api::proto::peer_server::{Peer as _, PeerServer};
+use vipd_transport::tls::Principal;
 
 /// The simulated transport to one address. It delivers a request and returns the response.
 pub trait Exchange: Send + Sync + 'static {

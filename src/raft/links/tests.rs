@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::proto::HelloRequest;
+use vipd_api::proto::HelloRequest;
 
 /// Accepts and never answers, as the other end of a half-open connection does.
 async fn silent() -> (SocketAddr, Arc<AtomicUsize>) {
@@ -25,7 +25,7 @@ async fn silent() -> (SocketAddr, Arc<AtomicUsize>) {
     (address, accepted)
 }
 
-async fn hello(links: &Links, address: &str) -> Result<crate::proto::HelloResponse, CallError> {
+async fn hello(links: &Links, address: &str) -> Result<vipd_api::proto::HelloResponse, CallError> {
     hello_within(links, address, Duration::from_millis(100)).await
 }
 
@@ -33,7 +33,7 @@ async fn hello_within(
     links: &Links,
     address: &str,
     deadline: Duration,
-) -> Result<crate::proto::HelloResponse, CallError> {
+) -> Result<vipd_api::proto::HelloResponse, CallError> {
     links.call("az-b", address, deadline, |mut c| async move { c.hello(HelloRequest::default()).await }).await
 }
 
@@ -91,7 +91,7 @@ fn greeting() -> HelloRequest {
 }
 
 async fn serve(
-    starting: &crate::raft::Starting<crate::raft::store::Store>,
+    starting: &crate::Starting<crate::store::Store>,
     mut server: tonic::transport::Server,
 ) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -100,7 +100,7 @@ async fn serve(
     let known = tonic::service::interceptor::InterceptedService::new(
         starting.service(),
         |mut request: tonic::Request<()>| {
-            request.extensions_mut().insert(crate::tls::Principal::Unproven);
+            request.extensions_mut().insert(vipd_transport::tls::Principal::Unproven);
             Ok(request)
         },
     );
@@ -111,8 +111,7 @@ async fn serve(
 #[tokio::test]
 async fn an_old_connection_is_replaced_and_no_call_waits_for_the_new_one() {
     let (events, _) = tokio::sync::mpsc::channel(1);
-    let (starting, _dir) =
-        crate::raft::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
+    let (starting, _dir) = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
     let server = tonic::transport::Server::builder().max_connection_age(Duration::from_secs(3));
     let address = serve(&starting, server).await.to_string();
 
@@ -136,7 +135,7 @@ async fn an_old_connection_is_replaced_and_no_call_waits_for_the_new_one() {
 /// that goes when the first has ended, and what is to be kept until then.
 async fn holds_on_to_the_first() -> (String, tokio::sync::oneshot::Receiver<()>, impl Sized) {
     let (events, _) = tokio::sync::mpsc::channel(1);
-    let member = crate::raft::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
+    let member = crate::tests::starting(Arc::new(GrpcDialer::new(Transport::Insecure)), events);
     let server = serve(&member.0, tonic::transport::Server::builder()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -17,8 +17,8 @@ use super::super::links::{Carrier, Dial};
 use super::super::tests::starting;
 use super::super::types::{Entry, LogId};
 use super::*;
-use crate::ledger::Command;
-use crate::model::Time;
+use vipd_engine::ledger::Command;
+use vipd_model::Time;
 
 /// Where the answer to a request goes; dropped, the request was lost.
 type Held = oneshot::Sender<http::Response<tonic::body::Body>>;
@@ -186,7 +186,7 @@ async fn a_silent_member_gets_few_repeats() {
 
 #[tokio::test]
 async fn a_leader_whose_transfer_is_late_does_not_campaign() {
-    use crate::decide::{RaftView, Role};
+    use vipd_engine::decide::{RaftView, Role};
     let mut leader = leader();
     leader
         .shared

@@ -4,9 +4,10 @@
 
 use prost::Message as _;
 
-use crate::proto;
-use crate::raft::codec::{SnapshotPush, Wire};
-use crate::raft::types::{LogId, Snapshot};
+use crate::codec::{SnapshotPush, Wire};
+use crate::types::{LogId, Snapshot};
+use vipd_api::proto;
+use vipd_runtime::fault;
 
 use super::cells;
 use super::core::Core;

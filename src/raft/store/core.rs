@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use crate::model::Name;
+use vipd_model::Name;
 
 use super::dir;
 use super::error::{Damage, StoreError};

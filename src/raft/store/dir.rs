@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::model::Name;
+use vipd_model::Name;
 
 use super::error::StoreError;
 

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::model::GroupId;
-use crate::raft::codec::CodecError;
+use crate::codec::CodecError;
+use vipd_model::GroupId;
 
 /// An error from the store. Each message explains what is wrong, where, and what to do about it.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,8 @@ use std::time::Instant;
 use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::raft::types::TypeConfig;
+use crate::types::TypeConfig;
+use vipd_runtime::fault;
 
 use super::core::Core;
 use super::error::StoreError;

@@ -41,12 +41,11 @@ fn head(sealed: &[u8]) {
 }
 
 /// The target, the name and the bytes of each seed.
-#[cfg(test)]
-pub(crate) fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     use super::head::BlobRef;
-    use crate::model::GroupId;
-    use crate::raft::codec::tests::{commands, id};
-    use crate::raft::types::Vote;
+    use crate::codec::samples::{commands, id};
+    use crate::types::Vote;
+    use vipd_model::GroupId;
 
     let entry = commands().remove(1);
     let index = entry.log_id.index;

@@ -2,10 +2,10 @@
 
 use prost::Message as _;
 
-use crate::model::GroupId;
-use crate::proto;
-use crate::raft::codec::Wire;
-use crate::raft::types::{LogId, Vote};
+use crate::codec::Wire;
+use crate::types::{LogId, Vote};
+use vipd_api::proto;
+use vipd_model::GroupId;
 
 use super::crc::{seal, unseal};
 use super::error::Damage;

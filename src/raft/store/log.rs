@@ -9,9 +9,10 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use prost::Message as _;
 
-use crate::proto;
-use crate::raft::codec::Wire;
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::codec::Wire;
+use crate::types::{Entry, LogId, TypeConfig, Vote};
+use vipd_api::proto;
+use vipd_runtime::fault;
 
 use super::Store;
 use super::cells;

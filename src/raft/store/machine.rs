@@ -9,8 +9,9 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
-use crate::ledger::Ledger;
-use crate::raft::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use vipd_engine::ledger::Ledger;
+use vipd_runtime::fault;
 
 use super::DurableState;
 use super::error::StoreError;

@@ -162,7 +162,7 @@ impl Mark {
 
 /// The entry point of the fuzz target. Decodes `bytes` as two slots, then decodes the first slot again with a corrected
 /// checksum.
-#[cfg(any(test, fuzzing))]
+#[cfg(debug_assertions)]
 pub(super) fn fuzz(bytes: &[u8]) {
     let (one, other) = bytes.split_at(bytes.len().min(SLOT_BYTES));
     let _: Found = later(Marked::decode(one), Marked::decode(other));
@@ -174,7 +174,7 @@ pub(super) fn fuzz(bytes: &[u8]) {
 }
 
 /// Returns an example mark file with both slots filled, in the layout that `Mark::write` produces.
-#[cfg(test)]
+#[cfg(any(test, debug_assertions))]
 pub(super) fn example() -> Vec<u8> {
     let mut slots = Marked { incarnation: 99, begun: 812, saved: 811 }.encode();
     slots.resize(SLOT_BYTES, 0);

@@ -43,7 +43,7 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::model::Name;
+use vipd_model::Name;
 
 pub use self::error::{Damage, StoreError};
 pub use self::flush::{DiskSync, OnFatal};
@@ -98,7 +98,7 @@ impl Store {
     }
 }
 
-#[cfg(any(test, fuzzing))]
+#[cfg(debug_assertions)]
 pub mod fuzz;
 #[cfg(test)]
 mod tests;

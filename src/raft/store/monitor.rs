@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use super::stable::{DurableState, Probe};
-use crate::decide::Event;
-use crate::model::Disk;
-use crate::model::disk::STALLED_SYNC;
-use crate::runtime;
+use vipd_engine::decide::Event;
+use vipd_model::Disk;
+use vipd_model::disk::STALLED_SYNC;
+use vipd_runtime as runtime;
 
 /// The pause between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -86,7 +86,7 @@ impl Monitor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::DiskProblem;
+    use vipd_model::DiskProblem;
 
     fn after_syncs(millis: &[u64]) -> Option<DiskProblem> {
         let mut monitor = Monitor::default();

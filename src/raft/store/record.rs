@@ -6,9 +6,9 @@
 
 use prost::Message as _;
 
-use crate::proto;
-use crate::raft::codec::Wire;
-use crate::raft::types::Entry;
+use crate::codec::Wire;
+use crate::types::Entry;
+use vipd_api::proto;
 
 use super::crc::crc32;
 use super::error::{Damage, StoreError};

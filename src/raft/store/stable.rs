@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use crate::model::{GroupId, Incarnation};
-use crate::raft::codec::{SnapshotPush, Wire};
-use crate::raft::types::{Snapshot, SnapshotMeta};
+use crate::codec::{SnapshotPush, Wire};
+use crate::types::{Snapshot, SnapshotMeta};
+use vipd_model::{GroupId, Incarnation};
 
 use super::Store;
 use super::blob::Kind;

@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 
 use super::blob::Kind;
 use super::*;
-use crate::ledger::Command;
-use crate::model::{GroupId, Incarnation, Term, WallMs};
-use crate::raft::types::{Entry, LogId, Membership, Node, SnapshotMeta, TypeConfig, Vote};
+use crate::types::{Entry, LogId, Membership, Node, SnapshotMeta, TypeConfig, Vote};
+use vipd_engine::ledger::Command;
+use vipd_model::{GroupId, Incarnation, Term, WallMs};
 
 /// For everything that ought to take milliseconds.
 const BOUND: Duration = Duration::from_secs(10);

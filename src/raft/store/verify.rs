@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::model::Name;
+use vipd_model::Name;
 
 use super::blob::{Kind, prefix};
 use super::cells;

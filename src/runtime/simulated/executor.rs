@@ -20,7 +20,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::host::Host;
 use super::nanos;
-use crate::runtime::Elapsed;
+use crate::Elapsed;
 
 const NEVER: u64 = u64::MAX;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::executor::{spawn_on, true_nanos};
 use super::{JoinHandle, nanos};
-use crate::model::{Time, WallMs};
+use vipd_model::{Time, WallMs};
 
 thread_local! {
     static CURRENT: RefCell<Option<Host>> = const { RefCell::new(None) };

@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use aws_sdk_ec2::types::{Address, Filter, NetworkInterfacePrivateIpAddress, Route, RouteState};
 
 use super::{DESCRIBE_INTERFACES, Ec2, zones};
-use crate::model::route::{CloudError, Destination, ElasticIp, Stamp};
-use crate::model::{AllocationId, EniId};
+use vipd_model::route::{CloudError, Destination, ElasticIp, Stamp};
+use vipd_model::{AllocationId, EniId};
 
 /// The private IPv4 addresses of an interface, along with its subnet, VPC and account.
 #[derive(Clone, PartialEq, Eq, Debug)]

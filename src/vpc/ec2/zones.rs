@@ -3,8 +3,8 @@
 use aws_sdk_ec2::types::{RouteTable, Subnet};
 
 use super::{Ec2, PAGES_MAX};
-use crate::model::route::{CloudError, Stamp, SubnetZones};
-use crate::vpc::tables::of_vpc;
+use crate::tables::of_vpc;
+use vipd_model::route::{CloudError, Stamp, SubnetZones};
 
 const ACTION: &str = "DescribeSubnets";
 

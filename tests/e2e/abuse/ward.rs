@@ -12,7 +12,7 @@ use crate::anybody::{config, shown};
 use crate::lab::{BOUND, Lab, MEMBERS, measured, until};
 use crate::status::Status;
 
-/// Between two looks at the lease: it says the least of the last 15 s at least (`src/driver/lease_low.rs`).
+/// Between two looks at the lease: it says the least of the last 15 s at least (`src/node/driver/lease_low.rs`).
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Between two counts of the descriptors: a connection that says nothing is held for a second or longer.

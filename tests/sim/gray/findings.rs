@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use vipd::model::Routing;
-use vipd::runtime::simulated::true_now;
+use vipd_model::Routing;
+use vipd_runtime::simulated::true_now;
 
 use super::{Gray, ONE_LINK, SERVED_WITHIN, SERVED_WITHIN_TWO, Scenario};
 use crate::chaos::{Act, What};

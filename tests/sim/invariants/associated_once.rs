@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::{EniId, Epoch, RouteKey};
+use vipd_model::{EniId, Epoch, RouteKey};
 
 use super::{Invariant, Seen};
 

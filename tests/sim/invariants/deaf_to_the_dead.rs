@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::{Incarnation, Term};
+use vipd_model::{Incarnation, Term};
 
 use super::{Invariant, Seen};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::{Name, Time};
+use vipd_model::{Name, Time};
 
 use super::{Invariant, Seen, is_name};
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use vipd::model::Observed;
-use vipd::model::route::Verb;
+use vipd_model::Observed;
+use vipd_model::route::Verb;
 
 use super::{Invariant, Seen};
 use crate::elastic::destination;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use vipd::model::{Observed, RouteKey, RouteMap, Routing, Vip};
-use vipd::raft::store::Applied;
+use vipd_model::{Observed, RouteKey, RouteMap, Routing, Vip};
+use vipd_raft::store::Applied;
 
 /// One living member from outside.
 pub struct Member {

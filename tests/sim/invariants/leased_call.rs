@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use vipd::model::{Incarnation, Term, Time};
+use vipd_model::{Incarnation, Term, Time};
 
 use super::{Call, Invariant, Seen};
 

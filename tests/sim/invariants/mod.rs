@@ -56,11 +56,11 @@ pub mod served;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd::decide::{Fenced, Permit, RaftView};
-use vipd::ledger::Ledger;
-use vipd::model::route::Swap;
-use vipd::model::{Epoch, Incarnation, Name, RouteTableId, Term, Time, Vip};
-use vipd::raft::store::Applied;
+use vipd_engine::decide::{Fenced, Permit, RaftView};
+use vipd_engine::ledger::Ledger;
+use vipd_model::route::Swap;
+use vipd_model::{Epoch, Incarnation, Name, RouteTableId, Term, Time, Vip};
+use vipd_raft::store::Applied;
 
 use crate::disk::Disk;
 

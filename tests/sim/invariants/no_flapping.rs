@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd::model::{Epoch, Term};
+use vipd_model::{Epoch, Term};
 
 use super::{Invariant, Seen};
 
@@ -59,9 +59,9 @@ impl Invariant for NoFlapping {
 mod tests {
     use std::sync::Arc;
 
-    use vipd::ledger::{Command, Ledger};
-    use vipd::model::{Incarnation, WallMs};
-    use vipd::raft::store::Applied;
+    use vipd_engine::ledger::{Command, Ledger};
+    use vipd_model::{Incarnation, WallMs};
+    use vipd_raft::store::Applied;
 
     use super::*;
     use crate::disk::Disk;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd::model::{EniId, Epoch, RouteKey, Time};
+use vipd_model::{EniId, Epoch, RouteKey, Time};
 
 use super::{Invariant, Seen};
 

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use vipd::model::{Incarnation, Term};
+use vipd_model::{Incarnation, Term};
 
 use super::{Invariant, Seen};
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use vipd::model::{Incarnation, Term};
+use vipd_model::{Incarnation, Term};
 
 use super::{Invariant, Seen};
 
@@ -44,7 +44,7 @@ impl Invariant for QuorumKept {
 
 #[cfg(test)]
 mod tests {
-    use vipd::model::Time;
+    use vipd_model::Time;
 
     use super::*;
 

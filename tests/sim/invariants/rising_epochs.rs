@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use vipd::model::Epoch;
+use vipd_model::Epoch;
 
 use super::{Invariant, Seen};
 
@@ -25,10 +25,10 @@ impl Invariant for RisingEpochs {
 
 #[cfg(test)]
 mod tests {
-    use vipd::decide::{Permit, RaftView};
-    use vipd::ledger::Ledger;
-    use vipd::model::route::{Swap, Verb};
-    use vipd::model::{Incarnation, RouteKey, Term, Time};
+    use vipd_engine::decide::{Permit, RaftView};
+    use vipd_engine::ledger::Ledger;
+    use vipd_model::route::{Swap, Verb};
+    use vipd_model::{Incarnation, RouteKey, Term, Time};
 
     use super::super::Call;
     use super::*;

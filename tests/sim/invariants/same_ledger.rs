@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::EntryPayload;
-use vipd::ledger::Ledger;
-use vipd::raft::store::Applied;
-use vipd::raft::types::Entry;
+use vipd_engine::ledger::Ledger;
+use vipd_raft::store::Applied;
+use vipd_raft::types::Entry;
 
 use crate::disk::Disk;
 
@@ -99,9 +99,9 @@ impl Invariant for SameLedger {
 
 #[cfg(test)]
 mod tests {
-    use vipd::ledger::Command;
-    use vipd::model::{Term, WallMs};
-    use vipd::raft::types::LogId;
+    use vipd_engine::ledger::Command;
+    use vipd_model::{Term, WallMs};
+    use vipd_raft::types::LogId;
 
     use super::*;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use vipd::model::{Observed, Resource, RouteMap, Vip};
+use vipd_model::{Observed, Resource, RouteMap, Vip};
 
 /// One host from outside.
 pub struct Server {

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use vipd::metrics::Metrics;
+use vipd_node::metrics::Metrics;
 
 /// The capacity of the queue. It holds a few thousand lines; a failover logs about twenty.
 const QUEUE_MAX_BYTES: usize = 512 * 1024;

@@ -255,7 +255,7 @@ fn in_namespace(test: &str, dir: &Path, mounts: &str) {
     let output = std::process::Command::new("unshare")
         .args(["-rm", "sh", "-ec", &format!("{mounts}\nexec \"$EXE\" \"$TEST\" --exact --ignored")])
         .env("EXE", std::env::current_exe().unwrap())
-        .env("TEST", format!("raft::store::tests::disk::{test}"))
+        .env("TEST", format!("store::tests::disk::{test}"))
         .env("DIR", dir)
         .output()
         .unwrap();

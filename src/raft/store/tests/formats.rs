@@ -26,7 +26,7 @@ use std::process::{Command, Stdio};
 
 use super::super::head::FORMAT;
 use super::*;
-use crate::ledger::Assignment;
+use vipd_engine::ledger::Assignment;
 
 /// Of commit 61e0bb9.
 const FORMAT_1: &[u8] = include_bytes!("format-1.tar.gz");

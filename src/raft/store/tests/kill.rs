@@ -13,7 +13,7 @@ fn a_killed_writer_has_lost_nothing_that_it_acknowledged() {
     let mut total = 0;
     for round in 0..8_u64 {
         let mut child = Process::new(std::env::current_exe().unwrap())
-            .args(["raft::store::tests::kill::writer", "--exact", "--ignored", "--nocapture"])
+            .args(["store::tests::kill::writer", "--exact", "--ignored", "--nocapture"])
             .env("DIR", &path)
             .stdout(Stdio::piped())
             .spawn()

@@ -1,0 +1,288 @@
+//! A bundle is the file that `vipctl init` creates for each host. `vipctl install` reads it on that host.
+//!
+//! ```text
+//!   vipd bundle 1 crc32=1c291ca3
+//!   { "member": "az-a", "group": { ... }, "ca": "-----BEGIN ...", ... }
+//! ```
+//!
+//! A bundle is installed as root, so for safety it holds only data values, never commands or raw configuration text.
+//! `vipd.toml` is generated from those values, and checked before it is written. The checksum detects damage. It does
+//! not prove who made the bundle.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::{Config, ConfigError, Document};
+use vipd_model::{AllocationId, Name, RouteTableId, Vip};
+
+/// The maximum size of a bundle. A bundle with a thousand revoked certificates takes 60 KiB.
+pub const MAX_BYTES: u64 = 1 << 20;
+
+pub const PEER_PORT: u16 = 7400;
+pub const ADMIN_PORT: u16 = 7401;
+const METRICS_PORT: u16 = 9407;
+
+/// The comment at the top of every `vipd.toml` that is generated from a bundle.
+pub const HEADER: &str = "\
+# Written by vipctl install. To change it, edit group.toml in the directory of vipctl init.
+# Every key: /usr/share/doc/vipd/docs/CONFIGURATION.md
+";
+
+const TLS_FILES: [(&str, &str); 4] =
+    [("tls.ca", "ca.pem"), ("tls.crl", "crl.pem"), ("tls.cert", "member.pem"), ("tls.key", "member.key")];
+
+const MAGIC: &str = "vipd bundle ";
+const FORMAT: &str = "1";
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Bundle {
+    pub member: Name,
+    pub group: Group,
+    /// The previous version of `group`. `vipctl install` uses it to detect local edits if the host has no record of its
+    /// last installation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier: Option<Group>,
+    /// The TLS files, in PEM.
+    pub ca: String,
+    pub crl: String,
+    pub cert: String,
+    pub key: String,
+}
+
+/// The settings that all members share.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Group {
+    pub cluster: Name,
+    pub hosts: Vec<Host>,
+    pub vips: Vec<Vip>,
+    pub route_tables: Vec<RouteTableId>,
+    /// Whether operators may use `vipctl` over the network.
+    pub has_admin_port: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub elastic_ips: Vec<AllocationId>,
+    /// Whether `vip.routing` is `zonal`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_zonal: bool,
+    /// `None` means [`PEER_PORT`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_port: Option<u16>,
+    /// Additional keys for every member's `vipd.toml`.
+    #[serde(default, skip_serializing_if = "Document::is_empty")]
+    pub settings: Document,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Host {
+    pub name: Name,
+    pub address: Ipv4Addr,
+    pub is_witness: bool,
+    /// Additional keys for this host's entry in `[[members]]`.
+    #[serde(default, skip_serializing_if = "Document::is_empty")]
+    pub entry: Document,
+    /// Keys that go only into this host's `vipd.toml`.
+    #[serde(default, skip_serializing_if = "Document::is_empty")]
+    pub only: Document,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum BundleError {
+    #[error("it is larger than 1 MiB, which no bundle is")]
+    TooLong,
+    #[error("it is not a bundle of vipctl init")]
+    Foreign,
+    #[error("it has a format that this version of vipctl does not know")]
+    OtherFormat,
+    #[error("it is damaged or incomplete: its checksum is wrong")]
+    Damaged,
+    /// serde's message is omitted, because it could quote the private key.
+    #[error("it has an invalid value in line {line}")]
+    Invalid { line: usize },
+    #[error("it describes no valid group: {0}")]
+    Group(Box<ConfigError>),
+}
+
+impl Bundle {
+    pub fn write(&self) -> Result<String, serde_json::Error> {
+        Ok(seal(&serde_json::to_string_pretty(self)?))
+    }
+
+    /// Parses a bundle. Tolerates what editors and terminals add: a byte order mark, CRLF, and surrounding blank lines.
+    pub fn read(bytes: &[u8]) -> Result<Self, BundleError> {
+        if bytes.len() as u64 > MAX_BYTES {
+            return Err(BundleError::TooLong);
+        }
+        let text = String::from_utf8_lossy(bytes).replace('\r', "");
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let (head, body) = text.split_once('\n').unwrap_or((text, ""));
+        let head = head.strip_prefix(MAGIC).ok_or(BundleError::Foreign)?;
+        if head.split(' ').next() != Some(FORMAT) {
+            return Err(BundleError::OtherFormat);
+        }
+        if seal(body).trim_end() != text {
+            return Err(BundleError::Damaged);
+        }
+        let bundle: Self =
+            serde_json::from_str(body).map_err(|error| BundleError::Invalid { line: error.line() + 1 })?;
+        bundle.group.check(&bundle.member).map_err(|error| BundleError::Group(Box::new(error)))?;
+        Ok(bundle)
+    }
+}
+
+/// Prepends the header line, which has the format version and the checksum of `body`.
+pub fn seal(body: &str) -> String {
+    format!("{MAGIC}{FORMAT} crc32={:08x}\n{body}\n", crc32fast::hash(body.as_bytes()))
+}
+
+impl Group {
+    pub fn host(&self, name: &Name) -> Option<&Host> {
+        self.hosts.iter().find(|host| host.name == *name)
+    }
+
+    /// Generates and validates the configuration of `member`. Fails if vipd would reject it.
+    pub fn check(&self, member: &Name) -> Result<Config, ConfigError> {
+        Config::parse_for_another_host(self.configuration(member, None).as_bytes(), "vipd.toml")
+    }
+
+    pub fn peer_port(&self) -> u16 {
+        self.peer_port.unwrap_or(PEER_PORT)
+    }
+
+    /// Renders `vipd.toml` for `member`. `haproxy_socket` is used only if the group's settings do not specify a socket.
+    pub fn configuration(&self, member: &Name, haproxy_socket: Option<&str>) -> String {
+        format!("{HEADER}\n{}", self.document(member, haproxy_socket))
+    }
+
+    /// Like [`configuration`](Self::configuration), but returns a [`Document`] instead of text.
+    pub fn document(&self, member: &Name, haproxy_socket: Option<&str>) -> Document {
+        let host = self.host(member);
+        let address = host.map_or(Ipv4Addr::UNSPECIFIED, |host| host.address);
+        let mut own = self.shared();
+        if let Some(host) = host {
+            if host.is_witness {
+                own.take("health");
+            }
+            own.merge(&host.only);
+        }
+        let mut document = Document::default();
+        document.set("peer.listen", format!("{address}:{}", self.peer_port()));
+        document.set("metrics.listen", format!("{address}:{METRICS_PORT}"));
+        if self.has_admin_port {
+            document.set("admin.listen", format!("{address}:{ADMIN_PORT}"));
+        }
+        if let Some(path) = haproxy_socket {
+            document.set("health.haproxy_socket", path);
+        }
+        if own.get("tls.insecure") != Some(&Value::Bool(true)) {
+            for (key, file) in TLS_FILES {
+                document.set(key, format!("/etc/vipd/{file}"));
+            }
+        }
+        document.merge(&own);
+        document.set("cluster", self.cluster.as_str());
+        document.set("member", member.as_str());
+        document.set("members", self.hosts.iter().map(|host| self.entry(host).0).collect::<Vec<_>>());
+        document
+    }
+
+    /// Returns the settings that all members share, except for `cluster` and `[[members]]`.
+    pub fn shared(&self) -> Document {
+        let mut document = self.settings.clone();
+        document.set_list("vip.addresses", &self.vips);
+        document.set_list("vip.elastic_ips", &self.elastic_ips);
+        document.set_list("aws.route_tables", &self.route_tables);
+        if self.is_zonal {
+            document.set("vip.routing", "zonal");
+        }
+        document
+    }
+
+    /// The entry of `host` in `[[members]]`.
+    pub fn entry(&self, host: &Host) -> Document {
+        let mut entry = host.entry.clone();
+        entry.set("name", host.name.as_str());
+        entry.set("peer", format!("{}:{}", host.address, self.peer_port()));
+        if host.is_witness {
+            entry.set("witness", true);
+        }
+        entry
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BODY: &str = include_str!("../../tests/fuzz/seeds/bundle.json");
+
+    fn refusal(text: &str) -> String {
+        Bundle::read(text.as_bytes()).err().expect("it is refused").to_string()
+    }
+
+    #[test]
+    fn a_bundle_survives_editors_and_terminals() {
+        let text = seal(BODY);
+        let bundle = Bundle::read(text.as_bytes()).expect("a bundle");
+        let written = bundle.write().expect("a text");
+        for text in [written, text.replace('\n', "\r\n"), format!("\u{feff}{text}"), format!("\n{text}\n\n")]
+        {
+            assert!(Bundle::read(text.as_bytes()).is_ok_and(|read| read == bundle), "{text}");
+        }
+    }
+
+    #[test]
+    fn every_cut_and_every_flipped_bit_is_refused() {
+        let text = seal(BODY).trim_end().as_bytes().to_vec();
+        for at in 0..text.len() {
+            assert!(Bundle::read(&text[..at]).is_err(), "cut at {at}");
+            for bit in 0..8 {
+                let mut flipped = text.clone();
+                flipped[at] ^= 1 << bit;
+                assert!(Bundle::read(&flipped).is_err(), "bit {bit} of {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_files_are_refused_with_their_cause() {
+        assert!(refusal("").contains("not a bundle"));
+        assert!(refusal("vipd bundle 2 crc32=0\n{}").contains("format"));
+        assert!(refusal(&(seal(BODY) + &" ".repeat(1 << 20))).contains("larger"));
+    }
+
+    #[test]
+    fn a_value_cannot_add_text_to_the_configuration() {
+        let more = r#"\"\n[health.checks.x]\n#"#;
+        for value in ["edge", "az-b", "10.0.2.10", "192.168.77.10/32", "rtb-0a", "eipalloc-01"] {
+            let why = refusal(&seal(&BODY.replace(value, &format!("{value}{more}"))));
+            assert!(why.contains("invalid value") && !why.contains("health"), "{value}: {why}");
+        }
+        assert!(refusal(&seal(&BODY.replace("\"ca\"", "\"path\": \"/\", \"ca\""))).contains("invalid value"));
+    }
+
+    #[test]
+    fn a_setting_cannot_change_who_the_member_is() {
+        let settings =
+            r#""settings": {"member": "az-b", "members": [], "log": {"filter": "info"}}, "is_zonal""#;
+        let bundle =
+            Bundle::read(seal(&BODY.replace("\"is_zonal\"", settings)).as_bytes()).expect("a bundle");
+        let config = bundle.group.check(&bundle.member).expect("a configuration");
+        assert_eq!(
+            (config.member.as_str(), config.members.len(), config.log.as_deref()),
+            ("az-a", 3, Some("info"))
+        );
+    }
+
+    #[test]
+    fn a_group_that_vipd_would_refuse_is_refused() {
+        for (old, new) in
+            [("\"member\": \"az-a", "\"member\": \"az-x"), ("10.0.2.10", "10.0.1.10"), ("\"rtb-0a\"", "")]
+        {
+            assert!(refusal(&seal(&BODY.replace(old, new))).contains("no valid group"), "{new}");
+        }
+    }
+}

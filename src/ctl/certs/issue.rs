@@ -1,0 +1,236 @@
+//! `vipctl certs issue`
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{Args, ValueEnum};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose, SanType};
+use serde::Serialize;
+use vipd_model::{Name, WallMs};
+use vipd_transport::tls::{Identity, Role, certificates, describe, private_key};
+
+use super::files::{CA_CERT, CA_KEY, ISSUED, days_left, failed, make_dir, valid_for, write_pair};
+use crate::Output;
+use crate::error::{Error, Kind};
+use crate::{new_file, render};
+
+/// The default lifetime of an operator's or viewer's certificate. The lifetime is short because people leave the team,
+/// and because failovers do not depend on these certificates.
+const PERSON_DAYS: u32 = 90;
+
+/// Issue a certificate and its key
+///
+/// The files are NAME.pem and NAME.key for a member, and operator-NAME.pem and operator-NAME.key for an operator. A
+/// viewer's are named likewise. To renew a certificate, issue it again into another directory (--out), and replace both
+/// old files with the new ones. vipd picks them up within five seconds.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl certs issue member az-a --dir pki
+  vipctl certs issue operator alice --dir pki --days 30
+  vipctl certs issue viewer grafana --dir pki --out /tmp/grafana")]
+pub struct Arguments {
+    /// The kind of certificate
+    #[arg(value_enum)]
+    role: Which,
+    /// The holder: a member's name as in vipd.toml, or a person's or program's (a-z, 0-9 and -)
+    #[arg(value_parser = name)]
+    name: Name,
+    /// The directory with ca.pem and ca.key
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
+    /// The directory for the certificate and the key [default: the same as --dir]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Validity in days, capped at the CA's expiry [default: the maximum for a member, otherwise 90]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: Option<u32>,
+    /// The cluster, if ca.pem does not name it (certs init writes it there)
+    #[arg(long, value_name = "NAME", value_parser = name)]
+    cluster: Option<Name>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Which {
+    /// A member of the group, on the peer port
+    Member,
+    /// An operator, who may run every command
+    Operator,
+    /// A viewer, who may use the commands that change nothing
+    Viewer,
+}
+
+#[derive(Serialize)]
+struct Issued {
+    identity: String,
+    role: &'static str,
+    name: String,
+    cluster: String,
+    cert: PathBuf,
+    key: PathBuf,
+    ca: PathBuf,
+    expires: String,
+    days: i64,
+}
+
+/// Parses a name for clap.
+pub fn name(text: &str) -> Result<Name, String> {
+    text.parse().map_err(|e: vipd_model::ParseError| e.to_string())
+}
+
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+    let role = match arguments.role {
+        Which::Member => Role::Member,
+        Which::Operator => Role::Operator,
+        Which::Viewer => Role::Viewer,
+    };
+    let ca = Ca::read(&arguments.dir)?;
+    let cluster = ca.cluster_of(&arguments.dir, arguments.cluster.as_ref())?;
+    let identity = Identity { cluster, role, name: arguments.name.clone() };
+    let pair = ca.issue(&identity, arguments.days)?;
+
+    let stem = match role {
+        Role::Member => identity.name.to_string(),
+        Role::Operator | Role::Viewer => format!("{}-{}", role.label(), identity.name),
+    };
+    let out = arguments.out.as_ref().unwrap_or(&arguments.dir);
+    make_dir(out)?;
+    let (cert, key_file) = (out.join(format!("{stem}.pem")), out.join(format!("{stem}.key")));
+    write_pair((&key_file, &pair.key), (&cert, &pair.cert))?;
+    if let Err(error) = keep_copy(&arguments.dir, &identity, &pair) {
+        let warning = format!("{error}. Keep {}: revoking this certificate needs the file", cert.display());
+        render::complain(&format!("warning: {}\n", render::clean(&warning)));
+    }
+    let issued = Issued {
+        identity: identity.to_string(),
+        role: role.label(),
+        name: identity.name.to_string(),
+        cluster: identity.cluster.to_string(),
+        cert,
+        key: key_file,
+        ca: arguments.dir.join(CA_CERT),
+        expires: pair.until.rfc3339(),
+        days: days_left(pair.until),
+    };
+    match output {
+        Output::Json => render::print(&render::json(&issued)?)?,
+        Output::Table => render::print(&format!(
+            "{}  {}, until {}\n{}  its key: for {} alone\n",
+            issued.cert.display(),
+            issued.identity,
+            issued.expires,
+            issued.key.display(),
+            issued.name,
+        ))?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Keeps a copy of a new certificate in the CA's directory, so that `certs revoke` can find it by the holder's name.
+pub fn keep_copy(dir: &Path, identity: &Identity, pair: &Pair) -> Result<(), Error> {
+    let name = format!("{}.{}.{}.pem", identity.role.label(), identity.name, vipd_runtime::clock::wall().0);
+    make_dir(&dir.join(ISSUED))?;
+    new_file::replace(&dir.join(ISSUED).join(name), pair.cert.as_bytes(), 0o644, None)
+}
+
+/// A CA, loaded from its directory.
+pub struct Ca {
+    /// The cluster name in the CA's certificate. `certs init` includes this name, but other CAs may lack it.
+    pub cluster: Option<Name>,
+    pub subject: String,
+    pub issuer: Issuer<'static, KeyPair>,
+    pub until: WallMs,
+}
+
+/// A certificate and its key, in PEM.
+pub struct Pair {
+    pub cert: String,
+    pub key: String,
+    pub until: WallMs,
+}
+
+impl Ca {
+    pub fn read(dir: &Path) -> Result<Self, Error> {
+        let (cert_file, key_file) = (dir.join(CA_CERT), dir.join(CA_KEY));
+        let cert = read(&cert_file)?;
+        let unfit = |why: String| {
+            Error::new(
+                Kind::Usage,
+                format!("{}: {why}", cert_file.display()),
+                "name the CA's directory: --dir DIR",
+            )
+        };
+        let described = describe(&cert).map_err(|e| unfit(e.to_string()))?;
+        let described =
+            described.first().filter(|d| d.is_ca).ok_or_else(|| unfit("it is not a CA".to_owned()))?;
+        if days_left(described.until) < 0 {
+            return Err(Error::new(
+                Kind::Refused,
+                format!("{}: the CA expired on {}", cert_file.display(), described.until.rfc3339()),
+                "make a new one (vipctl certs init) and put both into every tls.ca while certificates are exchanged",
+            ));
+        }
+        let cluster =
+            described.uris.iter().find_map(|uri| uri.strip_prefix("spiffe://")?.parse::<Name>().ok());
+        let no_key = |why: String| {
+            let cause = format!("{} is not a usable key: {why}", key_file.display());
+            Error::new(Kind::Usage, cause, "put the key of ca.pem there")
+        };
+        let key = private_key(&read(&key_file)?).map_err(|e| no_key(format!("it {e}")))?;
+        let key = KeyPair::from_pem(&key.text).map_err(|e| no_key(e.to_string()))?;
+        // Use the file's first certificate, which is the one that was checked above.
+        let cert = certificates(&cert).map_err(|e| unfit(e.to_string()))?.swap_remove(0);
+        let issuer = Issuer::from_ca_cert_pem(&cert.text, key).map_err(|e| unfit(e.to_string()))?;
+        Ok(Self { cluster, subject: described.subject.clone(), issuer, until: described.until })
+    }
+
+    pub fn issue(&self, identity: &Identity, days: Option<u32>) -> Result<Pair, Error> {
+        let role = identity.role;
+        let days = days.unwrap_or(if role == Role::Member { u32::MAX } else { PERSON_DAYS });
+        let mut params = CertificateParams::default();
+        params.distinguished_name.remove(DnType::CommonName);
+        params.distinguished_name.push(DnType::CommonName, format!("{}/{}", role.label(), identity.name));
+        params.subject_alt_names =
+            vec![SanType::URI(identity.to_string().as_str().try_into().map_err(|e| failed(&e))?)];
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // Only members get ServerAuth. Otherwise an operator could impersonate a member to other operators.
+        params.extended_key_usages = match role {
+            Role::Member => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+            Role::Operator | Role::Viewer => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        };
+        params.use_authority_key_identifier_extension = true;
+        let until = valid_for(&mut params, days, self.until);
+        let key = KeyPair::generate().map_err(|e| failed(&e))?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(|e| failed(&e))?;
+        Ok(Pair { cert: certificate.pem(), key: key.serialize_pem(), until })
+    }
+
+    /// Returns the cluster name for new certificates, taken from the CA or from `asked`. Fails if the two conflict, or
+    /// if neither provides a name.
+    pub fn cluster_of(&self, dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+        let file = dir.join(CA_CERT);
+        match (&self.cluster, asked) {
+            (Some(named), Some(asked)) if named != asked => {
+                let cause = format!("{} is the CA of {named}, not of {asked}", file.display());
+                Err(Error::new(Kind::Refused, cause, "name the CA of that cluster: --dir DIR"))
+            }
+            (Some(cluster), _) | (None, Some(cluster)) => Ok(cluster.clone()),
+            (None, None) => {
+                let cause = format!("{} names no cluster", file.display());
+                Err(Error::new(Kind::Usage, cause, "add --cluster NAME, as in vipd.toml"))
+            }
+        }
+    }
+}
+
+/// Reads a PEM file in the CA's directory.
+pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    std::fs::read(path).map_err(|error| {
+        let cause = format!("cannot read {}: {error}", path.display());
+        Error::new(
+            Kind::Usage,
+            cause,
+            "name the directory of the CA: --dir DIR; a new CA (vipctl certs init) is for a new group",
+        )
+    })
+}

@@ -1,0 +1,195 @@
+//! `vipctl certs revoke`
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
+use serde::Serialize;
+use vipd_transport::tls::{Described, Revoked, describe, revoked};
+
+use super::files::{CRL, ISSUED, days_left, failed, moment};
+use super::issue::Ca;
+use crate::Output;
+use crate::error::{Error, Kind};
+use crate::{new_file, render};
+
+const ROLES: [&str; 3] = ["member", "operator", "viewer"];
+
+/// Revoke certificates: writes crl.pem, for tls.crl of every member
+///
+/// Name a holder to revoke all of that holder's certificates in the CA's directory. Earlier revocations stay in the
+/// list. Once a member has the list, it rejects revoked certificates, and within an hour it closes open connections
+/// that use them. A holder who still needs access needs a new certificate.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl certs revoke operator alice --dir edge
+  vipctl certs revoke member az-c --dir edge
+  vipctl certs revoke old/az-b.pem old/az-c.pem --dir pki")]
+pub struct Arguments {
+    /// A role (member, operator or viewer) and a name, or certificate files. If omitted, the list is only created or
+    /// re-signed
+    #[arg(value_name = "ROLE NAME | FILE")]
+    files: Vec<PathBuf>,
+    /// The directory with ca.pem and ca.key, where crl.pem is written
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
+}
+
+#[derive(Serialize)]
+struct List {
+    crl: PathBuf,
+    cluster: Option<String>,
+    revoked: Vec<String>,
+    certificates: usize,
+    warnings: Vec<String>,
+}
+
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+    let ca = Ca::read(&arguments.dir)?;
+    let path = arguments.dir.join(CRL);
+    let mut all = already(&path)?;
+    let known = issued_by(&ca, &arguments.dir);
+    let leaves = match &arguments.files[..] {
+        [role, name] if ROLES.iter().any(|known| role.as_os_str() == *known) && !role.is_file() => {
+            of_holder(&known, &format!("{} {}", role.display(), name.display()), &arguments.dir)?
+        }
+        files => files.iter().map(|file| of_file(&ca, file)).collect::<Result<_, _>>()?,
+    };
+    let is_listed = |all: &[Revoked], leaf: &Described| all.iter().any(|one| one.serial == leaf.serial_bytes);
+    for leaf in &leaves {
+        if !is_listed(&all, leaf) {
+            all.push(Revoked { serial: leaf.serial_bytes.clone(), at: vipd_runtime::clock::wall() });
+        }
+    }
+    let is_overlooked = |one: &&Described| {
+        !is_listed(&all, one) && days_left(one.until) >= 0 && leaves.iter().any(|leaf| leaf.uris == one.uris)
+    };
+    let overlooked: BTreeSet<String> = known.iter().filter(is_overlooked).filter_map(holder).collect();
+    let warning =
+        |holder| format!("{holder} has other certificates that stay valid: vipctl certs revoke {holder}");
+    let list = List {
+        crl: path,
+        cluster: ca.cluster.as_ref().map(ToString::to_string),
+        revoked: leaves.iter().map(|leaf| leaf.uris.first().unwrap_or(&leaf.subject).clone()).collect(),
+        certificates: all.len(),
+        warnings: overlooked.iter().map(warning).collect(),
+    };
+    write_list(&ca, &list.crl, all)?;
+    render::print(&if output == Output::Json {
+        render::json(&list)?
+    } else {
+        summary(&list, &arguments.dir)
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn summary(list: &List, dir: &Path) -> String {
+    let holders: BTreeSet<&String> = list.revoked.iter().collect();
+    let count = |who: &String| list.revoked.iter().filter(|other| *other == who).count();
+    let mut lines: Vec<String> =
+        holders.into_iter().map(|who| format!("revoked {} of {who}", count(who))).collect();
+    lines.extend(list.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.push(format!("certificates in {}: {}", list.crl.display(), list.certificates));
+    lines.push(if dir.join("setup.json").exists() {
+        format!("next: vipctl init --dir {}, and the steps that it prints", dir.display())
+    } else {
+        "next: copy the list to tls.crl of every member".to_owned()
+    });
+    lines.iter().map(|line| render::clean(line) + "\n").collect()
+}
+
+/// Returns the certificates issued by `ca`, without duplicates. Searches `dir` and its `issued/` subdirectory.
+fn issued_by(ca: &Ca, dir: &Path) -> Vec<Described> {
+    let entries =
+        [dir.to_owned(), dir.join(ISSUED)].into_iter().filter_map(|dir| dir.read_dir().ok()).flatten();
+    let paths = entries.flatten().map(|entry| entry.path());
+    let files = paths.filter(|path| path.extension().is_some_and(|end| end == "pem") && path.is_file());
+    let mut all: Vec<Described> = files.filter_map(|file| of_file(ca, &file).ok()).collect();
+    all.sort_by(|a, b| a.serial_bytes.cmp(&b.serial_bytes));
+    all.dedup_by(|a, b| a.serial_bytes == b.serial_bytes);
+    all
+}
+
+/// Returns the certificate's holder as `ROLE NAME`, the form that `vipctl certs revoke` accepts.
+fn holder(leaf: &Described) -> Option<String> {
+    let (_, path) = leaf.uris.first()?.strip_prefix("spiffe://")?.split_once('/')?;
+    Some(path.replace('/', " "))
+}
+
+fn of_holder(known: &[Described], wanted: &str, dir: &Path) -> Result<Vec<Described>, Error> {
+    let found: Vec<_> =
+        known.iter().filter(|leaf| holder(leaf).as_deref() == Some(wanted)).cloned().collect();
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    let holders: BTreeSet<String> = known.iter().filter_map(holder).collect();
+    let cause = format!("{} has no certificate of {wanted}", dir.display());
+    let next =
+        format!("name the certificate's file, or another holder: {}", Vec::from_iter(holders).join(", "));
+    Err(Error::new(Kind::Usage, cause, next))
+}
+
+fn of_file(ca: &Ca, file: &Path) -> Result<Described, Error> {
+    let unfit = |why: String| {
+        let cause = format!("{}: {why}", file.display());
+        Error::new(
+            Kind::Usage,
+            cause,
+            "name a role and a name, or the certificate's file as certs issue wrote it",
+        )
+    };
+    let pem = std::fs::read(file).map_err(|e| unfit(format!("it cannot be read: {e}")))?;
+    let described = describe(&pem).map_err(|e| unfit(e.to_string()))?;
+    let Some(leaf) = described.into_iter().find(|certificate| !certificate.is_ca) else {
+        let cause =
+            format!("{} is a CA's certificate, which a revocation list cannot revoke", file.display());
+        let next = "make a new CA (vipctl certs init), issue new certificates, and remove the old CA from every tls.ca";
+        return Err(Error::new(Kind::Usage, cause, next));
+    };
+    if leaf.issuer != ca.subject {
+        return Err(unfit(format!("it was issued by {}, not by the CA {}", leaf.issuer, ca.subject)));
+    }
+    Ok(leaf)
+}
+
+fn entry(one: Revoked) -> RevokedCertParams {
+    RevokedCertParams {
+        serial_number: SerialNumber::from(one.serial),
+        revocation_time: moment(one.at),
+        reason_code: None,
+        invalidity_date: None,
+    }
+}
+
+/// Reads the existing entries of the revocation list at `path`. An unreadable list is an error, because overwriting it
+/// would lose revocations.
+fn already(path: &Path) -> Result<Vec<Revoked>, Error> {
+    let refused = |why: String, next| Error::new(Kind::Refused, format!("{}: {why}", path.display()), next);
+    let broken = "restore the list from a backup: without it, members would accept its certificates again; move the file away \
+                  only if it never was a revocation list";
+    match std::fs::read(path) {
+        Ok(pem) => revoked(&pem).map_err(|error| refused(error.to_string(), broken)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(refused(error.to_string(), "let this user read the file; do not move it away")),
+    }
+}
+
+/// Signs a new revocation list and writes it to `path`, replacing the old list. The list expires with the CA.
+pub fn write_list(ca: &Ca, path: &Path, all: Vec<Revoked>) -> Result<(), Error> {
+    let now = vipd_runtime::clock::wall();
+    let list = CertificateRevocationListParams {
+        this_update: moment(now),
+        next_update: moment(ca.until),
+        // Use the current time, because CRL numbers must increase monotonically (RFC 5280, section 5.2.3).
+        crl_number: SerialNumber::from(now.0),
+        issuing_distribution_point: None,
+        revoked_certs: all.into_iter().map(entry).collect(),
+        key_identifier_method: KeyIdMethod::Sha256,
+    };
+    let list = list.signed_by(&ca.issuer).and_then(|list| list.pem()).map_err(|e| failed(&e))?;
+    new_file::replace(path, list.as_bytes(), 0o644, None)
+}

@@ -1,0 +1,68 @@
+//! `vipctl drain`
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use vipd_api::proto::OrderRequest;
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::order::{self, Order};
+use crate::{Output, duration, idle, render};
+
+/// Keep a member from owning the VIP, until undrain
+///
+/// An owner hands over first, and the command returns when the route has moved. It is refused (exit 4) if no other
+/// member may own the VIP, or while the group is paused. A drained member still votes. The deadline is --timeout plus
+/// --wait. With zonal routing the member's route tables and Elastic IPs go to the others, and return after undrain.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl drain az-a
+  vipctl drain az-a --until-idle && systemctl restart haproxy && vipctl undrain az-a")]
+pub struct Arguments {
+    /// The member, as vipctl status names it
+    #[arg(value_name = "NAME")]
+    member: String,
+    /// How long the route may take to move: 500ms, 10s, 2m
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
+    wait: Duration,
+    /// Hand over even if the group is paused
+    #[arg(long)]
+    force: bool,
+    /// Then wait until the member serves no connection any more, and show how many are left
+    ///
+    /// After a planned move the former owner keeps serving its connections for up to relay.limit_s, and then resets any
+    /// that remain. With zonal routing there is no time limit. The command also waits until client packets stop
+    /// following the old routes to the member.
+    #[arg(long)]
+    until_idle: bool,
+}
+
+pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+    let Arguments { member, wait, force, until_idle } = arguments;
+    let words = format!("{member} is drained: it owns nothing until vipctl undrain {member}");
+    let order = Order::Drain.into();
+    let request = OrderRequest { order, member: member.clone(), force, ..OrderRequest::default() };
+    if !until_idle {
+        return order::give(client, output, request, Some(wait), &words).await;
+    }
+    let orders = order::ask(client, request, Some(wait)).await?;
+    // Print text now, but JSON only after the wait. JSON output must be a single value, and that value is an error if
+    // the wait fails.
+    if output == Output::Table {
+        order::show(output, &orders, &words)?;
+    }
+    let rest = idle::wait(client, &member).await?;
+    let words = format!("{member} serves no connection any more{rest}");
+    if output == Output::Table {
+        render::print(&format!("{words}\n"))?;
+    } else {
+        if !rest.is_empty() {
+            render::complain(&format!("warning: {}\n", render::clean(&words)));
+        }
+        order::show(output, &orders, &words)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

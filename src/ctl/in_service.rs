@@ -1,0 +1,126 @@
+//! `vipctl in-service`
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+use vipd_api::proto::{Member, Status};
+use vipd_api::words::HealthState;
+
+use crate::client::{Client, Session};
+use crate::error::{Error, Kind};
+use crate::render::{self, clean};
+use crate::{Output, duration};
+
+/// Succeed once the asked member votes, has caught up, can serve the VIP and could start again
+///
+/// Run it after replacing or upgrading a host, before you move on to the next host. Until it succeeds, the group must
+/// not lose another member. If the member is not in service, the command prints the reason and exits 4. /in-service on
+/// the metrics port gives the same result.
+#[derive(Args, Default)]
+#[command(after_help = "\
+Examples:
+  vipctl in-service
+  vipctl in-service --wait 5m && aws autoscaling complete-lifecycle-action ...
+  vipctl in-service --all --wait 5m")]
+pub struct Arguments {
+    /// Every member of the group
+    #[arg(long)]
+    pub all: bool,
+    /// Ask only whether the member votes, even if it cannot serve
+    #[arg(long)]
+    pub votes: bool,
+    /// How long to keep retrying, including the time for vipd to start: 500ms, 30s, 5m
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    pub wait: Option<Duration>,
+}
+
+#[derive(Serialize)]
+struct Page {
+    in_service: Vec<String>,
+}
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+    let until = Instant::now() + arguments.wait.unwrap_or_default();
+    let in_service = loop {
+        match ask(client, arguments).await {
+            Ok(names) => break names,
+            Err(error) if Instant::now() + POLL_INTERVAL > until => return Err(error),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    };
+    match output {
+        Output::Table => render::print(&format!("in service: {}\n", clean(&in_service.join(", "))))?,
+        Output::Json => render::print(&render::json(&Page { in_service })?)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Checks that the members selected by `arguments` are in service, and returns their names. Fails if any of them is
+/// not.
+pub async fn ask(client: &Client, arguments: &Arguments) -> Result<Vec<String>, Error> {
+    let all = arguments.all;
+    let deadline = client.deadline();
+    let mut session = client.connect_to_first(deadline).await?;
+    let status = if all { session.status(deadline).await? } else { own_view(&mut session, deadline).await? };
+    let asked = |m: &&Member| all || m.name == status.seen_by;
+    let members: Vec<&Member> = status.members.iter().filter(asked).collect();
+    let lacks = |member| if arguments.votes { lacks_a_vote(member, &status) } else { lacks(member) };
+    let lacking: Vec<String> =
+        members.iter().filter_map(|m| Some(format!("{}: {}", m.name, lacks(m)?))).collect();
+    if members.is_empty() || !lacking.is_empty() {
+        let cause = format!("not in service: {}", lacking.join("; "));
+        let next =
+            "wait for it with --wait 5m before you replace or upgrade another host; vipctl status shows more";
+        return Err(Error::new(Kind::Refused, cause, next));
+    }
+    Ok(members.into_iter().map(|m| m.name.clone()).collect())
+}
+
+/// Returns the member's local status. If the member has no status yet, the error explains why.
+pub async fn own_view(session: &mut Session, deadline: Instant) -> Result<Status, Error> {
+    if let Some(status) = session.local.take() {
+        return Ok(status);
+    }
+    session.status(deadline).await.map_err(|error| match error.kind {
+        // Here `NoQuorum` means that the member has not joined a group yet.
+        Kind::NoQuorum => Error { kind: Kind::Refused, cause: format!("not in service: {error}"), ..error },
+        _ => error,
+    })
+}
+
+fn lacks(member: &Member) -> Option<String> {
+    if !member.reachable {
+        return Some("it does not answer".to_owned());
+    }
+    match &member.not_in_service {
+        Some(why) => Some(why.clone()).filter(|why| !why.is_empty()),
+        None => lacks_by_its_report(member),
+    }
+}
+
+fn lacks_a_vote(member: &Member, status: &Status) -> Option<String> {
+    let votes = member.reachable && member.voter && !member.quarantined && status.has_quorum();
+    (!votes).then(|| lacks(member).unwrap_or_else(|| "it hears no majority".to_owned()))
+}
+
+/// Infers why a member is not in service from its other status fields. This is for vipd versions that do not report
+/// `not_in_service`.
+fn lacks_by_its_report(member: &Member) -> Option<String> {
+    if !member.voter {
+        Some("it does not vote yet".to_owned())
+    } else if member.quarantined {
+        Some("it has just started, and votes in a moment".to_owned())
+    } else if member.witness {
+        None
+    } else if member.health() != HealthState::Healthy {
+        Some(format!("its health is {}: {}", member.health, member.health_reason))
+    } else {
+        let why = [&member.not_eligible, &member.cloud_error].into_iter().find(|why| !why.is_empty());
+        why.cloned()
+    }
+}

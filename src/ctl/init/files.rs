@@ -1,0 +1,122 @@
+//! Writes the files in a group's directory.
+//!
+//! | file | made |
+//! |---|---|
+//! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too |
+//! | `group.toml` | once. The operator edits it, and options add to it |
+//! | `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `operator.pem`, `operator.key`, `setup.json`, `state/` | by each run |
+//! | `issued/` | by each run, and kept, because revoking a certificate needs its file |
+//! | `aws.added` | by `aws.sh` |
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use vipd_config::bundle::Bundle;
+use vipd_model::{Name, WallMs};
+use vipd_transport::tls::{Identity, Role, describe, revoked};
+
+use super::history::{History, SETUP};
+use super::setup::Setup;
+use super::{DEFAULT_CLUSTER, description, script};
+use crate::certs::files::{CA_CERT, CRL, ISSUED};
+use crate::certs::issue::{self, Ca, Pair};
+use crate::certs::{init, revoke};
+use crate::error::{Error, Kind};
+use crate::new_file::replace;
+
+/// Returns the group's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
+pub fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
+    if has_ca(dir) {
+        return Ca::read(dir)?.cluster_of(dir, asked);
+    }
+    if dir.join(SETUP).exists() {
+        let cause = format!("{} has a group, but not its CA", dir.display());
+        return Err(Error::new(
+            Kind::Refused,
+            cause,
+            "put ca.pem and ca.key back; for a new group, name another --dir",
+        ));
+    }
+    name(asked.map_or(DEFAULT_CLUSTER, Name::as_str))
+}
+
+pub fn has_ca(dir: &Path) -> bool {
+    dir.join(CA_CERT).exists()
+}
+
+/// Writes the group's files, except for the run history, which `History::write` saves. `description` is the text of
+/// `group.toml`.
+pub fn write(
+    dir: &Path,
+    setup: &Setup,
+    description: &str,
+    history: &History,
+    owner: Option<&Name>,
+) -> Result<(), Error> {
+    let group = &setup.group;
+    if !has_ca(dir) {
+        init::create(dir, &group.cluster, init::CA_DAYS)?;
+    }
+    let ca = Ca::read(dir)?;
+    if !dir.join(CRL).exists() {
+        revoke::write_list(&ca, &dir.join(CRL), Vec::new())?;
+    }
+    let text_of =
+        |file| issue::read(&dir.join(file)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let put = |file: &str, text: &str, mode| replace(&dir.join(file), text.as_bytes(), mode, None);
+    let issue = |role: Role, name: &Name| -> Result<Pair, Error> {
+        let identity = Identity { cluster: group.cluster.clone(), role, name: name.clone() };
+        let pair = ca.issue(&identity, None)?;
+        issue::keep_copy(dir, &identity, &pair).map(|()| pair)
+    };
+    // Resolve symlinks first. `group.toml` may be a link into a repository, and must not be replaced by a regular file.
+    let path = dir.join(description::FILE);
+    let path = path.canonicalize().unwrap_or(path);
+    if std::fs::read_to_string(&path).ok().as_deref() != Some(description) {
+        replace(&path, description.as_bytes(), 0o644, None)?;
+    }
+    let earlier = history.earlier();
+    let first = history.first.as_ref().filter(|first| *first != group);
+    for host in &group.hosts {
+        let Pair { cert, key, .. } = issue(Role::Member, &host.name)?;
+        let earlier = first.filter(|first| first.host(&host.name).is_some()).cloned();
+        let (member, group) = (host.name.clone(), group.clone());
+        let bundle = Bundle { member, group, earlier, ca: text_of(CA_CERT)?, crl: text_of(CRL)?, cert, key };
+        put(&format!("{}.bundle", host.name), &bundle.write().map_err(|error| bug(&error))?, 0o600)?;
+    }
+    for host in
+        earlier.iter().flat_map(|setup| &setup.group.hosts).filter(|host| group.host(&host.name).is_none())
+    {
+        // Ignore errors, because an earlier run may already have deleted the bundle.
+        let _ = std::fs::remove_file(dir.join(format!("{}.bundle", host.name)));
+    }
+    if group.has_admin_port {
+        let pair = issue(Role::Operator, &name("admin")?)?;
+        put("operator.key", &pair.key, 0o600)?;
+        put("operator.pem", &pair.cert, 0o644)?;
+    }
+    put("aws-undo.sh", &script::undo(setup), 0o755)?;
+    put("aws.sh", &script::prepare(setup, &earlier, owner)?, 0o755)
+}
+
+/// Returns the time of the latest certificate revocation for each member.
+pub fn revocations(dir: &Path) -> BTreeMap<Name, WallMs> {
+    let list = revoked(&std::fs::read(dir.join(CRL)).unwrap_or_default()).unwrap_or_default();
+    let revocation = |path: &Path| {
+        let leaf = describe(&std::fs::read(path).ok()?).ok()?.into_iter().next()?;
+        let member = leaf.uris.first()?.rsplit_once("/member/")?.1.parse().ok()?;
+        Some((member, list.iter().find(|one| one.serial == leaf.serial_bytes)?.at))
+    };
+    let issued = dir.join(ISSUED).read_dir().into_iter().flatten().flatten();
+    let mut all: Vec<(Name, WallMs)> = issued.filter_map(|file| revocation(&file.path())).collect();
+    all.sort();
+    all.into_iter().collect()
+}
+
+fn name(text: &str) -> Result<Name, Error> {
+    text.parse().map_err(|error| bug(&error))
+}
+
+pub fn bug(error: &dyn std::error::Error) -> Error {
+    Error::new(Kind::Failed, error.to_string(), "report this, it is a bug of vipctl")
+}

@@ -1,0 +1,246 @@
+//! Evaluates the hosts' security groups, including the rules that `aws.sh` will add. It checks whether the groups track
+//! client connections, and whether they allow forwarding.
+//!
+//! AWS tracks a connection unless two rules exist: an inbound rule that opens its port to all addresses, and an
+//! outbound rule that opens all ports to all addresses (Amazon EC2 User Guide, "Security group connection tracking").
+//! These rules widen access, so this module only suggests them to the operator.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use serde::Serialize;
+use vipd_model::Name;
+
+use super::discovery::{Interface, Vpc};
+use super::rules::{Allowed, Protocol, SecurityGroup};
+use super::setup::{Cidr, Setup};
+use super::shell_word;
+
+const ALL_PORTS: RangeInclusive<u16> = 0..=u16::MAX;
+
+/// The source ports of clients. A NAT gateway uses this whole range.
+const CLIENT_PORTS: RangeInclusive<u16> = 1024..=u16::MAX;
+
+const RISK: &str = "so open connections may hang when the VIP moves. Test a move with vipctl drill, and see \
+                    docs/FORWARDING.md, \"Security groups\"";
+
+#[derive(Serialize)]
+pub struct Review {
+    /// Whether the security groups track client connections. `None` if their rules or the service ports are unknown.
+    pub tracks_clients: Option<bool>,
+    /// Whether the outbound rules allow forwarding. `None` if the rules are unknown.
+    pub allows_forwarding: Option<bool>,
+    pub offer: Option<Offer>,
+    #[serde(skip)]
+    pub warnings: Vec<String>,
+}
+
+/// Suggested commands with which the operator can turn off connection tracking.
+#[derive(Serialize)]
+pub struct Offer {
+    /// A warning about the network access that `commands` would allow.
+    pub caution: String,
+    pub commands: Vec<String>,
+}
+
+/// A host with HAProxy, and its security groups.
+struct Server<'a> {
+    name: &'a Name,
+    interface: &'a Interface,
+    groups: Vec<&'a SecurityGroup>,
+}
+
+/// Fetches and evaluates the security groups. If the VPC was not looked up, `vpc` is an `Err` with the reason. `init`
+/// is the command line for rerunning `vipctl init` on this group.
+pub fn review(setup: &Setup, vpc: Result<&Vpc, String>, init: &str) -> Review {
+    let read = vpc.and_then(|vpc| {
+        let groups = vpc.security_groups().map_err(|error| error.to_string())?;
+        Ok(judge(setup, &servers(setup, vpc, &groups)?, init))
+    });
+    read.unwrap_or_else(|why| without_rules(setup, &why, init))
+}
+
+fn servers<'a>(setup: &'a Setup, vpc: &'a Vpc, all: &'a [SecurityGroup]) -> Result<Vec<Server<'a>>, String> {
+    let mut servers = Vec::new();
+    for host in setup.group.hosts.iter().filter(|host| !host.is_witness) {
+        let unknown = || format!("EC2 does not show those of {}", host.name);
+        let interface =
+            vpc.interface(host.address).filter(|found| !found.groups.is_empty()).ok_or_else(unknown)?;
+        let groups =
+            interface.groups.iter().map(|own| all.iter().find(|group| group.group_id == own.group_id));
+        let groups = groups.collect::<Option<_>>().ok_or_else(unknown)?;
+        servers.push(Server { name: &host.name, interface, groups });
+    }
+    Ok(servers)
+}
+
+fn judge(setup: &Setup, servers: &[Server<'_>], init: &str) -> Review {
+    let mut warnings = Vec::new();
+    let (mut tracking, mut closed_inbound, mut closed_outbound) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for everywhere in everywhere_by_family(setup) {
+        for server in servers {
+            if !server.admits_everywhere(setup, everywhere) {
+                tracking.insert(server.name);
+                closed_inbound.insert(everywhere);
+            }
+            if !server.outbound(Protocol::Tcp, ALL_PORTS).names(everywhere) {
+                tracking.insert(server.name);
+                closed_outbound.extend(server.groups.first().map(|group| (&group.group_id, everywhere)));
+            }
+        }
+    }
+    let tracks_clients = if tracking.is_empty() && setup.ports.is_empty() {
+        warnings.push(format!(
+            "without --port, vipctl cannot read the clients' rule. The security groups may track their connections, {RISK}"
+        ));
+        None
+    } else {
+        Some(!tracking.is_empty())
+    };
+    let offer = (!tracking.is_empty()).then(|| {
+        warnings.push(format!(
+            "the security groups of {} track the clients' connections, {RISK}",
+            list(&tracking)
+        ));
+        let outbound =
+            closed_outbound.iter().map(|(group, everywhere)| open_outbound(setup, group, *everywhere));
+        Offer {
+            caution: caution(setup, servers, &closed_inbound, !closed_outbound.is_empty()),
+            commands: open_inbound(init, &closed_inbound).into_iter().chain(outbound).collect(),
+        }
+    });
+    let obstacles = forwarding_obstacles(setup, servers);
+    let allows_forwarding = Some(obstacles.is_empty());
+    warnings.extend(obstacles);
+    Review { tracks_clients, allows_forwarding, offer, warnings }
+}
+
+/// The fallback for when the security groups could not be read. It evaluates only the rules that `aws.sh` adds.
+fn without_rules(setup: &Setup, why: &str, init: &str) -> Review {
+    let mut closed = everywhere_by_family(setup);
+    closed.retain(|everywhere| !setup.clients.contains(&Cidr(*everywhere)));
+    let warning = format!(
+        "the security groups were not read: {why}. Check that their outbound rules allow all traffic, or forwarding may \
+         fail. The groups {} track the clients' connections, {RISK}",
+        if closed.is_empty() { "may" } else { "probably" }
+    );
+    let offer = open_inbound(init, &closed).filter(|_| !setup.ports.is_empty()).map(|command| Offer {
+        caution: "every network with a route to the hosts then reaches the service's ports, and so does the internet if a \
+                  host has a public address"
+            .to_owned(),
+        commands: vec![command],
+    });
+    Review { tracks_clients: None, allows_forwarding: None, offer, warnings: vec![warning] }
+}
+
+/// Returns a warning for each kind of forwarded traffic that is blocked by the outbound rules.
+fn forwarding_obstacles(setup: &Setup, servers: &[Server<'_>]) -> Vec<String> {
+    let families = everywhere_by_family(setup);
+    let clients = setup.clients.iter().map(|cidr| cidr.0);
+    let clients: Vec<IpNet> = clients.filter(|net| families.iter().any(|all| all.contains(net))).collect();
+    let (mut silent, mut unanswered, mut without_tunnel) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for server in servers {
+        let responses = server.outbound(Protocol::Tcp, CLIENT_PORTS);
+        for client in clients.iter().filter(|client| !responses.covers(**client)) {
+            silent.insert(server.name);
+            unanswered.insert(client);
+        }
+        let mut others = servers.iter().filter(|other| other.name != server.name);
+        if !others.all(|other| server.has_tunnel_to(other, setup.group.peer_port())) {
+            without_tunnel.insert(server.name);
+        }
+    }
+    let mut warnings = Vec::new();
+    if !silent.is_empty() {
+        warnings.push(format!(
+            "forwarded clients get no response from {}: add an outbound rule for TCP {}-{} to {}",
+            list(&silent),
+            CLIENT_PORTS.start(),
+            CLIENT_PORTS.end(),
+            list(&unanswered)
+        ));
+    }
+    if !without_tunnel.is_empty() {
+        warnings.push(format!(
+            "{} cannot forward, so moves reset open connections: add an outbound rule for UDP {} to the other members",
+            list(&without_tunnel),
+            setup.group.peer_port()
+        ));
+    }
+    warnings
+}
+
+impl Server<'_> {
+    /// Returns true if all service ports will be open to `everywhere`, which is `0.0.0.0/0` or `::/0`. Considers both
+    /// the existing rules and the rules that `aws.sh` adds.
+    fn admits_everywhere(&self, setup: &Setup, everywhere: IpNet) -> bool {
+        let is_open = |port: &u16| {
+            let rules = self.groups.iter().flat_map(|group| &group.inbound);
+            Allowed::by(rules, Protocol::Tcp, *port..=*port).names(everywhere)
+        };
+        setup.clients.contains(&Cidr(everywhere)) || setup.ports.iter().all(is_open)
+    }
+
+    fn outbound(&self, protocol: Protocol, ports: RangeInclusive<u16>) -> Allowed<'_> {
+        Allowed::by(self.groups.iter().flat_map(|group| &group.outbound), protocol, ports)
+    }
+
+    fn has_tunnel_to(&self, other: &Self, port: u16) -> bool {
+        let allowed = self.outbound(Protocol::Udp, port..=port);
+        allowed.includes_host(other.interface.private_ip_address.into(), &other.interface.groups)
+    }
+}
+
+/// Returns `0.0.0.0/0` if the group has an IPv4 VIP, and `::/0` if it has an IPv6 VIP.
+fn everywhere_by_family(setup: &Setup) -> BTreeSet<IpNet> {
+    let all = [IpNet::from(Ipv4Net::default()), IpNet::from(Ipv6Net::default())];
+    all.into_iter().filter(|all| setup.group.vips.iter().any(|vip| all.contains(&vip.ip()))).collect()
+}
+
+fn open_inbound(init: &str, networks: &BTreeSet<IpNet>) -> Option<String> {
+    let options: Vec<String> = networks.iter().map(|network| format!("--clients {network}")).collect();
+    (!options.is_empty()).then(|| format!("{init} {}", options.join(" ")))
+}
+
+fn open_outbound(setup: &Setup, group: &str, everywhere: IpNet) -> String {
+    let ranges = match everywhere {
+        IpNet::V4(_) => format!("IpRanges=[{{CidrIp={everywhere}}}]"),
+        IpNet::V6(_) => format!("Ipv6Ranges=[{{CidrIpv6={everywhere}}}]"),
+    };
+    let options = setup.cli().options();
+    format!(
+        "aws ec2 authorize-security-group-egress{} --group-id {} --ip-permissions 'IpProtocol=-1,{ranges}'",
+        options.iter().map(|word| format!(" {}", shell_word(word))).collect::<String>(),
+        shell_word(group)
+    )
+}
+
+/// Describes the access that the suggested rules would allow. `inbound` holds the networks that would gain access to
+/// the service ports.
+fn caution(setup: &Setup, servers: &[Server<'_>], inbound: &BTreeSet<IpNet>, opens_outbound: bool) -> String {
+    let is_exposed = |server: &&Server<'_>| {
+        inbound.iter().any(|everywhere| match everywhere {
+            IpNet::V4(_) => server.interface.has_public_ipv4() || !setup.group.elastic_ips.is_empty(),
+            IpNet::V6(_) => server.interface.has_ipv6(),
+        })
+    };
+    let exposed: BTreeSet<&Name> = servers.iter().filter(is_exposed).map(|server| server.name).collect();
+    let who = if exposed.is_empty() {
+        "every network with a route to the VPC".to_owned()
+    } else {
+        format!("the internet, through the public addresses of {},", list(&exposed))
+    };
+    let inbound = (!inbound.is_empty()).then(|| {
+        format!("{who} then reaches the service's ports of every instance in these groups, unless a network ACL stops it")
+    });
+    let outbound =
+        opens_outbound.then(|| "every instance in these groups may then connect to any address".to_owned());
+    Vec::from_iter(inbound.into_iter().chain(outbound)).join("; ")
+}
+
+fn list(values: &BTreeSet<impl ToString>) -> String {
+    values.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

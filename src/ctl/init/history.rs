@@ -1,0 +1,155 @@
+//! The record of earlier `init` runs. The current run compares it with the new configuration to plan the operator's
+//! steps.
+//!
+//! `init` can tell whether `aws.sh` has run, because the script deletes `state/pending.json`. `aws.sh --prune` also
+//! deletes `state/unpruned.json`. `init` cannot query the hosts, so it only prints reminders for all other steps.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use vipd_config::bundle::{Bundle, Group, Host};
+
+use super::setup::{Setup, add};
+use super::step::Step;
+use super::{files, script};
+use crate::certs::files::{CRL, make_dir};
+use crate::error::{Error, Kind};
+use crate::new_file::replace;
+use crate::render;
+
+/// The file in which version 0.3 stores the group's configuration. Each `init` run still writes this file, and picks up
+/// any manual edits to it.
+pub const SETUP: &str = "setup.json";
+const FIRST: &str = "state/first.json";
+const LAST: &str = "state/last.json";
+const PENDING: &str = "state/pending.json";
+const UNPRUNED: &str = "state/unpruned.json";
+
+/// The record of one `init` run, including the configuration that it wrote to the bundles.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Run {
+    pub setup: Setup,
+    /// The checksum of the revocation list.
+    pub crl: u32,
+    /// The operator's steps for rolling out this configuration. Some may be unfinished.
+    #[serde(default)]
+    steps: Vec<Step>,
+}
+
+impl Run {
+    pub fn new(dir: &Path, setup: Setup) -> Self {
+        let crl = crc32fast::hash(&std::fs::read(dir.join(CRL)).unwrap_or_default());
+        Self { setup, crl, steps: Vec::new() }
+    }
+
+    pub fn repeats(&self, earlier: &Self) -> bool {
+        (&self.setup, self.crl) == (&earlier.setup, earlier.crl)
+    }
+}
+
+pub struct History {
+    pub setup_json: Option<Setup>,
+    /// The group's oldest known configuration. `vipctl install` uses it as the baseline for detecting local edits if a
+    /// host has no `vipd.toml.installed`. Version 0.3 does not write that file.
+    pub first: Option<Group>,
+    pub last: Option<Run>,
+    /// The latest run that the operator appears to have started rolling out.
+    pub done: Option<Run>,
+    /// Earlier configurations whose resources remain in AWS until `aws.sh --prune` has run.
+    pub unpruned: Vec<Setup>,
+    /// True if `aws.added` exists, which shows that `aws.sh` has run. Runs of the version 0.3 script are not detected,
+    /// because it does not write that file.
+    pub has_run_script: bool,
+    /// Whether `init` is adopting a running group. This is assumed if the first run finds an existing CA from
+    /// `vipctl certs`.
+    pub is_adopted: bool,
+}
+
+impl History {
+    pub fn read(dir: &Path) -> Result<Self, Error> {
+        let setup_json: Option<Setup> = read(&dir.join(SETUP), "correct the file")?;
+        let next = "delete the file, and use --dry-run to see what each host lacks";
+        let last = read(&dir.join(LAST), next)?.or_else(|| Some(from_bundles(dir, setup_json.as_ref()?)));
+        let mut done: Option<Run> = read(&dir.join(PENDING), next)?.unwrap_or_else(|| last.clone());
+        let first = read(&dir.join(FIRST), next)?.or_else(|| Some(done.as_ref()?.setup.group.clone()));
+        let unpruned: Vec<Setup> = read(&dir.join(UNPRUNED), next)?.unwrap_or_default();
+        // Pruning is the last step, so if it has run, all steps are complete.
+        if let Some(done) =
+            done.as_mut().filter(|done| done.steps.contains(&Step::Prune) && unpruned.is_empty())
+        {
+            done.steps.clear();
+        }
+        let (has_run_script, is_adopted) =
+            (dir.join("aws.added").exists(), last.is_none() && files::has_ca(dir));
+        Ok(Self { setup_json, first, last, done, unpruned, has_run_script, is_adopted })
+    }
+
+    /// Returns the earlier configurations that may still be installed on a host.
+    pub fn earlier(&self) -> Vec<&Setup> {
+        self.last.iter().chain(&self.done).map(|run| &run.setup).chain(&self.unpruned).collect()
+    }
+
+    /// Returns the steps from earlier runs that must be complete before `next`. The operator may already have done
+    /// them.
+    pub fn reminders(&self, next: &[Step]) -> Vec<Step> {
+        let steps = self.done.iter().flat_map(|done| &done.steps);
+        steps.filter(|step| step.is_needed_besides(next)).cloned().collect()
+    }
+
+    /// Records this run and its steps. Earlier steps are kept as reminders if they are known to be unfinished, or if
+    /// this run changes nothing.
+    pub fn write(&self, dir: &Path, run: &Run, next: &[Step]) -> Result<(), Error> {
+        let keeps =
+            self.done.as_ref().is_some_and(|done| done.steps.contains(&Step::Prune) || run.repeats(done));
+        let mut steps = if keeps { self.reminders(next) } else { Vec::new() };
+        steps.extend_from_slice(next);
+        let mut unpruned = self.unpruned.clone();
+        add(&mut unpruned, self.done.as_ref().map(|done| done.setup.clone()).as_slice());
+        unpruned.retain(|setup| !script::covers(&run.setup, setup));
+
+        make_dir(&dir.join("state"))?;
+        write(&dir.join(FIRST), self.first.as_ref())?;
+        write(&dir.join(UNPRUNED), (!unpruned.is_empty()).then_some(unpruned))?;
+        write(&dir.join(PENDING), next.iter().any(Step::runs_script).then_some(&self.done))?;
+        write(&dir.join(LAST), Some(Run { steps, ..run.clone() }))?;
+        write(&dir.join(SETUP), Some(&run.setup))
+    }
+}
+
+/// Reconstructs the record of the last run, for a directory written by version 0.3. The group is read from a bundle,
+/// because the operator may have edited `setup.json` since that run.
+fn from_bundles(dir: &Path, setup: &Setup) -> Run {
+    let bundle =
+        |host: &Host| Bundle::read(&std::fs::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok();
+    match setup.group.hosts.iter().find_map(bundle) {
+        Some(Bundle { group, crl, .. }) => Run {
+            setup: Setup { group, ..setup.clone() },
+            crl: crc32fast::hash(crl.as_bytes()),
+            steps: Vec::new(),
+        },
+        None => Run::new(dir, setup.clone()),
+    }
+}
+
+fn read<T: DeserializeOwned>(path: &Path, next: &str) -> Result<Option<T>, Error> {
+    let unusable = |why: String| Error::new(Kind::Usage, format!("{}: {why}", path.display()), next);
+    match std::fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(unusable(error.to_string())),
+        Ok(text) => serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .map(Some)
+            .map_err(|error| unusable(error.to_string())),
+    }
+}
+
+/// Writes `value` to `path` as JSON. Deletes the file if `value` is `None`.
+fn write(path: &Path, value: Option<impl Serialize>) -> Result<(), Error> {
+    let Some(value) = value else {
+        // Ignore the error, because the file usually does not exist.
+        let _ = std::fs::remove_file(path);
+        return Ok(());
+    };
+    replace(path, render::json(&value)?.as_bytes(), 0o644, None)
+}

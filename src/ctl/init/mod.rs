@@ -1,0 +1,357 @@
+//! `vipctl init` generates all the files that a group needs. It runs on the operator's machine.
+//!
+//! ```text
+//!   group.toml, arguments, EC2 --setup--> Setup --files--> CA, bundles, aws.sh
+//!                                           |
+//!                earlier runs --history--> steps
+//! ```
+
+mod description;
+mod discovery;
+mod elastic;
+mod files;
+mod groups;
+mod history;
+mod rules;
+mod script;
+mod setup;
+mod step;
+mod steps;
+mod zonal;
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Serialize;
+use vipd_config::KeyChange;
+use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
+
+use self::description::Description;
+use self::discovery::Vpc;
+use self::groups::Review;
+use self::history::{History, Run};
+use self::setup::{Cidr, Completed, HostArgument, Setup};
+use self::step::Step;
+use self::steps::Planner;
+use crate::error::{Error, Kind};
+use crate::{Output, certs, iam_policy, render};
+
+/// Prepare or change a group: a CA, a bundle for each host, and a script for AWS
+///
+/// Run it on your own machine, not on a member. It changes nothing in AWS. With the AWS CLI and credentials it finds
+/// the hosts' zones and the VPC's route tables, proposes a VIP, and checks the security groups. It writes the result to
+/// group.toml. To change the group, edit that file or name further values, and run it again: it prints the steps that
+/// are needed. If nothing has changed, the steps renew the certificates.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 80 --port 443
+  vipctl init 10.0.1.10 10.0.2.10 10.0.3.10 --port 443 --elastic-ip eipalloc-0a1b2c3d --clients 0.0.0.0/0
+  vipctl init lb-1=10.0.1.10 lb-2=10.0.2.10 --witness 10.0.3.10 --vip 192.168.77.10 --route-table rtb-0a")]
+pub struct Arguments {
+    /// The hosts with HAProxy, by private IPv4 address or instance id. Without a name, a member is named after its zone
+    #[arg(value_name = "[NAME=]ADDRESS")]
+    hosts: Vec<HostArgument>,
+    /// A host that only votes. Two hosts with HAProxy need one
+    #[arg(long = "witness", value_name = "[NAME=]ADDRESS")]
+    witnesses: Vec<HostArgument>,
+    /// The VIP, outside the VPC's CIDRs [default: an address that no route table has]
+    #[arg(long = "vip", value_name = "ADDRESS", value_parser = vip)]
+    vips: Vec<Vip>,
+    /// A route table of the clients [default: all of the VPC's tables that are in use by subnets]
+    #[arg(long = "route-table", value_name = "ID")]
+    route_tables: Vec<RouteTableId>,
+    /// An Elastic IP for clients on the internet. Without --vip and --route-table the group has only Elastic IPs
+    #[arg(long = "elastic-ip", value_name = "ALLOCATION_ID")]
+    elastic_ips: Vec<AllocationId>,
+    /// single: one member serves all clients. zonal: each zone's member serves that zone [default: as before, or single]
+    #[arg(long, value_name = "MODE", value_parser = routing)]
+    routing: Option<Routing>,
+    /// A port of HAProxy that the script opens for the clients
+    #[arg(long = "port", value_name = "PORT", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    ports: Vec<u16>,
+    /// Where the clients are; 0.0.0.0/0 is the internet [default for a VIP: the VPC's CIDRs]
+    #[arg(long, value_name = "CIDR")]
+    clients: Vec<Cidr>,
+    /// A network from which operators run vipctl, for example for a drill. Also issues an operator's certificate
+    #[arg(long, value_name = "CIDR")]
+    operators: Vec<Cidr>,
+    /// The VPC, if several have hosts with these addresses
+    #[arg(long, value_name = "ID", value_parser = vpc)]
+    vpc: Option<String>,
+    /// The hosts' region [default: as before, or that of the AWS CLI]
+    #[arg(long, value_parser = iam_policy::region)]
+    region: Option<String>,
+    /// The profile of the AWS CLI, also for aws.sh
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
+    /// Do not ask AWS. It then needs --vip and --route-table, or --elastic-ip
+    #[arg(long)]
+    offline: bool,
+    /// The group's name [default: that of the directory's CA, or edge]
+    #[arg(long, value_name = "NAME", value_parser = certs::issue::name)]
+    cluster: Option<Name>,
+    /// The directory for all files. It holds the CA's key, so keep it off the members [default: the group's name]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+const DEFAULT_CLUSTER: &str = "edge";
+
+fn vip(text: &str) -> Result<Vip, String> {
+    let whole = match text.parse() {
+        Ok(IpAddr::V4(ip)) => format!("{ip}/32"),
+        Ok(IpAddr::V6(ip)) => format!("{ip}/128"),
+        Err(_) => text.to_owned(),
+    };
+    whole.parse().map_err(|error: vipd_model::ParseError| error.to_string())
+}
+
+fn routing(text: &str) -> Result<Routing, &'static str> {
+    Routing::of_word(text).ok_or("write single or zonal")
+}
+
+fn vpc(text: &str) -> Result<String, &'static str> {
+    let is_id = text.strip_prefix("vpc-").is_some_and(|id| id.chars().all(|c| c.is_ascii_alphanumeric()));
+    is_id.then(|| text.to_owned()).ok_or("write the id as AWS does, for instance vpc-0a1b2c3d")
+}
+
+#[derive(Serialize)]
+struct Page<'a> {
+    dir: &'a Path,
+    #[serde(flatten)]
+    setup: &'a Setup,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    security_groups: Option<&'a Review>,
+    /// The configuration keys that have changed since the last run.
+    changes: Vec<KeyChange>,
+    warnings: Vec<String>,
+    /// Steps from earlier runs that must be complete before `next`. The operator may already have done them.
+    if_unfinished: Vec<String>,
+    next: Vec<String>,
+    /// An alternative to `next` that omits the previous run's steps. If `aws.sh` has not run since then, `next` repeats
+    /// those steps, although the operator may have done them by other means. `None` if it would equal `next`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_if_done: Option<Vec<String>>,
+    #[serde(skip)]
+    is_renewal: bool,
+}
+
+pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
+    let dir = &directory(arguments);
+    let dir_word = &shell_word(&dir.to_string_lossy());
+    let history = History::read(dir)?;
+    let (last, done) = (history.last.as_ref(), history.done.as_ref());
+    let (Completed { setup, vpc, mut warnings }, text) = describe(dir, &history, arguments)?;
+    if let Some(done) = done {
+        steps::check(&done.setup.group, &setup.group)?;
+    }
+    let (review, owner) = survey(&setup, vpc, &history, arguments, dir_word);
+    warnings.extend(review.iter().flat_map(|review| review.warnings.clone()));
+    warnings.extend(script::warnings(&setup));
+    if let Some(done) = done {
+        warnings.extend(steps::warnings(&done.setup.group, &setup.group, owner.as_ref(), dir_word));
+    }
+
+    files::write(dir, &setup, &text, &history, owner.as_ref())?;
+    let run = Run::new(dir, setup);
+    let planner = Planner { history: &history, owner: owner.as_ref(), revocations: files::revocations(dir) };
+    let (next, next_if_done) = (planner.between(done, &run), planner.between(last, &run));
+    history.write(dir, &run, &next)?;
+
+    let commands = |steps: &[Step]| steps.iter().map(|step| step.command(dir_word)).collect();
+    let changes =
+        |last: &Run| description::document(&last.setup).changes_to(&description::document(&run.setup));
+    let page = Page {
+        dir,
+        setup: &run.setup,
+        security_groups: review.as_ref(),
+        changes: last.map(changes).unwrap_or_default(),
+        warnings,
+        if_unfinished: commands(&history.reminders(&next)),
+        next: commands(&next),
+        next_if_done: (next_if_done != next).then(|| commands(&next_if_done)),
+        is_renewal: last.zip(done).is_some_and(|(last, done)| run.repeats(last) && run.repeats(done)),
+    };
+    match output {
+        Output::Json => render::print(&render::json(&page)?)?,
+        Output::Table => render::print(&(summary(&page) + &instructions(&page)))?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Builds the group's configuration from the files in `dir`, the arguments and EC2. Also returns the new text of
+/// `group.toml`.
+fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<(Completed, String), Error> {
+    let file = Description::read(dir)?;
+    let named =
+        arguments.cluster.clone().or_else(|| file.as_ref().filter(|_| !files::has_ca(dir))?.cluster());
+    let cluster = files::cluster(dir, named.as_ref())?;
+    if history.is_adopted && file.is_none() {
+        check_adoption(dir, arguments)?;
+    }
+    let last = history.last.as_ref().map(|run| &run.setup);
+    let known = last.cloned().unwrap_or_else(|| Setup::empty(cluster));
+    let read = file.as_ref().map(|file| file.setup(&known)).transpose()?;
+    let completed =
+        newest(dir, known, read.clone(), history.setup_json.clone())?.complete(last, arguments)?;
+    let text = match file.zip(read) {
+        Some((file, read)) => file.updated(&read, &completed.setup),
+        None => description::text(&completed.setup),
+    };
+    Ok((completed, text))
+}
+
+/// Reviews the security groups and finds the current owner, if this run needs that information. A failure to read the
+/// VPC is only a warning, because the group can be set up without either result.
+fn survey(
+    setup: &Setup,
+    vpc: Option<Vpc>,
+    history: &History,
+    arguments: &Arguments,
+    dir: &str,
+) -> (Option<Review>, Option<Name>) {
+    let last = history.last.as_ref().map(|run| &run.setup);
+    let needs_review = needs_review(setup, last, arguments);
+    let restarts = |done: &Run| !steps::restart_keys(&done.setup.group, &setup.group).is_empty();
+    let vpc = match vpc {
+        Some(vpc) => Ok(vpc),
+        None if arguments.offline => Err("--offline is set".to_owned()),
+        None if needs_review || history.done.as_ref().is_some_and(restarts) => {
+            setup.find_vpc().map_err(|error| error.to_string())
+        }
+        None => Err("nothing had to be read".to_owned()),
+    };
+    let init = format!("vipctl init --dir {dir}{}", if arguments.offline { " --offline" } else { "" });
+    let review = needs_review.then(|| groups::review(setup, vpc.as_ref().map_err(Clone::clone), &init));
+    (review, vpc.ok().filter(|_| last.is_some()).and_then(|vpc| setup.owner(&vpc)))
+}
+
+/// Returns the group's directory: `--dir`, or by default a directory named after the group. If the default directory is
+/// missing, falls back to the current directory, provided that it contains a group. `--cluster` disables this fallback.
+fn directory(arguments: &Arguments) -> PathBuf {
+    let usual = PathBuf::from(arguments.cluster.as_ref().map_or(DEFAULT_CLUSTER, Name::as_str));
+    let here = Path::new(".");
+    let holds_group = files::has_ca(here) && here.join(history::SETUP).exists();
+    let is_here = holds_group && arguments.cluster.is_none() && !usual.exists();
+    arguments.dir.clone().unwrap_or(if is_here { here.to_owned() } else { usual })
+}
+
+/// Checks that the arguments specify the routes or Elastic IPs explicitly. This is required when `init` adopts a
+/// running group, because guessed routes would not match that group's configuration.
+fn check_adoption(dir: &Path, arguments: &Arguments) -> Result<(), Error> {
+    let names_addresses = match (arguments.vips.is_empty(), arguments.route_tables.is_empty()) {
+        (false, false) => true,
+        (true, true) => !arguments.elastic_ips.is_empty(),
+        (true, false) | (false, true) => false,
+    };
+    if names_addresses {
+        return Ok(());
+    }
+    let cause = format!("{} has the CA of a group that vipctl init has not made", dir.display());
+    Err(Error::new(
+        Kind::Usage,
+        cause,
+        "name each NAME=ADDRESS, --vip, --route-table and --elastic-ip of its vipd.toml",
+    ))
+}
+
+/// Returns the configuration from `group.toml` or `setup.json`, whichever the operator has edited. `known` is the
+/// configuration of the previous run.
+fn newest(
+    dir: &Path,
+    known: Setup,
+    group_toml: Option<Setup>,
+    setup_json: Option<Setup>,
+) -> Result<Setup, Error> {
+    match (group_toml.filter(|setup| *setup != known), setup_json.filter(|setup| *setup != known)) {
+        (Some(one), Some(other)) if description::document(&one) != description::document(&other) => {
+            let cause = format!("both group.toml and setup.json in {} were edited", dir.display());
+            Err(Error::new(Kind::Refused, cause, "make all changes in group.toml, and delete setup.json"))
+        }
+        (group_toml, setup_json) => Ok(group_toml.or(setup_json).unwrap_or(known)),
+    }
+}
+
+/// Returns true if this run should review the security groups. A group without VIPs needs no review, because only VIP
+/// traffic is forwarded.
+fn needs_review(setup: &Setup, last: Option<&Setup>, arguments: &Arguments) -> bool {
+    let is_asked = !arguments.ports.is_empty() || !arguments.clients.is_empty();
+    let has_news = last.is_none_or(|last| !script::covers(last, setup));
+    (is_asked || has_news) && !setup.group.vips.is_empty()
+}
+
+fn summary(page: &Page<'_>) -> String {
+    let Page { dir, setup, security_groups, changes, warnings, .. } = page;
+    let group = &setup.group;
+    let facts = [
+        ("group", group.cluster.to_string()),
+        ("VIP", words(&group.vips)),
+        ("Elastic IPs", words(&group.elastic_ips)),
+        ("route tables", words(&group.route_tables)),
+        ("routing", if group.is_zonal { Routing::Zonal.word() } else { "" }.to_owned()),
+    ];
+    let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
+    let mut lines: Vec<String> = facts.map(|(label, value)| format!("{label:14}{value}")).collect();
+    for (table, zonal::Home { zone, member }) in &setup.homes {
+        lines.push(format!("{:14}{table} is in {}, with {member}", "", render::clean(zone)));
+    }
+    for host in &group.hosts {
+        let role = if host.is_witness { "witness" } else { "member" };
+        lines.push(format!("{role:14}{} at {}", host.name, host.address));
+    }
+    if let Some(tracks) = security_groups.and_then(|review| review.tracks_clients) {
+        let verb = if tracks { "track" } else { "do not track" };
+        lines.push(format!("{:14}the security groups {verb} the clients' connections", "tracking"));
+    }
+    if let Some(allows) = security_groups.and_then(|review| review.allows_forwarding) {
+        let verb = if allows { "allow" } else { "do not allow" };
+        lines.push(format!("{:14}the outbound rules {verb} it", "forwarding"));
+    }
+    let dir = render::clean(&dir.to_string_lossy());
+    lines.extend(
+        changes.iter().map(|change| format!("{:14}{}", "changed", render::clean(&change.to_string()))),
+    );
+    lines.push(format!(
+        "\n{dir}/group.toml describes the group. Keep {dir} safe and off the members: it has the CA's key."
+    ));
+    lines.extend(warnings.iter().map(|warning| format!("warning: {}", render::clean(warning))));
+    if let Some(offer) = security_groups.and_then(|review| review.offer.as_ref()) {
+        lines.push(format!("\noptional, to end the tracking; {}:", offer.caution));
+        lines.extend(offer.commands.iter().map(|command| format!("  {}", render::clean(command))));
+    }
+    lines.join("\n") + "\n"
+}
+
+fn instructions(page: &Page<'_>) -> String {
+    let section = |title: &str, steps: &[String]| {
+        let lines: Vec<String> = steps.iter().map(|step| format!("  {}\n", render::clean(step))).collect();
+        if lines.is_empty() { String::new() } else { format!("\n{title}:\n{}", lines.concat()) }
+    };
+    let renewal = "The group is as in the last run. The steps renew the certificates, and apply any change that a host \
+                   lacks. To renew only, write --replace instead of --replace-all.\n";
+    [
+        if page.is_renewal { renewal } else { "" }.to_owned(),
+        section("first, if you have not finished these steps of an earlier run", &page.if_unfinished),
+        section("next, in this order; read each script before you run it", &page.next),
+        section(
+            "aws.sh has not run since the last vipctl init, so the steps above include that run's. If you have carried \
+             those out in another way, take these instead",
+            page.next_if_done.as_deref().unwrap_or_default(),
+        ),
+    ]
+    .concat()
+}
+
+fn words(values: &[impl ToString]) -> String {
+    values.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// Quotes `text` as a single shell word.
+fn shell_word(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', "'\\''")) }
+}

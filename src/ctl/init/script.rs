@@ -1,0 +1,171 @@
+//! Generates `aws.sh` and `aws-undo.sh`. Each consists of the group's variables, followed by a fixed script from this
+//! source directory.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use ipnet::IpNet;
+use vipd_config::Config;
+use vipd_config::bundle::{ADMIN_PORT, Host};
+use vipd_config::iam::{Policies, Whereabouts};
+use vipd_model::{Name, Vip};
+
+use super::files::bug;
+use super::setup::{Setup, add};
+use super::{shell_word, words};
+use crate::error::Error;
+use crate::iam_policy::{self, Grant};
+use crate::render;
+
+/// IAM's limit on the total size of a role's inline policies, in characters. White space does not count.
+const INLINE_POLICY_MAX: usize = 10_240;
+
+/// Returns the text of `aws.sh`. The script's IAM policy also covers the `earlier` configurations, until the script is
+/// run with `--prune`. New routes initially point to `owner`.
+pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Result<String, Error> {
+    let group = &setup.group;
+    let mut hosts: Vec<&Host> = group.hosts.iter().collect();
+    hosts.sort_by_key(|host| Some(&host.name) != owner);
+    let addresses = |are_witnesses: bool| {
+        let meant = hosts.iter().filter(|host| host.is_witness == are_witnesses);
+        words(&meant.map(|host| host.address).collect::<Vec<_>>())
+    };
+    let homes = setup
+        .homes
+        .iter()
+        .filter_map(|(table, home)| Some(format!("{table}={}", group.host(&home.member)?.address)));
+    let config = configuration(setup)?;
+    let policy = |config: &Config| {
+        render::json(&policies(setup, config).instance).map(|text| text.trim_end().to_owned())
+    };
+    let (exact, wider) = (policy(&config)?, policy(&widened(&config, earlier))?);
+    let variables = [
+        ("name", format!("vipd-{}", group.cluster)),
+        ("vpc", setup.vpc.clone().unwrap_or_default()),
+        ("hosts", addresses(false)),
+        ("witnesses", addresses(true)),
+        ("vips", words(&group.vips)),
+        ("tables", words(&group.route_tables)),
+        ("has_tag", if config.aws.route_table_tag.is_some() { "yes" } else { "" }.to_owned()),
+        ("homes", words(&homes.collect::<Vec<_>>())),
+        ("elastic_ips", words(&group.elastic_ips)),
+        ("ports", words(&setup.ports)),
+        ("clients", words(&setup.clients)),
+        ("operators", words(&setup.operators)),
+        ("peer_port", group.peer_port().to_string()),
+        ("admin_port", admin_port(&config).to_string()),
+        ("policy_until_pruned", if wider == exact { String::new() } else { wider }),
+        ("policy", exact),
+    ];
+    let variables = variables.map(|(name, value)| format!("{name}={}\n", shell_word(&value))).concat();
+    let purpose = "# Prepares AWS for a vipd group, and lists in aws.added what it has added. You can run it again.\n\
+                   # It deletes nothing. With --prune it also removes what it has added and the group no longer needs.";
+    Ok(format!("{}{variables}\n{}", head(setup, purpose), include_str!("aws.sh")))
+}
+
+/// Returns the text of `aws-undo.sh`.
+pub fn undo(setup: &Setup) -> String {
+    let purpose = "# Removes from AWS what aws.sh has added, as aws.added lists it. Stop vipd on all hosts first.\n\
+                   # With --dry-run it only prints the list.";
+    head(setup, purpose) + include_str!("aws-undo.sh")
+}
+
+fn head(setup: &Setup, purpose: &str) -> String {
+    let region = setup.region.as_deref().map(shell_word);
+    let region = region.map(|region| format!("export AWS_REGION={region} AWS_DEFAULT_REGION={region}\n"));
+    let profile =
+        setup.profile.as_deref().map(|profile| format!("export AWS_PROFILE={}\n", shell_word(profile)));
+    format!("#!/bin/sh\n{purpose}\nset -euf\n\n{}{}", region.unwrap_or_default(), profile.unwrap_or_default())
+}
+
+/// Returns the configuration of the first member that is not a witness. Any such member will do, because they all need
+/// the same IAM policy.
+fn configuration(setup: &Setup) -> Result<Config, Error> {
+    let group = &setup.group;
+    let first = group.hosts.iter().find(|host| !host.is_witness).map_or(&group.cluster, |host| &host.name);
+    group.check(first).map_err(|error| bug(&error))
+}
+
+fn admin_port(config: &Config) -> u16 {
+    config.admin_listen.map_or(ADMIN_PORT, |address| address.port())
+}
+
+fn policies(setup: &Setup, config: &Config) -> Policies {
+    config.iam_policies(&Whereabouts {
+        region: setup.region.clone(),
+        account: setup.account.clone(),
+        host_account: setup.host_account.clone().or_else(|| setup.account.clone()),
+        enis: Vec::new(),
+    })
+}
+
+/// Returns `config` plus the route tables and Elastic IPs of the `earlier` configurations. Hosts keep managing those
+/// resources until they are reinstalled.
+fn widened(config: &Config, earlier: &[&Setup]) -> Config {
+    let mut wide = config.clone();
+    for old in earlier.iter().filter_map(|setup| configuration(setup).ok()) {
+        add(&mut wide.aws.route_tables, &old.aws.route_tables);
+        add(&mut wide.vip.elastic_ips, &old.vip.elastic_ips);
+        wide.aws.route_table_tag = wide.aws.route_table_tag.or(old.aws.route_table_tag);
+    }
+    wide
+}
+
+/// An item that `aws.sh` has to set up in AWS.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    Host {
+        address: Ipv4Addr,
+        is_witness: bool,
+    },
+    Vip(Vip),
+    Port(u16),
+    Clients(IpNet),
+    Operators(IpNet, u16),
+    /// An IAM permission. Route tables and Elastic IPs need no variant of their own, because the permissions name them.
+    Permission(Grant),
+}
+
+/// Returns true if the `aws.sh` generated for `one` also provides everything that `other` needs.
+pub fn covers(one: &Setup, other: &Setup) -> bool {
+    needs(other).is_subset(&needs(one))
+}
+
+fn needs(setup: &Setup) -> BTreeSet<Need> {
+    let group = &setup.group;
+    let host = |host: &Host| Need::Host { address: host.address, is_witness: host.is_witness };
+    let mut needs: BTreeSet<Need> = group.hosts.iter().map(host).collect();
+    needs.extend(group.vips.iter().copied().map(Need::Vip));
+    needs.extend(setup.ports.iter().copied().map(Need::Port));
+    needs.extend(setup.clients.iter().map(|cidr| Need::Clients(cidr.0)));
+    if let Ok(config) = configuration(setup) {
+        needs.extend(setup.operators.iter().map(|cidr| Need::Operators(cidr.0, admin_port(&config))));
+        let policies = iam_policy::texts(&policies(setup, &config)).unwrap_or_default();
+        needs.extend(iam_policy::grants(&policies).into_iter().map(Need::Permission));
+    }
+    needs
+}
+
+/// Returns a warning for each thing that `aws.sh` cannot set up for this group.
+pub fn warnings(setup: &Setup) -> Vec<String> {
+    let Ok(config) = configuration(setup) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    let size = serde_json::to_string(&policies(setup, &config).instance).map_or(0, |text| text.len());
+    if size > INLINE_POLICY_MAX {
+        warnings.push(format!(
+            "the policy has {size} characters, and IAM allows a role {INLINE_POLICY_MAX} inline, so aws.sh will fail: in \
+             group.toml, list fewer tables or select them by aws.route_table_tag"
+        ));
+    }
+    if config.aws.route_table_tag.is_some() && !config.aws.create_missing {
+        warnings.push(
+            "aws.sh creates no route in the tables of aws.route_table_tag: create them yourself, or set aws.create_missing"
+                .to_owned(),
+        );
+    }
+    if let Some(role) = &config.aws.assume_role_arn {
+        warnings
+            .push(format!("aws.sh leaves {role} alone. vipctl iam-policy --role routes prints its policy"));
+    }
+    warnings
+}

@@ -1,0 +1,114 @@
+//! One command line that the operator has to run.
+
+use std::net::Ipv4Addr;
+
+use serde::{Deserialize, Serialize};
+use vipd_config::bundle::Host;
+
+/// One step of a rollout. A `via` field holds the address of the member on which `vipctl` is run.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// A dry run of the installation on these hosts. It fails if a bundle would undo a local edit.
+    Preview(Vec<Host>),
+    Prepare,
+    Install(Host, Replace),
+    AwaitGroup {
+        via: Ipv4Addr,
+    },
+    /// Installs the host `new` and makes it a voter. If `old` is set, `new` replaces that member.
+    Join {
+        via: Ipv4Addr,
+        new: Host,
+        port: u16,
+        old: Option<Host>,
+    },
+    Drain {
+        via: Ipv4Addr,
+        old: Host,
+    },
+    Remove {
+        via: Ipv4Addr,
+        old: Host,
+    },
+    Prune,
+}
+
+/// What an installation may overwrite.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Replace {
+    Nothing,
+    Certificate,
+    All,
+}
+
+impl Step {
+    pub fn runs_script(&self) -> bool {
+        matches!(self, Self::Prepare | Self::Prune)
+    }
+
+    /// Returns true if this step from an earlier run is still required, or false if the steps in `next` supersede it.
+    pub fn is_needed_besides(&self, next: &[Self]) -> bool {
+        match self {
+            Self::Join { .. } | Self::Drain { .. } | Self::Remove { .. } => true,
+            Self::Install(host, _) => !next.iter().any(|step| step.concerns(host)),
+            Self::Preview(_) | Self::Prepare | Self::AwaitGroup { .. } | Self::Prune => false,
+        }
+    }
+
+    /// Returns true if this step installs or removes `member`.
+    fn concerns(&self, member: &Host) -> bool {
+        match self {
+            Self::Install(host, _) | Self::Remove { old: host, .. } => host.name == member.name,
+            Self::Join { old, .. } => old.as_ref().is_some_and(|old| old.name == member.name),
+            _ => false,
+        }
+    }
+
+    /// Returns the shell command for this step. `dir` is the group's directory, quoted for a shell.
+    pub fn command(&self, dir: &str) -> String {
+        let install = |host: &Host, options: &str| {
+            format!("{} install{options} - < {dir}/{}.bundle", vipctl(host.address), host.name)
+        };
+        match self {
+            Self::Preview(hosts) => {
+                Vec::from_iter(hosts.iter().map(|host| install(host, " --replace-all --dry-run")))
+                    .join(" && ")
+            }
+            Self::Prepare => format!("sh {dir}/aws.sh"),
+            Self::Install(host, Replace::Nothing) => install(host, ""),
+            Self::Install(host, Replace::Certificate) => install(host, " --replace"),
+            Self::Install(host, Replace::All) => install(host, " --replace-all --wait 2m"),
+            Self::AwaitGroup { via } => format!("{} in-service --all --wait 2m", vipctl(*via)),
+            Self::Join { via, new, port, old } => {
+                format!("{} && {}", install(new, " --replace-all"), admit(*via, new, *port, old.as_ref()))
+            }
+            Self::Drain { via, old } => {
+                format!("{} drain {} --until-idle    # unless it is dead", vipctl(*via), old.name)
+            }
+            Self::Remove { via, old } => {
+                format!("{} member remove {} && {}", vipctl(*via), old.name, stop(old))
+            }
+            Self::Prune => format!("sh {dir}/aws.sh --prune"),
+        }
+    }
+}
+
+fn admit(via: Ipv4Addr, new: &Host, port: u16, old: Option<&Host>) -> String {
+    let (ask, name) = (vipctl(via), &new.name);
+    let peer = format!("--peer {}:{port}{}", new.address, if new.is_witness { " --witness" } else { "" });
+    match old {
+        None => format!("{ask} member add {name} {peer} && {ask} member promote {name}"),
+        Some(old) if old.name == *name => format!("{ask} member replace {name} {peer}"),
+        Some(old) => format!("{ask} member replace {} {name} {peer} && {}", old.name, stop(old)),
+    }
+}
+
+/// Returns the command that stops vipd on a removed member. The command succeeds even if the host is unreachable,
+/// because it is harmless to leave a removed member running.
+fn stop(Host { name, address, .. }: &Host) -> String {
+    format!("(ssh {address} sudo systemctl disable --now vipd || echo stop {name} if it still runs)")
+}
+
+fn vipctl(address: Ipv4Addr) -> String {
+    format!("ssh {address} sudo vipctl")
+}

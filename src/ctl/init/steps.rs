@@ -1,0 +1,172 @@
+//! Plans the steps that migrate AWS and the hosts from one configuration to the next.
+//!
+//! New AWS resources are added first, and old ones are removed only when no host needs them. Members join before others
+//! leave. The hosts are installed one after the other: a revoked member first, and the owner last.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use vipd_config::InForce;
+use vipd_config::bundle::{Group, Host};
+use vipd_model::{Name, WallMs};
+
+use super::history::{History, Run};
+use super::script;
+use super::step::{Replace, Step};
+use crate::error::{Error, Kind};
+
+pub struct Planner<'a> {
+    pub history: &'a History,
+    /// The member that the routes currently point to, if known.
+    pub owner: Option<&'a Name>,
+    /// The time of the latest certificate revocation for each member.
+    pub revocations: BTreeMap<Name, WallMs>,
+}
+
+impl Planner<'_> {
+    /// Returns the steps that migrate the group from `before` to `now`. If nothing has changed, the steps reinstall
+    /// every host to renew its certificate.
+    pub fn between(&self, before: Option<&Run>, now: &Run) -> Vec<Step> {
+        let group = &now.setup.group;
+        let Some(before) = before else { return self.first_steps(group) };
+        let (old, staying) = (&before.setup.group, self.staying(before, now));
+        let prepares = !script::covers(&before.setup, &now.setup);
+        let mut steps = Vec::from_iter(prepares.then_some(Step::Prepare));
+        steps.extend(members(old, group, staying.first()));
+
+        let is_renewal = steps.is_empty() && script::covers(&now.setup, &before.setup) && old == group;
+        let differs = |host: &Host| old.document(&host.name, None) != group.document(&host.name, None);
+        let outdated = staying.iter().filter(|host| is_renewal || before.crl != now.crl || differs(host));
+        steps.extend(outdated.map(|host| Step::Install(host.clone(), Replace::All)));
+
+        let mut provided = self.history.unpruned.iter().chain([&before.setup]);
+        if provided.any(|setup| !script::covers(&now.setup, setup)) {
+            steps.push(Step::Prune);
+        }
+        // Check the hosts for local edits before `aws.sh` replaces the IAM policy. If a route table was added directly
+        // to a host's `vipd.toml`, the new policy would not cover it.
+        if !self.history.has_run_script && !staying.is_empty() && steps.iter().any(Step::runs_script) {
+            steps.insert(0, Step::Preview(staying));
+        }
+        steps
+    }
+
+    fn first_steps(&self, group: &Group) -> Vec<Step> {
+        let installs = |replace| group.hosts.iter().map(move |host| Step::Install(host.clone(), replace));
+        if self.history.is_adopted {
+            return installs(Replace::Certificate).collect();
+        }
+        let wait = group.hosts.first().map(|host| Step::AwaitGroup { via: host.address });
+        [Step::Prepare].into_iter().chain(installs(Replace::Nothing)).chain(wait).collect()
+    }
+
+    /// Returns the hosts that are members in both `before` and `now`, in installation order. A member with a revoked
+    /// certificate comes first. It needs its new certificate before its peers get the revocation list, or they would
+    /// reject it.
+    fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
+        let mut hosts = now.setup.group.hosts.clone();
+        hosts.retain(|host| stays(host, &before.setup.group));
+        hosts.sort_by_key(|host| {
+            let revoked = self.revocations.get(&host.name);
+            let is_urgent = revoked.is_some() && before.crl != now.crl;
+            (Some(&host.name) == self.owner && !is_urgent, Reverse(revoked))
+        });
+        hosts
+    }
+}
+
+/// Returns the steps that add, replace and remove members. The requests are sent to `asked`, a member of both `old` and
+/// `new`.
+fn members(old: &Group, new: &Group, asked: Option<&Host>) -> Vec<Step> {
+    let (Some(before), Some(after)) = (asked.or(old.hosts.first()), asked.or(new.hosts.first())) else {
+        return Vec::new();
+    };
+    let joining: Vec<&Host> = new.hosts.iter().filter(|host| !stays(host, old)).collect();
+    let leaving: Vec<&Host> = old.hosts.iter().filter(|host| new.host(&host.name).is_none()).collect();
+    let join = |host: &Host, old: Option<&Host>| Step::Join {
+        via: before.address,
+        new: host.clone(),
+        port: new.peer_port(),
+        old: old.cloned(),
+    };
+    let drain =
+        |host: &Host| (!host.is_witness).then(|| Step::Drain { via: after.address, old: host.clone() });
+    if let ([joins], [leaves]) = (&joining[..], &leaving[..])
+        && old.host(&joins.name).is_none()
+    {
+        return drain(leaves).into_iter().chain([join(joins, Some(leaves))]).collect();
+    }
+    let mut steps: Vec<Step> = joining.iter().map(|host| join(host, old.host(&host.name))).collect();
+    for host in leaving {
+        steps.extend(drain(host));
+        steps.push(Step::Remove { via: after.address, old: host.clone() });
+    }
+    steps
+}
+
+/// Returns true if `host` is a member of `old`, with the same name and address.
+fn stays(host: &Host, old: &Group) -> bool {
+    old.host(&host.name).is_some_and(|known| known.address == host.address)
+}
+
+/// Returns an error if a running group cannot be migrated from `old` to `new`.
+pub fn check(old: &Group, new: &Group) -> Result<(), Error> {
+    let refuse = |cause: String, next: String| {
+        let otherwise = "If the hosts already run as group.toml says, delete state/ and setup.json beside it";
+        Err(Error::new(Kind::Refused, cause, format!("{next}. {otherwise}")))
+    };
+    let port = old.peer_port();
+    if port != new.peer_port() {
+        return refuse(
+            format!("the peer port cannot change, because the group has stored each member with port {port}"),
+            format!("write port {port} in [[members]] again, or set up a new group"),
+        );
+    }
+    for Host { name, address, .. } in &old.hosts {
+        if let Some(heir) = new.hosts.iter().find(|host| host.address == *address && host.name != *name) {
+            return refuse(
+                format!(
+                    "{} cannot join at {address}, because the group knows that host as {name}",
+                    heir.name
+                ),
+                format!("keep the name {name}, or give {} another address", heir.name),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the changed configuration keys that require restarting an existing member.
+pub fn restart_keys(old: &Group, new: &Group) -> BTreeSet<&'static str> {
+    let of = |host: &Host| {
+        let in_force = InForce::new(Arc::new(old.check(&host.name).ok()?));
+        Some(in_force.reload(new.check(&host.name).ok()?).restart)
+    };
+    new.hosts.iter().filter(|host| stays(host, old)).filter_map(of).flatten().collect()
+}
+
+/// Returns warnings for the operator about the migration from `old` to `new`. `dir` is quoted for a shell.
+pub fn warnings(old: &Group, new: &Group, owner: Option<&Name>, dir: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let keys = Vec::from_iter(restart_keys(old, new)).join(", ");
+    if !keys.is_empty() && !old.elastic_ips.is_empty() {
+        warnings.push(format!(
+            "vipd restarts for {keys}. That moves the Elastic IPs, and resets their connections"
+        ));
+    }
+    if !keys.is_empty() && owner.is_none() {
+        warnings.push(format!("vipd restarts for {keys}. Install the owner last: vipctl status names it"));
+    }
+    for Host { name, address, .. } in old.hosts.iter().filter(|host| !stays(host, new)) {
+        if new.host(name).is_some() {
+            warnings.push(format!(
+                "if {name} still runs at {address}, drain it and stop its vipd before these steps"
+            ));
+        }
+        warnings.push(format!(
+            "the key on {address} stays valid until you revoke it: vipctl certs revoke member {name} --dir {dir}, and vipctl init"
+        ));
+    }
+    warnings
+}

@@ -1,0 +1,58 @@
+//! Determines which member will serve each route table under zonal routing.
+
+use serde::{Deserialize, Serialize};
+use vipd_config::bundle::Host;
+use vipd_model::Name;
+
+use super::discovery::Vpc;
+use super::setup::Setup;
+
+/// The zone that contains all subnets of a route table, and a member in that zone. `aws.sh` points the table's new
+/// routes to this member.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Home {
+    pub zone: String,
+    pub member: Name,
+}
+
+/// Fills `setup.homes`. Returns a warning for each table whose clients will cross zones.
+pub fn find_homes(setup: &mut Setup, vpc: &Vpc) -> Vec<String> {
+    let group = &setup.group;
+    if !group.is_zonal || group.route_tables.is_empty() {
+        return Vec::new();
+    }
+    let zones = match vpc.table_zones() {
+        Ok(zones) => zones,
+        Err(error) => {
+            return vec![format!(
+                "the route tables' zones are not known, so run vipctl doctor later to see which tables cross zones: {error}"
+            )];
+        }
+    };
+    setup.homes.clear();
+    let mut warnings = Vec::new();
+    for table in &group.route_tables {
+        let zones: Vec<&str> = zones.get(table).into_iter().flatten().map(String::as_str).collect();
+        match zones[..] {
+            // A table without subnets has no clients.
+            [] => {}
+            [zone] => {
+                let is_local = |host: &&Host| !host.is_witness && vpc.zones.get(&host.address).is_some_and(|own| own == zone);
+                match group.hosts.iter().find(is_local) {
+                    Some(host) => {
+                        setup.homes.insert(table.clone(), Home { zone: zone.to_owned(), member: host.name.clone() });
+                    }
+                    None => warnings.push(format!(
+                        "the clients of {table} will cross zones, because no member in {zone} has HAProxy: add one there"
+                    )),
+                }
+            }
+            _ => warnings.push(format!(
+                "clients of {table} will cross zones, because its subnets are in {}: give each zone a table of its own",
+                zones.join(" and ")
+            )),
+        }
+    }
+    warnings
+}

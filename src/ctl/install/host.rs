@@ -1,0 +1,168 @@
+//! Runs the pre-installation checks on this host, and starts vipd.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use vipd_config::bundle::Bundle;
+use vipd_diagnosis::finding::Level;
+use vipd_diagnosis::host::Root;
+use vipd_diagnosis::{haproxy, host};
+use vipd_model::Vip;
+use vipd_net::survey::{self, Network};
+
+use crate::error::{Error, Kind};
+
+/// How long HAProxy's socket may take to answer.
+const SOCKET_WAIT: Duration = Duration::from_secs(2);
+
+/// Checks that the bundle is for this host, and that this process may install it.
+pub async fn check(bundle: &Bundle) -> Result<Network, Error> {
+    let network = survey::network().await.map_err(|error| {
+        Error::new(
+            Kind::Failed,
+            format!("this host's addresses and ports cannot be listed: {error}"),
+            "modprobe tcp_diag",
+        )
+    })?;
+    let is_here = |host: &&vipd_config::bundle::Host| network.addresses.contains(&host.address.into());
+    if let Some(host) = bundle.group.host(&bundle.member).filter(|host| !is_here(host)) {
+        let cause = format!(
+            "the bundle is for {} at {}, and this host does not have that address",
+            host.name, host.address
+        );
+        let next = match bundle.group.hosts.iter().find(is_here) {
+            Some(here) => format!("take {}.bundle", here.name),
+            None => format!("run this on {}", host.address),
+        };
+        return Err(Error::new(Kind::Refused, cause, next));
+    }
+    if !rustix::process::geteuid().is_root() {
+        return Err(Error::new(Kind::Refused, "only root may install a member", "run it with sudo"));
+    }
+    Ok(network)
+}
+
+/// Returns the id of the Unix group that may read the member's private key.
+pub fn key_group() -> Result<u32, Error> {
+    let missing =
+        || Error::new(Kind::Refused, "this host has no group vipd-tls", "install the package of vipd first");
+    group_id("vipd-tls").ok_or_else(missing)
+}
+
+pub fn group_id(name: &str) -> Option<u32> {
+    run("getent", &["group", name]).ok()?.split(':').nth(2)?.parse().ok()
+}
+
+/// Fails if HAProxy would not accept connections to the VIPs. Less serious findings are returned as warnings.
+pub fn check_haproxy(network: &Network, vips: &[Vip]) -> Result<Vec<String>, Error> {
+    let root = Root::new("/");
+    let mut warnings = Vec::new();
+    for found in haproxy::bind(&root, network, vips).into_iter().chain(host::rp_filter(&root, vips)) {
+        match found.level {
+            Level::Fail => return Err(Error::new(Kind::Refused, found.finding, found.mend)),
+            Level::Warn => warnings.push(format!("{}: {}", found.finding, found.mend)),
+            Level::Ok => {}
+        }
+    }
+    Ok(warnings)
+}
+
+/// Returns a warning if HAProxy does not bind a wildcard address. This is not an error, because HAProxy may explicitly
+/// bind the secondary addresses that the Elastic IPs map to. Only a running vipd knows those addresses.
+pub fn missing_wildcard(network: &Network) -> Option<String> {
+    let arbitrary: Vip = "192.0.2.1/32".parse().ok()?;
+    let findings = haproxy::bind(&Root::new("/"), network, &[arbitrary]);
+    findings.iter().any(|found| found.level == Level::Fail).then(|| {
+        "HAProxy binds no wildcard address, and the Elastic IPs arrive on this host's secondary addresses: write \
+         bind *:PORT in haproxy.cfg"
+            .to_owned()
+    })
+}
+
+/// Returns the first HAProxy runtime socket that responds and is accessible to vipd's systemd unit.
+pub async fn haproxy_socket(named: Option<&str>) -> Result<String, Error> {
+    let candidates = named.map_or_else(|| haproxy::sockets(&Root::new("/")), |path| vec![path.to_owned()]);
+    let mut problems = Vec::new();
+    for path in candidates {
+        match try_socket(&path).await {
+            Ok(()) => return Ok(path),
+            Err(why) => problems.push(format!("{path} {why}")),
+        }
+    }
+    let why = if problems.is_empty() {
+        "its configuration has none with a path".to_owned()
+    } else {
+        problems.join("; ")
+    };
+    // Suggest a directory that exists. Debian has `/run/haproxy`, but RHEL has only `/var/lib/haproxy`.
+    let dir = if std::path::Path::new("/run/haproxy").is_dir() { "/run/haproxy" } else { "/var/lib/haproxy" };
+    let line = format!("stats socket {dir}/admin.sock group haproxy mode 660 level user");
+    let next = format!("start HAProxy with this line in its section global: {line}");
+    Err(Error::new(Kind::Refused, format!("vipd needs a runtime socket of HAProxy: {why}"), next))
+}
+
+async fn try_socket(path: &str) -> Result<(), String> {
+    let ask = async {
+        let mut stream = UnixStream::connect(path).await?;
+        stream.write_all(b"show info\n").await?;
+        let mut start = [0; 5];
+        stream.read_exact(&mut start).await.map(|_| start)
+    };
+    match tokio::time::timeout(SOCKET_WAIT, ask).await {
+        Ok(Ok(start)) if start == *b"Name:" => {}
+        Ok(Err(error)) => return Err(format!("does not answer: {error}")),
+        Ok(Ok(_)) | Err(_) => return Err("does not answer as HAProxy does".to_owned()),
+    }
+    let file = std::fs::metadata(path).map_err(|error| error.to_string())?;
+    let may_write = if Some(file.gid()) == group_id("haproxy") { 0o020 } else { 0o002 };
+    if file.mode() & may_write == 0 { Err("is closed to the group haproxy".to_owned()) } else { Ok(()) }
+}
+
+pub fn vipd_runs() -> bool {
+    run("systemctl", &["is-active", "vipd"]).is_ok()
+}
+
+/// Checks the installed files, applies them with `systemctl reload` or `restart`, and enables vipd at boot.
+pub fn activate(verb: &str) -> Result<(), Error> {
+    let steps: [(&str, &[&str]); 4] = [
+        ("vipd", &["--check"]),
+        ("systemctl", &["daemon-reload"]),
+        ("systemctl", &[verb, "vipd"]),
+        ("systemctl", &["enable", "vipd"]),
+    ];
+    forget_failures();
+    steps.iter().try_for_each(|(program, arguments)| run(program, arguments).map(drop)).map_err(|why| {
+        Error::new(
+            Kind::Failed,
+            format!("{why}; the files are put back"),
+            "journalctl -u vipd -n 30 shows more",
+        )
+    })
+}
+
+/// Returns vipd to its earlier state, running or stopped, after a failed installation. Errors are ignored, because the
+/// installation's error is the one to report.
+pub fn restore(was_running: bool) {
+    forget_failures();
+    let _ = run("systemctl", &[if was_running { "start" } else { "stop" }, "vipd"]);
+}
+
+/// Resets the unit's failed state, because systemd refuses to start a unit after a crash loop. Errors are ignored: they
+/// only mean that systemd has not loaded the unit yet.
+fn forget_failures() {
+    let _ = run("systemctl", &["reset-failed", "vipd"]);
+}
+
+/// Runs `program`, and returns its standard output or an error message.
+fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
+    let failed = |why: &str| format!("{program} {} failed: {}", arguments.join(" "), why.trim());
+    let output =
+        Command::new(program).args(arguments).output().map_err(|error| failed(&error.to_string()))?;
+    if !output.status.success() {
+        return Err(failed(&String::from_utf8_lossy(&output.stderr)));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}

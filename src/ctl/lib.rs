@@ -1,0 +1,268 @@
+//! vipctl, the command-line tool for operators. It sends a request to any member, prints the response, and reports the
+//! outcome in its exit code.
+//!
+//! Invariant: it knows a running member only through the API, so it works with the neighbouring versions.
+//!
+//! ```text
+//! main (arguments) -> client (which member answers) -> a command (what to ask) -> render (how it looks)
+//!                                   error (cause, next step, exit code)
+//! ```
+
+mod await_termination;
+mod certs;
+mod check;
+mod client;
+mod completion;
+mod doctor;
+mod drain;
+mod drill;
+mod duration;
+mod error;
+mod follow;
+mod history;
+mod iam_policy;
+mod idle;
+mod import;
+mod in_service;
+mod init;
+mod install;
+mod manual;
+mod member;
+mod new_file;
+mod order;
+mod pause;
+mod reader;
+mod rebalance;
+mod render;
+mod report;
+mod rescue;
+mod resume;
+mod routes;
+mod status;
+mod transfer_leader;
+mod undrain;
+mod usage;
+mod watch;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::error::ErrorKind;
+use clap::{Args, Parser, Subcommand, ValueEnum};
+
+use crate::client::Client;
+use crate::error::{Error, Kind};
+
+const DEFAULT_ENDPOINT: &str = "unix:/run/vipd/admin.sock";
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  done
+  1  failed
+  2  wrong usage or configuration
+  3  no leader or no quorum, or a member that answered fell silent
+  4  refused, a precondition does not hold
+  5  no endpoint reached
+
+Errors go to standard error as `error: CAUSE` and `next: NEXT`, with -o json to standard output as
+{\"error\":{\"kind\",\"cause\",\"next\"}}.
+
+Example:
+  vipctl --endpoint https://10.0.1.10:7401 --endpoint https://10.0.2.10:7401 \\
+         --ca ca.pem --cert me.pem --key me.key status";
+
+/// Ask a vipd group how it is, and move its VIP
+#[derive(Parser)]
+#[command(name = "vipctl", version, long_version = vipd_api::LONG_VERSION, after_help = EXIT_CODES)]
+pub struct Cli {
+    #[command(flatten)]
+    global: Global,
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+/// The options of every command.
+#[derive(Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Global {
+    /// A member to ask, as http://, https:// or unix:PATH. Repeat the option to have several tried in order
+    #[arg(long = "endpoint", value_name = "URL", global = true, value_delimiter = ',')]
+    #[arg(env = "VIPCTL_ENDPOINTS", hide_env_values = true)]
+    #[arg(default_value = DEFAULT_ENDPOINT)]
+    pub endpoints: Vec<String>,
+    /// The CA that issued the members' certificates, PEM. An https:// endpoint needs --ca, --cert and --key
+    #[arg(long, value_name = "FILE", global = true, env = "VIPCTL_CA", hide_env_values = true)]
+    pub ca: Option<PathBuf>,
+    /// Your certificate, an operator's or a viewer's, PEM
+    #[arg(
+        long,
+        value_name = "FILE",
+        global = true,
+        requires = "key",
+        env = "VIPCTL_CERT",
+        hide_env_values = true
+    )]
+    pub cert: Option<PathBuf>,
+    /// Your certificate's key, PEM
+    #[arg(
+        long,
+        value_name = "FILE",
+        global = true,
+        requires = "cert",
+        env = "VIPCTL_KEY",
+        hide_env_values = true
+    )]
+    pub key: Option<PathBuf>,
+    /// The output format
+    #[arg(short, long, value_enum, default_value = "table", global = true)]
+    pub output: Output,
+    /// How long to wait for an answer, over all endpoints: 500ms, 5s, 2m
+    #[arg(long, value_name = "TIME", default_value = "5s", global = true)]
+    #[arg(value_parser = duration::parse)]
+    pub timeout: Duration,
+}
+
+/// The output format: human-readable text or JSON.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Output {
+    Table,
+    Json,
+}
+
+#[derive(Subcommand)]
+enum Verb {
+    Status(status::Arguments),
+    Routes(routes::Arguments),
+    TransferLeader(transfer_leader::Arguments),
+    Drain(drain::Arguments),
+    Undrain(undrain::Arguments),
+    Pause(pause::Arguments),
+    Resume(resume::Arguments),
+    Rebalance(rebalance::Arguments),
+    History(history::Arguments),
+    Drill(drill::Arguments),
+    Init(init::Arguments),
+    Install(install::Arguments),
+    Certs(certs::Arguments),
+    Doctor(doctor::Arguments),
+    Report(report::Arguments),
+    Rescue(rescue::Arguments),
+    IamPolicy(iam_policy::Arguments),
+    InService(in_service::Arguments),
+    AwaitTermination(await_termination::Arguments),
+    Member(member::Arguments),
+    Check(check::Arguments),
+    Follow(follow::Arguments),
+    Import(import::Arguments),
+    Completion(completion::Arguments),
+    #[command(hide = true)]
+    Manual(manual::Arguments),
+}
+
+/// Runs the command of this process's arguments.
+pub fn main() -> ExitCode {
+    let cli = match usage::parse() {
+        Ok(cli) => cli,
+        Err(wrong) => return wrong_usage(&usage::as_in_help(wrong)),
+    };
+    let output = cli.global.output;
+    // A single-threaded runtime is enough, because vipctl talks to one member at a time.
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            eprintln!("error: no event loop: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    let ended = runtime.block_on(run(cli));
+    // Do not wait for a thread that is still in a DNS lookup.
+    runtime.shutdown_background();
+    match ended {
+        Ok(code) => code,
+        Err(error) => {
+            error.report(output);
+            error.kind.exit_code()
+        }
+    }
+}
+
+async fn run(cli: Cli) -> Result<ExitCode, Error> {
+    let output = cli.global.output;
+    let client = || Client::new(&cli.global);
+    match cli.verb {
+        Verb::Status(arguments) => status::run(&client()?, output, &arguments).await,
+        Verb::Routes(_) => routes::run(&client()?, output).await,
+        Verb::TransferLeader(arguments) => transfer_leader::run(&client()?, output, arguments).await,
+        Verb::Drain(arguments) => drain::run(&client()?, output, arguments).await,
+        Verb::Undrain(arguments) => undrain::run(&client()?, output, arguments).await,
+        Verb::Pause(_) => pause::run(&client()?, output).await,
+        Verb::Rebalance(_) => rebalance::run(&client()?, output).await,
+        Verb::Resume(_) => resume::run(&client()?, output).await,
+        Verb::History(arguments) => history::run(&client()?, output, &arguments).await,
+        Verb::Drill(arguments) => drill::run(&client()?, output, arguments).await,
+        Verb::Init(arguments) => init::run(&arguments, output),
+        Verb::Install(arguments) => install::run(&arguments, output).await,
+        Verb::Certs(arguments) => certs::run(&arguments, output),
+        Verb::Doctor(arguments) => doctor::run(&cli.global, &arguments).await,
+        Verb::Report(arguments) => report::run(&cli.global, &arguments).await,
+        Verb::Rescue(_) => rescue::run(&client()?, output).await,
+        Verb::IamPolicy(arguments) => iam_policy::run(&cli.global, arguments).await,
+        Verb::InService(arguments) => in_service::run(&client()?, output, &arguments).await,
+        Verb::AwaitTermination(arguments) => await_termination::run(&client()?, output, &arguments).await,
+        Verb::Member(arguments) => member::run(&client()?, output, arguments).await,
+        Verb::Check(arguments) => check::run(&cli.global, arguments).await,
+        Verb::Follow(arguments) => reader::while_read(follow::run(&client()?, output, arguments)).await,
+        Verb::Import(arguments) => import::run(&arguments, output),
+        Verb::Completion(arguments) => completion::run(&arguments),
+        Verb::Manual(arguments) => manual::run(&arguments),
+    }
+}
+
+/// Reports a usage error, with clap's own message or as JSON. Parsing has failed, so the raw arguments are searched for
+/// `-o json`.
+fn wrong_usage(wrong: &clap::Error) -> ExitCode {
+    let asked_for_help = matches!(wrong.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
+    let arguments: Vec<String> =
+        std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    let wants_json = arguments.iter().any(|a| ["-ojson", "-o=json", "--output=json"].contains(&a.as_str()))
+        || arguments.windows(2).any(
+            |pair| matches!(pair, [flag, value] if (flag == "-o" || flag == "--output") && value == "json"),
+        );
+    if let Some(next) = missing_verb(wrong) {
+        let output = if wants_json { Output::Json } else { Output::Table };
+        if !wants_json && wrong.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
+            let _ = wrong.print();
+        }
+        Error::new(Kind::Usage, "a command is missing".to_owned(), next).report(output);
+    } else if wants_json && !asked_for_help {
+        Error::new(Kind::Usage, cause_of(wrong), "see vipctl --help").report(Output::Json);
+    } else {
+        // Ignore a write error, because there is nowhere left to report it.
+        let _ = wrong.print();
+    }
+    // These are clap's own exit codes: 0 for --help and --version, 2 for the rest.
+    ExitCode::from(u8::try_from(wrong.exit_code()).unwrap_or(2))
+}
+
+/// Returns a hint such as "see vipctl --help" if the error is a missing subcommand. clap's own message is unsuitable:
+/// it is either just the title of the help, or a list that includes hidden commands.
+fn missing_verb(wrong: &clap::Error) -> Option<String> {
+    let kinds = [ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, ErrorKind::MissingSubcommand];
+    if !kinds.contains(&wrong.kind()) {
+        return None;
+    }
+    let text = wrong.to_string();
+    let usage = text.lines().find_map(|line| line.strip_prefix("Usage: ")).unwrap_or("vipctl");
+    let command: Vec<_> = usage.split(' ').take_while(|word| !word.starts_with(['[', '<'])).collect();
+    Some(format!("see {} --help", command.join(" ")))
+}
+
+/// Joins the first paragraph of clap's error message into one line. That paragraph includes the missing arguments or
+/// possible values, which clap prints on separate lines. The usage text after it is dropped.
+fn cause_of(wrong: &clap::Error) -> String {
+    let text = wrong.to_string();
+    let paragraph = text.lines().take_while(|line| !line.trim().is_empty()).map(str::trim);
+    let cause = paragraph.collect::<Vec<_>>().join(" ");
+    cause.strip_prefix("error: ").unwrap_or(&cause).to_owned()
+}

@@ -1,0 +1,52 @@
+//! The common part of drain, undrain, pause, resume and rebalance.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+pub use vipd_api::proto::order_request::Order;
+use vipd_api::proto::{OrderRequest, StandingOrders};
+
+use crate::Output;
+use crate::client::Client;
+use crate::error::Error;
+use crate::render::{self, Tone, tone};
+
+/// Sends an order, such as drain or pause, to the group and prints the result.
+pub async fn give(
+    client: &Client,
+    output: Output,
+    request: OrderRequest,
+    wait: Option<Duration>,
+    words: &str,
+) -> Result<ExitCode, Error> {
+    show(output, &ask(client, request, wait).await?, words)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Sends an order, such as drain or pause, to the group. `wait` is added to `--timeout`.
+pub async fn ask(
+    client: &Client,
+    request: OrderRequest,
+    wait: Option<Duration>,
+) -> Result<StandingOrders, Error> {
+    let mut session = client.connect(client.deadline()).await?;
+    let within = wait.unwrap_or_else(|| client.patience());
+    let wait_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+    let deadline = client.deadline() + wait.unwrap_or_default();
+    session.order(OrderRequest { wait_ms, ..request }, deadline).await
+}
+
+/// Prints the message `words`. With JSON output, prints all active orders instead.
+pub fn show(output: Output, orders: &StandingOrders, words: &str) -> Result<(), Error> {
+    match output {
+        Output::Table => {
+            let moved = orders.last_move.as_ref().map(render::whole_move);
+            render::print(&format!("{}{}\n", moved.unwrap_or_default(), tone(Tone::Good, words)))?;
+            for warning in &orders.warnings {
+                render::complain(&format!("{} {}\n", tone(Tone::Warn, "warning:"), render::clean(warning)));
+            }
+        }
+        Output::Json => render::print(&render::json(orders)?)?,
+    }
+    Ok(())
+}

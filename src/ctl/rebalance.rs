@@ -1,0 +1,25 @@
+//! `vipctl rebalance`
+
+use std::process::ExitCode;
+
+use clap::Args;
+use vipd_api::proto::OrderRequest;
+
+use crate::Output;
+use crate::client::Client;
+use crate::error::Error;
+use crate::order::{self, Order};
+
+/// Move the Elastic IPs to where they belong
+///
+/// An Elastic IP stays with a member that serves it, because each move resets its connections. This command spreads the
+/// Elastic IPs evenly with zonal routing, and brings them to the owner with single routing.
+#[derive(Args)]
+#[command(after_help = "Example:\n  vipctl rebalance")]
+pub struct Arguments {}
+
+pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+    let request = OrderRequest { order: Order::Rebalance.into(), ..OrderRequest::default() };
+    let words = "the Elastic IPs that are out of place move now: vipctl routes shows where they are";
+    order::give(client, output, request, None, words).await
+}

@@ -1,0 +1,443 @@
+//! Implements `vipctl status`. Other commands reuse its [`View`] to print parts of the status.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use vipd_api::clients::Clients;
+use vipd_api::problem::{self, Names, Severity, per_resource};
+use vipd_api::proto::{Member, Move, Problem, Route, Status};
+use vipd_api::relay::forwarding;
+use vipd_api::routes::is_zonal;
+use vipd_api::words::{GroupState, HealthState, MemberRole, RouteState};
+use vipd_model::cut;
+
+use crate::client::{Client, Session};
+use crate::error::{Error, Kind};
+use crate::render::{self, Column, Tone, Width, clean, dash, tone};
+use crate::{Output, watch};
+
+/// Show the members, the owner, the routes and the last move
+///
+/// States: no-quorum, moving, paused, degraded, steady. Without a quorum, the command prints the contacted member's own
+/// view and exits with 3. With -o json, no error message follows that view.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl status
+  vipctl status --watch
+  vipctl status -o json | jq -r .owner
+  vipctl status -o json | jq -r '.problem_details[].key'")]
+pub struct Arguments {
+    /// Refresh twice a second until ^C. Redraws the screen on a terminal, and otherwise prints one line per change
+    #[arg(long, short)]
+    watch: bool,
+}
+
+/// The result of a status query, which may be incomplete.
+pub struct View {
+    pub status: Status,
+    /// The error that prevented fetching the group's status. If it is set, `status` is only one member's view.
+    pub short: Option<Error>,
+}
+
+pub async fn run(client: &Client, output: Output, arguments: &Arguments) -> Result<ExitCode, Error> {
+    if arguments.watch {
+        return watch::run(client, output).await;
+    }
+    let view = look(client, &mut None).await?;
+    match output {
+        Output::Table => render::print(&page(&view.status))?,
+        Output::Json => render::print(&render::json(&view.status)?)?,
+    }
+    Ok(view.finish(output))
+}
+
+/// Fetches the group's status. If the leader does not respond, falls back to the local view of the connected member. An
+/// existing `session` is tried first, and dropped if it fails.
+pub async fn look(client: &Client, session: &mut Option<Session>) -> Result<View, Error> {
+    if let Some(mut kept) = session.take()
+        && let Ok(status) = kept.status(client.short_deadline()).await
+    {
+        *session = Some(kept);
+        return Ok(View { status, short: None });
+    }
+    let deadline = client.deadline();
+    let mut reached = client.connect(deadline).await?;
+    match reached.status(deadline).await {
+        Ok(status) => {
+            *session = Some(reached);
+            Ok(View { status, short: None })
+        }
+        Err(short) => {
+            let Some(mut status) = reached.local.take() else {
+                return Err(short);
+            };
+            let summary = format!("only {}'s own view", status.seen_by);
+            status.add_problem(Problem::new(problem::Kind::OwnViewOnly, summary).because(&short.cause));
+            Ok(View { status, short: Some(short) })
+        }
+    }
+}
+
+impl View {
+    /// Returns the exit code. If the view is incomplete, also prints the reason to standard error. JSON output omits
+    /// that message, so that a calling program receives exactly one value.
+    pub fn finish(&self, output: Output) -> ExitCode {
+        let no_quorum = || {
+            let cause = format!("{} has no quorum", self.status.cluster);
+            let next = "run vipctl status on the other members: if a group works there, only this one is cut off; otherwise \
+                        bring members back until a majority runs; vipd keeps the routes as they are";
+            Error::new(Kind::NoQuorum, cause, next)
+        };
+        let lacking = match &self.short {
+            Some(short) => Some(short.clone()),
+            None => (!self.status.has_quorum()).then(no_quorum),
+        };
+        let Some(lacking) = lacking else {
+            return ExitCode::SUCCESS;
+        };
+        if output == Output::Table {
+            lacking.report(output);
+        }
+        lacking.kind.exit_code()
+    }
+}
+
+/// When the status lists problems, the reason for the last move is truncated to this many characters.
+const BRIEF_REASON_MAX: usize = 80;
+
+/// Renders the whole status as human-readable text.
+pub fn page(status: &Status) -> String {
+    let (width, problems) = (Width::of_stdout(), status.all_problems());
+    let mut page = width.paragraph("", &headline(status, width));
+    page.push_str(&problem_lines(&problems, width));
+    page.push('\n');
+    page.push_str(&member_table(status, &problems, width));
+    page.push_str(&policy(status));
+    if status.vips.iter().any(|vip| !vip.routes.is_empty()) {
+        page.push('\n');
+        page.push_str(&route_table(status, &problems));
+    }
+    if let Some(last) = &status.last_move {
+        // If there are problems, abbreviate the move to leave room for them. `vipctl history` shows it in full.
+        let has_room = status.problems.is_empty();
+        let reason = if has_room { last.reason.clone() } else { cut(&last.reason, BRIEF_REASON_MAX) };
+        let words = render::move_in_words(&Move { reason, ..last.clone() });
+        page.push('\n');
+        page.push_str(&width.paragraph("last move  ", &format!("{}  {words}", tone(Tone::Dim, &last.at))));
+        if has_room {
+            page.push_str(&render::waterfall(last));
+        }
+    }
+    page
+}
+
+/// Renders each problem as a paragraph followed by its remedy. Repeated reasons and remedies are omitted.
+fn problem_lines(problems: &[Problem], width: Width) -> String {
+    let mut shown: Vec<(&Problem, String)> = Vec::new();
+    for problem in problems {
+        if !problem.repeats_cause {
+            shown.push((problem, problem.full_remedy()));
+        } else if !shown.iter().any(|(earlier, _)| covers(earlier, problem)) {
+            shown.push((problem, String::new()));
+        }
+    }
+    let mut lines = String::new();
+    for (at, (problem, remedy)) in shown.iter().enumerate() {
+        let mark = match problem.severity() {
+            Severity::Error | Severity::Notice => tone(Tone::Warn, "!"),
+            Severity::Warning => tone(Tone::Dim, "warning:"),
+        };
+        let text = if problem.repeats_cause {
+            format!("{} (same cause)", problem.summary)
+        } else {
+            problem.statement()
+        };
+        lines.push_str(&width.paragraph(&format!("  {mark} "), &clean(&text)));
+        if !remedy.is_empty() && shown.get(at + 1).is_none_or(|(_, next)| next != remedy) {
+            lines.push_str(&width.paragraph(&format!("    {} ", tone(Tone::Bold, "next:")), &clean(remedy)));
+        }
+    }
+    lines
+}
+
+/// Returns true if every member and resource listed in `later` is also listed in `earlier`.
+fn covers(earlier: &Problem, later: &Problem) -> bool {
+    later.members.iter().all(|name| earlier.members.contains(name))
+        && later.resources.iter().all(|id| earlier.resources.contains(id))
+}
+
+/// Renders the first line of the status. If the line would wrap, the epoch, the term and the leader are dropped in that
+/// order until it fits. This lets the problems start on the second line.
+fn headline(status: &Status, width: Width) -> String {
+    let named = |word: &str, name: Option<&str>| match name {
+        Some(name) => format!("{} {}", tone(Tone::Dim, word), clean(name)),
+        None => format!("{} {}", tone(Tone::Dim, word), tone(Tone::Bad, "none")),
+    };
+    let details = [
+        named("leader", status.leader.as_deref()),
+        named("term", Some(&status.term.to_string())),
+        named("epoch", Some(&status.epoch.to_string())),
+    ];
+    let mut parts = vec![
+        format!("{}  {}", tone(Tone::Bold, &status.cluster), state(&status.state)),
+        named("owner", status.owner.as_deref()),
+    ];
+    parts.extend_from_slice(&details);
+    // `clients` is empty if the member runs version 0.2, which does not report whether clients are served.
+    if !status.clients.is_empty() {
+        let colour = match Clients::of(status).are_served() {
+            Some(true) => Tone::Good,
+            Some(false) => Tone::Bad,
+            None => Tone::Warn,
+        };
+        parts.insert(1, format!("{} {}", tone(Tone::Dim, "clients"), tone(colour, &status.clients)));
+    }
+    if is_zonal(status) {
+        parts.push(named("routing", Some(&status.routing)));
+    }
+    if status.route_repairs > 0 {
+        parts.push(named("repairs", Some(&status.route_repairs.to_string())));
+    }
+    if !status.seen_by.is_empty() {
+        parts.push(named("seen by", Some(&status.seen_by)));
+    }
+    for detail in details.iter().rev() {
+        if !width.fits(&parts.join("   ")) {
+            parts.retain(|part| part != detail);
+        }
+    }
+    parts.join("   ")
+}
+
+/// Returns the group's `state`, coloured by severity.
+pub fn state(state: &str) -> String {
+    let colour = match GroupState::of(state) {
+        GroupState::Steady => Tone::Good,
+        GroupState::NoQuorum => Tone::Bad,
+        GroupState::Moving | GroupState::Paused | GroupState::Degraded => Tone::Warn,
+    };
+    tone(colour, state)
+}
+
+fn member_table(status: &Status, problems: &[Problem], width: Width) -> String {
+    let columns = [
+        Column::left("MEMBER"),
+        Column::left("ZONE"),
+        Column::left("ROLE"),
+        Column::left("HEALTH"),
+        Column::left("REACHED"),
+        Column::left("VIP"),
+        Column::right("LAG"),
+        Column::right("PRIO"),
+        Column::left("ENI"),
+        Column::left("VERSION"),
+    ];
+    let mut table = render::table(&columns, status.members.iter().map(|m| member_row(status, m)));
+    for member in &status.members {
+        for note in notes(member, problems) {
+            table.push_str(
+                &width.paragraph(&format!("  {}: ", clean(&member.name)), &tone(Tone::Warn, &note)),
+            );
+        }
+    }
+    table
+}
+
+/// Renders the owner's policy, because that is the policy in effect. Differences between the members' policies are
+/// reported separately, as a problem.
+fn policy(status: &Status) -> String {
+    let owner = status.members.iter().find(|m| Some(&m.name) == status.owner.as_ref());
+    let Some((m, failback, min_hold_s)) = owner.and_then(|m| Some((m, m.failback?, m.min_hold_s?))) else {
+        return String::new();
+    };
+    let said = format!("failback {failback}, min_hold_s {min_hold_s}, on_quorum_loss {}", m.on_quorum_loss);
+    format!("\n{}  {}\n", tone(Tone::Dim, "policy"), clean(&said))
+}
+
+fn member_row(status: &Status, m: &Member) -> Vec<String> {
+    let owner = status.owner.as_ref() == Some(&m.name);
+    let health = match m.health() {
+        _ if m.silent_ms.is_some() => tone(Tone::Bad, "silent"),
+        HealthState::Healthy => tone(Tone::Good, &m.health),
+        HealthState::Unhealthy => tone(Tone::Bad, &m.health),
+        HealthState::Unknown => tone(Tone::Dim, &m.health),
+    };
+    let reached = if m.reachable { "yes".into() } else { tone(Tone::Bad, "no") };
+    let vip = match (m.vip_local, owner) {
+        _ if m.silent_ms.is_some() => "?".into(),
+        (true, _) if is_zonal(status) => tone(Tone::Good, "yes"),
+        (false, _) if is_zonal(status) => "-".into(),
+        (true, true) => tone(Tone::Good, "yes"),
+        // Highlight a non-owner that has the address, and an owner that lacks it. Both states should be temporary.
+        (true, false) => tone(Tone::Warn, "yes"),
+        (false, true) => tone(Tone::Bad, "no"),
+        (false, false) => "-".into(),
+    };
+    vec![
+        if owner { tone(Tone::Bold, &m.name) } else { dash(&m.name) },
+        dash(&m.zone),
+        if m.role() == MemberRole::Leader { tone(Tone::Bold, &m.role) } else { dash(&m.role) },
+        health,
+        reached,
+        vip,
+        m.lag.to_string(),
+        m.priority.to_string(),
+        dash(&m.eni),
+        dash(&m.version),
+    ]
+}
+
+/// Returns the notes about member `m` that are printed below the table. Omits anything that `problems` already reports.
+fn notes(m: &Member, problems: &[Problem]) -> Vec<String> {
+    let mut notes = Vec::new();
+    if m.witness {
+        notes.push("witness: votes, never owns".to_owned());
+    }
+    if m.drained {
+        notes.push("drained".to_owned());
+    }
+    if let Some(relay) = m.relay.as_ref().filter(|relay| relay.connections > 0) {
+        let left = relay.ends_in_s.map_or(String::new(), |s| format!(", for {s} s at most"));
+        let connections = render::connections(relay.connections);
+        notes.push(format!("still serves {connections} from before a move{left}"));
+    }
+    if let Some(to) = forwarding(m) {
+        notes.push(format!("clients' packets enter here, and are forwarded to {to}"));
+    }
+    // Show how long packets kept following the old route. Values below 100 ms are within the measurement error, so they
+    // are omitted.
+    if let Some(ms) = m.relay.as_ref().and_then(|relay| relay.route_lag_ms).filter(|ms| *ms >= 100) {
+        let lag = Duration::from_millis(ms).as_secs_f64();
+        notes.push(format!("after its last move, packets followed the old route for {lag:.1} s"));
+    }
+    if m.quarantined && m.reachable {
+        notes.push("has just started: takes no leadership yet".to_owned());
+    }
+    let is_named = |kinds: &[problem::Kind]| {
+        problems.iter().any(|problem| kinds.contains(&problem.kind()) && problem.members.contains(&m.name))
+    };
+    if let Some(ms) = m.silent_ms.filter(|_| !is_named(&[problem::Kind::Silent])) {
+        notes.push(format!("silent for {} s", ms / 1000));
+    }
+    let has_reason =
+        is_named(&[problem::Kind::Unhealthy, problem::Kind::HealthUnknown, problem::Kind::Silent]);
+    if !m.health_reason.is_empty() && !has_reason && m.silent_ms.is_none() {
+        notes.push(m.health_reason.clone());
+    }
+    if !m.not_eligible.is_empty() && !m.witness && !m.drained && !is_named(&[problem::Kind::NotEligible]) {
+        notes.push(format!("may not own: {}", m.not_eligible));
+    }
+    notes
+}
+
+/// Renders a table with one row per route and per Elastic IP. Route errors are listed below the table, unless
+/// `problems` already reports them.
+pub fn route_table(status: &Status, problems: &[Problem]) -> String {
+    let mut columns = vec![
+        Column::left("VIP"),
+        Column::left("ROUTE TABLE"),
+        Column::left("TARGET"),
+        Column::left("MEMBER"),
+        Column::left("STATE"),
+        Column::left("IN SYNC"),
+    ];
+    if is_zonal(status) {
+        columns.push(Column::left("ZONE"));
+    }
+    let member_of = |eni: &str| {
+        let member = status.members.iter().find(|m| m.eni == eni && !eni.is_empty());
+        member.map_or("-".into(), |m| clean(&m.name))
+    };
+    let routes = || status.vips.iter().flat_map(|vip| vip.routes.iter().map(move |r| (vip, r)));
+    if routes().next().is_none() {
+        return "no routes known\n".into();
+    }
+    let rows = routes().map(|(vip, route)| {
+        let target = route.target.as_deref().unwrap_or_default();
+        let route_state = match route.state() {
+            RouteState::Active => Tone::Good,
+            RouteState::Unknown => Tone::Dim,
+            RouteState::Blackhole | RouteState::Missing => Tone::Bad,
+        };
+        let private_ip = route.private_ip.as_ref().map_or(String::new(), |ip| format!(" {}", clean(ip)));
+        let zone_tone = if route.crosses_zones.is_some() { Tone::Warn } else { Tone::Good };
+        let zone = route.zone.as_ref().map_or("-".into(), |zone| tone(zone_tone, zone));
+        let cells = [
+            clean(&vip.address),
+            clean(&route.route_table),
+            dash(target) + &private_ip,
+            match route.member.as_ref().filter(|_| !route.in_sync && is_zonal(status)) {
+                Some(server) => format!("{}, assigned to {}", member_of(target), clean(server)),
+                None => member_of(target),
+            },
+            tone(route_state, &route.state),
+            if route.in_sync { tone(Tone::Good, "yes") } else { tone(Tone::Bad, "no") },
+        ];
+        cells.into_iter().chain(is_zonal(status).then_some(zone)).collect()
+    });
+    let mut table = render::table(&columns, rows);
+    let is_named =
+        |route: &Route| !route.in_sync && problems.iter().any(|p| p.resources.contains(&route.route_table));
+    let failing =
+        routes().map(|(_, route)| route).filter(|route| !route.error.is_empty() && !is_named(route));
+    let error = |route: &Route, tables: &Names| {
+        Some(Problem::new(problem::Kind::Other, tables.to_string()).because_of_ec2(&route.error))
+    };
+    for error in per_resource(failing, |route| &route.route_table, error) {
+        if !problems.iter().any(|problem| problem.reason == error.reason) {
+            table.push_str(&Width::of_stdout().paragraph("  ", &tone(Tone::Bad, &error.line())));
+        }
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use vipd_api::problem::Kind;
+
+    use super::*;
+
+    /// The lines between the headline and the tables, without colours.
+    fn lines(status: &Status) -> Vec<String> {
+        page(status).lines().skip(1).map(clean).take_while(|line| !line.is_empty()).collect()
+    }
+
+    #[test]
+    fn a_cause_and_a_remedy_are_shown_once() {
+        let unhealthy = |kind, summary: &str, members: &[&str]| {
+            Problem::new(kind, summary).because("refused").with_remedy("start it").of_members(members)
+        };
+        let disk = |summary: &str| Problem::new(Kind::Disk, summary).with_remedy("df");
+        let mut status = Status::default();
+        for problem in [
+            unhealthy(Kind::NotServed, "nobody serves", &["a"]),
+            unhealthy(Kind::Unhealthy, "a is unhealthy", &["a"]),
+            unhealthy(Kind::Unhealthy, "b is unhealthy", &["b"]),
+            disk("a is full"),
+            disk("b is full"),
+            Problem::new(Kind::SmallGroup, "two voters"),
+        ] {
+            status.add_problem(problem);
+        }
+        let expected = [
+            "  ! nobody serves: refused",
+            "    next: start it",
+            "  ! b is unhealthy (same cause)",
+            "  ! a is full",
+            "  ! b is full",
+            "    next: df",
+            "  warning: two voters",
+        ];
+        assert_eq!(lines(&status), expected);
+    }
+
+    #[test]
+    fn the_lines_of_an_older_member_are_kept() {
+        let mut status =
+            Status { problems: vec!["old".into()], warnings: vec!["mild".into()], ..Status::default() };
+        status.add_problem(Problem::new(Kind::OwnViewOnly, "new"));
+        assert_eq!(lines(&status), ["  ! old", "  warning: mild", "  ! new"]);
+    }
+}

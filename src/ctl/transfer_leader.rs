@@ -1,0 +1,110 @@
+//! `vipctl transfer-leader`
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+use vipd_api::proto::{Move, Right, TransferLeaderRequest, TransferLeaderResponse};
+
+use crate::client::Client;
+use crate::error::{Error, Kind};
+use crate::render::{self, Tone, tone};
+use crate::{Output, duration};
+
+/// Move the VIP to another member; returns when the route has moved
+///
+/// Without --to the best healthy member is chosen: by priority, then by lag. The deadline is --timeout plus --wait.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  vipctl transfer-leader --dry-run
+  vipctl transfer-leader --to az-b --wait 30s")]
+pub struct Arguments {
+    /// The new owner of the VIP
+    #[arg(long, value_name = "NAME")]
+    to: Option<String>,
+    /// A member name given without --to, as in vipctl drain NAME. It is parsed only so that the error can suggest --to
+    #[arg(value_name = "NAME", hide = true)]
+    bare_name: Option<String>,
+    /// How long the route may take to move: 500ms, 10s, 2m
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
+    wait: Duration,
+    /// Change nothing; say what would happen, and what EC2 said about the target's permissions
+    #[arg(long)]
+    dry_run: bool,
+    /// Move the VIP even if the group is paused
+    #[arg(long)]
+    force: bool,
+}
+
+pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
+    if let Some(name) = &arguments.bare_name {
+        let cause = format!("unexpected argument '{name}': the new owner is named by --to");
+        return Err(Error::new(Kind::Usage, cause, format!("vipctl transfer-leader --to {name}")));
+    }
+    let mut session = client.connect(client.deadline()).await?;
+    let request = TransferLeaderRequest {
+        to: arguments.to,
+        wait_ms: u64::try_from(arguments.wait.as_millis()).unwrap_or(u64::MAX),
+        dry_run: arguments.dry_run,
+        force: arguments.force,
+    };
+    let deadline = client.deadline() + arguments.wait;
+    let answer = session.transfer_leader(request, deadline).await?;
+    let last_move = answer.last_move.clone().ok_or_else(|| {
+        let next = "see vipctl history -n 1";
+        Error::new(Kind::Failed, format!("{}: answered without a move", session.endpoint), next)
+    })?;
+    match output {
+        Output::Table if arguments.dry_run => {
+            render::print(&would(&last_move, &answer))?;
+        }
+        Output::Table => render::print(&render::whole_move(&last_move))?,
+        Output::Json if arguments.dry_run => {
+            let (rights, not_asked) = (&answer.rights, &answer.not_asked);
+            render::print(&render::json(&Would {
+                last_move: &last_move,
+                dry_run: answer.dry_run,
+                rights,
+                not_asked,
+                warnings: &answer.warnings,
+            })?)?;
+        }
+        Output::Json => render::print(&render::json(&last_move)?)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The result of a dry run: the move that would happen, and what is known about the target's permissions.
+#[derive(Serialize)]
+struct Would<'a> {
+    #[serde(flatten)]
+    last_move: &'a Move,
+    dry_run: bool,
+    rights: &'a [Right],
+    not_asked: &'a [String],
+    warnings: &'a [String],
+}
+
+fn would(m: &Move, answer: &TransferLeaderResponse) -> String {
+    let TransferLeaderResponse { rights, not_asked, warnings, .. } = answer;
+    let mut text = format!("would move: {}\n", render::move_in_words(m));
+    for right in rights {
+        let table = render::clean(&right.route_table);
+        let said = if right.allowed {
+            format!("{} may change it, EC2 said {} s ago (DryRun)", render::clean(&m.to), right.age_ms / 1000)
+        } else {
+            tone(Tone::Bad, &right.error)
+        };
+        text.push_str(&format!("  {table}  {said}\n"));
+    }
+    for table in not_asked {
+        text.push_str(&format!("  {}  EC2 was not asked yet\n", render::clean(table)));
+    }
+    for warning in warnings {
+        text.push_str(&format!("  {} {}\n", tone(Tone::Warn, "warning:"), render::clean(warning)));
+    }
+    text.push_str(&format!("{}\n", tone(Tone::Dim, "nothing was changed")));
+    text
+}

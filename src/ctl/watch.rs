@@ -1,0 +1,337 @@
+//! `vipctl status --watch`: polls the status.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use tokio::time::MissedTickBehavior;
+use vipd_api::problem;
+use vipd_api::proto::Status;
+use vipd_api::words::HealthState;
+
+use crate::Output;
+use crate::client::Client;
+use crate::error::{Error, Kind};
+use crate::reader;
+use crate::render::{self, Tone, Width, clean, dash, tone};
+use crate::status::{self, View};
+
+// The interval is short enough to show a move in progress, but long enough that ten watchers put negligible load on a
+// member.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The kind of output.
+enum Screen {
+    Terminal,
+    /// One line for each change.
+    Lines,
+    /// One JSON value for each change.
+    JsonLines,
+}
+
+/// Shows the status until the user presses ^C or the output is closed. Both count as success. If the endpoint becomes
+/// unreachable, shows the error and retries.
+pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
+    reader::while_read(watch(client, output)).await
+}
+
+async fn watch(client: &Client, output: Output) -> Result<ExitCode, Error> {
+    let screen = match output {
+        Output::Json => Screen::JsonLines,
+        Output::Table if render::on_a_terminal() => Screen::Terminal,
+        Output::Table => Screen::Lines,
+    };
+    let mut ticks = tokio::time::interval(REFRESH_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let interrupted = tokio::signal::ctrl_c();
+    tokio::pin!(interrupted);
+    let mut session = None;
+    let mut shown = Shown::default();
+    loop {
+        let look = async {
+            ticks.tick().await;
+            status::look(client, &mut session).await
+        };
+        let look = tokio::select! {
+            look = look => look,
+            interrupted = &mut interrupted => return match interrupted {
+                Ok(()) => Ok(ExitCode::SUCCESS),
+                Err(error) => Err(Error::new(
+                    Kind::Failed,
+                    format!("cannot wait for ^C: {error}"),
+                    "use vipctl status without --watch",
+                )),
+            },
+        };
+        shown.show(&screen, look)?;
+    }
+}
+
+#[derive(Default)]
+struct Shown {
+    last: Option<Status>,
+    /// The last output, stripped of volatile values such as timers. New output is printed only if this key changes.
+    key: String,
+}
+
+impl Shown {
+    fn show(&mut self, screen: &Screen, look: Result<View, Error>) -> Result<(), Error> {
+        match screen {
+            Screen::Terminal => {
+                let page = self.page(look);
+                if self.key.is_empty() {
+                    // Clear the screen before the first page. The shell's earlier output stays in the scrollback.
+                    render::print_bytes(b"\x1b[2J")?;
+                    self.key = "drawn".into();
+                }
+                render::redraw(&page)
+            }
+            Screen::Lines => {
+                let lines = |view: View| (line(&lasting(&view.status)), line(&view.status));
+                let twice = |error: &Error| (error_line(error), error_line(error));
+                let (key, line) = look.map_or_else(|error| twice(&error), lines);
+                self.print_if_new(key, &line)
+            }
+            Screen::JsonLines => match look {
+                Ok(View { status, .. }) => {
+                    self.print_if_new(render::json_line(&lasting(&status))?, &render::json_line(&status)?)
+                }
+                Err(error) => self.print_if_new(error.as_json(), &error.as_json()),
+            },
+        }
+    }
+
+    /// Renders the status in `look`. If `look` is an error, renders the error followed by the last known status.
+    fn page(&mut self, look: Result<View, Error>) -> String {
+        match look {
+            Ok(View { status, .. }) => {
+                let page = status::page(&status);
+                self.last = Some(status);
+                page
+            }
+            Err(error) => {
+                let known =
+                    self.last.as_ref().map(|status| format!("\nlast known:\n\n{}", status::page(status)));
+                format!("{}{}", error.in_words(Width::of_stdout()), known.unwrap_or_default())
+            }
+        }
+    }
+
+    fn print_if_new(&mut self, key: String, text: &str) -> Result<(), Error> {
+        if key == self.key {
+            return Ok(());
+        }
+        self.key = key;
+        render::print(text)
+    }
+}
+
+fn error_line(error: &Error) -> String {
+    format!("{} {}; next: {}\n", tone(Tone::Bad, "error:"), clean(&error.cause), clean(&error.next))
+}
+
+/// Returns a copy of `status` without its volatile values, such as timers and round-trip times.
+fn lasting(status: &Status) -> Status {
+    let mut status = Status { lease_remaining_ms: None, ..status.clone() };
+    for member in &mut status.members {
+        member.applied = 0;
+        member.lag = 0;
+        member.cloud_seen_ms = None;
+        member.wrong_routes.clear();
+        member.round_trip_ms = None;
+        member.round_trip_least_ms = None;
+        member.disk_sync_ms = None;
+        member.disk_pending_ms = None;
+        member.disk_free_bytes = None;
+        member.learner_for_s = member.learner_for_s.map(|_| 0);
+        member.silent_ms = member.silent_ms.map(|_| 0);
+        member.rights.iter_mut().for_each(|right| right.age_ms = 0);
+        if let Some(relay) = &mut member.relay {
+            relay.ends_in_s = relay.ends_in_s.map(|_| 0);
+        }
+    }
+    status.waiting.iter_mut().for_each(|w| w.left_ms = 0);
+    let problems = status.all_problems();
+    (status.problems, status.warnings, status.problem_details) = Default::default();
+    for mut problem in problems {
+        problem.summary = match problem.kind() {
+            // Version 0.3 reports a problem only as free text. Strip the digits from that text, because they may change
+            // on every poll.
+            problem::Kind::Other => problem.summary.replace(|c: char| c.is_ascii_digit(), ""),
+            _ => format!("{} {:?} {:?}", problem.key, problem.members, problem.resources),
+        };
+        status.add_problem(problem);
+    }
+    status
+}
+
+/// Formats `status` as a one-line summary, followed by any problems. For example:
+/// `steady owner=az-b leader=az-b term=7 epoch=93 members=3/3 routes=2/2`.
+fn line(status: &Status) -> String {
+    let routes = || status.vips.iter().flat_map(|vip| &vip.routes);
+    let in_sync = routes().filter(|route| route.in_sync).count();
+    let well = status.members.iter().filter(|m| m.reachable && m.health() != HealthState::Unhealthy).count();
+    let mut line = format!(
+        "{} owner={} leader={} term={} epoch={} members={well}/{} routes={in_sync}/{}",
+        status::state(&status.state),
+        dash(status.owner.as_deref().unwrap_or_default()),
+        dash(status.leader.as_deref().unwrap_or_default()),
+        status.term,
+        status.epoch,
+        status.members.len(),
+        routes().count(),
+    );
+    let drained: Vec<String> = status.members.iter().filter(|m| m.drained).map(|m| clean(&m.name)).collect();
+    if !drained.is_empty() {
+        line.push_str(&format!(" drained={}", drained.join(",")));
+    }
+    for problem in &status.problems {
+        line.push_str("; ");
+        line.push_str(&clean(problem));
+    }
+    line.push('\n');
+    line
+}
+
+#[cfg(test)]
+mod tests {
+    use vipd_api::proto::{Member, Problem, RelayState, Right, Waiting};
+
+    use super::*;
+
+    /// Names every field. So somebody who adds one decides whether it changes by itself.
+    fn seen(tick: u64, health: &str) -> Status {
+        Status {
+            routing: "single".to_owned(),
+            cluster: "edge".to_owned(),
+            term: 7,
+            leader: Some("az-a".to_owned()),
+            owner: Some("az-a".to_owned()),
+            state: "steady".to_owned(),
+            clients: "served".to_owned(),
+            problems: vec![format!("the VIP waits {tick} s on az-a: vipctl transfer-leader")],
+            problem_details: Vec::new(),
+            warnings: Vec::new(),
+            changing: false,
+            members: vec![member(tick, health)],
+            vips: Vec::new(),
+            last_move: None,
+            seen_by: "az-a".to_owned(),
+            epoch: 93,
+            route_repairs: 0,
+            lease_remaining_ms: Some(tick),
+            paused: false,
+            paused_since: None,
+            waiting: Some(Waiting { to: "az-b".to_owned(), left_ms: tick, reason: "failback".to_owned() }),
+        }
+    }
+
+    fn member(tick: u64, health: &str) -> Member {
+        let rights = vec![Right {
+            route_table: "rtb-0a".to_owned(),
+            allowed: true,
+            age_ms: tick,
+            error: String::new(),
+        }];
+        Member {
+            routing: Some("single".to_owned()),
+            zone_id: String::new(),
+            configured_elastic_ips: Vec::new(),
+            configured_table_zones: Vec::new(),
+            configured_health: Vec::new(),
+            vip_interface: String::new(),
+            private_ips: Vec::new(),
+            stopping: false,
+            failure_may_be_shared: false,
+            name: "az-a".to_owned(),
+            zone: "eu-west-1a".to_owned(),
+            role: "leader".to_owned(),
+            voter: true,
+            witness: false,
+            drained: false,
+            reachable: true,
+            health: health.to_owned(),
+            health_reason: String::new(),
+            eni: "eni-0a".to_owned(),
+            peer: "10.0.1.10:7400".to_owned(),
+            admin: String::new(),
+            applied: tick,
+            lag: tick,
+            vip_local: true,
+            version: "0.1.0".to_owned(),
+            priority: 100,
+            lease_ms: 300,
+            incarnation: "1f".to_owned(),
+            not_eligible: String::new(),
+            quarantined: false,
+            cloud_error: String::new(),
+            cloud_seen_ms: Some(tick),
+            rights,
+            configured_vips: Vec::new(),
+            configured_tables: Vec::new(),
+            timings: String::new(),
+            config_refused: String::new(),
+            restart_for: Vec::new(),
+            certificate_expires: None,
+            certificate_days: None,
+            certificate_from: None,
+            round_trip_ms: u32::try_from(tick).ok().map(f64::from),
+            failback: Some(false),
+            min_hold_s: Some(10),
+            on_quorum_loss: "hold".to_owned(),
+            learner_for_s: Some(tick),
+            not_in_service: Some(String::new()),
+            round_trip_least_ms: u32::try_from(tick).ok().map(f64::from),
+            relay: Some(RelayState { connections: 3, ends_in_s: Some(tick), ..RelayState::default() }),
+            resets_connections: None,
+            unfit: None,
+            serves_some_vips: false,
+            refused_vips: Vec::new(),
+            has_other_vips: true,
+            haproxy_absent: false,
+            haproxy_blamed: false,
+            haproxy_busy: String::new(),
+            proxies_down: Some(0),
+            proxies_down_reason: String::new(),
+            all_proxies_down: false,
+            healthy_peers: Vec::new(),
+            disk_sync_ms: u32::try_from(tick).ok().map(f64::from),
+            disk_pending_ms: Some(tick),
+            disk_free_bytes: Some(tick),
+            leads_without_quorum: false,
+            unresolved: Vec::new(),
+            second_hosts: Vec::new(),
+            silent_ms: Some(tick),
+            second_haproxy: None,
+            failure_spread_ms: Some(500),
+            host_stopping: false,
+            assigns_elastic_ips: true,
+            wrong_routes: Vec::new(),
+            contacts: Vec::new(),
+            service_ports: Vec::new(),
+            closed_port: None,
+            notice: None,
+            closed_port_verdict: String::new(),
+        }
+    }
+
+    #[test]
+    fn what_ticks_by_itself_is_no_change() {
+        assert_eq!(lasting(&seen(1, "healthy")), lasting(&seen(2, "healthy")));
+        assert_ne!(lasting(&seen(1, "healthy")), lasting(&seen(2, "unhealthy")));
+        assert_eq!(line(&lasting(&seen(1, "healthy"))), line(&lasting(&seen(2, "healthy"))));
+    }
+
+    #[test]
+    fn a_problem_changes_with_its_kind_its_members_and_its_reason() {
+        let key = |kind, summary: &str, member: &str, reason: &str| {
+            let mut status = Status::default();
+            status.add_problem(Problem::new(kind, summary).of_members([member]).because(reason));
+            line(&lasting(&status))
+        };
+        let first = key(problem::Kind::Silent, "for 9 s", "az-a", "");
+        assert_eq!(first, key(problem::Kind::Silent, "for 2 minutes", "az-a", ""));
+        assert_ne!(first, key(problem::Kind::Disk, "for 9 s", "az-a", ""));
+        assert_ne!(first, key(problem::Kind::Silent, "for 9 s", "az-b", ""));
+        assert_ne!(first, key(problem::Kind::Silent, "for 9 s", "az-a", "refused"));
+    }
+}

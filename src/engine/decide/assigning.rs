@@ -1,0 +1,378 @@
+//! The owner keeps the ledger's assignment up to date (`choice/servers.rs`). It also switches between single and zonal
+//! routing once all members are configured for the new mode. Routes change only after an assignment is committed, never
+//! while it is only proposed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::choice::Facts;
+use super::choice::assignment::{Pool, Servers};
+use super::choice::servers::{PossibleServers, ResourceState, Resources};
+use super::choice::standing::Standing;
+use super::owning::Owning;
+use super::proposal::Proposal;
+use super::swaps::record::Progress;
+use super::timing::{ASSIGNMENT_REVIEW_INTERVAL, FIRST_ASSIGNMENT_WAIT, OWNER_WAIT};
+use super::{Effect, Engine, Notice, Now};
+use crate::ledger::{Assignment, Cause, Claim, Command, Kind, Layout, Ledger, Reason};
+use vipd_model::{Epoch, Name, Observed, Resource, RouteKey, RouteTableId, Routing, Time, cut};
+
+/// The maximum length of the text that explains a reassignment. It is limited because a single log entry has to hold
+/// all route tables, plus up to one explanation per member.
+const REASON_MAX: usize = 200;
+
+/// The state that the owner needs to keep the assignment up to date. Each claim gets a new `Assigner`.
+#[derive(Debug)]
+pub(super) struct Assigner {
+    epoch: Epoch,
+    /// When the claim was applied. If this owner has to propose `AllUpgraded` first, `since` is reset at that point.
+    since: Time,
+    is_first: bool,
+    /// True from the time an operator requests a move of the Elastic IPs until EC2 accepts the new associations.
+    is_ordered: bool,
+    /// The version and the servers of the last adopted assignment. The owner points the routes at these servers.
+    followed: (u64, Servers),
+    /// The time of the last review of the assignment, and the state of the members at that time.
+    reviewed: Option<(Time, PossibleServers)>,
+    /// Whether the last review found the ledger's assignment outdated.
+    is_outdated: bool,
+    upgrade: Proposal,
+    assign: Proposal,
+    confirm: Proposal,
+}
+
+impl Assigner {
+    /// Creates the state for a new claim. With single routing, the Elastic IPs follow the new owner if an operator
+    /// requested the move, or if the move is a failback that the policy requires.
+    pub(super) fn begin(now: Time, claim: &Claim, ledger: &Ledger, fails_back: bool) -> Self {
+        let assignment = &ledger.assignment;
+        let cause =
+            ledger.last_move().filter(|moved| moved.epoch == claim.epoch).and_then(|moved| moved.cause());
+        let is_ordered = match cause {
+            Some(Cause::Operator | Cause::Drain | Cause::Membership) => true,
+            Some(Cause::Failback) => fails_back,
+            Some(_) | None => false,
+        };
+        Self {
+            epoch: claim.epoch,
+            since: now,
+            is_first: claim.kind == Kind::First,
+            is_ordered: is_ordered && !assignment.is_zonal,
+            followed: (assignment.version, assignment.servers.clone()),
+            reviewed: None,
+            is_outdated: false,
+            upgrade: Proposal::new(now),
+            assign: Proposal::new(now),
+            confirm: Proposal::new(now),
+        }
+    }
+
+    pub(super) fn is_outdated(&self) -> bool {
+        self.is_outdated
+    }
+
+    pub(super) fn order(&mut self) {
+        (self.is_ordered, self.reviewed) = (true, None);
+    }
+
+    /// Forces the assignment to be recomputed. Called when a swap or a read completes, because the result may change
+    /// the assignment.
+    pub(super) fn review_again(&mut self) {
+        self.reviewed = None;
+    }
+
+    pub(super) fn proposal_failed(&mut self, now: Time, command: &Command) {
+        for proposal in [&mut self.upgrade, &mut self.assign, &mut self.confirm] {
+            proposal.failed(now, command);
+        }
+    }
+
+    /// Adopts the ledger's assignment. Returns the resources whose server has changed, or `None` if the assignment's
+    /// version is unchanged.
+    pub(super) fn follow(
+        &mut self,
+        now: Time,
+        newer: &Assignment,
+        me: &Name,
+        out: &mut Vec<Effect>,
+    ) -> Option<BTreeSet<Resource>> {
+        if newer.version == self.followed.0 {
+            return None;
+        }
+        let (version, before) = std::mem::replace(&mut self.followed, (newer.version, newer.servers.clone()));
+        (self.reviewed, self.assign, self.confirm) = (None, Proposal::new(now), Proposal::new(now));
+        let news = newer.history.iter().filter(|entry| entry.version > version);
+        out.extend(news.map(|entry| Effect::Report(Notice::Reassigned(entry.clone()))));
+        Some(changes(&before, &newer.servers, me).map(|(resource, _)| resource.clone()).collect())
+    }
+
+    /// Proposes a `Confirm` log entry, which records that EC2 shows each of `resources` pointing at its assigned
+    /// member.
+    pub(super) fn confirm(&mut self, now: Time, resources: Vec<Resource>, out: &mut Vec<Effect>) {
+        if resources.is_empty() {
+            self.confirm = Proposal::new(now);
+        } else if self.confirm.is_due(now) {
+            out.push(self.confirm.propose(now, Command::Confirm { version: self.followed.0, resources }));
+        }
+    }
+}
+
+/// Returns each resource whose server differs between `before` and `after`, paired with its previous server.
+fn changes<'a>(
+    before: &'a Servers,
+    after: &'a Servers,
+    owner: &'a Name,
+) -> impl Iterator<Item = (&'a Resource, &'a Name)> {
+    let losers = before
+        .keys()
+        .chain(after.keys())
+        .map(move |resource| (resource, before.get(resource).unwrap_or(owner)));
+    losers.filter(move |(resource, from)| after.get(*resource).unwrap_or(owner) != *from)
+}
+
+impl Engine {
+    /// Proposes a new assignment if the ledger's is outdated.
+    pub(super) fn review_assignment(
+        &self,
+        now: Now,
+        facts: &Facts<'_>,
+        owning: &mut Owning,
+        out: &mut Vec<Effect>,
+    ) {
+        if !self.has_lease(now.time) {
+            return;
+        }
+        let assigner = owning.assigner_mut();
+        if !self.ledger.all_upgraded {
+            if self.needs_upgraded_members() && self.unknown_or_too_old().next().is_none() {
+                assigner.since = now.time;
+                if assigner.upgrade.is_due(now.time) {
+                    out.push(assigner.upgrade.propose(now.time, Command::AllUpgraded));
+                }
+            }
+            return;
+        }
+        let members = facts.possible_servers(&self.standings);
+        let is_reviewed = |(at, seen): &(Time, PossibleServers)| {
+            *seen == members && now.time.since(*at) < ASSIGNMENT_REVIEW_INTERVAL
+        };
+        let must_propose_again = assigner.is_outdated && assigner.assign.is_due(now.time);
+        if assigner.reviewed.as_ref().is_some_and(is_reviewed) && !must_propose_again {
+            return;
+        }
+        let command = self.next_assignment(now, facts, owning, &members);
+        let is_moving = (owning.swaps().unconfirmed())
+            .any(|(route, record)| route.is_elastic() && record.progress() == Some(Progress::NotAccepted));
+        let assigner = owning.assigner_mut();
+        assigner.reviewed = Some((now.time, members));
+        assigner.is_outdated = command.is_some();
+        assigner.is_ordered &= assigner.is_outdated || is_moving;
+        if let Some(command) = command.filter(|_| assigner.assign.is_due(now.time)) {
+            out.push(assigner.assign.propose(now.time, command));
+        }
+    }
+
+    fn next_assignment(
+        &self,
+        now: Now,
+        facts: &Facts<'_>,
+        owning: &Owning,
+        members: &PossibleServers,
+    ) -> Option<Command> {
+        let assigner = owning.assigner();
+        let (current, routing) = (&self.ledger.assignment, self.next_routing(facts, assigner));
+        let zones = if routing == Routing::Zonal { self.table_zones() } else { BTreeMap::new() };
+        let mut servers = facts.next_servers(routing, members, &self.resources(routing, &zones, owning));
+        let adopted =
+            if routing == Routing::Zonal { self.adopted_elastic_ips(owning) } else { Servers::new() };
+        servers.extend(adopted.clone());
+        if (routing, &zones, &servers) == (self.routing(), &current.zones, &current.servers) {
+            return None;
+        }
+        let reason = |from: &Name| match self.standings.why_not_serving(facts, from) {
+            _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
+            Some(why) => why,
+            None if adopted.keys().any(|address| current.servers.get(address) == Some(from)) => {
+                format!("somebody has moved an Elastic IP from {from} to another serving member")
+            }
+            None if assigner.is_ordered => Reason::asked().text,
+            None if owning.refused().includes(from) => format!("EC2 refuses {from} as the target"),
+            None if !self.can_receive_elastic_ips(from) => format!("{from} cannot receive every Elastic IP"),
+            None if zones != current.zones => "the route tables or their zones have changed".to_owned(),
+            None => format!("{from} has stood in for another member"),
+        };
+        let losers: BTreeSet<&Name> =
+            changes(&current.servers, &servers, &self.settings.me).map(|(_, from)| from).collect();
+        Some(Command::Assign {
+            epoch: assigner.epoch,
+            version: current.version,
+            at: now.wall,
+            reasons: losers.into_iter().map(|from| (from.clone(), cut(&reason(from), REASON_MAX))).collect(),
+            layout: (routing == Routing::Zonal).then(|| Layout::new(&zones, &servers)),
+            elastic_ips: if routing == Routing::Single { servers.clone() } else { Servers::new() },
+        })
+    }
+
+    /// Returns the routing mode for the next assignment. The mode changes only when all reachable members, except
+    /// witnesses, are configured for the new mode. Otherwise each new leader could switch modes while an operator is
+    /// still editing the members' configuration files.
+    fn next_routing(&self, facts: &Facts<'_>, assigner: &Assigner) -> Routing {
+        let wanted = self.settings.tunable.routing;
+        // Before switching to zonal routing, wait until all members are serving and the routes have been read, but no
+        // longer than `OWNER_WAIT`. Otherwise the first assignment could leave out a member, or rewrite a route that is
+        // already correct.
+        let do_all_serve = self
+            .standings
+            .iter()
+            .all(|(_, record)| matches!(record.standing, Standing::Serving | Standing::Leaving));
+        let is_informed = do_all_serve && self.routes.observed_from(assigner.since).is_some();
+        let may_begin =
+            (is_informed || self.now.since(assigner.since) >= OWNER_WAIT) && self.has_asked_for_zones();
+        let is_ready = wanted == Routing::Single || may_begin;
+        if is_ready && !facts.is_paused() && self.dissenters().next().is_none() {
+            wanted
+        } else {
+            self.routing()
+        }
+    }
+
+    /// Returns the resources to assign: the route tables that belong to a zone, and the Elastic IPs that pass
+    /// `can_assign`.
+    fn resources(
+        &self,
+        routing: Routing,
+        zones: &BTreeMap<RouteTableId, Name>,
+        owning: &Owning,
+    ) -> Resources {
+        let pool = |zone: &Name| Pool {
+            resources: zones
+                .iter()
+                .filter(|(_, of)| *of == zone)
+                .map(|(table, _)| Resource::Table(table.clone()))
+                .collect(),
+            locals: self
+                .standings
+                .iter()
+                .map(|(name, _)| name)
+                .filter(|name| self.is_in_zone(name, zone))
+                .cloned()
+                .collect(),
+            is_balanced: true,
+        };
+        let mut states = BTreeMap::new();
+        for route in self.managed_routes() {
+            let is_assigned = match &route {
+                RouteKey::Overlay { table, .. } => zones.contains_key(table),
+                RouteKey::Elastic { .. } => self.can_assign(&route, routing, owning),
+            };
+            if is_assigned {
+                states.entry(route.resource()).or_insert_with(|| self.resource_state(&route, owning));
+            }
+        }
+        let zones = zones.values().collect::<BTreeSet<_>>().into_iter().map(pool).collect();
+        Resources { states, zones, is_ordered: owning.assigner().is_ordered }
+    }
+
+    fn resource_state(&self, route: &RouteKey, owning: &Owning) -> ResourceState {
+        let (assignment, resource) = (&self.ledger.assignment, route.resource());
+        let shown = self.observed().and_then(|observed| match observed.routes.get(route) {
+            Some(Observed::Active(Some(eni))) => self.member_behind(eni),
+            Some(_) | None => None,
+        });
+        // An unassigned Elastic IP is initially assigned to the member that it is associated with. If a call to move it
+        // to the owner is already under way, it is assigned to the owner instead.
+        let first = if owning.swaps().record(route).has_moved() { Some(&self.settings.me) } else { shown };
+        // Treat a read from before our claim as stale, because it may not reflect the previous owner's last route
+        // change.
+        let is_current = self.routes.observed_from(owning.since()).is_some() || self.read_error().is_some();
+        let is_former =
+            |name: &&Name| assignment.unconfirmed.get(&resource).is_some_and(|former| former.contains(*name));
+        let server = assignment.servers.get(&resource).or(first.filter(|_| route.is_elastic()));
+        let blocked =
+            server.filter(|server| self.is_read(route, owning) && self.is_undeliverable(route, server));
+        let is_waiting = owning.swaps().is_waiting_for_ec2(&resource) || blocked.is_some();
+        let is_open = is_current && is_waiting && !owning.assigner().is_ordered;
+        let members = self.standings.iter().map(|(name, _)| name);
+        // Ignore EC2's refusal of a member if the Elastic IP is still associated with that member. Leaving the address
+        // in place needs no API call, so the refusal is no reason to move it.
+        let stays_at = shown.filter(|_| route.is_elastic() && !owning.swaps().record(route).is_accepted());
+        let mut refused = owning.refused().of(self.now, &resource);
+        refused.retain(|name| Some(name) != stays_at);
+        ResourceState {
+            server: server.cloned(),
+            still_at: shown.filter(is_former).filter(|_| is_open).cloned(),
+            refused: refused.into_iter().chain(blocked.cloned()).collect(),
+            barred: members
+                .filter(|name| route.is_elastic() && !self.can_receive(route, name))
+                .cloned()
+                .collect(),
+        }
+    }
+
+    /// Returns true if the Elastic IP `route` can be assigned under `routing`. Its first assignment waits for a read
+    /// that shows where it is associated. A new group that is configured for zonal routing also waits until that mode
+    /// is active, because redistributing the Elastic IPs later would reset connections.
+    fn can_assign(&self, route: &RouteKey, routing: Routing, owning: &Owning) -> bool {
+        let is_early = routing == Routing::Single && self.needs_first_assignment(owning.assigner());
+        let is_known = self.ledger.assignment.servers.contains_key(&route.resource());
+        is_known || (self.is_read(route, owning) && !is_early)
+    }
+
+    fn is_read(&self, route: &RouteKey, owning: &Owning) -> bool {
+        self.routes.observed_from(owning.since()).is_some_and(|observed| observed.error_of(route).is_none())
+    }
+
+    /// Returns true if `route` is an Elastic IP that is about to be assigned for the first time. The owner does not
+    /// change the address's association until it is assigned.
+    pub(super) fn is_new_elastic_ip(&self, route: &RouteKey, owning: &Owning) -> bool {
+        let has_taker = self.routing() == Routing::Single
+            || self
+                .standings
+                .iter()
+                .any(|(name, record)| record.standing.takes() && self.can_receive(route, name));
+        route.is_elastic()
+            && !self.ledger.assignment.servers.contains_key(&route.resource())
+            && self.is_read(route, owning)
+            && has_taker
+    }
+
+    /// Returns true if the owner of a new group should delay route changes until the first assignment is made.
+    pub(super) fn needs_first_assignment(&self, assigner: &Assigner) -> bool {
+        let is_expected = assigner.is_first && self.settings.tunable.routing != self.routing();
+        is_expected && self.now.since(assigner.since) < FIRST_ASSIGNMENT_WAIT
+    }
+
+    pub(super) fn needs_upgraded_members(&self) -> bool {
+        self.settings.tunable.routing == Routing::Zonal || !self.settings.elastic_ips.is_empty()
+    }
+
+    /// The other members that have not reported yet, or are too old. They might be unable to read an assignment.
+    fn unknown_or_too_old(&self) -> impl Iterator<Item = &Name> {
+        let others =
+            self.raft.members().map(|(_, member)| &member.name).filter(|name| **name != self.settings.me);
+        others.filter(|name| self.peers.get(*name).is_none_or(|peer| peer.too_old.is_some()))
+    }
+
+    /// The reachable members whose `vip.routing` differs from the local one. Witnesses do not count.
+    fn dissenters(&self) -> impl Iterator<Item = &Name> {
+        let differs = |routing: Option<Routing>| routing != Some(self.settings.tunable.routing);
+        let peers = self.peers.iter().filter(move |(_, peer)| peer.reachable && differs(peer.routing));
+        peers.map(|(name, _)| name).filter(|name| !self.is_witness(name))
+    }
+}
+
+/// Read access for `status` and the driver.
+impl Engine {
+    /// Returns the members that prevent the group from enabling zonal routing and Elastic IPs.
+    pub fn upgrade_waits_for(&self) -> Vec<&Name> {
+        let waits = self.needs_upgraded_members() && !self.ledger.all_upgraded;
+        self.unknown_or_too_old().filter(|_| waits).collect()
+    }
+
+    /// Whether routes are assigned to this member.
+    pub fn is_server(&self) -> bool {
+        let tables = self.tables_with_repeats().filter(|_| !self.settings.vips.is_empty());
+        let elastic_ips = self.elastic_ips().iter().cloned().map(Resource::ElasticIp);
+        let mut resources = tables.cloned().map(Resource::Table).chain(elastic_ips);
+        resources.any(|resource| self.ledger.server_of(&resource) == Some(&self.settings.me))
+    }
+}

@@ -1,0 +1,195 @@
+//! The current state of every member. The local member is represented in the same way as the others, using its own
+//! report.
+
+use std::ops::Deref;
+
+use super::capability::{Access, Capability, Coverage};
+use crate::decide::{Closure, Contact, Peer};
+use vipd_model::{DiskProblem, HostNotice, Member, Name, Outlook, Time, Vip};
+
+/// What is known of one member now.
+pub struct MemberState<'a> {
+    /// The member's entry in the Raft membership.
+    pub agreed: &'a Member,
+    pub is_me: bool,
+    pub is_voter: bool,
+    pub is_drained: bool,
+    /// Its last report, however old. `None` if it has not reported since this process started.
+    pub report: Option<Report<'a>>,
+    /// True if `report` shows a failure of the member's HAProxy or service port.
+    pub reports_failure: bool,
+    pub access: Access,
+    /// The send time of the latest append that the member has acknowledged.
+    pub acknowledged: Option<Time>,
+    /// True if the member is acknowledging this leader's appends. Also true during the grace period after an election,
+    /// and whenever the local member is not the leader.
+    pub acknowledges: bool,
+    /// True if the member has really acknowledged an append recently. Unlike `acknowledges`, this requires an actual
+    /// response even just after an election.
+    pub has_answered: bool,
+    /// True if forwarding would deliver the clients' packets to this member if it became the owner, even with no route
+    /// change.
+    pub would_get_packets: bool,
+    /// True if the member's host forwards new connections to another member.
+    pub forwards: bool,
+    pub can_receive_elastic_ips: bool,
+    /// Whether it has reported its secondary addresses.
+    pub knows_private_ips: bool,
+    /// What the local member has observed of this member.
+    pub contact: Contact,
+}
+
+/// A member's report. The local one is boxed, because a `Peer` is much larger than the rest of a `MemberState`.
+pub enum Report<'a> {
+    Received(&'a Peer),
+    Own(Box<Peer>),
+}
+
+impl Deref for Report<'_> {
+    type Target = Peer;
+
+    fn deref(&self) -> &Peer {
+        match self {
+            Self::Received(report) => report,
+            Self::Own(report) => report,
+        }
+    }
+}
+
+/// Returns true if `report` is current, and shows a member that could serve all clients as the owner.
+pub fn is_healthy(report: &Peer, access: Access) -> bool {
+    let capability = Capability { coverage: Coverage::of(report), access, has_routes: false };
+    let can_vote = !matches!(report.disk, Some(DiskProblem::Stalled(_)));
+    report.reachable && can_vote && capability.outcome() == Coverage::Full
+}
+
+impl<'a> MemberState<'a> {
+    pub fn name(&self) -> &'a Name {
+        &self.agreed.name
+    }
+
+    /// Its last report, however old.
+    pub fn last_report(&self) -> Option<&Peer> {
+        self.report.as_deref()
+    }
+
+    /// Returns the member's last report, or `None` if it has stopped reporting.
+    pub fn current_report(&self) -> Option<&Peer> {
+        self.last_report().filter(|report| report.reachable)
+    }
+
+    /// Returns true if the member is both sending reports and acknowledging this leader's appends.
+    pub fn is_present(&self) -> bool {
+        self.current_report().is_some() && self.acknowledges
+    }
+
+    /// Returns true if the member is a voter, is present, and is neither a witness nor drained.
+    pub fn may_get_clients(&self) -> bool {
+        self.is_voter && !self.agreed.witness && !self.is_drained && (self.is_me || self.is_present())
+    }
+
+    /// Returns how well the member serves clients, according to its last report.
+    pub fn coverage(&self) -> Coverage {
+        self.last_report().map_or(Coverage::Unknown, Coverage::of)
+    }
+
+    /// Returns how well the member currently serves the clients of `vip`. Pass `None` for an Elastic IP, which needs no
+    /// VIP on the interface. A member that does not report may be dead, so we assume that it serves nobody.
+    pub fn serves(&self, vip: Option<Vip>) -> Coverage {
+        let has_address =
+            |report: &&Peer| vip.is_none_or(|vip| report.has_addresses && !report.refused.contains(&vip));
+        self.current_report().filter(has_address).map_or(Coverage::Nothing, Coverage::of)
+    }
+
+    /// Returns how well the member could serve clients if it were the owner. `has_routes` is always false, because
+    /// reports do not include where the routes lead.
+    pub fn capability(&self) -> Capability {
+        Capability { coverage: self.coverage(), access: self.access, has_routes: false }
+    }
+
+    pub fn disk(&self) -> Option<DiskProblem> {
+        self.last_report()?.disk
+    }
+
+    pub fn has_closed_port(&self) -> bool {
+        self.last_report().is_some_and(|report| report.closure.is_some_and(Closure::is_risk))
+    }
+
+    pub fn notice(&self) -> Option<HostNotice> {
+        self.last_report()?.notice
+    }
+
+    pub fn outlook(&self) -> Outlook {
+        self.notice().map(HostNotice::outlook).unwrap_or_default()
+    }
+
+    pub fn is_quarantined(&self) -> bool {
+        self.last_report().is_some_and(|report| report.quarantined)
+    }
+
+    pub fn is_too_old(&self) -> bool {
+        self.last_report().is_some_and(|report| report.too_old.is_some())
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.last_report().is_some_and(|report| report.is_stopping)
+    }
+}
+
+/// All members of the group, including learners and witnesses.
+pub struct Members<'a> {
+    pub local: MemberState<'a>,
+    pub others: Vec<MemberState<'a>>,
+}
+
+impl<'a> Members<'a> {
+    pub fn iter(&self) -> impl Iterator<Item = &MemberState<'a>> {
+        self.others.iter().chain([&self.local])
+    }
+
+    pub fn get(&self, name: &Name) -> Option<&MemberState<'a>> {
+        self.iter().find(|member| member.name() == name)
+    }
+
+    /// Like `get`, for a name from a report or a status.
+    pub fn named(&self, name: &str) -> Option<&MemberState<'a>> {
+        self.iter().find(|member| member.name().as_str() == name)
+    }
+
+    /// The last report of another member, however old.
+    pub fn report_of(&self, name: &Name) -> Option<&Peer> {
+        self.get(name).filter(|member| !member.is_me)?.last_report()
+    }
+
+    /// Returns what `observer` knows about its connectivity to `name`.
+    pub fn contact(&self, observer: &Name, name: &Name) -> Contact {
+        let contact = match self.get(observer) {
+            Some(observer) if observer.is_me => self.get(name).map(|member| &member.contact),
+            observer => observer.and_then(|observer| observer.current_report()?.contacts.get(name)),
+        };
+        contact.copied().unwrap_or_default()
+    }
+
+    /// Returns what each member knows about its connectivity to `name`. A member without a current report yields the
+    /// default `Contact`.
+    pub fn contacts_with(&self, name: &Name) -> impl Iterator<Item = Contact> {
+        self.iter().map(move |observer| self.contact(observer.name(), name))
+    }
+
+    /// Whether some member still gets reports from `name`, although another one has lost contact with it.
+    pub fn is_still_heard(&self, name: &Name) -> bool {
+        self.contacts_with(name).any(|contact| contact.serves.is_some())
+    }
+
+    /// Whether any member reaches a service port of `name`.
+    pub fn answers_probes(&self, name: &Name) -> bool {
+        self.contacts_with(name).any(|contact| contact.ports.is_any_open())
+    }
+
+    /// Returns the other members that are sending reports, are healthy, and are eligible to own the VIP.
+    pub fn healthy(&self) -> impl Iterator<Item = &MemberState<'a>> {
+        self.others.iter().filter(|member| {
+            !member.is_drained && member.last_report().is_some_and(|report| is_healthy(report, member.access))
+        })
+    }
+}

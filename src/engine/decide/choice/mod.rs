@@ -1,0 +1,101 @@
+//! Who serves what. Every decision here is a function of [`Facts`], which the engine collects (`decide/facts.rs`).
+//!
+//! | question | answered by |
+//! |---|---|
+//! | What is known of each member? | [`members`], and over time [`standing`] and [`poor_links`] |
+//! | Do clients reach the local member? | [`reachability`] |
+//! | Is one member better than another? | [`capability`] |
+//! | Who may own the VIP next, and in which order? | [`candidates`] |
+//! | Does the owner hand over? | [`leaving`], with [`turns`] and [`failback`] |
+//! | Does a new leader claim the VIP? | [`elected`] |
+//! | Which member serves each table and Elastic IP? | [`assignment`], with the cost of a move in [`servers`] |
+//! | Does a route lead to no member that serves? | [`stranded`] |
+//! | What does `status` say about a member's clients? | [`verdict`] |
+//! | When did each member lose the VIP, and how many times did its turns or failbacks fail? | [`past_owners`] |
+//! | Who serves the clients until EC2 has moved a route? | the relay, in `decide/relay_plan/` |
+//!
+//! The *owner* is the leader with a claim. Only the owner changes routes in EC2. A route leads to the owner, unless the
+//! ledger assigns the route to a specific member. `decide/assigning.rs` collects the state of each resource, and
+//! proposes the result to the ledger.
+
+pub(super) mod assignment;
+pub(super) mod candidates;
+pub(super) mod capability;
+pub(super) mod elected;
+pub(super) mod failback;
+pub(super) mod leaving;
+pub(super) mod members;
+pub(super) mod past_owners;
+mod poor_links;
+pub(super) mod reachability;
+pub(super) mod servers;
+pub(super) mod standing;
+pub(super) mod stranded;
+pub(super) mod turns;
+pub(super) mod verdict;
+
+use self::capability::Access;
+use self::members::Members;
+use self::past_owners::PastOwners;
+use super::permissions::Permissions;
+use super::{RaftView, Settings};
+use crate::ledger::Ledger;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Health, Ineligible, Name, PortSet, Time};
+
+/// All inputs to the decisions in this module.
+pub struct Facts<'a> {
+    pub now: Time,
+    pub settings: &'a Settings,
+    pub raft: &'a RaftView,
+    pub ledger: &'a Ledger,
+    pub members: Members<'a>,
+    pub past_owners: &'a PastOwners,
+    pub local: Local<'a>,
+}
+
+/// Facts about the local member that are not in its report.
+pub struct Local<'a> {
+    /// Why the local member must not own the VIP. Unlike `Peer::ineligible`, this is also set if the member is drained.
+    pub ineligible: Option<Ineligible>,
+    /// The result of the health checks, ignoring any other problem that the member has.
+    pub health: &'a Health,
+    /// True if a local health check has only just failed, and it is too early to tell whether it fails on the other
+    /// members too.
+    pub may_share_failure: bool,
+    /// The error, if the local kernel refuses to add a VIP to the interface.
+    pub address_problem: Option<String>,
+    /// Whether clients' packets already reach the local member, without any route change.
+    pub has_routes: bool,
+    /// While the local member has a closed port: the other ports, on which it still serves clients.
+    pub served_ports: PortSet,
+    /// When the local member lost access to EC2.
+    pub ec2_lost_at: Option<Time>,
+    /// Whether the latest attempt to read the routes got no response.
+    pub do_reads_fail: bool,
+    pub permissions: &'a Permissions,
+    /// Which tables the local member has permission to change, whether or not it can currently reach EC2.
+    pub permitted: Access,
+    /// True if our last permission error from EC2 may be outdated, because the IAM policy may have been fixed since.
+    pub doubts_denial: bool,
+}
+
+impl Facts<'_> {
+    fn me(&self) -> &Name {
+        &self.settings.me
+    }
+
+    fn is_owner(&self) -> bool {
+        self.ledger.owner() == Some(self.me())
+    }
+
+    /// Returns true if the group uses single routing and `name` serves an Elastic IP.
+    fn has_elastic_ips(&self, name: &Name) -> bool {
+        !self.ledger.assignment.is_zonal && self.ledger.assignment.has_server(name)
+    }
+
+    /// Returns true if an operator has paused automatic moves of the VIP.
+    pub fn is_paused(&self) -> bool {
+        self.ledger.paused.is_some() && !mutant::on(Mutant::StayInPause)
+    }
+}

@@ -1,0 +1,280 @@
+//! Applies the rule of `assignment.rs` to route tables and to Elastic IPs, which differ in what a move costs.
+//!
+//! | | route table with a zone | Elastic IP |
+//! |---|---|---|
+//! | a move costs | nothing: open connections are forwarded | seconds, and every open connection |
+//! | it leaves a member whose vipd is silent or stops | at once | when the member's service port closes, or after [`UNATTENDED_LIMIT`] |
+//! | it returns by itself | yes | only with `policy.failback`, to balance the load (rule 3) |
+//! | it may go to | any member | any member. With single routing, it goes to the owner if the owner can receive it |
+//!
+//! [`UNATTENDED_LIMIT`] is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
+//!
+//! Moving a table is free only if the clients in its zone can reach the new server. So there is one exception: a table
+//! does not leave a listening HAProxy for a member that is known to be cut off from that zone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Facts;
+use super::assignment::{Field, Obstacle, Pool, PossibleServer, Servers, assign};
+use super::capability::Coverage;
+use super::members::MemberState;
+use super::standing::{Standing, StandingRecord, Standings};
+use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Name, Resource, Routing};
+
+/// What the owner knows of one resource.
+#[derive(Debug, Default)]
+pub struct ResourceState {
+    /// The member to which the resource is assigned. If an Elastic IP is unassigned, this is the member that it is
+    /// currently associated with in EC2.
+    pub server: Option<Name>,
+    /// The former server. Set only until EC2 accepts the move to the new server.
+    pub still_at: Option<Name>,
+    /// The members that EC2 has rejected as this resource's target at least twice in a row. A member stays in the set
+    /// for `TARGET_RETRY` (30 s) after the last rejection. Errors are counted only if the target may have caused them
+    /// (`swaps/refusals.rs`). For an Elastic IP, the set also includes the assigned server if vipd cannot even attempt
+    /// the association.
+    pub refused: BTreeSet<Name>,
+    /// The members that have no free secondary address for this Elastic IP.
+    pub barred: BTreeSet<Name>,
+}
+
+/// The resources that need a server.
+#[derive(Debug, Default)]
+pub struct Resources {
+    pub states: BTreeMap<Resource, ResourceState>,
+    /// The tables, by zone.
+    pub zones: Vec<Pool>,
+    /// Whether an operator has asked to move the Elastic IPs. Single routing moves them to the owner. Zonal routing
+    /// spreads them over the members.
+    pub is_ordered: bool,
+}
+
+/// The candidate servers, listed separately for route tables and for Elastic IPs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PossibleServers {
+    for_tables: Vec<PossibleServer>,
+    for_elastic_ips: Vec<PossibleServer>,
+    /// The undrained members whose HAProxy probably works, even if their vipd is silent.
+    listening: Vec<Name>,
+}
+
+impl Facts<'_> {
+    pub fn possible_servers(&self, standings: &Standings) -> PossibleServers {
+        let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
+        for (name, record) in standings.iter() {
+            let is_settled =
+                record.wait_left(self.now, self.settings.tunable.min_hold).is_some_and(|left| left.is_zero());
+            let server = PossibleServer {
+                name: name.clone(),
+                standing: record.standing,
+                has_closed_port: self.members.get(name).is_some_and(MemberState::has_closed_port),
+                outlook: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
+                is_settled: is_settled && !self.is_paused(),
+                has_just_failed: record.has_failed() && !is_settled && !mutant::on(Mutant::SettledFirst),
+                is_pinned: self.is_paused() && record.stays_in_pause(),
+            };
+            let is_pinned = server.is_pinned || self.keeps_elastic_ips(name, record);
+            for_elastic_ips.push(PossibleServer { is_pinned, ..server.clone() });
+            for_tables.push(server);
+        }
+        let listening = self.members.iter().filter(|member| {
+            let has_failed = self.is_known_to_fail(member) || member.coverage() == Coverage::Nothing;
+            !has_failed && !member.is_drained && self.is_reached_by_probes(member.name())
+        });
+        let listening = listening.map(|member| member.name().clone()).collect();
+        PossibleServers { for_tables, for_elastic_ips, listening }
+    }
+
+    /// Returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them while it is
+    /// probably still serving their clients. The only immediate evidence of an outage is a failed health check or a
+    /// closed service port.
+    pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
+        let Some(member) = self.members.get(name) else { return false };
+        if self.is_known_to_fail(member) || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
+            return false;
+        }
+        let answers = self.members.answers_probes(name);
+        match record.lost_since {
+            Some(since) => answers && self.now.since(since) < UNATTENDED_LIMIT,
+            None if member.is_stopping() => answers,
+            None => {
+                let is_known_to_serve =
+                    answers && member.knows_private_ips && member.current_report().is_some();
+                is_known_to_serve || self.now.since(record.since) < ELASTIC_IP_PATIENCE
+            }
+        }
+    }
+
+    /// Returns true if `member` has reported that its HAProxy or service port has failed, or that its host is stopping.
+    fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
+        // Another member may know of a failure that we have missed, because our link is down or we have restarted.
+        member.reports_failure
+            || member.last_report().is_some_and(|report| report.is_host_stopping)
+            || self.members.contacts_with(member.name()).any(|contact| contact.has_failed)
+    }
+
+    /// Computes which member should serve each resource in the given `routing` mode.
+    pub fn next_servers(
+        &self,
+        routing: Routing,
+        members: &PossibleServers,
+        resources: &Resources,
+    ) -> Servers {
+        let mut servers = self.assign_tables(&members.for_tables, &members.listening, resources);
+        servers.extend(self.assign_elastic_ips(routing, &members.for_elastic_ips, resources));
+        servers
+    }
+
+    fn assign_tables(
+        &self,
+        members: &[PossibleServer],
+        listening: &[Name],
+        resources: &Resources,
+    ) -> Servers {
+        let zones: BTreeMap<&Resource, &Pool> = resources
+            .zones
+            .iter()
+            .flat_map(|pool| pool.resources.iter().map(move |table| (table, pool)))
+            .collect();
+        // If a table is moving back to a member in its own zone, keep that assignment until EC2 accepts the move. The
+        // former server serves the table's clients meanwhile.
+        let is_returning = |table: &Resource, state: &ResourceState| {
+            let is_local = |name: &Name| zones.get(table).is_some_and(|pool| pool.locals.contains(name));
+            let at = state.still_at.as_ref().filter(|at| serves(members, at) && !is_local(at));
+            at.is_some()
+                && state.server.as_ref().is_some_and(|server| is_local(server) && serves(members, server))
+        };
+        let locals =
+            |table: &Resource| zones.get(table).map(|pool| pool.locals.as_slice()).unwrap_or_default();
+        let would_lose_clients = |table: &Resource, state: &ResourceState, name: &Name| {
+            let current = state.still_at.as_ref().or(state.server.as_ref());
+            current.is_some_and(|current| current != name && listening.contains(current))
+                && self.is_out_of_reach(name, locals(table))
+        };
+        let obstacle = |table: &Resource, name: &Name| match resources.states.get(table) {
+            Some(state) if would_lose_clients(table, state, name) => Obstacle::Barred,
+            Some(state) if state.refused.contains(name) && !is_returning(table, state) => Obstacle::Refused,
+            _ if self.is_cut_off_from(name, locals(table)) => Obstacle::LastResort,
+            _ => Obstacle::None,
+        };
+        let before = resources.states.iter().filter_map(|(table, state)| {
+            let start =
+                if is_returning(table, state) { state.server.as_ref() } else { start(members, state) };
+            Some((table.clone(), start?.clone()))
+        });
+        assign(&resources.zones, &Field { members, obstacle: &obstacle, owner: self.me() }, &before.collect())
+    }
+
+    /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
+    /// member, but others can. The clients in that zone would then be unable to reach `name`, unless it is in their zone.
+    fn is_cut_off_from(&self, name: &Name, locals: &[Name]) -> bool {
+        if locals.contains(name) {
+            return false;
+        }
+        locals.iter().any(|local| {
+            let contact = self.members.contact(name, local);
+            // If the vipd of `local` is down, only the probes of its service ports can show the broken link.
+            let is_alive = self.members.is_still_heard(local)
+                || (contact.ports.are_all_closed() && self.is_reached_by_probes(local));
+            contact.is_missed && contact.serves.is_none() && is_alive && !mutant::on(Mutant::AvoidCut)
+        })
+    }
+
+    /// Like `is_cut_off_from`, but also requires that `name` reaches no service port in the zone. A closed peer port
+    /// alone says too little about the clients' path to rule a member out.
+    fn is_out_of_reach(&self, name: &Name, locals: &[Name]) -> bool {
+        let has_path = |local: &Name| self.members.contact(name, local).ports.is_any_open();
+        self.is_cut_off_from(name, locals)
+            && !locals.iter().any(has_path)
+            && !mutant::on(Mutant::StayBehindCut)
+    }
+
+    /// Returns true if a member that is still present reaches a service port of `name`. An observer that was lost
+    /// together with `name` must not count, or its last report would delay the failover.
+    fn is_reached_by_probes(&self, name: &Name) -> bool {
+        let mut observers = self.members.iter().filter(|member| member.is_me || member.is_present());
+        observers.any(|observer| self.members.contact(observer.name(), name).ports.is_any_open())
+    }
+
+    fn assign_elastic_ips(
+        &self,
+        routing: Routing,
+        members: &[PossibleServer],
+        resources: &Resources,
+    ) -> Servers {
+        let states =
+            || resources.states.iter().filter(|(resource, _)| matches!(resource, Resource::ElasticIp(_)));
+        let is_single = routing == Routing::Single;
+        let obstacle = |address: &Resource, name: &Name| {
+            let is_denied = |report: &crate::decide::Peer| report.denied.contains_key(address);
+            match resources.states.get(address) {
+                Some(state) if state.refused.contains(name) && state.server.as_ref() == Some(name) => {
+                    Obstacle::Refused
+                }
+                Some(state) if is_single && name != self.me() && !state.barred.contains(self.me()) => {
+                    Obstacle::Barred
+                }
+                Some(state) if state.barred.contains(name) => Obstacle::Barred,
+                Some(state) if state.refused.contains(name) => Obstacle::Refused,
+                _ if self.members.get(name).and_then(MemberState::last_report).is_some_and(is_denied) => {
+                    Obstacle::LastResort
+                }
+                _ => Obstacle::None,
+            }
+        };
+        let settled = |member: &PossibleServer| PossibleServer {
+            is_settled: true,
+            has_just_failed: false,
+            ..member.clone()
+        };
+        let all_settled: Vec<PossibleServer> = members.iter().map(settled).collect();
+        let members = if resources.is_ordered { &all_settled } else { members };
+        let field = Field { members, obstacle: &obstacle, owner: self.me() };
+        let pool = Pool {
+            resources: states().map(|(address, _)| address.clone()).collect(),
+            locals: members
+                .iter()
+                .map(|member| member.name.clone())
+                .filter(|name| !is_single || name == self.me())
+                .collect(),
+            is_balanced: resources.is_ordered || (self.settings.tunable.failback && !is_single),
+        };
+        let before =
+            states().filter_map(|(address, state)| Some((address.clone(), start(members, state)?.clone())));
+        let mut servers = assign(&[pool], &field, &before.collect());
+        if is_single {
+            // Fall back to the owner if the server is lost. Do so even if the owner fails its health checks, because
+            // the checks may be wrong.
+            for (address, _) in states() {
+                let server =
+                    servers.get(address).and_then(|name| members.iter().find(|member| member.name == *name));
+                let is_lost = |member: &PossibleServer| {
+                    !member.is_pinned && self.is_silent(&member.name) && member.standing == Standing::Out
+                };
+                if server.is_none_or(is_lost) {
+                    servers.insert(address.clone(), self.me().clone());
+                }
+            }
+        }
+        servers
+    }
+
+    fn is_silent(&self, name: &Name) -> bool {
+        self.members.get(name).is_none_or(|member| !member.is_present())
+    }
+}
+
+/// Returns the member that `assign` should treat as the resource's current server. This is normally the assigned
+/// server. If the former server recovers before EC2 accepts the move, returns the former server instead. This cancels
+/// the move.
+fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a Name> {
+    let recovered =
+        state.still_at.as_ref().filter(|at| serves(members, at) && !mutant::on(Mutant::CancelMove));
+    recovered.or(state.server.as_ref())
+}
+
+fn serves(members: &[PossibleServer], name: &Name) -> bool {
+    members.iter().any(|member| member.name == *name && member.standing == Standing::Serving)
+}

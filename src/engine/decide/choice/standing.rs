@@ -1,0 +1,394 @@
+//! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed.
+//!
+//! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
+//! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps
+//! its resources in four cases:
+//!
+//! - **Another member can still reach it.** Only a link has failed, so we use the health status that the other member
+//!   passes on.
+//! - **The leader's own links are poor.** It may not learn that the others reach the member (`poor_links.rs`).
+//! - **All members may have the same failure.** Members detect a shared failure at different times, and the same goes
+//!   for the recovery. So a member counts as worse than another only if their health differs for longer than the
+//!   possible skew (`failure_spread`).
+//! - **It has the only HAProxy known to be listening.** Its vipd is silent, but its service port still accepts
+//!   connections. A move would send the clients to a closed port.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Facts;
+use super::capability::Coverage;
+use super::failback::return_wait;
+use super::members::MemberState;
+use super::poor_links::PoorLinks;
+use crate::decide::Role;
+use crate::decide::presence::sync_allowance;
+use crate::decide::timing::{OWNER_WAIT, PROBATION, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
+use crate::ledger::{Cause, Kind};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Health, Name, Routing, Time};
+
+/// How fit a member is to serve clients. The best comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Standing {
+    Serving,
+    /// The health checks are inconclusive. HAProxy is probably running.
+    Unknown,
+    /// The member serves only some of the VIPs or proxies.
+    Partial,
+    /// HAProxy has probably never started.
+    Absent,
+    /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
+    /// gets no new ones.
+    InDoubt,
+    /// The member serves, but is drained or stopping.
+    Leaving,
+    Out,
+}
+
+impl Standing {
+    /// Whether the member may get resources.
+    pub fn takes(self) -> bool {
+        self <= Self::Absent
+    }
+
+    /// Whether a member with this standing should give its clients to a member whose standing is `other`.
+    pub fn gives_way_to(self, other: Self) -> bool {
+        match self {
+            Self::Serving | Self::Unknown | Self::InDoubt => false,
+            Self::Partial | Self::Absent => other == Self::Serving,
+            Self::Leaving => other < Self::Absent,
+            Self::Out => other.takes(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Presence {
+    Present,
+    InDoubt,
+    /// We cannot reach the member's vipd, but another member still can. The flag is true if the member is serving
+    /// clients.
+    Heard(bool),
+    Lost,
+}
+
+/// What is known of one voter.
+#[derive(Clone, Copy, Debug)]
+pub struct StandingRecord {
+    pub standing: Standing,
+    /// When the standing last changed. Also reset when a lost member comes back.
+    pub since: Time,
+    /// True if the member's vipd has been silent for so long that we ask the other members whether they can reach it.
+    pub is_missed: bool,
+    /// True if the member's health check has only just failed, and it is too early to tell whether it fails on the
+    /// other members too.
+    pub may_share_failure: bool,
+    /// Set while the member fails a health check for a reason that may be external to its host. The flag is true if
+    /// some other member passes its checks. The time is when the flag last changed.
+    failing: Option<(bool, Time)>,
+    /// When the member was declared lost because its vipd was silent.
+    pub lost_since: Option<Time>,
+    /// Whether the member is drained or stopping, whatever its health.
+    is_told_to_leave: bool,
+    /// The start of the member's current period of uninterrupted service. A drain does not reset it.
+    serving_since: Option<Time>,
+    /// How many times in a row the member has failed soon after getting its resources back. `None` if it has never
+    /// failed.
+    relapses: Option<u32>,
+}
+
+impl StandingRecord {
+    const NEW: Self = Self {
+        standing: Standing::InDoubt,
+        since: Time::from_millis(0),
+        is_missed: false,
+        may_share_failure: false,
+        failing: None,
+        lost_since: None,
+        is_told_to_leave: false,
+        serving_since: None,
+        relapses: None,
+    };
+
+    /// Returns true if the member keeps its routes and new connections while the group is paused. As with single
+    /// routing, a silent, drained or stopping member loses them despite the pause.
+    pub fn stays_in_pause(&self) -> bool {
+        self.lost_since.is_none() && !self.is_told_to_leave
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.relapses.is_some()
+    }
+
+    /// Returns how much longer the member must stay healthy before it gets its resources back. Returns `None` if it is
+    /// not serving.
+    pub fn wait_left(&self, now: Time, min_hold: Duration) -> Option<Duration> {
+        Some(self.wait(min_hold).saturating_sub(now.since(self.serving_since?)))
+    }
+
+    fn wait(&self, min_hold: Duration) -> Duration {
+        return_wait(min_hold, self.relapses.unwrap_or_default())
+    }
+
+    fn on_failure(&mut self, now: Time, min_hold: Duration) {
+        let Some(served) = self.serving_since.take().map(|since| now.since(since)) else { return };
+        // Do not count a relapse if the member failed while it was still waiting to get its resources back.
+        let had_returned = served >= self.wait(min_hold);
+        let was_stable = served >= self.wait(min_hold) + PROBATION;
+        self.relapses = Some(match self.relapses {
+            Some(relapses) if !was_stable => relapses.saturating_add(u32::from(had_returned)),
+            Some(_) | None => 0,
+        });
+    }
+}
+
+/// The records of all voters except witnesses. They are kept only when a decision needs them: with zonal routing, with
+/// Elastic IPs, or during a failure of the local health check.
+#[derive(Debug, Default)]
+pub struct Standings {
+    records: BTreeMap<Name, StandingRecord>,
+    /// The start and end of this leader's current uninterrupted lease.
+    lease: Option<(Time, Time)>,
+    poor_links: PoorLinks,
+}
+
+impl Standings {
+    pub fn get(&self, name: &Name) -> Option<&StandingRecord> {
+        self.records.get(name)
+    }
+
+    pub fn of(&self, name: &Name) -> Standing {
+        self.get(name).map_or(Standing::Out, |record| record.standing)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&Name, &StandingRecord)> {
+        self.records.iter()
+    }
+
+    /// Returns true if another member is fit to take over the resources of `name`.
+    pub fn has_substitute_for(&self, name: &Name) -> bool {
+        self.iter().any(|(other, record)| other != name && Standing::Leaving.gives_way_to(record.standing))
+    }
+
+    /// Computes the updated standings. `deadline` is the end of this member's lease.
+    pub fn next(&self, facts: &Facts<'_>, deadline: Option<Time>) -> Self {
+        let now = facts.now;
+        let since = self.lease.filter(|(_, until)| now < *until).map_or(now, |(since, _)| since);
+        let lease = deadline.filter(|deadline| now < *deadline).map(|deadline| (since, deadline));
+        let watched = lease.map_or(Duration::ZERO, |(since, _)| now.since(since));
+        let poor_links = self.poor_links.next(facts, watched);
+        let voters = facts.members.iter().filter(|member| member.is_voter && !member.agreed.witness);
+        let next = |member: &MemberState<'_>| {
+            let record = self.get(member.name()).copied().unwrap_or(StandingRecord::NEW);
+            (member.name().clone(), facts.next_record(record, member, watched, &poor_links))
+        };
+        Self { records: voters.map(next).collect(), lease, poor_links }
+    }
+
+    /// Returns a human-readable reason why `name` should lose its clients, or `None` if it has no known problem.
+    pub fn why_not_serving(&self, facts: &Facts<'_>, name: &Name) -> Option<String> {
+        let Some((record, member)) = self.get(name).zip(facts.members.get(name)) else {
+            return Some(Cause::Membership.words(name, ""));
+        };
+        match member.last_report().map(|report| (&report.ineligible, &report.health)) {
+            _ if member.is_drained => Some(Cause::Drain.words(name, "")),
+            _ if member.is_stopping() => Some(Cause::Stop.words(name, "")),
+            _ if record.lost_since.is_some() => Some(format!("{name} does not answer")),
+            _ if record.is_missed
+                && record.standing == Standing::Out
+                && member.coverage() != Coverage::Nothing =>
+            {
+                Some(format!("another member has heard that {name} does not serve"))
+            }
+            _ if matches!(record.standing, Standing::Serving | Standing::InDoubt) => {
+                let notice = member.notice().filter(|notice| notice.outlook().is_leaving())?;
+                Some(Cause::Notice.words(name, &notice.to_string()))
+            }
+            Some((Some(why), _)) => Some(Cause::Ineligible.words(name, why)),
+            Some((None, Health::Unhealthy(why) | Health::Absent(why) | Health::Unknown(why))) => {
+                Some(Cause::Health.words(name, why))
+            }
+            Some((None, Health::Healthy | Health::NotChecked)) | None => None,
+        }
+    }
+}
+
+impl Facts<'_> {
+    /// Returns the updated record of `member`. `watched` is how long this leader has had its lease without a gap.
+    fn next_record(
+        &self,
+        mut record: StandingRecord,
+        member: &MemberState<'_>,
+        watched: Duration,
+        poor_links: &PoorLinks,
+    ) -> StandingRecord {
+        self.judge_failure(&mut record, member);
+        record.is_missed = self.is_missed(member, watched);
+        let presence = match self.presence(&record, member, watched) {
+            Presence::Lost => match self.heard_by_others(member) {
+                Some(serves) => Presence::Heard(serves),
+                // A link that turns poor later does not revoke the verdict.
+                None if record.lost_since.is_some() => Presence::Lost,
+                None if poor_links.delay_verdict(self, member, watched) => Presence::InDoubt,
+                None => Presence::Lost,
+            },
+            presence => presence,
+        };
+        let is_back = record.lost_since.is_some() && presence != Presence::Lost;
+        record.lost_since = (presence == Presence::Lost).then(|| record.lost_since.unwrap_or(self.now));
+        let standing = match presence {
+            Presence::Present => self.reported_standing(&record, member),
+            Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,
+            Presence::Lost if self.is_only_listener(&record, member) => Standing::InDoubt,
+            Presence::Lost | Presence::Heard(false) => Standing::Out,
+        };
+        match standing {
+            _ if member.is_stopping() => record.serving_since = None,
+            Standing::Serving => record.serving_since = record.serving_since.or(Some(self.now)),
+            Standing::InDoubt | Standing::Leaving => {}
+            Standing::Unknown => record.serving_since = None,
+            Standing::Partial | Standing::Absent | Standing::Out => {
+                record.on_failure(self.now, self.settings.tunable.min_hold)
+            }
+        }
+        record.is_told_to_leave = member.is_drained || member.is_stopping();
+        let standing = match standing {
+            _ if !record.is_told_to_leave => standing,
+            Standing::Absent | Standing::Out => Standing::Out,
+            _ => Standing::Leaving,
+        };
+        if standing != record.standing || is_back {
+            (record.standing, record.since) = (standing, self.now);
+        }
+        record
+    }
+
+    /// Returns true if `silent` is the only member that can serve its clients: its vipd does not respond but its
+    /// HAProxy still does, and no other member could take over.
+    fn is_only_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
+        let could_serve = |other: &MemberState<'_>| match other.coverage() {
+            _ if other.name() == silent.name() || !other.may_get_clients() => false,
+            // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
+            Coverage::Absent => self.members.answers_probes(other.name()),
+            coverage => coverage < Coverage::Absent,
+        };
+        self.keeps_elastic_ips(silent.name(), record) && !self.members.iter().any(could_serve)
+    }
+
+    /// Tracks how long a health check has been failing, if the cause may be external to the host.
+    fn judge_failure(&self, record: &mut StandingRecord, member: &MemberState<'_>) {
+        let Some(report) = member.last_report() else { return };
+        let may_be_external = report.health.is_unhealthy() && !report.failure_spread.is_zero();
+        record.failing = may_be_external.then(|| {
+            let passes = |other: &MemberState<'_>| {
+                let may_serve =
+                    other.current_report().is_some() && !other.is_drained && !other.agreed.witness;
+                may_serve && other.name() != member.name() && other.coverage() < Coverage::Absent
+            };
+            let another_passes = self.members.iter().any(passes);
+            let is_unchanged =
+                |(passed, _): &(bool, Time)| *passed == another_passes || mutant::on(Mutant::SharedFailure);
+            record.failing.filter(is_unchanged).unwrap_or((another_passes, self.now))
+        });
+        record.may_share_failure =
+            record.failing.is_some_and(|(_, since)| self.now.since(since) < report.failure_spread);
+    }
+
+    fn reported_standing(&self, record: &StandingRecord, member: &MemberState<'_>) -> Standing {
+        let Some(report) = member.last_report() else { return Standing::InDoubt };
+        let needs_addresses =
+            self.ledger.assignment.is_zonal || self.settings.tunable.routing == Routing::Zonal;
+        match member.coverage() {
+            _ if record.may_share_failure && report.ineligible.is_none() => Standing::InDoubt,
+            Coverage::Nothing => Standing::Out,
+            // This state is short-lived: the member either adds the missing address at once, or reports that it is
+            // unhealthy.
+            _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
+            // No packets are forwarded to or from such a member, so every move would reset connections.
+            Coverage::Full | Coverage::Unknown if member.is_too_old() => Standing::InDoubt,
+            Coverage::Full => Standing::Serving,
+            Coverage::Unknown => Standing::Unknown,
+            Coverage::Partial => Standing::Partial,
+            Coverage::Absent => Standing::Absent,
+        }
+    }
+
+    /// Returns true if `member` has been silent for so long that we should ask the others whether they can reach it.
+    /// The leader asks before it would declare the member lost, so that the responses arrive in time: when half of
+    /// `timeout` has elapsed, or when the report of a server is about to expire.
+    fn is_missed(&self, member: &MemberState<'_>, watched: Duration) -> bool {
+        let is_replaced = member.acknowledged.is_none() && self.has_failed_as_owner(member.name());
+        let Some(report) = member.current_report() else { return !member.is_me };
+        let is_expiring = self.now.since(report.heard) >= REPORT_EXPIRING
+            && self.ledger.assignment.has_server(member.name());
+        let is_suspect = is_replaced || is_expiring || self.is_late(member, watched);
+        !member.is_me && self.raft.role == Role::Leader && is_suspect
+    }
+
+    /// Returns true if `member` has not acknowledged an append for half of `timeout`.
+    pub(super) fn is_late(&self, member: &MemberState<'_>, watched: Duration) -> bool {
+        let silence = member.acknowledged.map_or(watched, |sent| self.now.since(sent).min(watched));
+        silence >= self.timeout(member) / 2
+    }
+
+    /// Returns whether `member` is serving, according to the members that can still reach it. If they disagree, returns
+    /// `Some(false)`. Returns `None` if nobody has heard from `member` since it was reported missing.
+    fn heard_by_others(&self, member: &MemberState<'_>) -> Option<bool> {
+        let answers = self.members.contacts_with(member.name()).filter_map(|contact| contact.serves);
+        answers.min().filter(|_| !mutant::on(Mutant::AskOthers))
+    }
+
+    /// Returns how long `member` may go without acknowledging an append. The timeout is longer than a lease, so that a
+    /// stalled leader never declares a healthy follower lost. If the leader stalls for that long, its lease expires,
+    /// and the measurement of the follower's silence starts over.
+    fn timeout(&self, member: &MemberState<'_>) -> Duration {
+        self.settings.election_max * 5 / 4 + sync_allowance(member.disk())
+    }
+
+    fn presence(&self, record: &StandingRecord, member: &MemberState<'_>, watched: Duration) -> Presence {
+        match member.last_report() {
+            _ if member.is_me => Presence::Present,
+            _ if self.raft.role == Role::Leader => self.presence_of_follower(record, member, watched),
+            Some(report) if report.reachable => Presence::Present,
+            Some(_) => Presence::Lost,
+            None => Presence::InDoubt,
+        }
+    }
+
+    /// Decides whether a follower is present, lost or in doubt. The follower's silence is measured only while this
+    /// leader holds its lease. Without a lease, the leader itself may have been frozen or partitioned.
+    fn presence_of_follower(
+        &self,
+        record: &StandingRecord,
+        member: &MemberState<'_>,
+        watched: Duration,
+    ) -> Presence {
+        let timeout = self.timeout(member);
+        let is_heard = member.acknowledged.is_some_and(|sent| self.now.since(sent) < timeout);
+        let reports = member.current_report().is_some();
+        // Until the member acknowledges its first append, a new leader can judge it only by its reports.
+        let is_unasked = member.acknowledged.is_none();
+        let is_replaced_owner = is_unasked && self.has_failed_as_owner(member.name());
+        // Allow extra time for the member's first report, because the whole group may have just started.
+        let is_starting = member.report.is_none() && (is_heard || watched < OWNER_WAIT);
+        let is_overdue = watched >= timeout && !is_starting;
+        if is_heard && reports {
+            Presence::Present
+        } else if record.lost_since.is_some()
+            || (is_replaced_owner && watched >= REPLACED_OWNER_WAIT)
+            || is_overdue
+        {
+            Presence::Lost
+        } else if is_unasked && reports && !is_replaced_owner {
+            Presence::Present
+        } else {
+            Presence::InDoubt
+        }
+    }
+
+    pub(super) fn has_failed_as_owner(&self, name: &Name) -> bool {
+        let claim = self.ledger.claim.as_ref().filter(|claim| claim.term == self.raft.term);
+        claim.is_some_and(|claim| claim.kind == Kind::Failover && claim.previous.as_ref() == Some(name))
+    }
+}

@@ -1,0 +1,122 @@
+//! Determines whether the clients of each route are served, as far as the owner can tell. A route is *stranded* if it
+//! does not lead to a serving member.
+
+use super::Facts;
+use super::capability::Coverage;
+use super::members::MemberState;
+use vipd_model::{Name, RouteKey, Vip};
+
+/// What the owner knows of one route.
+pub struct RouteState<'a> {
+    pub route: RouteKey,
+    /// The member that the route should lead to.
+    pub server: &'a Name,
+    pub target: Target<'a>,
+    /// True if the route has no assigned server, and so should lead to whichever member is the owner.
+    pub follows_owner: bool,
+    /// True if EC2 throttled the last swap of this route.
+    pub is_throttled: bool,
+    /// True if EC2 has accepted a swap, but reads do not show it yet. The reads may be stale, so the route may already
+    /// be correct.
+    pub may_be_right: bool,
+    /// True if the only evidence against the route is reads that may have lagged, and reads now fail.
+    pub needs_read: bool,
+    /// Whether the route's VIP is on the local interface.
+    pub is_address_here: bool,
+    /// Why the last swap failed.
+    pub swap_error: Option<&'a str>,
+    pub read_error: Option<&'a str>,
+}
+
+/// Where a route leads.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Target<'a> {
+    Member(&'a Name),
+    /// The route does not lead to a member. It points at a foreign interface, is a black hole, or does not exist.
+    Outside,
+    /// The route has not been read since this owner's claim, so it may lead to any of these former servers.
+    OneOf(Vec<&'a Name>),
+}
+
+impl RouteState<'_> {
+    /// Returns true if the route already leads to `server`, in which case a swap would not help.
+    pub fn is_at_server(&self) -> bool {
+        self.target == Target::Member(self.server)
+    }
+
+    /// Returns true if the route would need no swap if `member` became the owner.
+    pub fn is_right_for_owner(&self, member: &Name) -> bool {
+        self.follows_owner && self.target == Target::Member(member)
+    }
+}
+
+impl Facts<'_> {
+    /// Returns true if the route does not lead to a serving member.
+    pub(super) fn is_stranded(&self, state: &RouteState<'_>) -> bool {
+        let is_left_to_assignment = self.is_with_other_server(state) && !self.lacks_replacement(state.server);
+        !is_left_to_assignment && self.coverage_behind(state) >= Coverage::Absent
+    }
+
+    /// Returns true if the route is assigned to another member and already leads there. Detecting a failure of that
+    /// member is left to the assignment logic, which has more evidence than the member's own report.
+    pub(super) fn is_with_other_server(&self, state: &RouteState<'_>) -> bool {
+        state.is_at_server() && state.server != self.me()
+    }
+
+    /// Returns true if we can reach `server`, but cannot reach any member that could replace it. The only remedy is to
+    /// hand over to a leader that can reach more members (see `detour` in `turns.rs`).
+    fn lacks_replacement(&self, server: &Name) -> bool {
+        let could_serve =
+            |member: &MemberState<'_>| member.may_get_clients() && member.coverage() < Coverage::Absent;
+        self.members.get(server).is_some_and(MemberState::is_present) && !self.members.iter().any(could_serve)
+    }
+
+    pub(super) fn coverage_behind(&self, state: &RouteState<'_>) -> Coverage {
+        let coverage = |name: &Name| self.coverage_of(name, state.route.vip(), state.is_address_here);
+        match &state.target {
+            Target::Member(name) => coverage(name),
+            Target::Outside => Coverage::Nothing,
+            // The route may lead to any of these members, so assume the worst coverage among them.
+            Target::OneOf(names) => {
+                names.iter().map(|name| coverage(name)).max().unwrap_or(Coverage::Nothing)
+            }
+        }
+    }
+
+    /// Returns how well `name` serves the clients of `vip`. For the local member, we know exactly which VIPs are on the
+    /// interface. Other members report only which VIPs their kernel rejects, and whether they have all the rest.
+    fn coverage_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Coverage {
+        match self.members.get(name) {
+            Some(member) if member.is_me && is_address_here => self.coverage_of_checks(),
+            Some(member) if !member.is_me => member.serves(vip),
+            Some(_) | None => Coverage::Nothing,
+        }
+    }
+
+    /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
+    pub fn coverage_of_checks(&self) -> Coverage {
+        match self.members.local.last_report() {
+            Some(report) if report.ineligible.is_none() && !report.is_unreachable() => {
+                Coverage::of_health(self.local.health)
+            }
+            Some(_) | None => Coverage::Nothing,
+        }
+    }
+
+    /// Returns true if a stranded route still works, because its target host forwards the packets to a serving member.
+    pub(super) fn is_forwarded(&self, state: &RouteState<'_>) -> bool {
+        let forwards = |name: &Name| self.members.get(name).is_some_and(|member| member.forwards);
+        match &state.target {
+            _ if state.route.is_elastic() => false,
+            Target::Member(name) if *name == self.me() => self.ledger.assignment.is_zonal && forwards(name),
+            Target::Member(name) => forwards(name),
+            // The route has not been read yet and may lead to any of these members, so require all of them to be
+            // forwarding.
+            Target::OneOf(names) => {
+                let mut others = names.iter().filter(|name| **name != state.server).peekable();
+                others.peek().is_some() && others.all(|name| forwards(name))
+            }
+            Target::Outside => false,
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Turns: if the clients of a route have had no service for some seconds, the owner hands over, which gives another
+//! member a *turn* at restoring the service. This rule looks only at the result, so it also covers causes that no other
+//! rule detects.
+//!
+//! The owner usually cannot know whether the other member will do better. So after each failed turn, a member waits
+//! twice as long for its next one, which stops the VIP from flapping if nobody can serve.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Facts;
+use super::candidates::TargetFilter;
+use super::capability::Coverage;
+use super::leaving::{HandoverPlan, Tenure};
+use super::members::MemberState;
+use super::stranded::{RouteState, Target};
+use crate::decide::presence::sync_allowance;
+use crate::decide::timing::{COSTLY_TURN_RETRY, FREE_TURN_RETRY, READ_LAG, STRANDED_LIMIT};
+use crate::ledger::{Cause, Reason};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Name, RouteKey, Time};
+
+/// How likely another member is to serve a stranded route. The best comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Prospect {
+    /// The route already leads to the member, or the member has access to EC2 or a permission that we lack.
+    Proven,
+    /// There is no known reason why the member would fail.
+    Open,
+}
+
+/// An outage, as the owner sees it.
+struct Outage<'a> {
+    stranded: Vec<&'a RouteState<'a>>,
+    /// The routes that follow the owner and still work, either directly or through forwarding.
+    working: Vec<&'a RouteState<'a>>,
+    /// True if the next owner would only make the EC2 calls. No route would lead to it, so it need not be able to serve
+    /// clients.
+    only_calls: bool,
+}
+
+impl Outage<'_> {
+    fn is_partial(&self) -> bool {
+        !self.working.is_empty()
+    }
+
+    /// Returns true if a turn for `member` would move a route that still works.
+    fn moves_working_route(&self, member: &Name) -> bool {
+        self.working.iter().any(|state| state.target != Target::Member(member))
+    }
+
+    fn filter(&self) -> TargetFilter {
+        if self.only_calls { TargetFilter::Caller } else { TargetFilter::Turn }
+    }
+}
+
+/// The time at which each route became stranded.
+#[derive(Debug, Default)]
+pub struct StrandedTimers(BTreeMap<RouteKey, Time>);
+
+impl StrandedTimers {
+    /// Starts a timer for each newly stranded route, and drops the timers of routes that are no longer stranded.
+    /// `is_advancing` is true while a long move is still making progress. During that time, routes that need a swap get
+    /// no timer, because the owner cannot retry a failed swap until it has tried all the others.
+    pub fn follow(&mut self, facts: &Facts<'_>, routes: &[RouteState<'_>], is_advancing: bool) {
+        let running = std::mem::take(&mut self.0);
+        let stranded = facts.outage(routes).stranded.into_iter();
+        for RouteState { route, .. } in stranded.filter(|state| !is_advancing || state.is_at_server()) {
+            self.0.insert(route.clone(), running.get(route).copied().unwrap_or(facts.now));
+        }
+    }
+
+    fn has_run(&self, route: &RouteKey, now: Time, limit: Duration) -> bool {
+        self.0.get(route).is_some_and(|since| now.since(*since) >= limit)
+    }
+}
+
+impl Facts<'_> {
+    /// Whether the ledger and the owner's report show that all clients are served.
+    pub fn are_all_served(&self) -> bool {
+        let serves =
+            |owner| self.members.get(owner).is_none_or(|owner| owner.coverage() <= Coverage::Unknown);
+        !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
+    }
+
+    /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
+    pub(super) fn next_turn(&self, tenure: &Tenure<'_>) -> Option<HandoverPlan> {
+        let mut outage = self.outage(&tenure.routes);
+        // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
+        outage.stranded.retain(|state| {
+            !state.needs_read && tenure.stranded.has_run(&state.route, self.now, self.patience(state))
+        });
+        if outage.stranded.is_empty() || mutant::on(Mutant::Turns) {
+            return None;
+        }
+        // Skip routes that already lead to their assigned server on another host, because a turn would not move them.
+        // Only `detour` below can help those routes.
+        outage.stranded.retain(|state| !self.is_with_other_server(state));
+        if let Some((first, to)) = outage.stranded.first().zip(self.next_in_turn(&outage)) {
+            let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to));
+            let needs_swap = outage.stranded.iter().find(|state| !state.is_at_server());
+            let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to);
+            return Some(HandoverPlan { to, filter: outage.filter(), reason });
+        }
+        let to = self.detour(&outage)?;
+        let why = format!("it has lost touch with a healthy member, and {to} has not");
+        Some(HandoverPlan {
+            to,
+            filter: TargetFilter::Voter,
+            reason: Cause::Unserved.reason(self.me(), &why),
+        })
+    }
+
+    /// Returns how long a route may stay stranded before another member gets a turn. Each retry of a swap waits for a
+    /// log entry, so slow disks add the time for two retries. The next owner would have to wait just as long.
+    fn patience(&self, state: &RouteState<'_>) -> Duration {
+        if state.may_be_right {
+            READ_LAG
+        } else if state.is_at_server() {
+            STRANDED_LIMIT
+        } else {
+            STRANDED_LIMIT + self.commit_delay() * 2
+        }
+    }
+
+    /// Returns how much slow disks delay a log entry. The entry waits for the slowest member of the fastest majority.
+    fn commit_delay(&self) -> Duration {
+        let voters = || self.members.iter().filter(|member| member.is_voter);
+        let present = voters().filter(|member| member.is_present());
+        let mut delays: Vec<Duration> = present.map(|member| sync_allowance(member.disk())).collect();
+        delays.sort_unstable();
+        delays.get(voters().count() / 2).copied().unwrap_or_default()
+    }
+
+    /// Collects the stranded routes that can justify a turn. During a pause, this includes only the routes of an
+    /// unfinished move, because a pause must not freeze a move halfway.
+    fn outage<'a>(&self, routes: &'a [RouteState<'a>]) -> Outage<'a> {
+        let (mut stranded, served): (Vec<_>, Vec<_>) =
+            routes.iter().partition(|state| self.is_stranded(state));
+        if self.is_paused() {
+            let is_half_done = (self.ledger.is_out_of_sync()
+                || !self.ledger.assignment.unconfirmed.is_empty())
+                && !mutant::on(Mutant::FinishInPause);
+            stranded.retain(|state| is_half_done && !state.is_at_server());
+        }
+        let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
+        let working = served.iter().chain(forwarded).filter(|state| state.follows_owner).copied().collect();
+        // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The
+        // other members probably have the same trouble with EC2. If one of them can reach EC2, it gets the VIP anyway,
+        // because `advantage_of` ranks it above us.
+        stranded
+            .retain(|state| !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)));
+        Outage { stranded, working, only_calls: self.only_calls(routes) }
+    }
+
+    /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
+    /// That is the case if the routing is zonal and every route has an assigned server.
+    pub(super) fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
+        self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
+    }
+
+    /// Returns the member that is most likely to restore service. Ties go to the member with the fewest failed turns.
+    fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
+        self.best_by(&outage.filter(), |member| {
+            let is_held_back = outage.is_partial() && self.has_just_lost_the_vip(member.name());
+            let prospect = self.prospect(member, outage).filter(|_| !is_held_back)?;
+            let is_cut_off = member.last_report()?.cut_off.is_some();
+            let is_costly =
+                prospect == Prospect::Open && (outage.moves_working_route(member.name()) || is_cut_off);
+            let failed = self.past_owners.failed_turns(member.name());
+            self.has_waited(member.name(), is_costly).then_some((prospect, failed.count()))
+        })
+    }
+
+    /// Returns true if `name` owned the VIP a moment ago, and may still have the fault that ended its ownership. Clients
+    /// are waiting, so a long `policy.min_hold_s` delays a turn no more than a failed turn would.
+    fn has_just_lost_the_vip(&self, name: &Name) -> bool {
+        let wait = self.settings.tunable.min_hold.min(FREE_TURN_RETRY.first);
+        self.past_owners.lost_at(name).is_some_and(|lost| self.now.since(lost) < wait)
+    }
+
+    fn has_waited(&self, name: &Name, is_costly: bool) -> bool {
+        let failed = self.past_owners.failed_turns(name);
+        let backoff = if is_costly { COSTLY_TURN_RETRY } else { FREE_TURN_RETRY };
+        let is_due = failed.as_owner.allow_retry(self.now, backoff)
+            && failed.missed.allow_retry(self.now, FREE_TURN_RETRY);
+        is_due || mutant::on(Mutant::TurnBackoff)
+    }
+
+    /// Returns how likely `member` is to restore at least one stranded route. Returns `None` if it cannot restore any,
+    /// or if the move would harm the clients that are still served.
+    fn prospect(&self, member: &MemberState<'_>, outage: &Outage<'_>) -> Option<Prospect> {
+        let (coverage, report) = (member.coverage(), member.last_report()?);
+        // If we cannot reach EC2, accept even a member of unknown health. Helping the stranded clients is worth that
+        // risk.
+        let tolerated = if self.local.ec2_lost_at.is_some() { Coverage::Unknown } else { Coverage::Full };
+        if outage.is_partial() && coverage > self.members.local.coverage().max(tolerated) {
+            return None;
+        }
+        let would_answer = |state: &&&RouteState<'_>| {
+            if outage.only_calls {
+                return !state.is_at_server();
+            }
+            let present = self.coverage_behind(state);
+            let is_refused = state.route.vip().is_some_and(|vip| report.refused.contains(&vip));
+            // `Unknown` does not count as better than `Absent`, because an `Absent` HAProxy may be running, with only
+            // its socket path misconfigured.
+            let is_doubtful = coverage == Coverage::Unknown && present == Coverage::Absent;
+            coverage < present && !is_doubtful && !is_refused
+        };
+        outage.stranded.iter().filter(would_answer).filter_map(|state| self.prospect_for(member, state)).min()
+    }
+
+    /// Returns how likely `member` is to receive this route's packets after a turn, or `None` if it has no chance.
+    fn prospect_for(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> Option<Prospect> {
+        let (table, report) = (&state.route.resource(), member.last_report()?);
+        if state.is_right_for_owner(member.name()) && !mutant::on(Mutant::RepairByChange) {
+            // The route already leads to the member, which only lacks the address, for example after a reboot. It adds
+            // the address once it owns the VIP.
+            return Some(Prospect::Proven);
+        }
+        if report.denied.contains_key(table)
+            || (state.route.is_elastic()
+                && !self.ledger.assignment.is_zonal
+                && !member.can_receive_elastic_ips)
+        {
+            return None;
+        }
+        if !self.local.permissions.is_denied(table) {
+            return Some(if self.has_reached_ec2_since_our_loss(report) {
+                Prospect::Proven
+            } else {
+                Prospect::Open
+            });
+        }
+        // Require proof that the member has permission to change this table. The IAM policy denies us, so it probably
+        // denies every member.
+        if !report.allowed.contains_key(table) || mutant::on(Mutant::LeaveForDeniedTable) {
+            return None;
+        }
+        Some(if report.cut_off.is_none() { Prospect::Proven } else { Prospect::Open })
+    }
+
+    /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an
+    /// intermediary. Once elected, the intermediary can hand over to the healthy member, even if the intermediary
+    /// itself must not own the VIP.
+    fn detour(&self, outage: &Outage<'_>) -> Option<Name> {
+        let is_beyond_reach = |name: &Name| {
+            self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
+        };
+        let leads_further = |member: &MemberState<'_>| {
+            let hears_more =
+                member.last_report().is_some_and(|report| report.healthy_peers.iter().any(is_beyond_reach));
+            hears_more
+                && !self.has_just_lost_the_vip(member.name())
+                && self.has_waited(member.name(), outage.is_partial())
+        };
+        self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
+    }
+
+    /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs
+    /// a swap, the cause must be `Unserved`, because that tells the target to claim even if others look better.
+    fn why_stranded(&self, state: &RouteState<'_>, to: &Name) -> Reason {
+        let (me, table) = (self.me(), &state.route.resource());
+        if state.is_at_server() {
+            return self.why_not_serving();
+        }
+        let route = if state.route.is_elastic() {
+            format!("the association of {table}")
+        } else {
+            format!("the route in {table}")
+        };
+        if state.is_right_for_owner(to) {
+            let why = format!("{route} still leads to {to}, which lacks the address");
+            return Cause::Unserved.reason(me, &why);
+        }
+        let denial = self.local.permissions.denial().filter(|_| self.local.permissions.is_denied(table));
+        let why = match (denial.as_deref().or(state.swap_error), state.read_error) {
+            (Some(error), _) => format!("{route} could not be changed: {error}"),
+            (None, Some(error)) => format!("{route} could not be read: {error}"),
+            (None, None) if state.may_be_right => {
+                format!("EC2 accepts the change of {route}, but does not show it")
+            }
+            (None, None) => format!("{route} has not been changed in time"),
+        };
+        Cause::Unserved.reason(me, &why)
+    }
+}

@@ -1,0 +1,100 @@
+//! Tells operators what the clients of a member get. `status` and the metrics show these verdicts.
+//!
+//! A verdict refines [`MemberState::serves`], by which the owner decides. The owner has to act on a doubt, so it assumes
+//! that a silent or ineligible member serves nobody. A verdict claims only what is known, and names the doubt otherwise.
+
+use super::capability::{Access, Coverage};
+use super::members::{MemberState, Members};
+use super::reachability::Closure;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Name, Vip};
+
+/// Whether a member serves the clients whose packets reach it and, if not, why.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Served,
+    Unhealthy,
+    NoAddress,
+    /// The other members cannot connect to a service port, and no client connects either.
+    PortClosed,
+    /// Like `PortClosed`, but the evidence is weak.
+    PortInDoubt,
+    /// HAProxy is running, but has no open frontend or no backend server. Clients may still get a response that needs
+    /// no backend, such as a redirect.
+    ProxiesDown,
+    /// The member is not sending reports. Clients may still be served, because HAProxy can run without vipd.
+    Silent,
+    /// The member is not eligible to own the VIP. Clients may still be served, because ineligibility does not always
+    /// mean that EC2 drops the member's packets.
+    Ineligible,
+    /// Either HAProxy has never started, or the path of its socket is wrong.
+    NoSocket,
+    /// The health checks are inconclusive.
+    Unknown,
+}
+
+impl Verdict {
+    /// Returns true if the clients are definitely not being served.
+    pub fn is_failure(self) -> bool {
+        matches!(self, Self::Unhealthy | Self::NoAddress | Self::PortClosed)
+    }
+}
+
+impl Members<'_> {
+    /// Judges what the clients of `vip` get from `member`. Pass `None` for an Elastic IP.
+    pub fn verdict(&self, member: &MemberState<'_>, vip: Option<Vip>) -> Verdict {
+        let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
+            return Verdict::Silent;
+        };
+        let closure = report.closure.filter(|_| !mutant::on(Mutant::JudgeByPorts));
+        if closure.is_some_and(|closure| closure < Closure::Unconfirmed) {
+            return Verdict::PortClosed;
+        }
+        let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
+        if report.health.is_unhealthy() && (is_refused || !report.serves_some) {
+            return Verdict::Unhealthy;
+        }
+        if report.are_all_proxies_down {
+            return Verdict::ProxiesDown;
+        }
+        match member.serves(vip) {
+            Coverage::Nothing if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
+            Coverage::Nothing => Verdict::Ineligible,
+            _ if closure == Some(Closure::Unconfirmed) => Verdict::PortInDoubt,
+            Coverage::Full | Coverage::Partial => Verdict::Served,
+            Coverage::Absent => Verdict::NoSocket,
+            Coverage::Unknown => Verdict::Unknown,
+        }
+    }
+
+    /// Returns true if `member` responds neither to the leader nor to probes. In that case even a recent report from
+    /// `member` is out of date.
+    pub fn has_vanished(&self, member: &MemberState<'_>) -> bool {
+        let name = member.name();
+        // A lost member counts as present for another second, but the leader misses it sooner.
+        let is_missed_by_all = self.contacts_with(name).any(|contact| contact.is_missed)
+            && !self.is_still_heard(name)
+            && !self.answers_probes(name);
+        (!member.is_present() || is_missed_by_all)
+            && self.contacts_with(name).any(|contact| contact.ports.are_all_closed())
+    }
+
+    /// Returns true if `member` would serve every client once it had the VIP. Ignores a drain.
+    pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
+        let is_voting = member.is_voter && member.is_present();
+        let is_healthy = member.coverage() == Coverage::Full && self.verdict(member, None) == Verdict::Served;
+        is_voting && !member.agreed.witness && is_healthy
+    }
+
+    /// Returns a drained member that can change the routes, if neither the local member nor any undrained one can. A
+    /// drained member never gets a claim, so an operator has to undrain it first.
+    pub fn drained_caller(&self) -> Option<&Name> {
+        let can_call = |member: &&MemberState<'_>| {
+            let is_eligible = member.last_report().is_some_and(|report| report.ineligible.is_none());
+            member.is_voter && member.is_present() && is_eligible && member.access == Access::AllTables
+        };
+        let callers = || self.iter().filter(can_call);
+        let is_needed = callers().all(|member| member.is_drained && !member.is_me);
+        callers().next().filter(|_| is_needed).map(MemberState::name)
+    }
+}

@@ -1,0 +1,233 @@
+//! What this member observes directly about each other member, and shares in its reports.
+//!
+//! - A member that stops hearing from a peer reports that peer as *missed*. Every other member then requests a report
+//!   from the missed peer, and passes on the result. This keeps the leader from mistaking a broken link for a lost
+//!   member.
+//! - Every member probes the service ports of the others. The probed host's kernel responds even if vipd is not running
+//!   there.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use super::choice::capability::Coverage;
+use super::choice::reachability::Closure;
+use super::{Effect, Engine};
+use vipd_model::{Health, Member, Name, OnUnreachable, PortSet, Time};
+
+/// What one member, the *observer*, knows about its connectivity to another member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Contact {
+    /// True if the observer has lost contact with the other member's vipd.
+    pub is_missed: bool,
+    /// Whether the other member serves clients, according to its own report. This is a second opinion for peers that
+    /// have lost contact with that member. It is set only if the observer received the report after learning of the
+    /// lost contact.
+    pub serves: Option<bool>,
+    /// Whether the report used for `serves` shows a failure of the member's HAProxy or service port.
+    pub has_failed: bool,
+    pub ports: Ports,
+}
+
+/// The results of probing one member's service ports. A port that has never accepted a probe is in neither set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Ports {
+    pub open: PortSet,
+    /// The ports that used to accept probes, but no longer do.
+    pub closed: PortSet,
+}
+
+impl Ports {
+    pub fn is_any_open(self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Returns true if ports used to accept probes, and none does now.
+    pub fn are_all_closed(self) -> bool {
+        !self.is_any_open() && !self.closed.is_empty()
+    }
+
+    pub fn are_all_open(self) -> bool {
+        self.is_any_open() && self.closed.is_empty()
+    }
+}
+
+/// The instructions for the probe task.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ProbePlan {
+    /// The service ports to probe on each other member. The flag is true if the result is needed urgently.
+    pub targets: BTreeMap<Name, (Vec<SocketAddr>, bool)>,
+    /// Whether the probe task should look up the local HAProxy's listening ports. False while HAProxy is unhealthy.
+    pub lists_ports: bool,
+    /// Whether HAProxy passes its checks. When this changes, the probe task looks up the listening ports again, because
+    /// HAProxy may have just started.
+    pub is_healthy: bool,
+    /// The secondary addresses on which the Elastic IPs arrive.
+    pub private_ips: Vec<IpAddr>,
+    /// The local ports that the other members cannot connect to.
+    pub suspected_ports: PortSet,
+}
+
+/// What the probe task has found.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ProbeView {
+    /// Where the others can probe this member.
+    pub own_ports: Vec<SocketAddr>,
+    pub ports: BTreeMap<Name, Ports>,
+    pub used: Option<PortUse>,
+}
+
+/// The client activity seen on this host's sockets since the set of suspected ports last changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PortUse {
+    /// The ports with an open or recently closed connection to a VIP or an Elastic IP.
+    pub with_clients: PortSet,
+    /// The ports on which a client has lately completed a handshake.
+    pub with_handshakes: PortSet,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    /// For each `(observer, member)` pair, when we learned that the observer had lost contact with the member.
+    missed: BTreeMap<(Name, Name), Time>,
+    /// The contacts as they were last announced.
+    announced: BTreeMap<Name, Contact>,
+    plan: ProbePlan,
+    view: ProbeView,
+}
+
+impl Contacts {
+    pub(super) fn on_probed(&mut self, view: ProbeView) {
+        self.view = view;
+    }
+
+    pub(super) fn view(&self) -> &ProbeView {
+        &self.view
+    }
+
+    /// Replaces the set of `(observer, member)` pairs that have lost contact. Each pair comes with the time at which we
+    /// learned of the loss. Known pairs keep their original time.
+    pub(super) fn set_missed(&mut self, missed: Vec<((Name, Name), Time)>) {
+        let known = std::mem::take(&mut self.missed);
+        for (pair, learned) in missed {
+            self.missed.insert(pair.clone(), known.get(&pair).copied().unwrap_or(learned));
+        }
+    }
+
+    /// Returns when we last learned that some member had lost contact with `name`.
+    fn asked_about(&self, name: &Name) -> Option<Time> {
+        self.missed.iter().filter(|((_, missed), _)| missed == name).map(|(_, since)| *since).max()
+    }
+
+    pub(super) fn publish(
+        &mut self,
+        contacts: BTreeMap<Name, Contact>,
+        plan: ProbePlan,
+        out: &mut Vec<Effect>,
+    ) {
+        if contacts != self.announced {
+            self.announced = contacts;
+            out.push(Effect::Announce);
+        }
+        if plan != self.plan {
+            self.plan = plan.clone();
+            out.push(Effect::Probe(plan));
+        }
+    }
+}
+
+impl Engine {
+    /// Returns the `(observer, member)` pairs that have lost contact, according to our own standings and the other
+    /// members' reports.
+    pub(super) fn missed_members(&self) -> Vec<((Name, Name), Time)> {
+        let own = self.standings.iter().filter(|(_, record)| record.is_missed);
+        let mut all: Vec<_> =
+            own.map(|(name, _)| ((self.settings.me.clone(), name.clone()), self.now)).collect();
+        for (asker, report) in self.peers.iter().filter(|(_, report)| report.reachable) {
+            let missed = report.contacts.iter().filter(|(_, contact)| contact.is_missed);
+            all.extend(missed.map(|(name, _)| ((asker.clone(), name.clone()), report.heard)));
+        }
+        all
+    }
+
+    pub(super) fn contact_with(&self, name: &Name) -> Contact {
+        let asked = self.contacts.asked_about(name);
+        let answer = self
+            .peers
+            .get(name)
+            .filter(|report| report.reachable && asked.is_some_and(|at| report.heard >= at));
+        let is_in_doubt = self.standings.get(name).is_some_and(|record| record.may_share_failure);
+        Contact {
+            is_missed: self.standings.get(name).is_some_and(|record| record.is_missed),
+            serves: answer.map(|report| Coverage::of(report) < Coverage::Absent || is_in_doubt),
+            has_failed: answer.is_some_and(|report| self.shows_failure(report)),
+            ports: self.contacts.view.ports.get(name).copied().unwrap_or_default(),
+        }
+    }
+
+    /// This member's view of each other member, omitting empty entries.
+    pub fn contacts(&self) -> BTreeMap<Name, Contact> {
+        let others =
+            self.raft.nodes.values().map(|member| &member.name).filter(|name| **name != self.settings.me);
+        let contacts = others.map(|name| (name.clone(), self.contact_with(name)));
+        contacts.filter(|(_, contact)| *contact != Contact::default()).collect()
+    }
+
+    pub(super) fn probe_plan(&self) -> ProbePlan {
+        if self.settings.tunable.on_unreachable == OnUnreachable::Off {
+            return ProbePlan::default();
+        }
+        let others = self.raft.members().filter(|(_, member)| member.name != self.settings.me);
+        let targets = others.filter_map(|(_, member)| {
+            let (name, report) = (&member.name, self.peers.get(&member.name));
+            let ports =
+                report.map(|report| report.service_ports.clone()).or_else(|| self.presumed_ports(member))?;
+            let is_stopping = report.is_some_and(|report| report.is_stopping);
+            Some((name.clone(), (ports, is_stopping || self.contacts.asked_about(name).is_some())))
+        });
+        let private_ips =
+            self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));
+        ProbePlan {
+            targets: targets.collect(),
+            lists_ports: !self.health().is_unhealthy(),
+            is_healthy: *self.health() == Health::Healthy,
+            private_ips: private_ips.map(IpAddr::V4).collect(),
+            suspected_ports: self.reachability.suspected_ports(),
+        }
+    }
+
+    /// Guesses where to probe `member` if it serves Elastic IPs but has not sent us a report yet. We assume that its
+    /// HAProxy uses the same ports as ours. This matters after a restart of the whole group: without probes, the last
+    /// member to come back would lose its Elastic IPs.
+    fn presumed_ports(&self, member: &Member) -> Option<Vec<SocketAddr>> {
+        // If we are a witness, we have no HAProxy ports to base the guess on. Our `service_ports` holds the peer port
+        // instead.
+        if self.is_witness(&self.settings.me) || !self.ledger.assignment.may_have_elastic_ip(&member.name) {
+            return None;
+        }
+        let peer = member.peer.parse().ok().map(|peer: SocketAddr| peer.ip());
+        let hosts = self.presumed_private_ips(&member.name).map(IpAddr::V4).take(1).chain(peer);
+        let ports = |host| self.service_ports().iter().map(move |own| SocketAddr::new(host, own.port()));
+        Some(hosts.flat_map(ports).collect())
+    }
+
+    /// Where the others can probe this member.
+    pub fn service_ports(&self) -> &[SocketAddr] {
+        if self.settings.tunable.on_unreachable == OnUnreachable::Off {
+            &[]
+        } else {
+            &self.contacts.view.own_ports
+        }
+    }
+
+    /// Returns the local service port that no other member can reach, if any, with the verdict on that port.
+    pub fn closed_port(&self) -> Option<(u16, Closure)> {
+        self.reachability.verdict()
+    }
+
+    /// Returns why clients cannot reach this member. Returns `None` unless the verdict is `Unreachable`, which moves
+    /// the clients to another member.
+    pub(super) fn why_unreachable(&self) -> Option<String> {
+        let (port, _) = self.closed_port().filter(|(_, closure)| *closure == Closure::Unreachable)?;
+        Some(format!("no other member can connect to its port {port}"))
+    }
+}

@@ -1,0 +1,207 @@
+//! Dispatches each event to the parts of the engine that handle it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::claiming::Claiming;
+use super::fence::lease::Lease;
+use super::membership::Next;
+use super::stop::Stopping;
+use super::swaps::plan::in_sync;
+use super::{
+    Effect, Engine, Event, Notice, Now, Peer, RaftView, Request, Requested, Role, Stage, TransferMode,
+    Tunable,
+};
+use crate::ledger::Ledger;
+use vipd_model::route::{CloudError, ObservedRoutes};
+use vipd_model::{Name, Time};
+
+impl Engine {
+    pub(super) fn dispatch(&mut self, now: Now, event: Event, out: &mut Vec<Effect>) {
+        match event {
+            Event::Tick => {}
+            Event::Raft(view) => self.on_raft_changed(now, view),
+            Event::Acknowledged { from, term, sent, granted } => {
+                if term == self.raft.term {
+                    self.past_leaders.on_acknowledged(from);
+                    self.transfers.on_answer_of(from);
+                }
+                self.lease.acknowledge(term, from, sent, granted);
+            }
+            Event::Applied { ledger, index } => self.on_applied(now, ledger, index, out),
+            Event::ProposalFailed(command) => self.proposal_failed(now, &command),
+            Event::Health(checkup) => self.checkup = checkup,
+            Event::Disk(disk) => self.disk = disk,
+            Event::Addresses(present) => {
+                self.addresses.on_present(present, &self.address_situation(now), &self.settings, out)
+            }
+            Event::AddressTried { vip, error } => self.addresses.on_tried(now, vip, error),
+            Event::AddressTimedOut { vip, error } => self.addresses.on_timed_out(now, vip, error),
+            Event::AddressesBlocked(why) => self.addresses.on_blocked(why),
+            Event::Relay(view) => self.relay.on_view(view, out),
+            Event::Peer(name, peer) => self.on_peer_report(now, name, peer, out),
+            Event::Ineligible(why) => {
+                // This event comes from a fresh check of the network interface, so it overrides what we inferred from
+                // earlier swaps and reads.
+                self.reach.interface_read();
+                self.eni_problem = why;
+            }
+            Event::InterfaceGone(gone) => self.without_interface = gone,
+            Event::PrivateIps(found) => self.private_ips.on_found(found, &self.settings.elastic_ips),
+            Event::Probed(view) => self.contacts.on_probed(view),
+            Event::Stopping(what) => self.stopping = Some(Stopping::on_signal(self.stopping, now.time, what)),
+            Event::HostNotices(all) => self.host_notices.on_read(all),
+            Event::ZonesRead(result) => self.zones.on_read(now.time, result),
+            Event::Configured(tunable) => self.on_configured(now, tunable),
+            Event::RoutesRead { asked, result } => self.on_routes_read(now, asked, result, out),
+            Event::Swapped { swap, epoch, outcome } => self.on_swapped(now, swap, epoch, outcome),
+            Event::DryRunEnded { swap, result } => self.permissions.on_dry_run_ended(now, &swap, result, out),
+            Event::LeaderDied { term } => self.on_leader_died(term, out),
+            Event::Requested(request) => self.on_requested(now, &request, out),
+            Event::MembersChanged(outcome) => self.changing.on_ended(now, outcome, out),
+        }
+    }
+
+    fn on_applied(&mut self, now: Now, ledger: Arc<Ledger>, index: u64, out: &mut Vec<Effect>) {
+        if (&ledger.drained, ledger.paused) != (&self.ledger.drained, self.ledger.paused) {
+            let (drained, paused) = (ledger.drained.clone(), ledger.paused.is_some());
+            out.push(Effect::Report(Notice::Orders { drained, paused }));
+        }
+        self.raft.last_index = self.raft.last_index.max(index);
+        self.routes.on_applied(now.time, &self.ledger, &ledger);
+        self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
+        self.relay.on_applied(now, &ledger, self.settings.relay_limit);
+        if ledger.owner() != Some(&self.settings.me) {
+            self.reach.lost_the_vip();
+        }
+        let routing = self.routing();
+        (self.ledger, self.applied) = (ledger, index);
+        if self.routing() != routing {
+            out.push(Effect::Report(Notice::Routing(self.routing())));
+        }
+    }
+
+    fn on_raft_changed(&mut self, now: Now, view: RaftView) {
+        let before = std::mem::replace(&mut self.raft, view);
+        if before.membership != self.raft.membership {
+            self.changing.membership_came(now);
+            self.transfers.forget_removed(&self.raft);
+            self.past_owners.forget_removed(&self.raft);
+        }
+        self.addresses.on_term(self.raft.term);
+        self.past_leaders.on_raft_changed(&before, &self.raft, now.time, &self.settings);
+        if let Some(leader) = self.raft.leader {
+            self.transfers.on_answer_of(leader);
+        }
+        if self.raft.role != Role::Leader {
+            self.stage = Stage::Idle;
+            self.routes.set_contended(BTreeMap::new());
+            self.lease = Lease::default();
+        } else if before.role != Role::Leader || before.term != self.raft.term {
+            self.lease = Lease::begin(self.raft.term, now.time);
+            self.stage = if self.transfers.were_triggered_in(self.raft.term) {
+                Stage::Transferred { since: now.time }
+            } else {
+                Stage::Claiming(Claiming::begin(now, &self.raft))
+            };
+        }
+    }
+
+    /// Starts the requested operation, or responds immediately with a refusal.
+    pub(super) fn on_requested(&mut self, now: Now, request: &Request, out: &mut Vec<Effect>) {
+        let begun = match &request.what {
+            Requested::Transfer { to, mode: TransferMode::DryRun, .. } => {
+                self.dry_run_transfer(now, request, to.as_ref(), out)
+            }
+            Requested::Transfer { to, reason, mode: TransferMode::Do, by } => {
+                self.on_transfer_requested(now, request, to.as_ref(), reason, *by, out)
+            }
+            Requested::Order(directive) => {
+                self.check_order(now, request, directive).map(|()| self.orders.add(now, request, directive))
+            }
+            Requested::Rebalance => self.on_rebalance_requested(now, request, out),
+            Requested::Members(change) => self.check_change(now, request, change).map(|next| match next {
+                Next::Change(change) => out.push(self.changing.begin(change, Some(request.id))),
+                Next::HandOver(transfer) => self.on_requested(now, &transfer, out),
+            }),
+        };
+        if let Err(refusal) = begun {
+            out.push(Effect::Answer(request.id, Err(refusal)));
+        }
+    }
+
+    /// Applies reloaded settings. Restarts any read of the routes that is in progress, because the set of tables may
+    /// have changed.
+    fn on_configured(&mut self, now: Now, tunable: Tunable) {
+        self.settings.tunable = tunable;
+        self.routes.restart_read(now.time);
+        self.zones.read_again();
+    }
+
+    /// Stores the report of another member. If the owner newly reports that it cannot reach EC2, this member reads the
+    /// routes at once. The read tests our own connectivity, because the owner needs to know which members can still
+    /// reach EC2.
+    fn on_peer_report(&mut self, now: Now, name: Name, mut peer: Peer, out: &mut Vec<Effect>) {
+        let known = self.peers.get(&name).and_then(|before| before.too_old);
+        if let Some(release) = peer.too_old.filter(|release| Some(*release) != known) {
+            out.push(Effect::Report(Notice::TooOld(name.clone(), release)));
+        }
+        let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
+        if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
+            self.routes.read_by(now.time);
+        }
+        if let Some(before) = self.peers.get(&name) {
+            self.permissions.on_peer_report(now.time, before, &peer);
+            // A vipd that has just started may not have discovered HAProxy's ports yet. Keep probing the ports from its
+            // previous report, in case that vipd exits again.
+            if peer.quarantined && peer.service_ports.is_empty() {
+                peer.service_ports.clone_from(&before.service_ports);
+            }
+        }
+        self.peers.insert(name, peer);
+    }
+
+    fn on_routes_read(
+        &mut self,
+        now: Now,
+        asked: Time,
+        result: Result<ObservedRoutes, CloudError>,
+        out: &mut Vec<Effect>,
+    ) {
+        if !self.routes.end_read(asked) {
+            return;
+        }
+        match result {
+            Ok(observed) => self.on_observed(now, asked, observed, out),
+            Err(error) => {
+                self.reach.failed(asked, &error);
+                self.routes.on_read_failed(&error);
+            }
+        }
+        self.routes.plan_next_read(asked, self.read_interval(now));
+    }
+
+    fn on_observed(&mut self, now: Now, asked: Time, observed: ObservedRoutes, out: &mut Vec<Effect>) {
+        self.reach.answered(now.time);
+        if let Some(eni) = &self.settings.eni {
+            let owns = self.ledger.owner() == Some(&self.settings.me);
+            self.reach.on_observed(now.time, eni, &observed, owns);
+        }
+        self.routes.on_observed(asked, observed.clone());
+        let fixes = self.fixes(&observed);
+        self.routes.set_wrong(&observed, &fixes, self.is_owner());
+        let all_right = in_sync(&fixes, &observed);
+        if self.has_unasked_table() {
+            self.zones.read_again();
+        }
+        self.permissions.retain(&self.managed_resources());
+        self.stage = match std::mem::replace(&mut self.stage, Stage::Idle) {
+            Stage::Owning(mut owning) => {
+                self.correct_routes(now, asked, &mut owning, fixes, all_right, out);
+                Stage::Owning(owning)
+            }
+            other
+            @ (Stage::Idle | Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. }) => other,
+        };
+    }
+}

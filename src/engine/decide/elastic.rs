@@ -1,0 +1,159 @@
+//! The secondary addresses on which members receive the Elastic IPs. Each Elastic IP maps to a fixed address on each
+//! member.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use super::choice::members::MemberState;
+use super::choice::standing::Standing;
+use super::owning::Owning;
+use super::swaps::plan::is_free;
+use super::timing::READ_LAG;
+use super::{Engine, Stage};
+use vipd_model::route::Destination;
+use vipd_model::{AllocationId, Name, Observed, Resource, RouteKey};
+
+/// This member's secondary address for each Elastic IP, or an error if it does not have enough addresses.
+#[derive(Debug)]
+pub(super) struct PrivateIps(Result<BTreeMap<AllocationId, Ipv4Addr>, String>);
+
+impl Default for PrivateIps {
+    fn default() -> Self {
+        Self(Err("its secondary addresses are not known yet".to_owned()))
+    }
+}
+
+impl PrivateIps {
+    pub(super) fn on_found(&mut self, found: Result<Vec<Ipv4Addr>, String>, elastic_ips: &[AllocationId]) {
+        self.0 = found.map(|addresses| elastic_ips.iter().cloned().zip(addresses).collect());
+    }
+}
+
+impl Engine {
+    /// Returns the Elastic IPs that the group manages. The list is empty until every member is upgraded, because older
+    /// versions cannot read log entries that contain Elastic IPs.
+    pub(super) fn elastic_ips(&self) -> &[AllocationId] {
+        if self.ledger.all_upgraded { &self.settings.elastic_ips } else { &[] }
+    }
+
+    /// The address on which `member` receives this Elastic IP.
+    pub fn private_ip(&self, member: &Name, allocation: &AllocationId) -> Option<Ipv4Addr> {
+        let addresses = match self.peers.get(member) {
+            _ if *member == self.settings.me => self.private_ips.0.as_ref().ok()?,
+            peer => &peer?.private_ips,
+        };
+        addresses.get(allocation).copied()
+    }
+
+    /// Returns true if this Elastic IP could be associated with `member`. The member's secondary address must not be
+    /// occupied by a foreign Elastic IP, meaning one that the group does not manage. We check this against our own read
+    /// of EC2, because `member` may be unable to see the foreign IP.
+    pub(super) fn can_receive(&self, route: &RouteKey, member: &Name) -> bool {
+        self.destination(route, member)
+            .is_some_and(|to| self.observed().is_none_or(|observed| is_free(observed, &to)))
+    }
+
+    /// Returns true if an Elastic IP needs to move to `server` but cannot. This happens if a foreign Elastic IP
+    /// occupies the server's secondary address. It also happens if the server has not reported that address yet, unless
+    /// the Elastic IP is still on a serving member and can wait.
+    pub(super) fn is_undeliverable(&self, route: &RouteKey, server: &Name) -> bool {
+        if !route.is_elastic() || self.can_receive(route, server) {
+            return false;
+        }
+        let shown = self.observed().and_then(|observed| observed.routes.get(route));
+        let is_occupied = self.destination(route, server).is_some();
+        let is_elsewhere = match shown {
+            // An interface that we do not recognize may belong to `server`, if `server` has not reported yet.
+            Some(Observed::Active(Some(eni))) => {
+                self.member_behind(eni).map_or(is_occupied, |at| at != server)
+            }
+            shown => shown.is_some(),
+        };
+        is_elsewhere && (is_occupied || !self.is_served_at(shown))
+    }
+
+    /// Returns the member to which somebody else has moved the Elastic IP `route`, if the address may stay there. Moving
+    /// it back would reset its connections a second time. Single routing and failback prescribe where an Elastic IP
+    /// belongs, so it does not stay with either.
+    pub(super) fn substitute_server(&self, route: &RouteKey, owning: &Owning) -> Option<&Name> {
+        let (assignment, record) = (&self.ledger.assignment, owning.swaps().record(route));
+        let may_stay = route.is_elastic() && assignment.is_zonal && !self.settings.tunable.failback;
+        if !may_stay || record.progress().is_some() || record.is_in_flight() {
+            return None;
+        }
+        let observed =
+            self.routes.observed_from(owning.since()).filter(|read| read.error_of(route).is_none())?;
+        let has_address =
+            |name: &&Name| self.destination(route, name).is_some_and(|to| observed.leads_to(route, &to));
+        let found = self.standings.iter().map(|(name, _)| name).find(has_address)?;
+        (found != assignment.servers.get(&route.resource())? && self.may_keep_elastic_ip(found))
+            .then_some(found)
+    }
+
+    /// Returns true if `name` is fit to keep an Elastic IP that is assigned to another member.
+    pub(super) fn may_keep_elastic_ip(&self, name: &Name) -> bool {
+        let has_no_risk =
+            |member: &MemberState<'_>| !member.has_closed_port() && !member.outlook().is_leaving();
+        self.standings.of(name) == Standing::Serving
+            && self.facts().members.get(name).is_some_and(has_no_risk)
+    }
+
+    /// Returns the member to which this owner is about to assign the Elastic IP `route`, because it is already there.
+    pub fn pending_server(&self, route: &RouteKey) -> Option<&Name> {
+        let Stage::Owning(owning) = &self.stage else { return None };
+        self.substitute_server(route, owning)
+    }
+
+    /// Returns the Elastic IPs to assign to their [substitute servers](Self::substitute_server). An address is left out
+    /// while the read may lag behind our last call, or behind a call of the previous owner.
+    pub(super) fn adopted_elastic_ips(&self, owning: &Owning) -> BTreeMap<Resource, Name> {
+        let is_read_current = |route: &RouteKey| {
+            let last_call = owning.swaps().record(route).ended().unwrap_or(owning.since());
+            self.routes.observed_from(last_call + READ_LAG).is_some()
+        };
+        let routes =
+            self.elastic_ips().iter().map(|allocation| RouteKey::Elastic { allocation: allocation.clone() });
+        let adopted =
+            |route: RouteKey| Some((route.resource(), self.substitute_server(&route, owning)?.clone()));
+        routes.filter(is_read_current).filter_map(adopted).collect()
+    }
+
+    /// Infers the secondary addresses of `server` when we do not know its network interface. Looks up each Elastic IP
+    /// assigned to `server`, and returns the associated private IP from the last read of EC2.
+    pub(super) fn presumed_private_ips(&self, server: &Name) -> impl Iterator<Item = Ipv4Addr> {
+        let all = self.observed().into_iter().flat_map(|observed| &observed.elastic_ips);
+        all.filter_map(move |(allocation, ip)| {
+            let assigned = self.ledger.assignment.servers.get(&Resource::ElasticIp(allocation.clone()));
+            let at = ip.association.as_ref().filter(|at| self.member_behind(&at.eni).is_none())?;
+            at.private_ip.filter(|_| assigned == Some(server))
+        })
+    }
+
+    pub(super) fn can_receive_elastic_ips(&self, member: &Name) -> bool {
+        let mut routes =
+            self.elastic_ips().iter().map(|allocation| RouteKey::Elastic { allocation: allocation.clone() });
+        routes.all(|route| self.can_receive(&route, member))
+    }
+
+    /// Returns why this member is unable to receive one or more of the Elastic IPs, or `None` if no problem is known.
+    pub(super) fn private_ip_problem(&self) -> Option<String> {
+        let addresses = match &self.private_ips.0 {
+            _ if self.settings.elastic_ips.is_empty() => return None,
+            Ok(addresses) => addresses,
+            Err(why) => return Some(why.clone()),
+        };
+        let (observed, eni) = (self.observed()?, self.settings.eni.as_ref()?);
+        if let Some(error) =
+            observed.elastic_ip_error.as_ref().filter(|_| observed.own_elastic_ips.is_empty())
+        {
+            return Some(format!("it has never read the Elastic IPs: {error}"));
+        }
+        addresses.values().find_map(|ip| {
+            let foreign = observed.foreign_ip_on(&Destination { eni: eni.clone(), private_ip: Some(*ip) })?;
+            Some(format!(
+                "its address {ip} has the Elastic IP {foreign}, which is not the group's; if nobody needs it there, \
+                 aws ec2 disassociate-address frees it; otherwise name another secondary address of {eni} in aws.private_ips"
+            ))
+        })
+    }
+}

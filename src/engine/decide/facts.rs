@@ -1,0 +1,280 @@
+//! Collects the engine state that the decisions in `choice/` need, and exposes their results to `status`.
+
+use super::choice::capability::{Access, Coverage};
+use super::choice::leaving::{Choice, Tenure, Waits};
+use super::choice::members::{MemberState, Members, Report, is_healthy};
+use super::choice::stranded::{RouteState, Target};
+use super::choice::{Facts, Local};
+use super::owning::Owning;
+use super::swaps::plan::is_missing;
+use super::swaps::record::Progress;
+use super::timing::READ_LAG;
+use super::{Engine, Peer, Role, Stage};
+use vipd_model::{EniId, Incarnation, Member, Name, Observed, RouteKey, Time};
+
+impl Engine {
+    pub(super) fn facts(&self) -> Facts<'_> {
+        let me = &self.settings.me;
+        let is_routed = self.reach.is_led_to() || !self.ledger.is_out_of_sync();
+        let local = Local {
+            ineligible: self.ineligible(),
+            health: self.health(),
+            may_share_failure: self.may_share_failure(),
+            address_problem: self.address_problem(),
+            has_routes: (self.ledger.owner() == Some(me) && is_routed) || self.would_get_packets(me),
+            served_ports: self.reachability.served_ports(),
+            ec2_lost_at: self.reach.lost_at(),
+            do_reads_fail: self.cut_off().is_some() || self.reach.is_uncertain(),
+            permissions: &self.permissions,
+            permitted: self.access(self.permissions.denied_tables().count()),
+            doubts_denial: self.doubted_denial().is_some(),
+        };
+        Facts {
+            now: self.now,
+            settings: &self.settings,
+            raft: &self.raft,
+            ledger: &self.ledger,
+            members: self.members(),
+            past_owners: &self.past_owners,
+            local,
+        }
+    }
+
+    /// The table of members. The choice of the owner, the assignment and `status` all judge members by it.
+    pub fn members(&self) -> Members<'_> {
+        let me = &self.settings.me;
+        let others = self.raft.members().filter(|(_, member)| member.name != *me);
+        let others = others.map(|(id, member)| {
+            self.member_state(id, member, self.peers.get(&member.name).map(Report::Received))
+        });
+        let own = self.raft.member(me).unwrap_or(&self.settings.tunable.own);
+        Members {
+            local: self.member_state(
+                self.settings.my_incarnation,
+                own,
+                Some(Report::Own(Box::new(self.own_report()))),
+            ),
+            others: others.collect(),
+        }
+    }
+
+    fn member_state<'a>(
+        &self,
+        id: Incarnation,
+        agreed: &'a Member,
+        report: Option<Report<'a>>,
+    ) -> MemberState<'a> {
+        let name = &agreed.name;
+        MemberState {
+            agreed,
+            is_me: *name == self.settings.me,
+            is_voter: self.raft.is_voter(name),
+            is_drained: self.ledger.drained.contains(name),
+            access: report.as_deref().map_or(Access::AllTables, |report| self.reported_access(report)),
+            reports_failure: report.as_deref().is_some_and(|report| self.shows_failure(report)),
+            report,
+            acknowledged: self.lease.acknowledged(id),
+            acknowledges: self.has_acknowledged(id),
+            has_answered: self.has_answered(id),
+            would_get_packets: self.would_get_packets(name),
+            forwards: self.forwarding_target(name).is_some(),
+            can_receive_elastic_ips: self.can_receive_elastic_ips(name),
+            knows_private_ips: self.elastic_ips().iter().any(|ip| self.private_ip(name, ip).is_some()),
+            contact: self.contact_with(name),
+        }
+    }
+
+    /// This member's own report, with only the fields that are used to judge a member.
+    fn own_report(&self) -> Peer {
+        Peer {
+            reachable: true,
+            health: self.fitness(),
+            applied: self.applied,
+            ineligible: self.ineligible_apart_from_drain().map(|why| why.to_string()),
+            has_addresses: self.has_other_vips(),
+            serves_some: self.serves_some(),
+            refused: self.refused_vips(),
+            cut_off: self.cut_off().map(str::to_owned),
+            denied: self
+                .permissions
+                .denials()
+                .map(|(table, denied)| (table.clone(), denied.why.clone()))
+                .collect(),
+            disk: self.disk.problem(),
+            is_stopping: self.is_stopping(),
+            closure: self.closed_port().map(|(_, closure)| closure),
+            is_host_stopping: self.is_host_stopping(),
+            notice: self.host_notice(),
+            failure_spread: self.checkup.spread,
+            proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
+            are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
+            ..Peer::default()
+        }
+    }
+
+    fn reported_access(&self, report: &Peer) -> Access {
+        if report.cut_off.is_some() { Access::NoTable } else { self.access(report.denied.len()) }
+    }
+
+    fn access(&self, denied_tables: usize) -> Access {
+        if denied_tables == 0 {
+            Access::AllTables
+        } else if denied_tables < self.managed_resources().len() {
+            Access::SomeTables
+        } else {
+            Access::NoTable
+        }
+    }
+
+    /// Returns true if this member could not serve any client, even if every route led here.
+    pub(super) fn serves_nobody(&self) -> bool {
+        self.ineligible_apart_from_drain().is_some() || (self.fitness().is_unhealthy() && !self.serves_some())
+    }
+
+    pub(super) fn tenure<'a>(&self, owning: &'a Owning, routes: Vec<RouteState<'a>>) -> Tenure<'a> {
+        Tenure {
+            routes,
+            stranded: owning.stranded(),
+            failback: owning.failback_timer(),
+            retries_denied_table: owning
+                .swaps()
+                .under_way()
+                .any(|route| self.permissions.is_denied(&route.resource())),
+        }
+    }
+
+    /// Returns where each route leads. Omits a route if only an operator can fix it: either its table does not exist,
+    /// or the route is missing and `aws.create_missing` is off. Returns an empty list in the steady state, where no
+    /// route can be stranded (left without a serving member).
+    pub(super) fn route_states(&self, facts: &Facts<'_>, owning: &Owning) -> Vec<RouteState<'_>> {
+        let has_addresses = self.settings.vips.iter().all(|vip| self.addresses().contains(vip));
+        if owning.swaps().unconfirmed().next().is_none()
+            && has_addresses
+            && facts.coverage_of_checks() < Coverage::Absent
+            && !self.is_any_reported_wrong(owning)
+        {
+            return Vec::new();
+        }
+        let state = |route: RouteKey| RouteState {
+            server: self.server_of(&route),
+            target: self.target_of(&route, facts, owning),
+            may_be_right: owning.swaps().record(&route).progress() == Some(Progress::Contradicted),
+            needs_read: owning.swaps().record(&route).is_weakly_contradicted()
+                && self.read_error_of(&route).is_some()
+                && self.reported_target(&route, owning).is_none(),
+            follows_owner: !self.ledger.assignment.servers.contains_key(&route.resource()),
+            is_throttled: owning.swaps().record(&route).is_throttled(),
+            is_address_here: route.vip().is_none_or(|vip| self.addresses().contains(&vip)),
+            swap_error: self.route_error(&route),
+            read_error: self.read_error_of(&route),
+            route,
+        };
+        self.managed_routes().into_iter().filter(|route| self.can_be_swapped(route)).map(state).collect()
+    }
+
+    fn can_be_swapped(&self, route: &RouteKey) -> bool {
+        let Some(observed) = self.observed() else { return true };
+        !observed.is_absent(route) && (!is_missing(observed, route) || self.settings.tunable.create_missing)
+    }
+
+    /// Returns where `route` leads, which we normally assume to be its assigned server. That assumption fails if EC2
+    /// has not accepted the route's swap yet, or if a read contradicts an accepted swap. In both cases we use the
+    /// latest read made since our claim. While our own reads fail, we also believe the reads of the other members.
+    fn target_of(&self, route: &RouteKey, facts: &Facts<'_>, owning: &Owning) -> Target<'_> {
+        if matches!(owning.swaps().record(route).progress(), None | Some(Progress::Accepted)) {
+            return self.reported_target(route, owning).unwrap_or(Target::Member(self.server_of(route)));
+        }
+        let observed =
+            self.routes.observed_since(owning.since()).filter(|observed| observed.error_of(route).is_none());
+        match observed.map(|observed| observed.routes.get(route)) {
+            Some(Some(Observed::Active(Some(eni)))) => {
+                // An unknown interface presumably belongs to a server that has never reported to us. If nobody hears
+                // that server, a wrong guess ends with `UNATTENDED_LIMIT`. If another member hears it, do not guess:
+                // that member knows the interface, and should get a turn.
+                let server = self.server_of(route);
+                let is_silent = self.interface_of(server).is_none() && !facts.members.is_still_heard(server);
+                let presumed = (route.is_elastic() && is_silent).then_some(server);
+                self.member_behind(eni).or(presumed).map_or(Target::Outside, Target::Member)
+            }
+            Some(_) => Target::Outside,
+            None => Target::OneOf(self.earlier_servers(route).collect()),
+        }
+    }
+
+    fn is_any_reported_wrong(&self, owning: &Owning) -> bool {
+        let is_wrong = |route: &RouteKey| {
+            self.reported_target(route, owning).is_some_and(|to| to != Target::Member(self.server_of(route)))
+        };
+        self.peers.values().flat_map(|peer| peer.wrong_routes.keys()).any(is_wrong)
+    }
+
+    /// Returns where another member has seen `route` lead, if we cannot read the route ourselves. That member's read
+    /// must be newer than our last one, and too late to show the route as it was before our claim or our last swap.
+    fn reported_target(&self, route: &RouteKey, owning: &Owning) -> Option<Target<'_>> {
+        self.read_error_of(route)?;
+        let last_change = owning.swaps().record(route).last_change().unwrap_or(owning.since());
+        let is_current = |at: Time| {
+            let own_read = self.routes.observed_since(at).filter(|read| read.error_of(route).is_none());
+            at >= last_change + READ_LAG && own_read.is_none()
+        };
+        let peers = self.peers.values().filter(|peer| peer.reachable && peer.reached.is_some_and(is_current));
+        let newest = peers.max_by_key(|peer| peer.reached)?;
+        let member = newest.wrong_routes.get(route)?.as_ref().and_then(|eni| self.member_behind(eni));
+        Some(member.map_or(Target::Outside, Target::Member))
+    }
+
+    /// Returns the member that has this interface, or had it at its last report.
+    pub fn member_behind(&self, eni: &EniId) -> Option<&Name> {
+        if self.settings.eni.as_ref() == Some(eni) {
+            return Some(&self.settings.me);
+        }
+        let behind = self.peers.iter().filter(|(_, peer)| peer.eni.as_ref() == Some(eni));
+        // Prefer the reachable member. Two members can match if a replacement with a new name has inherited the old
+        // host's interface.
+        behind.max_by_key(|(_, peer)| peer.reachable).map(|(name, _)| name)
+    }
+
+    /// Returns the former servers of `route`. Until the route has been read, it may lead to any of them.
+    fn earlier_servers(&self, route: &RouteKey) -> impl Iterator<Item = &Name> + use<'_> {
+        let (assignment, resource) = (&self.ledger.assignment, route.resource());
+        let follows_owner = !assignment.servers.contains_key(&resource);
+        let owners = self.ledger.possibly_routed().filter(move |_| follows_owner);
+        owners.chain(assignment.unconfirmed.get(&resource).into_iter().flatten())
+    }
+}
+
+/// Read access for `status` and the driver.
+impl Engine {
+    /// The move that this owner would make now if `policy.min_hold_s` did not delay it.
+    pub fn waits(&self, now: Time) -> Option<Waits> {
+        let Stage::Owning(owning) = &self.stage else { return None };
+        let facts = Facts { now, ..self.facts() };
+        match facts.as_owner(&self.tenure(owning, self.route_states(&facts, owning))) {
+            Choice::Wait(waits) if self.has_lease(now) => Some(waits),
+            Choice::Wait(_) | Choice::Keep | Choice::Give(_) => None,
+        }
+    }
+
+    /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if
+    /// this member is not the leader.
+    pub fn nobody_may_own(&self) -> Option<String> {
+        let mine = self.ineligible().filter(|_| self.raft.role == Role::Leader)?;
+        let facts = self.facts();
+        let is_alone = facts.best(&facts.others_that_may_own()).is_none();
+        is_alone.then(|| format!("{}: {mine}; {}", self.settings.me, facts.why_nobody()))
+    }
+
+    /// Returns why `name` could not take over immediately if the owner stopped serving, or `None` if it could.
+    pub fn unfit(&self, name: &Name) -> Option<String> {
+        self.facts().unfit(name).map(|why| why.to_string())
+    }
+
+    /// The other members that report to this one, are healthy, and may own the VIP.
+    pub fn healthy_peers(&self) -> Vec<&Name> {
+        let may_own = |name: &&Name| **name != self.settings.me && !self.ledger.drained.contains(*name);
+        let reports_health = |name: &&Name| {
+            self.peers.get(*name).is_some_and(|report| is_healthy(report, self.reported_access(report)))
+        };
+        self.raft.members().map(|(_, member)| &member.name).filter(may_own).filter(reports_health).collect()
+    }
+}

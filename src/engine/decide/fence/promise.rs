@@ -1,0 +1,225 @@
+//! The promise that this member makes as a voter, and the conditions that release it early (FENCING.md, section 2).
+
+use crate::decide::timing::DEAD_LEADER_PERIOD;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Term, Time};
+
+/// A voter's promise to a leader, which is identified by its term. Each time this member acknowledges an append, it
+/// promises not to vote for anyone else for the length of a lease.
+///
+/// Two events release the promise early. One is a transfer by the leader itself. The other is the death of the leader's
+/// process, if both the candidate *and* the voter have seen it. Because both must agree, one member cannot win votes by
+/// mistaking a live leader for dead.
+#[derive(Debug, Default)]
+pub struct Promise {
+    /// The latest term in which this member acknowledged an append. The resulting promise expires at `until`.
+    term: Term,
+    until: Time,
+    /// The newest term in which this member voted, for itself or for another.
+    voted: Term,
+    /// The latest term whose leader has started a transfer. Acknowledging that leader's appends no longer creates a
+    /// promise.
+    freed: Term,
+    /// The term whose leader has died, and when this member noticed.
+    ended: Option<(Term, Time)>,
+    /// The term whose leader this member mistakenly considered dead. Further signs that this leader has died are
+    /// ignored.
+    wrong: Term,
+}
+
+/// The verdict on an append.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AppendVerdict {
+    Heard,
+    /// Ignore the append: its leader is dead, as far as this member knows.
+    Ended,
+    /// The leader was believed dead, but is alive.
+    Lives,
+}
+
+impl Promise {
+    /// Decides whether an append of `term` may be accepted at `now`.
+    pub fn hear(&mut self, term: Term, now: Time) -> AppendVerdict {
+        match self.ended {
+            Some((ended, _)) if ended != term || mutant::on(Mutant::DeafToTheDead) => AppendVerdict::Heard,
+            Some((_, at)) if now.since(at) < DEAD_LEADER_PERIOD => AppendVerdict::Ended,
+            Some((ended, _)) => {
+                (self.ended, self.wrong) = (None, ended);
+                AppendVerdict::Lives
+            }
+            None => AppendVerdict::Heard,
+        }
+    }
+
+    /// Promises to vote for nobody else before `until`, because an append of `term` was accepted.
+    ///
+    /// Returns false if the append must not be acknowledged. That is the case if this member has meanwhile voted in a
+    /// later term, or has seen the leader of `term` die.
+    pub fn acknowledge(&mut self, term: Term, until: Time) -> bool {
+        if self.voted > term {
+            return false;
+        }
+        let hears = mutant::on(Mutant::DeafToTheDead) || mutant::on(Mutant::NoAckToTheDead);
+        if self.ended.is_some_and(|(ended, _)| ended == term) && !hears {
+            return false;
+        }
+        if term > self.term {
+            (self.term, self.until) = (term, Time::default());
+        }
+        if term == self.term && term != self.freed {
+            self.until = self.until.max(until);
+        }
+        true
+    }
+
+    /// Returns true if the promise no longer binds this member at `now`. The member may then vote for a peer, or count
+    /// the peer's vote. If the peer has seen a leader die, `their_end` is that leader's term. Otherwise it is zero.
+    pub fn may_vote(&self, now: Time, their_end: Term) -> bool {
+        let has_expired = now >= self.until || mutant::on(Mutant::OwnPromise);
+        let they_saw_end = their_end == self.term || mutant::on(Mutant::OneSawTheEnd);
+        has_expired || (self.ended_term(now) == self.term && they_saw_end)
+    }
+
+    /// Whether this member may ask for votes at `now`.
+    pub fn may_ask(&self, now: Time) -> bool {
+        self.may_vote(now, self.ended_term(now))
+    }
+
+    /// Notes that this member has voted in `term`.
+    pub fn vote(&mut self, term: Term) {
+        self.voted = self.voted.max(term);
+    }
+
+    /// Releases the promise to the leader of `term`, because that leader is transferring its leadership.
+    pub fn release(&mut self, term: Term) {
+        self.freed = self.freed.max(term);
+        if self.term == term {
+            self.until = Time::default();
+        }
+    }
+
+    /// Records that the leader of `term` has died. Returns false and does nothing if this member does not follow that
+    /// leader, or has already declared it dead once.
+    pub fn see_end(&mut self, term: Term, now: Time) -> bool {
+        let follows = term == self.term && self.voted <= term && !self.knows_end_of(term);
+        if follows {
+            self.ended = Some((term, now));
+        }
+        follows
+    }
+
+    /// Returns true if this member has already concluded, rightly or wrongly, that the leader of `term` is dead. A
+    /// lifeline to that leader would then provide no new information.
+    pub fn knows_end_of(&self, term: Term) -> bool {
+        self.ended.is_some_and(|(ended, _)| ended == term) || term == self.wrong
+    }
+
+    /// Returns the term whose leader died within the last [`DEAD_LEADER_PERIOD`], or zero if there is none. After that
+    /// period the death is ignored, because the lack of a new leader suggests that this member was mistaken. If the
+    /// leader really is dead, the other members' promises expire anyway.
+    pub fn ended_term(&self, now: Time) -> Term {
+        self.ended.filter(|(_, at)| now.since(*at) < DEAD_LEADER_PERIOD).map_or(Term(0), |(term, _)| term)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const T: Term = Term(4);
+    const NONE: Term = Term(0);
+
+    fn ms(n: u64) -> Time {
+        Time::from_millis(n)
+    }
+
+    /// A promise to the leader of term 4 until 200 ms.
+    fn bound() -> Promise {
+        let mut p = Promise::default();
+        assert!(p.may_vote(ms(0), NONE));
+        assert!(p.acknowledge(T, ms(200)));
+        p
+    }
+
+    #[test]
+    fn an_acknowledged_append_binds_until_its_lease_is_over() {
+        let mut p = bound();
+        assert!(!p.may_vote(ms(199), NONE) && !p.may_ask(ms(199)));
+        assert!(p.may_vote(ms(200), NONE) && p.may_ask(ms(200)));
+        assert!(p.acknowledge(T, ms(250)));
+        assert!(p.acknowledge(T, ms(240)), "an older answer takes nothing away");
+        assert!(!p.may_vote(ms(249), NONE));
+        assert!(p.acknowledge(Term(3), ms(900)), "an older leader binds nobody");
+        assert!(p.may_vote(ms(250), NONE));
+    }
+
+    #[test]
+    fn the_end_sets_free_only_between_two_that_saw_it() {
+        let mut p = bound();
+        assert!(!p.may_vote(ms(100), T), "this one has not seen it");
+        assert!(p.see_end(T, ms(100)));
+        assert!(!p.may_vote(ms(100), NONE), "the other has not");
+        assert!(!p.may_vote(ms(100), Term(3)), "it saw the end of another");
+        assert!(p.may_vote(ms(100), T) && p.may_ask(ms(100)));
+    }
+
+    #[test]
+    fn an_end_that_brought_no_new_leader_within_a_second_sets_nobody_free() {
+        let mut p = Promise::default();
+        assert!(p.acknowledge(T, ms(5_000)));
+        assert!(p.see_end(T, ms(100)));
+        assert_eq!((p.ended_term(ms(1_099)), p.ended_term(ms(1_100))), (T, NONE));
+        assert!(p.may_vote(ms(1_099), T) && p.may_ask(ms(1_099)));
+        assert!(
+            !p.may_vote(ms(1_100), T) && !p.may_ask(ms(1_100)),
+            "bound as before, though it does not hear that leader"
+        );
+        assert!(!p.see_end(T, ms(2_000)), "it sees no other end of that leader");
+    }
+
+    #[test]
+    fn of_an_ended_leader_nothing_is_heard_for_a_second() {
+        let mut p = bound();
+        p.see_end(T, ms(100));
+        assert_eq!(p.hear(T, ms(1099)), AppendVerdict::Ended);
+        assert!(!p.acknowledge(T, ms(300)), "one that was on its way through the log");
+        assert_eq!(p.hear(Term(5), ms(1099)), AppendVerdict::Heard, "another leader is heard");
+        assert_eq!(p.hear(T, ms(1100)), AppendVerdict::Lives);
+        assert_eq!(p.hear(T, ms(1101)), AppendVerdict::Heard);
+        assert!(p.acknowledge(T, ms(1300)));
+        assert!(!p.may_vote(ms(1299), T), "bound as before, though Raft's own lease stays off");
+        assert!(!p.see_end(T, ms(1200)), "wrong once, it believes no other end of that leader");
+        assert!(p.acknowledge(Term(5), ms(1400)));
+        assert!(p.see_end(Term(5), ms(1300)));
+    }
+
+    #[test]
+    fn who_has_voted_since_acknowledges_nothing_of_before() {
+        let mut p = bound();
+        p.vote(Term(5));
+        assert!(!p.acknowledge(T, ms(300)));
+        assert!(p.may_vote(ms(200), NONE));
+        assert!(!p.see_end(T, ms(100)), "it follows that leader no more");
+        assert!(p.acknowledge(Term(5), ms(400)));
+    }
+
+    #[test]
+    fn a_transfer_sets_free_for_the_rest_of_the_term() {
+        let mut p = bound();
+        p.release(T);
+        assert!(p.may_vote(ms(0), NONE));
+        assert!(p.acknowledge(T, ms(300)));
+        assert!(p.may_vote(ms(0), NONE));
+        assert!(p.acknowledge(Term(5), ms(400)));
+        assert!(!p.may_vote(ms(399), NONE));
+    }
+
+    #[test]
+    fn the_end_of_one_it_never_followed_is_nothing() {
+        let mut p = Promise::default();
+        assert!(!p.see_end(NONE, ms(0)));
+        assert!(!p.see_end(T, ms(0)));
+        assert!(!bound().see_end(Term(3), ms(0)));
+        assert!(!bound().see_end(Term(5), ms(0)));
+    }
+}

@@ -1,0 +1,70 @@
+//! Whether this member is in service: it votes, has caught up with the leader, and can serve the VIP.
+//!
+//! A rolling upgrade or replacement waits for this state before it moves on to the next host. Until then the group
+//! cannot afford to lose another member.
+
+use super::{Engine, Role};
+use vipd_model::Health;
+
+impl Engine {
+    /// Returns why this member is not in service, or `None` if it is in service. The text is meant to be printed after
+    /// the prefix `NAME: `.
+    ///
+    /// A drained member is in service, because it could take the VIP over as soon as an operator undrains it.
+    pub fn not_in_service(&self, hears_quorum: bool, is_quarantined: bool) -> Option<String> {
+        self.cannot_vote(hears_quorum, is_quarantined).or_else(|| self.cannot_serve())
+    }
+
+    fn cannot_vote(&self, hears_quorum: bool, is_quarantined: bool) -> Option<String> {
+        let votes = |voters: &std::collections::BTreeSet<_>| voters.contains(&self.settings.my_incarnation);
+        if self.raft.removed.is_some() {
+            Some("the group has removed it".to_owned())
+        } else if self.raft.configs.is_empty() || !self.raft.configs.iter().all(votes) {
+            // The incarnation has to match, not only the name: the group may still have a voter of this name
+            // whose data directory is gone.
+            Some("it does not vote yet".to_owned())
+        } else if !hears_quorum {
+            Some("no majority acknowledges a leader that it hears".to_owned())
+        } else if let Some(problem) = self.disk.problem() {
+            Some(problem.to_string())
+        } else if is_quarantined {
+            Some("it has just started, and votes in a moment".to_owned())
+        } else {
+            self.lacks_entries()
+        }
+    }
+
+    /// Why this member has not caught up with the log; `None` if it has. The lag is measured against the leader's
+    /// report, because the local log does not show which entries are missing.
+    fn lacks_entries(&self) -> Option<String> {
+        if self.raft.role == Role::Leader {
+            return None;
+        }
+        let Some(leader) = self.raft.leader_name().and_then(|name| self.peers.get(name)) else {
+            return Some("it has not heard yet how long the leader's log is".to_owned());
+        };
+        let lag = leader.applied.saturating_sub(self.applied);
+        (lag > super::choice::candidates::LAG_ALLOWED).then(|| format!("it lags {lag} log entries"))
+    }
+
+    fn cannot_serve(&self) -> Option<String> {
+        if self.is_witness(&self.settings.me) {
+            return None;
+        }
+        match self.fitness() {
+            Health::Unhealthy(why) => return Some(format!("it is unhealthy: {why}")),
+            Health::Unknown(why) | Health::Absent(why) => {
+                return Some(format!("its health is not known: {why}"));
+            }
+            Health::Healthy | Health::NotChecked => {}
+        }
+        if let Some(why) = self.ineligible_apart_from_drain() {
+            return Some(format!("it may not own: {why}"));
+        }
+        match (self.cut_off(), self.reached()) {
+            (Some(why), _) => Some(format!("it does not reach EC2: {why}")),
+            (None, None) => Some("EC2 has not answered it yet".to_owned()),
+            (None, Some(_)) => None,
+        }
+    }
+}

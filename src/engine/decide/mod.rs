@@ -1,0 +1,402 @@
+//! PURE: the engine, which makes all decisions of this member.
+//!
+//! ```text
+//!            elected              claim applied
+//!   Idle ------------> Claiming ----------------> Owning <--------.
+//!    ^                    |                         |             | called off before
+//!    |                    | must not own, or        | asked to,   | the trigger
+//!    |                    | another is better       v unhealthy   |
+//!    '----------------- Transferred <--trigger-- HandingOver -----'
+//!    no longer leader
+//! ```
+//!
+//! The permit is open in `Owning` only, and only while the promises of a quorum last. In `Transferred` it stays closed
+//! for the rest of the term, whatever happens (FENCING.md, hole 7).
+//!
+//! [`Engine::step`] uses no clock, IO or randomness. The driver carries out its [`Effect`]s.
+//!
+//! The modules in the subdirectories do not depend on the engine:
+//!
+//! | directory | what it decides |
+//! |---|---|
+//! | `fence/` | whether this member may act |
+//! | `choice/` | who serves what |
+//! | `swaps/` | which calls to EC2 an owner makes, and when |
+//! | `relay_plan/` | where the kernels send packets that they cannot serve |
+//!
+//! The files in this directory make up the engine. Most define a struct with private fields, plus read-only `Engine`
+//! methods for queries that span several parts. Only `step.rs`, `dispatch.rs` and the three stages mutate the engine.
+
+mod address;
+mod assigning;
+mod backoff;
+mod choice;
+mod claiming;
+mod contacts;
+mod dispatch;
+mod doubts;
+mod elastic;
+mod elections;
+mod event;
+mod facts;
+mod fence;
+mod handover;
+mod host_notices;
+mod in_service;
+mod leader_died;
+mod marks;
+mod membership;
+mod orders;
+mod owning;
+mod permissions;
+mod presence;
+mod proposal;
+mod reach;
+mod relay_plan;
+mod relay_status;
+mod routes;
+mod settings;
+mod shared_failure;
+mod silence;
+mod step;
+mod stop;
+mod swaps;
+#[cfg(test)]
+mod tests;
+pub mod timing;
+mod zones;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub use choice::leaving::Waits;
+pub use choice::members::Members;
+pub use choice::reachability::Closure;
+pub use choice::verdict::Verdict;
+pub use contacts::{Contact, PortUse, Ports, ProbePlan, ProbeView};
+pub use elections::Elections;
+pub use event::{
+    Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
+    RequestedBy, Role, TransferMode, WhilePaused,
+};
+pub use fence::permit::{Gate, Permit};
+pub use fence::promise::{AppendVerdict, Promise};
+pub use membership::{Change, MEMBERS_MAX, MemberChange};
+pub use permissions::{Denied, Permission};
+pub use presence::absent_after;
+pub use relay_plan::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayView, Sockets};
+pub use relay_status::RelayStatus;
+pub use settings::{Settings, Tunable};
+pub use stop::{Exit, Stop};
+pub use vipd_model::route::Fenced;
+
+use crate::ledger::Ledger;
+use address::Addresses;
+use choice::past_owners::PastOwners;
+use choice::reachability::Reachability;
+use choice::standing::Standings;
+use claiming::Claiming;
+use contacts::Contacts;
+use elastic::PrivateIps;
+use fence::lease::Lease;
+use handover::{HandingOver, Transfers};
+use host_notices::HostNotices;
+use membership::Changing;
+use orders::Orders;
+use owning::Owning;
+use permissions::Permissions;
+use presence::PastLeaders;
+use reach::Reach;
+use relay_plan::Relay;
+use routes::Routes;
+use silence::Silence;
+use stop::Stopping;
+use timing::{BUSY_TICK, IDLE_TICK};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{
+    Checkup, Disk, Epoch, Health, HostNotice, Incarnation, Ineligible, Name, Routing, Term, Time, Vip,
+};
+use zones::Zones;
+
+/// Makes the decisions of one member.
+#[derive(Debug)]
+pub struct Engine {
+    settings: Settings,
+    /// The time of the newest step.
+    now: Time,
+    /// When `run_passes` was last called.
+    passed: Time,
+    raft: RaftView,
+    past_leaders: PastLeaders,
+    ledger: Arc<Ledger>,
+    applied: u64,
+    checkup: Checkup,
+    /// The start of the current period in which this member has had more proxies down than some other member.
+    more_proxies_down: Option<Time>,
+    contacts: Contacts,
+    reachability: Reachability,
+    disk: Disk,
+    /// Why EC2 would not deliver the VIP's packets to this member's network interface.
+    eni_problem: Option<String>,
+    /// The error message if the interface configured for the VIP does not exist on this host.
+    without_interface: Option<String>,
+    peers: BTreeMap<Name, Peer>,
+    addresses: Addresses,
+    routes: Routes,
+    reach: Reach,
+    permissions: Permissions,
+    relay: Relay,
+    lease: Lease,
+    /// When the latest lease expires or expired. Before the first lease, this is the start time of the process. The
+    /// delay of `on_quorum_loss = "release"` is measured from this time. It is not measured from when the permit
+    /// closed, because during a handover a member has no permit but still holds its lease.
+    lease_end: Option<Time>,
+    stage: Stage,
+    transfers: Transfers,
+    published: Option<Permit>,
+    orders: Orders,
+    changing: Changing,
+    /// The epoch of this member's claim. Cleared once `Notice::MoveEnded` has been reported for it.
+    moving: Option<Epoch>,
+    past_owners: PastOwners,
+    silence: Silence,
+    standings: Standings,
+    zones: Zones,
+    private_ips: PrivateIps,
+    stopping: Option<Stopping>,
+    host_notices: HostNotices,
+}
+
+#[allow(clippy::large_enum_variant, reason = "one is held, and it moves a few times a second")]
+#[derive(Debug)]
+enum Stage {
+    /// Another member leads, or none does.
+    Idle,
+    /// This member is the leader, but has not yet claimed the VIP in this term.
+    Claiming(Claiming),
+    Owning(Box<Owning>),
+    /// The permit is closed, and the transfer is not triggered yet.
+    HandingOver(Box<HandingOver>),
+    /// The transfer was triggered in this term.
+    Transferred {
+        since: Time,
+    },
+}
+
+impl Engine {
+    pub fn new(settings: Settings, now: Now) -> Self {
+        Self {
+            settings,
+            now: now.time,
+            passed: now.time,
+            raft: RaftView::default(),
+            past_leaders: PastLeaders::default(),
+            ledger: Arc::default(),
+            applied: 0,
+            checkup: Checkup::default(),
+            more_proxies_down: None,
+            contacts: Contacts::default(),
+            reachability: Reachability::default(),
+            disk: Disk::default(),
+            eni_problem: None,
+            without_interface: None,
+            peers: BTreeMap::new(),
+            addresses: Addresses::default(),
+            routes: Routes::new(now.time),
+            reach: Reach::default(),
+            permissions: Permissions::new(now.time),
+            relay: Relay::new(now.time),
+            lease: Lease::default(),
+            lease_end: Some(now.time),
+            stage: Stage::Idle,
+            transfers: Transfers::default(),
+            published: None,
+            orders: Orders::default(),
+            changing: Changing::new(now.time),
+            moving: None,
+            past_owners: PastOwners::default(),
+            silence: Silence::default(),
+            standings: Standings::default(),
+            zones: Zones::default(),
+            private_ips: PrivateIps::default(),
+            stopping: None,
+            host_notices: HostNotices::default(),
+        }
+    }
+
+    /// Returns the time by which `step` must be called again.
+    pub fn wake(&self, now: Time) -> Time {
+        match &self.stage {
+            Stage::Claiming(claiming) if claiming.claim_at() > now => {
+                claiming.claim_at().min(now + BUSY_TICK)
+            }
+            _ => now + if self.is_busy() { BUSY_TICK } else { IDLE_TICK },
+        }
+    }
+
+    /// Returns true if the engine has to poll, because it is waiting for a condition that triggers no event.
+    fn is_busy(&self) -> bool {
+        !self.orders.is_empty()
+            || match &self.stage {
+                Stage::Idle => self.transfers.is_watching(),
+                // In `Claiming`, the leader may be waiting for the owner's report, or for a member that can own the
+                // VIP.
+                Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. } => true,
+                Stage::Owning(owning) => owning.swaps().is_busy() || !self.claim_done(),
+            }
+    }
+
+    /// Returns a permit to change routes, if this member is in the `Owning` stage and its lease is valid.
+    fn permit(&self, now: Time) -> Option<Permit> {
+        let epoch = match &self.stage {
+            Stage::Owning(owning) => owning.epoch(),
+            Stage::HandingOver(_) | Stage::Transferred { .. } if mutant::on(Mutant::ClosedBeforeTransfer) => {
+                self.ledger.claim.as_ref()?.epoch
+            }
+            Stage::Idle | Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. } => {
+                return None;
+            }
+        };
+        self.permit_for(epoch, now)
+    }
+
+    fn permit_for(&self, epoch: Epoch, now: Time) -> Option<Permit> {
+        let deadline = self.lease_deadline()?;
+        let newest =
+            self.ledger.claim.as_ref().is_some_and(|c| {
+                c.epoch == epoch && c.member == self.settings.me && c.term == self.raft.term
+            });
+        let newest = newest || mutant::on(Mutant::NewestClaim);
+        (newest && now + self.settings.margin < deadline)
+            .then(|| Permit::mint(self.raft.term, epoch, deadline))
+    }
+
+    /// The end of the lease. `None` if this member does not lead, or if no quorum has acknowledged.
+    fn lease_deadline(&self) -> Option<Time> {
+        let leads = self.raft.role == Role::Leader;
+        leads.then(|| self.lease.deadline(self.settings.my_incarnation, &self.raft.configs))?
+    }
+
+    fn claim_done(&self) -> bool {
+        self.ledger.claim.as_ref().is_some_and(|c| c.done)
+    }
+}
+
+/// Read access for `status` and the metrics.
+impl Engine {
+    /// AWS's most urgent notice for this host.
+    pub fn host_notice(&self) -> Option<HostNotice> {
+        self.host_notices.worst()
+    }
+
+    /// The id of this member's data directory.
+    pub fn incarnation(&self) -> Incarnation {
+        self.settings.my_incarnation
+    }
+
+    pub fn raft(&self) -> &RaftView {
+        &self.raft
+    }
+
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// Returns the active routing mode, as recorded in the ledger.
+    pub fn routing(&self) -> Routing {
+        if self.ledger.assignment.is_zonal { Routing::Zonal } else { Routing::Single }
+    }
+
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    pub fn health(&self) -> &Health {
+        &self.checkup.health
+    }
+
+    pub fn checkup(&self) -> &Checkup {
+        &self.checkup
+    }
+
+    pub fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    pub fn peers(&self) -> &BTreeMap<Name, Peer> {
+        &self.peers
+    }
+
+    pub fn addresses(&self) -> &BTreeSet<Vip> {
+        self.addresses.present()
+    }
+
+    /// Returns the permit that was last sent to the gate, or `None` if the engine has closed the gate.
+    pub fn open_permit(&self) -> Option<Permit> {
+        self.published
+    }
+
+    /// Returns true if this leader holds unexpired promises from a quorum at `now`.
+    pub fn has_lease(&self, now: Time) -> bool {
+        self.lease.deadline(self.settings.my_incarnation, &self.raft.configs).is_some_and(|end| now < end)
+    }
+
+    /// Returns true if a switchover that this member started is still in progress.
+    pub fn is_handing_over(&self) -> bool {
+        self.transfers.is_watching() || matches!(self.stage, Stage::HandingOver(_))
+    }
+
+    /// Whether this member leads and has the newest claim.
+    pub fn is_owner(&self) -> bool {
+        matches!(self.stage, Stage::Owning(_) | Stage::HandingOver(_))
+    }
+
+    /// Whether this member is the owner and has a lease at `now`. Without a lease, another member may own the VIP.
+    pub fn owns(&self, now: Time) -> bool {
+        self.is_owner() && self.has_lease(now)
+    }
+
+    /// Why this member must not own the VIP; `None` if it may.
+    pub fn ineligible(&self) -> Option<Ineligible> {
+        let is_drained =
+            self.ledger.drained.contains(&self.settings.me) && !mutant::on(Mutant::DrainedLeader);
+        self.ineligible_apart_from_drain().or(is_drained.then_some(Ineligible::Drained))
+    }
+
+    /// Why this member must not own the VIP, apart from an operator's drain.
+    pub fn ineligible_apart_from_drain(&self) -> Option<Ineligible> {
+        if self.is_witness(&self.settings.me) {
+            return Some(Ineligible::Witness);
+        }
+        if self.is_leaving_group() {
+            return Some(Ineligible::LeavesGroup);
+        }
+        if self.settings.eni.is_none() {
+            return Some(Ineligible::UnknownInterface);
+        }
+        let here = self.eni_problem.clone().or_else(|| self.without_interface.clone());
+        // A problem with the Elastic IPs makes the member ineligible only if the group has no overlay VIPs. Otherwise
+        // the problem just lowers the member's rank (see `shortfall`).
+        let serves_nothing = || self.private_ip_problem().filter(|_| self.settings.vips.is_empty());
+        here.or_else(|| self.reach.no_interface().map(str::to_owned))
+            .or_else(serves_nothing)
+            .map(Ineligible::Host)
+    }
+
+    /// Returns true if the configuration, the operators' orders and the membership allow this member to own the VIP.
+    /// The id of its network interface must also be known. Problems with its health, its interface or its path to EC2
+    /// are ignored here.
+    fn may_claim(&self) -> bool {
+        let me = &self.settings.me;
+        let is_drained = self.ledger.drained.contains(me);
+        self.settings.eni.is_some() && !is_drained && !self.is_witness(me) && !self.is_leaving_group()
+    }
+
+    fn is_witness(&self, name: &Name) -> bool {
+        self.raft.member(name).is_some_and(|m| m.witness)
+    }
+
+    fn term(&self) -> Term {
+        self.raft.term
+    }
+}

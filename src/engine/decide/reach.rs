@@ -1,0 +1,111 @@
+//! Tracks whether this member can change routes at all. For that, it must be able to reach EC2 (FAULTS 26), and its
+//! network interface must exist (FAULTS 41). An owner that cannot change routes hands over to a member that can. If no
+//! member can, the owner keeps the VIP.
+
+use super::Engine;
+use super::timing::INTERFACE_GONE_PERIOD;
+use vipd_model::route::{CloudError, ObservedRoutes};
+use vipd_model::{EniId, Observed, Time};
+
+/// The number of consecutive failed reads after which EC2 counts as unreachable. Detection need not be fast while the
+/// routes are correct.
+const FAILED_READS: u32 = 3;
+
+/// What this member's own EC2 calls have shown about its connectivity and its network interface.
+#[derive(Debug, Default)]
+pub(super) struct Reach {
+    /// When a read from EC2 last succeeded.
+    seen: Option<Time>,
+    lost: Option<Lost>,
+    /// True if this member is the owner, and its latest read as the owner showed a route pointing at it.
+    is_led_to: bool,
+    no_interface: Option<(Time, String)>,
+}
+
+#[derive(Debug)]
+struct Lost {
+    /// When the first of the failed reads began.
+    since: Time,
+    reads: u32,
+    why: String,
+}
+
+impl Reach {
+    pub(super) fn answered(&mut self, now: Time) {
+        self.seen = Some(now);
+        self.lost = None;
+    }
+
+    pub(super) fn failed(&mut self, asked: Time, error: &CloudError) {
+        if !error.is_own() {
+            // The error came from EC2 itself, which proves that EC2 is reachable.
+            self.lost = None;
+            return;
+        }
+        let (since, reads) = self.lost.as_ref().map_or((asked, 0), |l| (l.since, l.reads));
+        self.lost = Some(Lost { since, reads: reads.saturating_add(1), why: error.to_string() });
+    }
+
+    /// Returns true if the latest read failed, but fewer than `FAILED_READS` have failed in a row.
+    pub(super) fn is_uncertain(&self) -> bool {
+        self.lost.as_ref().is_some_and(|l| l.reads < FAILED_READS)
+    }
+
+    /// Returns the details of the failure if this member cannot reach EC2.
+    fn cut_off(&self) -> Option<&Lost> {
+        self.lost.as_ref().filter(|l| l.reads >= FAILED_READS)
+    }
+
+    /// Returns when this member lost access to EC2, or `None` if EC2 is reachable.
+    pub(super) fn lost_at(&self) -> Option<Time> {
+        self.cut_off().map(|lost| lost.since)
+    }
+
+    /// Marks the network interface as gone. Called when EC2 cannot find the interface, or when a route to the interface
+    /// is in the `blackhole` state.
+    pub(super) fn interface_gone(&mut self, now: Time, eni: &EniId, why: &str) {
+        self.no_interface = Some((now, format!("its network interface {eni} is gone: {why}")));
+    }
+
+    pub(super) fn interface_read(&mut self) {
+        self.no_interface = None;
+    }
+
+    pub(super) fn no_interface(&self) -> Option<&str> {
+        self.no_interface.as_ref().map(|(_, why)| why.as_str())
+    }
+
+    pub(super) fn is_led_to(&self) -> bool {
+        self.is_led_to
+    }
+
+    /// Called when the ledger shows that this member is not the owner.
+    pub(super) fn lost_the_vip(&mut self) {
+        self.is_led_to = false;
+    }
+
+    pub(super) fn on_observed(&mut self, now: Time, eni: &EniId, observed: &ObservedRoutes, owns: bool) {
+        let dead = Observed::Blackhole(Some(eni.clone()));
+        let live = Observed::Active(Some(eni.clone()));
+        let is_led_to = observed.routes.values().any(|o| *o == live);
+        if let Some((route, _)) = observed.routes.iter().find(|(_, o)| **o == dead) {
+            self.interface_gone(now, eni, &format!("the route in {} is a black hole", route.id()));
+        } else if is_led_to {
+            self.no_interface = None;
+        }
+        self.is_led_to = is_led_to && owns;
+        self.no_interface.take_if(|(at, _)| now.since(*at) >= INTERFACE_GONE_PERIOD);
+    }
+}
+
+impl Engine {
+    /// Why this member cannot reach EC2; `None` if it can, as far as is known.
+    pub fn cut_off(&self) -> Option<&str> {
+        self.reach.cut_off().map(|lost| lost.why.as_str())
+    }
+
+    /// Returns when this member last read from EC2 successfully.
+    pub fn reached(&self) -> Option<Time> {
+        self.reach.seen
+    }
+}

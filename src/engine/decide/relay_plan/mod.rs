@@ -1,0 +1,458 @@
+//! The relay: a host forwards the packets that it cannot serve. This lets open connections survive a move. It also
+//! means that clients do not have to wait for EC2 to change the routes, unless a whole host is lost.
+//!
+//! - New connections go to the owner, wherever the routes lead.
+//! - A former owner keeps serving its existing connections until they close or `relay.limit_s` has passed.
+//!
+//! [`Relay::plan`] computes the forwarding directions for the kernels. The owner sends directions straight to every
+//! member's kernel, because a member's vipd may be dead or frozen. This requires a permit, because the directions take
+//! clients away from other hosts. If no owner has a permit, each member directs its own kernel from its local state.
+//! [`zonal`] has the plan for zonal routing.
+
+mod former_owners;
+mod predecessors;
+mod view;
+mod zonal;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use self::former_owners::{FormerOwner, FormerOwners};
+use self::predecessors::Predecessors;
+pub use self::view::{HostState, Probed, RelayReport, RelayView};
+use super::choice::standing::Standings;
+use super::timing::{
+    ADDRESS_LINGER, CLOSE_WAIT, FAILOVER_PROBE_WAIT, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT,
+    ROUTE_LAG_MAX, STALL_GRACE,
+};
+use super::{Effect, Notice, Now, Peer, RaftView, Role};
+use crate::ledger::Ledger;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Epoch, Name, Time};
+
+/// The instructions for this member's relay task.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RelayPlan {
+    /// The directions for the local kernel. The kernel ignores them while it is receiving directions from an owner.
+    pub directions: Directions,
+    /// The epoch of the claim that authorizes this member to send directions to the kernels. Set only while this member
+    /// has a permit and can serve clients.
+    pub claim: Option<Epoch>,
+    /// The directions to send to each host under `claim`, in the order in which they are sent.
+    pub directed: Vec<(Name, Directions)>,
+    /// The hosts that this owner stops directing, so that each host's own vipd takes over. Without an explicit release,
+    /// a kernel would keep following the owner's last directions for some seconds, even if they are stale.
+    pub released: Vec<Name>,
+    pub sockets: Sockets,
+    /// True if this host's forwarding rules must stay in place after vipd exits, because packets may still need them.
+    pub outlasts_vipd: bool,
+}
+
+impl RelayPlan {
+    /// Returns how often `host` should probe the other members. It probes faster in two cases, in which a stale result
+    /// could harm clients:
+    ///
+    /// - The host tries several members in turn to find the one that holds a connection. A packet that is sent to a
+    ///   dead member never reaches the remaining ones.
+    /// - A member is silent. It may come back and accept connections, and the host will not search it for those
+    ///   connections until a probe succeeds.
+    pub fn probe_interval(&self, host: &Name, view: &RelayView) -> Duration {
+        let other_holders = self.directions.holders.iter().filter(|holder| *holder != host).count();
+        let asks_several = self.directions.is_searching(host) && other_holders > 1;
+        if asks_several || view.probed.values().any(Probed::is_silent) {
+            FAST_PROBE_INTERVAL
+        } else {
+            PROBE_INTERVAL
+        }
+    }
+}
+
+/// Where a kernel sends the packets that it cannot serve. A kernel never forwards to its own host, even if that host is
+/// listed here.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Directions {
+    /// The member that takes new connections. If `None`, each host serves the new connections that it receives.
+    pub new: Option<Name>,
+    /// The member that takes a new connection if this host has no listener on the connection's port.
+    pub spare: Option<Name>,
+    /// The members that may have open connections.
+    pub holders: BTreeSet<Name>,
+    /// The members of `holders` that have served this host's clients. They are tried first.
+    pub likely: BTreeSet<Name>,
+    /// True if a move has just brought another member's clients to this host. If false, the host does not search the
+    /// other members for a connection until its own kernel has tried to reset that connection. This costs the client
+    /// one retransmission.
+    pub has_moved: bool,
+}
+
+impl Directions {
+    /// Returns true if `host` must check every packet for a local socket, because the packet may belong to another
+    /// member.
+    pub fn is_searching(&self, host: &Name) -> bool {
+        let is_other = |member: &Name| member != host;
+        self.new.iter().any(is_other) || (self.has_moved && self.holders.iter().any(is_other))
+    }
+}
+
+/// What to do with the local sockets of client connections to the VIPs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Sockets {
+    #[default]
+    Ignore,
+    Count,
+    /// Close the sockets once, because HAProxy can no longer serve them. A stale socket would swallow the packets of a
+    /// client that reconnects from the same port.
+    Close,
+}
+
+/// The engine state that the relay needs.
+pub(super) struct Situation<'a> {
+    pub(super) now: Time,
+    pub(super) me: &'a Name,
+    pub(super) owner: Option<&'a Name>,
+    /// The epoch of this member's permit to act as owner; `None` if it has no permit now.
+    pub(super) claim: Option<Epoch>,
+    pub(super) raft: &'a RaftView,
+    pub(super) peers: &'a BTreeMap<Name, Peer>,
+    pub(super) ledger: &'a Ledger,
+    pub(super) standings: &'a Standings,
+    /// Whether any VIP is on the interface.
+    pub(super) has_address: bool,
+    /// Whether this host would answer a new connection.
+    pub(super) serves: bool,
+    pub(super) is_haproxy_lost: bool,
+    /// When this member, a former owner, learned that no route leads here any more.
+    pub(super) unrouted_since: Option<Time>,
+}
+
+/// What this member knows of the relay.
+#[derive(Debug, Default)]
+pub(super) struct Relay {
+    started: Time,
+    view: RelayView,
+    plan: RelayPlan,
+    former_owners: FormerOwners,
+    /// With single routing: the member that should receive new connections.
+    taker: Option<Name>,
+    /// With zonal routing: maps each host that forwards new connections to the member that receives them.
+    substitutes: BTreeMap<Name, Name>,
+    /// The hosts whose forwarding has stalled, meaning that the TCP handshakes they forward do not complete. The value
+    /// is true if the host serves new connections itself instead.
+    stalled: BTreeMap<Name, bool>,
+    predecessors: Predecessors,
+    /// With zonal routing: when this member was left without any assigned route.
+    unassigned_since: Option<Time>,
+    /// When this member learned that the routing is zonal.
+    zonal_since: Option<Time>,
+    /// With zonal routing: when each member's vipd was last silent. An entry expires after `DIRECTIONS_LAG`.
+    last_silent: BTreeMap<Name, Time>,
+    /// When the plan switched to `Sockets::Count`.
+    counting_since: Option<Time>,
+    /// When HAProxy was first seen to be dead or frozen.
+    haproxy_lost: Option<Time>,
+    /// When the last client packet arrived here after a move, and how late it was. The delay is measured from the
+    /// moment this member learned that no route leads here any more.
+    route_lag: Option<(Time, Duration)>,
+}
+
+/// Computing the plan.
+impl Relay {
+    fn plan(&mut self, s: &Situation<'_>) -> RelayPlan {
+        // A new owner sends no directions until it can serve clients. Until then the kernels keep their last
+        // directions.
+        let claim = s.claim.filter(|_| s.serves);
+        let wanted = self.directions(s);
+        let (own, others) = self.for_each_host(s, |_, _| wanted.clone());
+        self.taker = wanted.new;
+        // Update this host first. Once the routes change, it receives packets for the former owners' connections, and
+        // must already know where to forward them.
+        let directed = [(s.me.clone(), own.clone())].into_iter().chain(others);
+        let has_just_left =
+            self.former_owners.get(s.me).is_some_and(|me| s.now.since(me.since) < ROUTE_LAG_MAX);
+        RelayPlan {
+            directions: own,
+            claim,
+            directed: directed.filter(|_| claim.is_some()).collect(),
+            released: Vec::new(),
+            sockets: self.sockets(s),
+            // Keep the forwarding rules if the membership is not known yet. Clients may still depend on rules that the
+            // previous vipd process installed.
+            outlasts_vipd: s.has_address || has_just_left || self.view.has_traffic || s.raft.nodes.is_empty(),
+        }
+    }
+
+    /// Returns the directions for this host and for every other host that it can direct. For each host, starts from
+    /// `wanted` and removes the `holders` that the host cannot reach. A host whose forwarding has stalled serves new
+    /// connections itself, if it can.
+    fn for_each_host(
+        &mut self,
+        s: &Situation<'_>,
+        wanted: impl Fn(&Self, &Name) -> Directions,
+    ) -> (Directions, Vec<(Name, Directions)>) {
+        let mut stalled = BTreeMap::new();
+        let mut directions_for = |host: &Name| {
+            let mut directions = wanted(self, host);
+            directions.holders.retain(|holder| are_linked(s, host, holder));
+            // If a member of `holders` may be dead, try it last. A packet sent to a dead host never reaches the
+            // remaining members.
+            if directions.holders.iter().any(|holder| self.view.may_be_lost(holder)) {
+                directions.likely.clone_from(&directions.holders);
+            }
+            directions
+                .likely
+                .retain(|holder| directions.holders.contains(holder) && !self.view.may_be_lost(holder));
+            if directions.new.as_ref().is_some_and(|target| target != host) && self.is_stalled(s.me, host) {
+                let can_serve = self.can_serve(s, host);
+                directions.new.take_if(|_| can_serve);
+                stalled.insert(host.clone(), can_serve);
+            }
+            directions
+        };
+        let own = directions_for(s.me);
+        let others = self.directable(s).map(|host| (host.clone(), directions_for(host))).collect();
+        self.stalled = stalled;
+        (own, others)
+    }
+
+    /// Returns true if the TCP handshakes that `host` forwards are failing to complete.
+    fn is_stalled(&self, me: &Name, host: &Name) -> bool {
+        if host == me {
+            self.view.is_stalled
+        } else {
+            self.view.state_of(host).is_some_and(|state| state.is_stalled)
+        }
+    }
+
+    /// Whether `host` would answer a new connection itself. If the host's vipd is silent, uses its last report.
+    fn can_serve(&self, s: &Situation<'_>, host: &Name) -> bool {
+        if host == s.me {
+            return s.serves;
+        }
+        self.view.state_of(host).is_some_and(|state| state.has_address)
+            && s.peers.get(host).is_some_and(Peer::answers_clients)
+    }
+
+    /// Returns the other members whose kernels this member can send directions to.
+    fn directable<'a>(&'a self, s: &'a Situation<'_>) -> impl Iterator<Item = &'a Name> {
+        self.view
+            .probed
+            .keys()
+            .filter(|name| self.reaches(s.peers, name) && !mutant::on(Mutant::DirectOthers))
+    }
+
+    fn directions(&self, s: &Situation<'_>) -> Directions {
+        let Some(owner) = s.owner else { return Directions::default() };
+        let is_there = owner == s.me || self.view.answers(owner);
+        let former = self
+            .former_owners
+            .iter()
+            .filter(|(name, former)| *name != owner && self.is_holder(s, name, former));
+        let holders: BTreeSet<Name> =
+            is_there.then_some(owner).into_iter().chain(former.map(|(name, _)| name)).cloned().collect();
+        Directions {
+            new: self.takes_new_connections(s, owner).then(|| owner.clone()),
+            spare: None,
+            likely: holders.clone(),
+            holders,
+            has_moved: true,
+        }
+    }
+
+    fn takes_new_connections(&self, s: &Situation<'_>, owner: &Name) -> bool {
+        if owner == s.me {
+            return s.serves && s.claim.is_some();
+        }
+        match s.peers.get(owner) {
+            _ if !self.reaches(s.peers, owner) => false,
+            Some(peer) if peer.reachable => peer.answers_clients(),
+            // The owner's vipd is silent, and its HAProxy may be dead too. Forward to the owner only if this host
+            // cannot serve.
+            _ => !s.serves && self.view.state_of(owner).is_some_and(|state| state.has_address),
+        }
+    }
+
+    /// Returns true if a former owner may still have open connections. We check whether the VIP is still on its
+    /// interface, because a former owner keeps the VIP while it has connections. Its kernel reports this in probe
+    /// responses even if its vipd is not running.
+    fn is_holder(&self, s: &Situation<'_>, name: &Name, former: &FormerOwner) -> bool {
+        if s.now >= former.until || s.raft.member(name).is_none() {
+            return false;
+        }
+        if name == s.me {
+            return s.has_address;
+        }
+        if mutant::on(Mutant::ForwardToTheDead) {
+            return true;
+        }
+        if s.peers.get(name).is_some_and(cannot_serve) {
+            return false;
+        }
+        let Some(probed) = self.view.probed.get(name) else { return true };
+        match probed.state.filter(|_| probed.heard > former.since) {
+            _ if probed.is_silent() => false,
+            Some(state) => state.has_address,
+            None => former.was_planned || probed.asked < former.since + FAILOVER_PROBE_WAIT,
+        }
+    }
+
+    fn sockets(&self, s: &Situation<'_>) -> Sockets {
+        if s.owner.is_none_or(|owner| owner == s.me) {
+            return Sockets::Ignore;
+        }
+        let are_useless = !s.has_address || self.has_haproxy_failed(s.now);
+        let has_owned_lately =
+            self.former_owners.get(s.me).is_some_and(|me| s.now < me.until + ROUTE_LAG_MAX);
+        match self.connections(s.me) {
+            _ if !are_useless => Sockets::Count,
+            // We have not owned the VIP lately, so do not close these sockets. Another program may be managing the VIP,
+            // for example keepalived during a migration.
+            _ if !has_owned_lately => Sockets::Ignore,
+            Some(0) => Sockets::Ignore,
+            Some(_) | None => Sockets::Close,
+        }
+    }
+
+    /// Returns true if packets can be forwarded between this host and member `name`.
+    pub(super) fn reaches(&self, peers: &BTreeMap<Name, Peer>, name: &Name) -> bool {
+        if self.view.problem.is_some() || !self.view.answers(name) {
+            return false;
+        }
+        match peers.get(name) {
+            Some(Peer { relay: Some(report), .. }) => report.problem.is_none(),
+            Some(Peer { reachable: true, .. }) => false,
+            // We have no relay report from `name`, and its vipd is silent. Assume that forwarding works, because its
+            // kernel responds to probes.
+            _ => true,
+        }
+    }
+
+    /// Returns the number of open connections on this host, or `None` if they have not been counted. A count taken
+    /// before this member lost the VIP is ignored.
+    pub(super) fn connections(&self, me: &Name) -> Option<usize> {
+        let (at, count) = self.view.connections?;
+        self.former_owners.get(me).is_none_or(|former| at >= former.since).then_some(count)
+    }
+
+    pub(super) fn has_haproxy_failed(&self, now: Time) -> bool {
+        self.haproxy_lost.is_some_and(|since| now.since(since) >= STALL_GRACE)
+    }
+
+    /// Computes the plan, and publishes it if it has changed.
+    pub(super) fn follow(&mut self, s: &Situation<'_>, out: &mut Vec<Effect>) {
+        if s.raft.heard.is_some() || s.raft.role == Role::Leader {
+            self.former_owners.on_leader(s.raft.term);
+        }
+        self.haproxy_lost = s.is_haproxy_lost.then(|| self.haproxy_lost.unwrap_or(s.now));
+        self.measure_route_lag(s.me, s.unrouted_since);
+        self.zonal_since = s.ledger.assignment.is_zonal.then(|| self.zonal_since.unwrap_or(s.now));
+        let plan = if s.ledger.assignment.is_zonal { self.follow_zones(s) } else { self.plan(s) };
+        self.counting_since = (plan.sockets == Sockets::Count).then(|| self.counting_since.unwrap_or(s.now));
+        if plan != self.plan {
+            self.plan = plan.clone();
+            out.push(Effect::Relay(plan));
+        }
+    }
+}
+
+/// Whether forwarding to `peer` is useless, because its relay is off or it is ineligible. EC2 may drop the responses of
+/// an ineligible host. A drained member can still serve, because a drain does not set `ineligible`.
+fn cannot_serve(peer: &Peer) -> bool {
+    peer.ineligible.is_some() || (peer.reachable && peer.relay.is_none())
+}
+
+/// Returns true if the tunnel works from `host` to `other` and back. Uses the report from `host`, because its probes
+/// take exactly that path. Falls back to the report from `other` if the vipd on `host` is silent. Always returns true
+/// if either end is the local member, whose links are checked by its own probes.
+fn are_linked(s: &Situation<'_>, host: &Name, other: &Name) -> bool {
+    let misses = |from: &Name, to: &Name| {
+        let report = s.peers.get(from).filter(|peer| peer.reachable).and_then(|peer| peer.relay.as_ref());
+        report.map(|report| report.unreached.contains(to))
+    };
+    host == s.me || other == s.me || misses(host, other).or(misses(other, host)) != Some(true)
+}
+
+/// Handling the inputs.
+impl Relay {
+    pub(super) fn new(now: Time) -> Self {
+        Self { started: now, ..Self::default() }
+    }
+
+    pub(super) fn on_view(&mut self, view: RelayView, out: &mut Vec<Effect>) {
+        let has_ended = self.view.has_traffic && !view.has_traffic;
+        if let Some((_, lag)) = self.route_lag.filter(|(last, _)| has_ended && view.entered == Some(*last)) {
+            out.push(Effect::Report(Notice::TrafficEnded { lag }));
+        }
+        self.view = view;
+    }
+
+    pub(super) fn on_applied(&mut self, now: Now, ledger: &Ledger, limit: Duration) {
+        self.former_owners.on_applied(now, ledger, limit);
+    }
+
+    /// Returns true if this host forwards new connections to another member.
+    pub(super) fn forwards(&self, me: &Name) -> bool {
+        self.plan.directions.new.as_ref().is_some_and(|owner| owner != me)
+    }
+
+    /// Records how long packets kept arriving here after a move. `unrouted` is when this member learned that no route
+    /// in EC2 points at it any more.
+    fn measure_route_lag(&mut self, me: &Name, unrouted: Option<Time>) {
+        let (Some(former), Some(unrouted), Some(entered)) =
+            (self.former_owners.get(me), unrouted, self.view.entered)
+        else {
+            return;
+        };
+        let had_traffic = entered + ADDRESS_LINGER >= former.since;
+        if had_traffic && entered.since(unrouted) < ROUTE_LAG_MAX {
+            self.route_lag = Some((entered, entered.since(unrouted)));
+        }
+    }
+}
+
+/// Read access for the engine.
+impl Relay {
+    pub(super) fn view(&self) -> &RelayView {
+        &self.view
+    }
+
+    pub(super) fn is_starting(&self, now: Time) -> bool {
+        now.since(self.started) < RELAY_START_WAIT && !self.view.has_started && self.view.problem.is_none()
+    }
+
+    /// Returns the time until which `member`, a former owner, may serve its open connections. Returns `None` if that
+    /// time has passed.
+    pub(super) fn serves_until(&self, now: Time, member: &Name) -> Option<Time> {
+        self.former_owners.get(member).map(|former| former.until).filter(|until| now < *until)
+    }
+
+    /// Returns true if this host's kernel may forward a packet to `member` when the packet matches no local socket.
+    pub(super) fn asks(&self, member: &Name) -> bool {
+        self.plan.directions.holders.contains(member)
+    }
+
+    pub(super) fn substitute_for(&self, host: &Name) -> Option<&Name> {
+        self.substitutes.get(host)
+    }
+
+    /// With single routing, returns the member that `host` should forward new connections to.
+    pub(super) fn taker_for(&self, host: &Name) -> Option<&Name> {
+        let serves_itself = self.stalled.get(host) == Some(&true);
+        self.taker.as_ref().filter(|taker| *taker != host && !serves_itself)
+    }
+
+    pub(super) fn has_stalled(&self, host: &Name) -> bool {
+        self.stalled.contains_key(host)
+    }
+
+    pub(super) fn route_lag(&self) -> Option<Duration> {
+        self.route_lag.map(|(_, lag)| lag)
+    }
+
+    /// Whether the connections of a failed HAProxy are being closed. The VIP must stay on the interface until that is
+    /// done, because the kernel needs it to send the resets. Without a reset, a client that waits for a response would
+    /// hang.
+    pub(super) fn is_closing_connections(&self, now: Time) -> bool {
+        let is_recent = |since| now.since(since) < STALL_GRACE + CLOSE_WAIT;
+        self.plan.sockets == Sockets::Close && self.haproxy_lost.is_some_and(is_recent)
+    }
+}

@@ -1,0 +1,194 @@
+//! The relay's plan for zonal routing. Whenever possible, a connection is served by the host at which it arrives.
+//!
+//! - A host that should not serve passes new connections to a substitute. Healthy hosts are told their substitute too
+//!   (`Directions::spare`), so that the kernel can fall back without vipd as soon as HAProxy stops listening.
+//! - Connections survive any route change, because every member that has the address may keep its connections without a
+//!   time limit. After a move has brought another member's clients to a host, the host starts *searching*: it offers
+//!   every packet that has no local socket to the other members. At all other times the host is *at rest*.
+//! - Each member gives directions to its own kernel, because it is the first to notice a change in its own health. If a
+//!   member's vipd is silent, the owner sends directions to that member's kernel instead.
+
+use std::collections::BTreeSet;
+
+use super::{Directions, Relay, RelayPlan, Situation, Sockets, are_linked, cannot_serve};
+use crate::decide::choice::standing::{Standing, StandingRecord};
+use crate::decide::timing::{CUT_OFF_GRACE, DIRECTIONS_LAG, FAILOVER_PROBE_WAIT};
+use crate::decide::{Peer, Role};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Name, Time};
+
+impl Relay {
+    pub(super) fn follow_zones(&mut self, s: &Situation<'_>) -> RelayPlan {
+        let is_assigned = s.owner == Some(s.me) || s.ledger.assignment.has_server(s.me);
+        self.unassigned_since = (!is_assigned).then(|| self.unassigned_since.unwrap_or(s.now));
+        let members = s.raft.members().map(|(_, member)| &member.name);
+        let holders: BTreeSet<Name> = members.filter(|name| self.may_hold(s, name)).cloned().collect();
+        self.note_predecessors(s);
+        let (own, others) = self.for_each_host(s, |relay, host| relay.zonal_directions(s, host, &holders));
+        let is_silent = |host: &Name| s.standings.get(host).is_some_and(|record| record.lost_since.is_some());
+        // If a host's vipd is silent, its kernel gets directions from the leader. Without a leader it gets none.
+        let is_led = s.claim.is_some() || (s.raft.role != Role::Leader && s.raft.leader.is_some());
+        let followed = others.iter().filter(|(host, _)| !is_silent(host) || is_led);
+        let followed = followed.map(|(host, directions)| (host, directions)).chain([(s.me, &own)]);
+        self.substitutes = followed.filter_map(|(host, of)| Some((host.clone(), of.new.clone()?))).collect();
+        // The owner keeps directing a host's kernel for `DIRECTIONS_LAG` after a switch to zonal routing, or after the
+        // host's vipd starts responding again. This gives that vipd time to catch up before it directs the kernel
+        // itself.
+        let is_recent = |at: Time| s.now.since(at) < DIRECTIONS_LAG;
+        self.last_silent.retain(|_, at| is_recent(*at));
+        // After a new claim, also send directions to each host that has no route table assigned. Its vipd may have been
+        // silent under the previous owner, in which case its kernel may still be forwarding to that owner.
+        let is_new_claim = s.claim.is_some() && s.claim != self.plan.claim;
+        let was_silent =
+            |host: &Name| is_silent(host) || (is_new_claim && !s.ledger.assignment.has_table(host));
+        let silent = others.iter().map(|(host, _)| host).chain([s.me]).filter(|host| was_silent(host));
+        self.last_silent.extend(silent.map(|host| (host.clone(), s.now)));
+        let is_directed =
+            |host: &Name| self.zonal_since.is_some_and(is_recent) || self.last_silent.contains_key(host);
+        let hosts = [(s.me.clone(), own.clone())].into_iter().chain(others).filter(|_| s.claim.is_some());
+        let (directed, released): (Vec<_>, Vec<_>) = hosts.partition(|(host, _)| is_directed(host));
+        // Return control of a kernel to its own vipd only if that vipd reports to us. A vipd that does not report may
+        // be cut off and have an outdated plan.
+        let is_informed = |host: &Name| host == s.me || s.peers.get(host).is_some_and(|peer| peer.reachable);
+        RelayPlan {
+            sockets: self.zonal_sockets(s, &own),
+            directions: own,
+            claim: s.claim,
+            directed,
+            released: released.into_iter().map(|(host, _)| host).filter(is_informed).collect(),
+            outlasts_vipd: true,
+        }
+    }
+
+    fn zonal_directions(&self, s: &Situation<'_>, host: &Name, holders: &BTreeSet<Name>) -> Directions {
+        let substitute = self.substitute(s, host, holders);
+        let recent = || self.predecessors.recent(s.now, host);
+        Directions {
+            new: substitute.filter(|substitute| gives_way(s, host, substitute)).cloned(),
+            spare: substitute.filter(|_| !mutant::on(Mutant::Spare)).cloned(),
+            holders: holders.clone(),
+            likely: recent().chain(self.predecessors.newest(host)).cloned().collect(),
+            // Turn the search on even if the predecessor is dead. No member has its connections any more, so the search
+            // resets them at once. Without a search, the resets would be delayed.
+            has_moved: recent().any(|member| !self.is_idle(s, member)),
+        }
+    }
+
+    /// Records which members have served each host's clients. Clients pass from one member to another in three cases: a
+    /// table is reassigned, a host forwards to its substitute, or a new owner takes over the unassigned tables.
+    fn note_predecessors(&mut self, s: &Situation<'_>) {
+        self.predecessors.follow(s.now, s.ledger);
+        for (host, substitute) in &self.substitutes {
+            self.predecessors.note(host, substitute, s.now);
+        }
+        if let Some(owner) = s.owner {
+            self.former_owners
+                .iter()
+                .for_each(|(member, former)| self.predecessors.note(owner, member, former.since));
+        }
+    }
+
+    /// Returns true if we know that `member` has no open connections and receives no client traffic.
+    fn is_idle(&self, s: &Situation<'_>, member: &Name) -> bool {
+        if member == s.me {
+            return self.has_no_connections() && !self.view.has_traffic;
+        }
+        let report = s.peers.get(member).filter(|peer| peer.reachable).and_then(|peer| peer.relay.as_ref());
+        report.is_some_and(|report| report.is_idle)
+            && self.view.state_of(member).is_some_and(|state| !state.has_traffic)
+    }
+
+    /// Whether this member is counting its connections, and has found none.
+    pub(in crate::decide) fn has_no_connections(&self) -> bool {
+        self.view
+            .connections
+            .zip(self.counting_since)
+            .is_some_and(|((at, count), since)| at >= since && count == 0)
+    }
+
+    /// Returns true if `name` may have open connections. Must return false for a dead host. A search offers a packet to
+    /// one member at a time, and a dead host would never send the packet back for the remaining members to try.
+    fn may_hold(&self, s: &Situation<'_>, name: &Name) -> bool {
+        let peer = s.peers.get(name);
+        if name == s.me {
+            return s.has_address;
+        }
+        if peer.is_some_and(cannot_serve) || s.raft.member(name).is_some_and(|member| member.witness) {
+            return false;
+        }
+        let Some(probed) = self.view.probed.get(name) else { return true };
+        // If no member answers, this host is probably cut off itself, so assume for a while that the others still have
+        // their connections. Otherwise this host would reset those connections as soon as its network is back.
+        if self.view.is_isolated() && probed.silence() < CUT_OFF_GRACE {
+            return probed.state.is_none_or(|state| state.has_address);
+        }
+        let lost_since = s.standings.get(name).and_then(|record| record.lost_since);
+        let is_gone =
+            lost_since.is_some_and(|lost| probed.heard < lost && probed.asked >= lost + FAILOVER_PROBE_WAIT);
+        let has_address = probed.state.is_none_or(|state| state.has_address)
+            || peer.is_some_and(|peer| peer.reachable && peer.has_addresses);
+        has_address && !is_gone && !probed.is_silent()
+    }
+
+    /// Picks the best member to take over the clients of `host`. To spread the load, a tie goes to the member whose
+    /// name comes next after `host`.
+    fn substitute<'a>(
+        &self,
+        s: &Situation<'_>,
+        host: &Name,
+        holders: &'a BTreeSet<Name>,
+    ) -> Option<&'a Name> {
+        let assignment = &s.ledger.assignment;
+        // As a last resort, accept a member whose vipd is silent, because its HAProxy is probably still running.
+        let has_served = |name: &Name| {
+            s.peers.get(name).is_some_and(Peer::answers_clients) && !s.ledger.drained.contains(name)
+        };
+        let is_able = |name: &&Name| s.standings.of(name).takes() || has_served(name);
+        let is_linked =
+            |name: &&Name| (*name == s.me || self.reaches(s.peers, name)) && are_linked(s, host, name);
+        let inherits = |name: &Name| {
+            let mut resources = assignment.unconfirmed.iter().filter(|(_, former)| former.contains(host));
+            resources.any(|(resource, _)| s.ledger.server_of(resource) == Some(name))
+        };
+        // Among members with the same `Standing`, prefer the one that has taken over the routes of `host`, then any
+        // member with routes. A member without routes comes last, because it may have lost them through a failure that
+        // we have not seen yet.
+        let rank = |name: &&Name| {
+            (s.standings.of(name), !inherits(name), !assignment.has_server(name), *name < host)
+        };
+        holders.iter().filter(|name| *name != host).filter(is_able).filter(is_linked).min_by_key(rank)
+    }
+
+    fn zonal_sockets(&self, s: &Situation<'_>, directions: &Directions) -> Sockets {
+        if self.has_haproxy_failed(s.now) && directions.new.is_some() {
+            Sockets::Close
+        } else if self.unassigned_since.is_some() || self.predecessors.is_recent(s.now, s.me) {
+            Sockets::Count
+        } else {
+            Sockets::Ignore
+        }
+    }
+
+    /// Returns the number of connections left on this host after it has lost its routes. Returns `None` if this member
+    /// is the owner, still has routes assigned, or has not counted its connections since losing them.
+    pub(in crate::decide) fn zonal_connections(&self) -> Option<usize> {
+        let (at, count) = self.view.connections?;
+        (at >= self.unassigned_since?).then_some(count)
+    }
+}
+
+/// Returns true if `host` should forward new connections to `substitute`. If `host` is the local host and cannot serve,
+/// any substitute is good enough.
+fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
+    let standing = s.standings.of(host);
+    // While the group is paused, a host with routes keeps serving new connections even if its health checks fail.
+    let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
+    if s.ledger.paused.is_some()
+        && has_routes
+        && s.standings.get(host).is_some_and(StandingRecord::stays_in_pause)
+    {
+        return false;
+    }
+    standing.gives_way_to(s.standings.of(substitute))
+        || (host == s.me && standing == Standing::Out && !s.serves)
+}

@@ -1,0 +1,50 @@
+//! The engine's settings, from the configuration file and the host.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vipd_model::{
+    AllocationId, EniId, Incarnation, Member, Name, OnQuorumLoss, OnUnreachable, RouteTableId, Routing, Vip,
+};
+
+#[derive(Clone, Debug)]
+pub struct Settings {
+    pub me: Name,
+    pub my_incarnation: Incarnation,
+    pub vips: Vec<Vip>,
+    pub elastic_ips: Vec<AllocationId>,
+    /// The id of this member's availability zone. Unlike the zone's name, the id is the same in every AWS account.
+    pub zone_id: Option<String>,
+    /// The network interface that the routes point at while this member owns the VIP. A witness may have none.
+    pub eni: Option<EniId>,
+    /// A safety margin: the leader stops using its lease this long before the lease expires.
+    pub margin: Duration,
+    pub election_max: Duration,
+    pub attempt_timeout: Duration,
+    /// How often the owner renews the address's kernel lifetime; `None` if the address has no lifetime.
+    pub refresh_address: Option<Duration>,
+    /// How long a former owner serves its connections; zero switches the relay off.
+    pub relay_limit: Duration,
+    pub tunable: Tunable,
+}
+
+/// The settings that a reload may change.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Tunable {
+    /// This member's description from the local configuration file. The leader copies it into the Raft membership, and
+    /// decisions are based on that copy.
+    pub own: Member,
+    /// The routing mode in the local configuration file. The mode that is actually in effect is stored in the ledger.
+    pub routing: Routing,
+    /// `aws.table_zones`. `None` means that the table has no zone.
+    pub table_zones: BTreeMap<RouteTableId, Option<Name>>,
+    /// The route tables listed in the configuration file. Tagged tables are discovered separately, on each read.
+    pub tables: Vec<RouteTableId>,
+    pub create_missing: bool,
+    pub reconcile: Duration,
+    pub on_quorum_loss: OnQuorumLoss,
+    pub failback: bool,
+    pub min_hold: Duration,
+    pub on_unreachable: OnUnreachable,
+    pub shutdown_wait: Duration,
+}

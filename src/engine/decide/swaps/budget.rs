@@ -1,0 +1,34 @@
+//! A token bucket that mirrors EC2's rate limit for mutating calls: a burst of 50, then 5 per second. The limit applies
+//! per account, region and action (EC2 API throttling page).
+
+use crate::decide::timing::BUDGET_REFILL_INTERVAL;
+use vipd_model::Time;
+
+#[derive(Debug)]
+pub struct Budget {
+    tokens: u32,
+    refilled: Time,
+}
+
+impl Budget {
+    const BURST: u32 = 50;
+
+    /// Creates a budget with all `BURST` tokens available.
+    pub fn full(now: Time) -> Self {
+        Self { tokens: Self::BURST, refilled: now }
+    }
+
+    /// Takes one call from the budget. False if none is left.
+    pub fn take(&mut self, now: Time) -> bool {
+        while self.tokens < Self::BURST && now.since(self.refilled) >= BUDGET_REFILL_INTERVAL {
+            self.tokens += 1;
+            self.refilled = self.refilled + BUDGET_REFILL_INTERVAL;
+        }
+        if self.tokens == Self::BURST {
+            self.refilled = now;
+        }
+        let left = self.tokens > 0;
+        self.tokens -= u32::from(left);
+        left
+    }
+}

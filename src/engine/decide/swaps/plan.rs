@@ -1,0 +1,90 @@
+//! Compares the desired routes with the observed ones, and chooses the EC2 call that corrects each wrong route.
+
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::route::{Destination, ObservedRoutes, Swap, Verb};
+use vipd_model::{AllocationId, Observed, RouteKey, RouteTableId, Vip};
+
+/// The action for one route.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Fix {
+    /// The route is right.
+    None,
+    /// The route is wrong, and this EC2 call corrects it.
+    Swap(Swap),
+    /// Only an operator can correct the route. For a route table, the entry is missing and vipd may not create it. For
+    /// an Elastic IP, the allocation does not exist, or associating it would displace an Elastic IP that vipd does not
+    /// manage.
+    Missing,
+    /// The route's current target or its desired target is unknown.
+    Undecided,
+}
+
+/// Returns the action for each VIP in every table of `observed`, and then for each Elastic IP. Configured tables that
+/// do not exist are omitted, because vipd can do nothing about them.
+pub fn plan(
+    observed: &ObservedRoutes,
+    vips: &[Vip],
+    elastic_ips: &[AllocationId],
+    create: bool,
+    destination: impl Fn(&RouteKey) -> Option<Destination>,
+) -> Vec<(RouteKey, Fix)> {
+    let fix = |route: &RouteKey| match destination(route) {
+        None => Fix::Undecided,
+        Some(_) if observed.error_of(route).is_some() => Fix::Undecided,
+        Some(destination) if observed.leads_to(route, &destination) => Fix::None,
+        Some(_) if !create && is_missing(observed, route) => Fix::Missing,
+        Some(destination) => swap(Some(observed), route, destination, create).map_or(Fix::Missing, Fix::Swap),
+    };
+    let with_fix = |route| {
+        let fix = fix(&route);
+        (route, fix)
+    };
+    routes(&observed.tables, vips, elastic_ips).map(with_fix).collect()
+}
+
+/// Every route, in the order in which they are swapped.
+pub fn routes<'a>(
+    tables: &'a [RouteTableId],
+    vips: &'a [Vip],
+    elastic_ips: &'a [AllocationId],
+) -> impl Iterator<Item = RouteKey> + 'a {
+    let overlay =
+        tables.iter().flat_map(|t| vips.iter().map(|vip| RouteKey::Overlay { table: t.clone(), vip: *vip }));
+    overlay.chain(elastic_ips.iter().map(|ip| RouteKey::Elastic { allocation: ip.clone() }))
+}
+
+/// Returns the EC2 call that points `route` at `destination`, based on the latest read. For an Elastic IP, the read
+/// must show that the call would not displace an unmanaged Elastic IP. Otherwise the result is `None`.
+pub fn swap(
+    observed: Option<&ObservedRoutes>,
+    route: &RouteKey,
+    destination: Destination,
+    create: bool,
+) -> Option<Swap> {
+    let verb = match destination.private_ip {
+        Some(private_ip) => {
+            let is_possible = is_free(observed?, &destination)
+                && observed?.elastic_ips.keys().any(|id| id.as_str() == route.id());
+            is_possible.then_some(Verb::Associate(private_ip))?
+        }
+        None if create && observed.is_some_and(|observed| is_missing(observed, route)) => Verb::Create,
+        None => Verb::Replace,
+    };
+    Some(Swap { route: route.clone(), eni: destination.eni, verb })
+}
+
+/// Returns true if `destination` has no unmanaged Elastic IP. If it had one, a new association would displace it.
+pub fn is_free(observed: &ObservedRoutes, destination: &Destination) -> bool {
+    observed.foreign_ip_on(destination).is_none() || mutant::on(Mutant::DisplaceForeignIp)
+}
+
+/// Returns true if `route` is missing from its route table.
+pub fn is_missing(observed: &ObservedRoutes, route: &RouteKey) -> bool {
+    !route.is_elastic() && observed.routes.get(route) == Some(&Observed::Missing)
+}
+
+/// Returns true if every route in `fixes` is correct and every configured table exists. Returns false if `fixes` is
+/// empty, which happens if no table was found.
+pub fn in_sync(fixes: &[(RouteKey, Fix)], observed: &ObservedRoutes) -> bool {
+    observed.absent.is_empty() && !fixes.is_empty() && fixes.iter().all(|(_, fix)| *fix == Fix::None)
+}

@@ -1,0 +1,365 @@
+//! The owner's record of one route, kept for the duration of a claim. It has four independent state machines:
+//!
+//! ```text
+//!   Call       None -- sent --> InFlight -- answered --> Ended -- sent --> InFlight ...
+//!
+//!   Progress   none -- has to move --> NotAccepted -- EC2 accepts --> Accepted -- read wrong --> Contradicted
+//!                ^---------------- read right ---------------------------'-----------------------------'
+//!
+//!   Outcomes   Open -- answered --> Known -- in the ledger, or sent again --> Open
+//!                '---- no answer --> Unknown -- the call's signature has expired --> Open
+//!
+//!   Reads      NeverRight -- read right --> Right <--> Changed
+//!                ^------------------ reassigned -----------'
+//! ```
+
+use std::collections::VecDeque;
+
+use crate::decide::timing::{CONTENTION_WINDOW, READ_LAG};
+use vipd_model::route::{CloudError, Outcome};
+use vipd_model::{EniId, Observed, Time};
+
+/// A route counts as contended once something else has changed it this many times within [`CONTENTION_WINDOW`]. That
+/// number of changes is unlikely to be accidental (FAULTS 43).
+pub const CONTENDED_FROM: usize = 5;
+
+/// The maximum number of timestamps kept in `RouteRecord::changed`.
+const CHANGES_KEPT: usize = 16;
+
+#[derive(Debug)]
+pub struct RouteRecord {
+    call: Call,
+    /// The change that no read has confirmed yet.
+    unconfirmed: Option<Unconfirmed>,
+    /// The start times of the first and the latest contradicting read. Valid only in `Progress::Contradicted`.
+    contradicting_reads: Option<(Time, Time)>,
+    /// Where the last read showed an Elastic IP that somebody else has moved. Cleared once a swap is pending.
+    misplaced_at: Option<Observed>,
+    outcomes: Outcomes,
+    reads: Reads,
+    /// The latest call that EC2 accepted or whose outcome is unknown.
+    written: Option<Written>,
+    /// When a call last pointed the route at one of its previous servers.
+    written_for_previous: Option<Time>,
+    /// Whether EC2 has throttled the last call.
+    is_throttled: bool,
+    /// The times at which something other than this owner changed the route.
+    changed: VecDeque<Time>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Call {
+    None,
+    InFlight,
+    /// The last call finished, or the route was reassigned, at this time. Reads that began earlier are outdated for
+    /// this route.
+    Ended(Time),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Unconfirmed {
+    progress: Progress,
+    /// Set when the route is reassigned, and cleared when its next intent is proposed. An urgent route does not wait
+    /// for other swaps to finish.
+    is_urgent: bool,
+}
+
+/// The progress of a route change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Progress {
+    /// EC2 has not accepted a swap of the route yet. The swap is retried even if no read succeeds in the meantime.
+    NotAccepted,
+    /// EC2 has accepted a swap, and the route has not been read back yet.
+    Accepted,
+    /// EC2 has accepted a swap, and a later read shows another target. Either the read lags, or the swap was lost.
+    Contradicted,
+}
+
+/// Whether the outcomes of the route's calls are ready to be recorded in the ledger.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Outcomes {
+    /// There is nothing to record: a call is in flight, or the ledger has every outcome.
+    Open,
+    /// Every call has finished with a known outcome.
+    Known,
+    /// A call got no response and may still take effect. The outcome stays unknown even if a later call gets a
+    /// response.
+    Unknown,
+}
+
+/// What reads have shown since the route was assigned to its current server.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Reads {
+    NeverRight,
+    Right,
+    /// An earlier read showed the correct target, but the latest read shows a wrong one.
+    Changed,
+}
+
+#[derive(Debug)]
+struct Written {
+    at: Time,
+    eni: EniId,
+    was_accepted: bool,
+    /// The route's target in the last read before the call. Cleared once a read confirms the change.
+    before: Option<Observed>,
+}
+
+/// The details of a finished call. Its outcome is passed separately.
+pub struct EndedCall {
+    pub eni: EniId,
+    /// True if `eni` is the interface of the route's current server. The route may have been reassigned during the
+    /// call.
+    pub is_for_server: bool,
+    /// The route's target according to the latest read.
+    pub shown: Option<Observed>,
+}
+
+/// Methods that update the record.
+impl RouteRecord {
+    pub const fn new() -> Self {
+        Self {
+            call: Call::None,
+            unconfirmed: None,
+            contradicting_reads: None,
+            misplaced_at: None,
+            outcomes: Outcomes::Open,
+            reads: Reads::NeverRight,
+            written: None,
+            written_for_previous: None,
+            is_throttled: false,
+            changed: VecDeque::new(),
+        }
+    }
+
+    /// Marks the route as needing a swap. Any existing progress is kept, because a swap that EC2 has already accepted
+    /// may still show up in a read.
+    pub fn needs_swap(&mut self) {
+        self.misplaced_at = None;
+        self.unconfirmed.get_or_insert(Unconfirmed { progress: Progress::NotAccepted, is_urgent: false });
+    }
+
+    pub fn set_urgent(&mut self, is_urgent: bool) {
+        if let Some(unconfirmed) = &mut self.unconfirmed {
+            unconfirmed.is_urgent = is_urgent;
+        }
+    }
+
+    /// Called when the route is assigned to a new server, whose interface is `to`. The route normally needs a new swap.
+    /// But if the last call has just pointed the route at `to`, only a confirming read is needed.
+    pub fn on_reassigned(&mut self, now: Time, to: Option<&EniId>) {
+        (self.reads, self.misplaced_at) = (Reads::NeverRight, None);
+        if self.call != Call::InFlight {
+            self.call = Call::Ended(now);
+        }
+        if to.is_some_and(|eni| self.has_just_pointed_at(eni, now)) {
+            self.unconfirmed = Some(Unconfirmed { progress: Progress::Accepted, is_urgent: false });
+            self.written_for_previous = None;
+        } else {
+            self.unconfirmed =
+                Some(Unconfirmed { progress: Progress::NotAccepted, is_urgent: self.is_urgent() });
+            self.written_for_previous =
+                self.written.as_ref().map(|written| written.at).or(self.written_for_previous);
+        }
+    }
+
+    pub(super) fn on_sent(&mut self) {
+        self.call = Call::InFlight;
+        self.on_recorded();
+    }
+
+    pub(super) fn on_ended(&mut self, now: Time, call: EndedCall, outcome: &Outcome) {
+        let (was_accepted, is_unknown) =
+            (matches!(outcome, Outcome::Done { .. }), matches!(outcome, Outcome::Unknown(_)));
+        self.call = Call::Ended(now);
+        self.is_throttled = matches!(outcome, Outcome::Refused(CloudError::Throttled { .. }));
+        if is_unknown {
+            self.outcomes = Outcomes::Unknown;
+        } else {
+            self.settle();
+        }
+        if was_accepted || is_unknown {
+            self.written = Some(Written { at: now, eni: call.eni, was_accepted, before: call.shown });
+        }
+        if !call.is_for_server {
+            self.written_for_previous = Some(now);
+        }
+        self.needs_swap();
+        // `Progress::Contradicted` is left unchanged, even if EC2 accepts another swap. Only a read clears that state.
+        if was_accepted && call.is_for_server {
+            self.advance(Progress::NotAccepted, Progress::Accepted);
+        }
+    }
+
+    /// Marks the outcomes of the route's calls as ready to be recorded in the ledger. An unknown outcome stays unknown.
+    pub fn settle(&mut self) {
+        if self.outcomes == Outcomes::Open {
+            self.outcomes = Outcomes::Known;
+        }
+    }
+
+    /// Clears a known outcome. Called when the ledger has recorded the outcome, or when a new call begins.
+    pub(super) fn on_recorded(&mut self) {
+        if self.outcomes == Outcomes::Known {
+            self.outcomes = Outcomes::Open;
+        }
+    }
+
+    /// Called once the signatures of all unanswered calls have expired, so that those calls can no longer take effect.
+    pub(super) fn on_calm(&mut self) {
+        if self.outcomes == Outcomes::Unknown {
+            self.outcomes = Outcomes::Open;
+        }
+    }
+
+    /// Marks the route as needing no swap, either because it is correct or because only an operator can correct it.
+    pub(super) fn close(&mut self) {
+        self.unconfirmed = None;
+    }
+
+    pub fn on_read_right(&mut self) {
+        (self.reads, self.misplaced_at) = (Reads::Right, None);
+        if let Some(written) = &mut self.written {
+            written.before = None;
+        }
+    }
+
+    /// Called when a read shows the wrong target, even though it began after the last swap. `asked` is its start.
+    pub fn on_read_wrong(&mut self, asked: Time) {
+        let first = self.contradiction().map_or(asked, |(first, _)| first);
+        self.contradicting_reads = Some((first, asked));
+        self.advance(Progress::Accepted, Progress::Contradicted);
+    }
+
+    /// Called when a read shows an Elastic IP at the wrong target, `shown`.
+    pub fn on_misplaced(&mut self, shown: Option<Observed>) {
+        self.misplaced_at = shown.filter(|_| self.unconfirmed.is_none());
+    }
+
+    /// Called when a read shows the wrong target. If the previous read showed the correct one, records that something
+    /// else has changed the route. Returns true if the number of recent changes has just reached `CONTENDED_FROM`.
+    pub fn count_change(&mut self, now: Time) -> bool {
+        if self.reads != Reads::Right {
+            return false;
+        }
+        self.reads = Reads::Changed;
+        let before = self.recent_changes(now);
+        self.changed.push_back(now);
+        if self.changed.len() > CHANGES_KEPT {
+            self.changed.pop_front();
+        }
+        before < CONTENDED_FROM && self.recent_changes(now) >= CONTENDED_FROM
+    }
+
+    fn advance(&mut self, from: Progress, to: Progress) {
+        if let Some(unconfirmed) =
+            self.unconfirmed.as_mut().filter(|unconfirmed| unconfirmed.progress == from)
+        {
+            unconfirmed.progress = to;
+        }
+    }
+}
+
+/// Queries.
+impl RouteRecord {
+    /// Returns the progress of the pending change, or `None` if no change is needed or a read has already confirmed it.
+    pub fn progress(&self) -> Option<Progress> {
+        self.unconfirmed.map(|unconfirmed| unconfirmed.progress)
+    }
+
+    fn contradiction(&self) -> Option<(Time, Time)> {
+        self.contradicting_reads.filter(|_| self.progress() == Some(Progress::Contradicted))
+    }
+
+    /// Returns true if reads contradict an accepted swap, but all of them may have lagged.
+    pub fn is_weakly_contradicted(&self) -> bool {
+        self.contradiction().is_some_and(|(first, latest)| latest.since(first) < READ_LAG)
+    }
+
+    /// Returns true if a contradicted swap should be repeated. That is the case if the last call got no response. It
+    /// is also the case if EC2 accepted the last call before the last read, and at least `READ_LAG` ago.
+    pub(super) fn needs_repeat(&self, now: Time) -> bool {
+        let Some(((_, read), written)) = self.contradiction().zip(self.written.as_ref()) else {
+            return false;
+        };
+        !written.was_accepted || (written.at <= read && now.since(written.at) >= READ_LAG)
+    }
+
+    pub fn is_urgent(&self) -> bool {
+        self.unconfirmed.is_some_and(|unconfirmed| unconfirmed.is_urgent)
+    }
+
+    pub fn is_in_flight(&self) -> bool {
+        self.call == Call::InFlight
+    }
+
+    pub fn is_throttled(&self) -> bool {
+        self.is_throttled
+    }
+
+    /// Returns true if a read has shown the route pointing at its current server. Any later swap counts as a repair.
+    pub fn was_right(&self) -> bool {
+        self.reads != Reads::NeverRight
+    }
+
+    /// Whether a swap is in flight, or was accepted by EC2 and still awaits a confirming read.
+    pub fn has_moved(&self) -> bool {
+        self.is_in_flight() || self.is_accepted()
+    }
+
+    /// Whether EC2 has accepted a swap that still awaits a confirming read.
+    pub fn is_accepted(&self) -> bool {
+        self.progress().is_some_and(|progress| progress != Progress::NotAccepted)
+    }
+
+    /// Returns true if a read that began at `asked` is outdated for this route, because a swap finished after that time
+    /// or is still in flight.
+    pub fn outdates_read(&self, asked: Time) -> bool {
+        self.is_in_flight() || self.ended().is_some_and(|ended| asked < ended)
+    }
+
+    /// Returns true if the latest swap pointed the route at `eni`, and EC2 accepted it so recently that reads may not
+    /// show it yet.
+    pub fn has_just_pointed_at(&self, eni: &EniId, now: Time) -> bool {
+        let is_same = |written: &Written| {
+            written.was_accepted && written.eni == *eni && now.since(written.at) < READ_LAG
+        };
+        !self.is_in_flight() && self.written.as_ref().is_some_and(is_same)
+    }
+
+    /// Returns true if `shown` is the target that the route had before the last call.
+    pub fn was_before(&self, shown: Option<&Observed>) -> bool {
+        self.written.as_ref().is_some_and(|written| written.before.as_ref() == shown)
+    }
+
+    /// When the last call finished, or the route was reassigned.
+    pub fn ended(&self) -> Option<Time> {
+        match self.call {
+            Call::Ended(at) => Some(at),
+            Call::None | Call::InFlight => None,
+        }
+    }
+
+    pub(super) fn misplaced_at(&self) -> Option<&Observed> {
+        self.misplaced_at.as_ref()
+    }
+
+    /// When this owner may last have changed the route. Failed repeats of a contradicted swap do not count, because
+    /// they recur so often that no read would ever be late enough.
+    pub fn last_change(&self) -> Option<Time> {
+        let Some((_, read)) = self.contradiction() else { return self.ended() };
+        Some(self.written.as_ref().filter(|written| written.was_accepted).map_or(read, |written| written.at))
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.outcomes == Outcomes::Known
+    }
+
+    pub(super) fn written_for_previous(&self) -> Option<Time> {
+        self.written_for_previous
+    }
+
+    pub(super) fn recent_changes(&self, now: Time) -> usize {
+        self.changed.iter().filter(|at| now.since(**at) < CONTENTION_WINDOW).count()
+    }
+}

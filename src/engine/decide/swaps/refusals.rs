@@ -1,0 +1,54 @@
+//! Tracks the members that EC2 has refused as the target of a route table or an Elastic IP. A policy or a setting may
+//! rule out one particular target, no matter which member makes the call.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::decide::timing::TARGET_RETRY;
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::route::CloudError;
+use vipd_model::{Name, Resource, Time};
+
+/// A target is avoided after this many consecutive refusals. One refusal is not enough, because it may be a spurious
+/// EC2 error.
+const REFUSALS_IN_A_ROW: u32 = 2;
+
+/// The number of consecutive refusals and the time of the last one, for each resource and target.
+#[derive(Debug, Default)]
+pub struct RefusedTargets(BTreeMap<(Resource, Name), (u32, Time)>);
+
+impl RefusedTargets {
+    /// Counts a failed swap against `target` if the target may have caused it. Permission errors for a route table are
+    /// not counted, because they never depend on the target.
+    pub fn on_refused(&mut self, now: Time, resource: Resource, target: Name, error: &CloudError) {
+        let may_be_the_target = match error {
+            CloudError::Unauthorized { .. } => matches!(resource, Resource::ElasticIp(_)),
+            CloudError::NotFound { .. } | CloudError::Other { .. } => !error.is_wrong_verb(),
+            _ => false,
+        };
+        if may_be_the_target {
+            let (count, last) = self.0.entry((resource, target)).or_default();
+            (*count, *last) = (count.saturating_add(1), now);
+        }
+    }
+
+    /// Forgets the refusals. Called when `resource` points at `target`, or when EC2 has accepted a swap to `target`.
+    pub fn clear(&mut self, resource: Resource, target: Name) {
+        self.0.remove(&(resource, target));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn includes(&self, target: &Name) -> bool {
+        self.0.keys().any(|(_, refused)| refused == target)
+    }
+
+    pub fn of(&self, now: Time, resource: &Resource) -> BTreeSet<Name> {
+        let counts = |(count, last): &(u32, Time)| {
+            *count >= REFUSALS_IN_A_ROW && now.since(*last) < TARGET_RETRY && !mutant::on(Mutant::NextTarget)
+        };
+        let refused = self.0.iter().filter(|((of, _), refusals)| of == resource && counts(refusals));
+        refused.map(|((_, target), _)| target.clone()).collect()
+    }
+}

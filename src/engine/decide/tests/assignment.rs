@@ -1,0 +1,122 @@
+//! The function that assigns resources to members.
+
+use super::world::*;
+use crate::decide::choice::assignment::{Field, Obstacle, Pool, PossibleServer, Servers, assign};
+use crate::decide::choice::standing::Standing::{self, *};
+
+/// Members a, b, c and so on. Each pool is its number of tables and its local members, and `before` has the first letter
+/// of each table's server, or a dash. `settled` has a capital letter for a member that has just failed.
+fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], before: &str) -> String {
+    let letters = |text: &str| text.chars().map(|letter| name(&letter.to_string())).collect::<Vec<_>>();
+    let candidate = |(name, standing): (vipd_model::Name, &Standing)| PossibleServer {
+        is_settled: settled.contains(name.as_str()),
+        has_just_failed: settled.contains(&name.as_str().to_uppercase()),
+        is_pinned: false,
+        standing: *standing,
+        has_closed_port: false,
+        outlook: Default::default(),
+        name,
+    };
+    let members: Vec<PossibleServer> = letters("abcde").into_iter().zip(standings).map(candidate).collect();
+    let mut tables = (0..).map(|n| table(&format!("rtb-{n:02}")));
+    let pool = |(count, locals): &(usize, &str)| Pool {
+        resources: tables.by_ref().take(*count).collect(),
+        locals: letters(locals),
+        is_balanced: true,
+    };
+    let pools: Vec<Pool> = pools.iter().map(pool).collect();
+    let resources = || pools.iter().flat_map(|pool| pool.resources.iter().cloned());
+    let known = resources().zip(before.chars()).filter(|(_, letter)| *letter != '-');
+    let before: Servers = known.map(|(resource, letter)| (resource, name(&letter.to_string()))).collect();
+    let field = Field { members: &members, obstacle: &|_, _| Obstacle::None, owner: &name("a") };
+    let after = assign(&pools, &field, &before);
+    assert_eq!(assign(&pools, &field, &after), after, "a second round moves nothing");
+    resources().map(|resource| after.get(&resource).map_or("-".to_owned(), ToString::to_string)).collect()
+}
+
+const ZONES: &[(usize, &str)] = &[(1, "a"), (4, "b"), (1, "c")];
+
+#[test]
+fn each_table_goes_to_its_zone_and_members_of_a_zone_share() {
+    assert_eq!(assigned(&[Serving; 3], "", ZONES, ""), "abbbbc");
+    assert_eq!(assigned(&[Serving; 3], "", &[(1, "a"), (4, "bc")], ""), "abcbc");
+    assert_eq!(
+        assigned(&[Serving; 3], "abc", &[(1, "a"), (1, "")], ""),
+        "aa",
+        "no member: it stays with the owner"
+    );
+}
+
+#[test]
+fn a_member_that_returns_gets_half_of_350_tables() {
+    assert_eq!(assigned(&[Serving; 2], "ab", &[(350, "ab")], &"a".repeat(350)), "ab".repeat(175));
+}
+
+#[test]
+fn the_tables_of_a_failed_member_are_spread_evenly_and_no_other_moves() {
+    assert_eq!(assigned(&[Serving, Out, Serving], "ac", ZONES, "abbbbc"), "aacacc");
+    assert_eq!(
+        assigned(&[Serving, Out, Serving], "ac", &[(1, "a"), (2, "bc")], "abc"),
+        "acc",
+        "its own zone comes first"
+    );
+    assert_eq!(assigned(&[Serving, Out], "a", ZONES, "abbbbc"), "aaaaaa", "c has left the group");
+}
+
+#[test]
+fn tables_return_only_to_a_settled_member() {
+    assert_eq!(assigned(&[Serving; 3], "ac", ZONES, "aacacc"), "aacacc");
+    assert_eq!(assigned(&[Serving; 3], "abc", ZONES, "aacacc"), "abbbbc");
+    assert_eq!(
+        assigned(&[Out, Serving, Serving], "c", ZONES, "aacacc"),
+        "cbcbcc",
+        "unless their substitute fails"
+    );
+}
+
+#[test]
+fn a_member_gets_back_the_elastic_ip_that_it_had() {
+    let all = &[(3, "abc")];
+    assert_eq!(assigned(&[Serving; 3], "", all, ""), "abc");
+    for (standings, meanwhile) in
+        [([Out, Serving, Serving], "bbc"), ([Serving, Out, Serving], "aac"), ([Serving, Serving, Out], "aba")]
+    {
+        assert_eq!(assigned(&standings, "", all, "abc"), meanwhile);
+        assert_eq!(assigned(&[Serving; 3], "abc", all, meanwhile), "abc");
+    }
+    assert_eq!(assigned(&[Serving; 4], "abcd", &[(3, "abcd")], "abc"), "abc", "a fourth member moves none");
+}
+
+#[test]
+fn a_table_leaves_only_for_a_member_that_is_known_to_be_better() {
+    for (own, other, moves) in [
+        (Unknown, Serving, false),
+        (InDoubt, Serving, false),
+        (Partial, Serving, true),
+        (Partial, Unknown, false),
+        (Absent, Serving, true),
+        (Leaving, Unknown, true),
+        (Leaving, Absent, false),
+        (Out, Absent, true),
+        (Out, Leaving, false),
+        (Out, InDoubt, false),
+        (Out, Out, false),
+    ] {
+        assert_eq!(
+            assigned(&[own, other], "", &[(1, "a")], "a"),
+            if moves { "b" } else { "a" },
+            "{own:?} {other:?}"
+        );
+    }
+}
+
+#[test]
+fn a_member_that_has_just_failed_is_the_last_choice() {
+    assert_eq!(assigned(&[Serving, Serving, Out], "aB", &[(2, "abc")], "ac"), "aa", "in spite of its load");
+    assert_eq!(assigned(&[Serving, Serving, Out], "aB", &[(1, "bc")], "c"), "a", "in spite of its zone");
+    assert_eq!(
+        assigned(&[Out, Serving, Out], "B", &[(1, "abc")], "c"),
+        "b",
+        "no hold keeps clients unserved"
+    );
+}

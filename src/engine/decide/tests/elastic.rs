@@ -1,0 +1,552 @@
+//! An owner with one Elastic IP and no overlay address.
+
+use std::net::Ipv4Addr;
+
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::Command;
+use vipd_model::route::{CloudError, Destination, ElasticIp, Outcome};
+use vipd_model::*;
+
+const SECONDARY: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 11);
+
+fn own() -> AllocationId {
+    table("eipalloc-1")
+}
+
+impl World {
+    /// b has owned the Elastic IP, and this member is elected.
+    fn elastic() -> Self {
+        let mut w = Self::with(|setup| {
+            (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own()])
+        });
+        w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+        w.associate(own(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
+        w.claimed_long_ago_by("b", 1);
+        w.apply(Term(1), &Command::AllUpgraded);
+        w.run(secs(1));
+        w.lead(2);
+        w
+    }
+
+    fn associate(&mut self, allocation: AllocationId, to: &str, private_ip: Ipv4Addr) {
+        let association = Some(Destination { eni: eni(to), private_ip: Some(private_ip) });
+        let mut all = self.cloud.elastic_ips.clone();
+        all.insert(allocation, ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, 10), association });
+        self.cloud.set_elastic_ips(&[own()], all);
+    }
+
+    fn associations(&self) -> usize {
+        self.told(is_swap).len()
+    }
+}
+
+#[test]
+fn a_right_association_is_not_written_again() {
+    let mut w = World::elastic();
+    w.associate(own(), "eni-a", SECONDARY);
+    w.run(secs(19));
+    assert!(w.associations() == 0 && w.ledger.is_in_sync());
+}
+
+#[test]
+fn an_association_is_not_repeated_while_reads_may_lag() {
+    let mut w = World::elastic();
+    w.hands.fresh = false;
+    w = w.without_others();
+    w.run(secs(14));
+    assert_eq!(w.associations(), 1);
+    w.run(secs(3));
+    assert_eq!(w.associations(), 2);
+}
+
+/// The call of a lost owner takes effect after this owner's call, and before any read has shown that one.
+#[test]
+fn a_late_association_to_a_silent_member_is_corrected_at_the_next_read() {
+    let mut w = World::elastic();
+    w.hands.fresh = false;
+    w.peer("c", |peer| (peer.reachable, peer.eni) = (false, Some(eni("eni-c"))));
+    w.run(secs(3));
+    assert_eq!(w.associations(), 1);
+    w.hands.fresh = true;
+    w.associate(own(), "eni-c", Ipv4Addr::new(10, 0, 3, 11));
+    w.run(ms(1_100));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own() }], at("eni-a"));
+}
+
+#[test]
+fn an_elastic_ip_on_the_primary_address_moves_to_the_secondary_one() {
+    let mut w = World::elastic();
+    w.associate(own(), "eni-a", Ipv4Addr::new(10, 0, 1, 10));
+    w.run(secs(1));
+    assert_eq!(
+        w.cloud.elastic_ips[&own()].association.as_ref().and_then(|to| to.private_ip),
+        Some(SECONDARY)
+    );
+}
+
+#[test]
+fn a_foreign_elastic_ip_is_not_displaced_even_if_it_has_just_come() {
+    let mut w = World::elastic().without_others();
+    w.associate(table("eipalloc-2"), "eni-a", SECONDARY);
+    w.run(secs(19));
+    assert_eq!(w.associations(), 0);
+    assert!(w.engine.ineligible().is_some_and(|why| why.to_string().contains("eipalloc-2")));
+}
+
+#[test]
+fn an_elastic_ip_moves_while_reads_fail() {
+    let mut w = World::elastic();
+    w.looks_fail(ms(1_500), &unreachable());
+    assert_eq!(w.associations(), 1);
+}
+
+#[test]
+fn a_handover_waits_for_a_slow_association() {
+    let mut w = World::elastic();
+    w.hands.swap = false;
+    w.run(ms(200));
+    assert_eq!(w.air.len(), 1);
+    w.log.clear();
+    w.event(Event::PrivateIps(Err("it has 0 of 1".into())));
+    w.run(secs(3));
+    assert_eq!(w.transfers(), []);
+    w.run(secs(2));
+    assert!(!w.transfers().is_empty());
+}
+
+#[test]
+fn a_member_that_has_never_read_the_elastic_ips_says_so() {
+    let mut w = World::with(|setup| setup.elastic_ips = vec![own()]);
+    w.cloud.elastic_ip_error = Some("denied".into());
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.run(secs(21));
+    assert!(w.engine.fitness().is_unhealthy() && w.engine.serves_some());
+}
+
+#[test]
+fn a_member_with_too_few_addresses_does_not_claim() {
+    let mut w = World::elastic();
+    w.log.clear();
+    w.event(Event::PrivateIps(Err("it has 0 of 1".into())));
+    w.run(secs(2));
+    assert_eq!((w.associations(), w.transfers().first()), (0, Some(&B)));
+}
+
+#[test]
+fn elastic_ips_wait_for_a_member_that_is_too_old() {
+    let mut w = World::with(|setup| setup.elastic_ips = vec![own()]);
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.associate(own(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
+    w.peer("c", |peer| peer.too_old = Release::too_old("0.2.0"));
+    w.lead(1);
+    w.run(secs(5));
+    let is_elastic = |effect: &Effect| matches!(effect, Effect::Swap(swap, _) if swap.route.is_elastic());
+    assert_eq!((w.engine.upgrade_waits_for(), w.told(is_elastic).len()), (vec![&name("c")], 0));
+    w.peer("c", |_| {});
+    w.run(ms(100));
+    assert_eq!(w.told(is_elastic).len(), 1);
+}
+
+/// b serves the Elastic IP, and its port answers this member's probes. b has been the owner, and this member is elected.
+fn served_by_b(report: impl Fn(&mut Peer)) -> World {
+    let mut w = World::with(|setup| {
+        (setup.vips, setup.tunable.tables, setup.elastic_ips) = (vec![], vec![], vec![own()])
+    });
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.associate(own(), "eni-b", Ipv4Addr::new(10, 0, 2, 11));
+    w.claimed_long_ago_by("b", 1);
+    w.apply(Term(1), &Command::AllUpgraded);
+    let (epoch, elastic_ips) =
+        (w.ledger.claim.as_ref().expect("a claim").epoch, [(Resource::ElasticIp(own()), name("b"))].into());
+    let assign =
+        Command::Assign { epoch, version: 0, at: WallMs(0), layout: None, elastic_ips, reasons: [].into() };
+    w.apply(Term(1), &assign);
+    b_reports(&mut w, report);
+    b_answers(&mut w, true);
+    w.lead(2);
+    w.run(secs(1));
+    w
+}
+
+fn b_reports(w: &mut World, change: impl Fn(&mut Peer)) {
+    w.peer("b", |peer| {
+        peer.eni = Some(eni("eni-b"));
+        peer.private_ips = [(own(), Ipv4Addr::new(10, 0, 2, 11))].into();
+        change(peer);
+    });
+}
+
+fn b_answers(w: &mut World, is_open: bool) {
+    let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
+    let ports = [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open) })].into();
+    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+}
+
+#[test]
+fn an_elastic_ip_leaves_a_silent_member_when_its_port_closes_or_after_the_limit() {
+    for (closes, stays_for) in [(true, secs(10)), (false, secs(33))] {
+        let mut w = served_by_b(|peer| peer.reachable = false);
+        w.run(stays_for);
+        assert_eq!(w.associations(), 0);
+        b_answers(&mut w, !closes);
+        w.run(if closes { ms(50) } else { secs(2) });
+        assert_eq!(w.associations(), 1, "closes: {closes}");
+    }
+}
+
+#[test]
+fn a_stopping_member_keeps_its_elastic_ip_unless_its_host_stops_too() {
+    for is_host in [false, true] {
+        let w = served_by_b(|peer| (peer.is_stopping, peer.is_host_stopping) = (true, is_host));
+        assert_eq!((w.associations(), w.transfers()), (usize::from(is_host), vec![]));
+    }
+}
+
+#[test]
+fn a_member_that_is_unfit_for_a_moment_keeps_its_elastic_ip() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    b_reports(&mut w, |peer| {
+        (peer.ineligible, peer.private_ips) = (Some("it is starting".into()), [].into())
+    });
+    w.run(ms(2_900));
+    assert_eq!(w.associations(), 0);
+    w.run(ms(400));
+    assert_eq!(w.associations(), 1);
+}
+
+/// A call without an answer may have moved the address, so the owner points it back at b when b recovers.
+#[test]
+fn refusals_move_no_elastic_ip_from_the_member_that_still_serves_it() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    w.hands.swap = false;
+    b_reports(&mut w, |peer| peer.health = Health::Unhealthy("connection refused".into()));
+    w.until(|w| !w.air.is_empty());
+    b_reports(&mut w, |peer| peer.quarantined = true);
+    w.finish(&Outcome::Unknown(unreachable()));
+    let refusal = CloudError::Other {
+        action: "AssociateAddress",
+        code: "IncorrectState".into(),
+        message: String::new(),
+    };
+    for _ in 0..4 {
+        w.until(|w| !w.air.is_empty());
+        assert_eq!(w.air[0].0.eni, eni("eni-b"));
+        w.run(ms(1_500));
+        assert_eq!(w.ledger.server_of(&Resource::ElasticIp(own())), Some(&name("b")));
+        w.finish(&Outcome::Refused(refusal.clone()));
+    }
+}
+
+#[test]
+fn the_leadership_returns_to_the_member_that_serves_the_elastic_ip() {
+    let w = served_by_b(|_| {});
+    assert_eq!(
+        (w.associations(), w.transfers().first(), w.cause()),
+        (0, Some(&B), crate::ledger::Cause::Failback)
+    );
+}
+
+/// The probes reach the owner on the ports 80 and 443. b has been fit for a second, lists the ports `listed`, and has no
+/// verdict on them yet. With `failback`, b also has the highest priority.
+fn after_restart_of_b(failback: bool, listed: &[u16], open: &[u16], closed: &[u16]) -> World {
+    let set = |ports: &[u16]| ports.iter().copied().collect();
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    w.event(Event::Configured(Tunable { failback, ..super::reload::as_it_is(&w) }));
+    w.raft(|view| view.nodes.get_mut(&B).expect("a member").priority = 200);
+    let of_owner = Contact { ports: Ports { open: set(&[80, 443]), closed: set(&[]) }, ..Contact::default() };
+    w.peer("c", |peer| peer.contacts = [(name("a"), of_owner)].into());
+    let ports = [(name("b"), Ports { open: set(open), closed: set(closed) })].into();
+    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+    b_reports(&mut w, |peer| {
+        peer.service_ports = listed.iter().map(|port| (SECONDARY_OF_B, *port).into()).collect();
+    });
+    w.run(secs(1));
+    assert_eq!(w.associations(), 0);
+    w
+}
+
+#[test]
+fn the_leadership_returns_at_once_only_to_ports_that_answer() {
+    for failback in [false, true] {
+        let returns = |listed: &[u16], open: &[u16], closed: &[u16]| {
+            after_restart_of_b(failback, listed, open, closed).transfers().contains(&B)
+        };
+        assert!(returns(&[80, 443], &[80, 443], &[]));
+        assert!(returns(&[443], &[443], &[]), "only the owner uses port 80");
+        assert!(!returns(&[443, 9000], &[443], &[9000]), "port 9000 has closed");
+        assert!(!returns(&[80, 443], &[443], &[]), "port 80 has never answered");
+        assert!(!returns(&[], &[], &[]), "b has not listed its ports yet");
+    }
+}
+
+#[test]
+fn the_verdict_on_a_doubtful_port_decides_whether_the_leadership_returns() {
+    for (closure, returns) in
+        [(None, true), (Some(Closure::Vetoed), true), (Some(Closure::Unconfirmed), false)]
+    {
+        let mut w = after_restart_of_b(false, &[80, 443], &[443], &[80]);
+        w.run(timing::UNREACHABLE_LIMIT);
+        assert_eq!(w.transfers(), []);
+        b_reports(&mut w, |peer| peer.closure = closure);
+        w.run(timing::UNREACHABLE_LIMIT);
+        assert_eq!(w.transfers().contains(&B), returns, "{closure:?}");
+    }
+}
+
+/// Port 9000 is closed on b, and port 443 on the owner, whose clients use the ports `with_clients`. Runs until the owner
+/// has judged its own port.
+fn with_two_closed_ports(failback: bool, verdict_of_b: Option<Closure>, with_clients: &[u16]) -> World {
+    let all_but = |closed: u16| Ports {
+        open: [80, 443, 9000].into_iter().filter(|port| *port != closed).collect(),
+        closed: [closed].into_iter().collect(),
+    };
+    let mut w = after_restart_of_b(failback, &[80, 443, 9000], &[80, 443], &[9000]);
+    b_reports(&mut w, |peer| peer.closure = verdict_of_b);
+    w.event(Event::Probed(ProbeView {
+        own_ports: [80, 443, 9000].map(|port| (SECONDARY, port).into()).into(),
+        ports: [(name("b"), all_but(9000))].into(),
+        used: Some(PortUse { with_clients: with_clients.iter().copied().collect(), ..PortUse::default() }),
+    }));
+    let of_owner = Contact { ports: all_but(443), ..Contact::default() };
+    w.peer("c", |peer| peer.contacts = [(name("a"), of_owner)].into());
+    w.run(timing::UNREACHABLE_LIMIT + ms(200));
+    w
+}
+
+#[test]
+fn the_leadership_returns_to_a_closed_port_if_the_owner_has_one_too() {
+    for with_clients in [&[][..], &[80], &[443]] {
+        let w = with_two_closed_ports(false, Some(Closure::Unconfirmed), with_clients);
+        assert_eq!((w.transfers().first(), w.cause()), (Some(&B), crate::ledger::Cause::Failback));
+    }
+}
+
+#[test]
+fn no_failback_takes_served_clients_to_a_closed_port() {
+    for failback in [false, true] {
+        assert_eq!(with_two_closed_ports(failback, None, &[80]).transfers().first(), Some(&B));
+        let mut w = with_two_closed_ports(failback, None, &[80, 9000]);
+        assert_eq!(w.transfers(), [], "b has no verdict yet");
+        b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
+        w.run(timing::PORT_VERDICT_WAIT * 2);
+        assert_eq!(w.transfers(), []);
+    }
+}
+
+#[test]
+fn served_ports_are_remembered_while_sampling_restarts() {
+    let mut w = with_two_closed_ports(false, Some(Closure::Unconfirmed), &[80, 9000]);
+    w.event(Event::Probed(ProbeView { used: None, ..w.engine.contacts.view().clone() }));
+    w.run(secs(1));
+    assert_eq!(w.transfers(), []);
+}
+
+#[test]
+fn no_notice_takes_served_clients_to_a_closed_port() {
+    let mut w = with_two_closed_ports(false, Some(Closure::Unconfirmed), &[80, 9000]);
+    let contacts = w.engine.peers[&name("c")].contacts.clone();
+    w.peer("c", |peer| (peer.quarantined, peer.contacts) = (true, contacts));
+    w.gets_notice(HostNotice::new(NoticeKind::ScheduledEvent, Some(WallMs(0))));
+    w.run(secs(12));
+    assert_eq!(w.transfers(), []);
+}
+
+#[test]
+fn the_server_of_the_elastic_ip_leaves_for_access_to_ec2_only_if_a_route_is_wrong() {
+    for is_wrong in [true, false] {
+        let mut w = served_by_b(|peer| peer.health = Health::Unhealthy("down".into()));
+        w.settle();
+        w.looks_fail(secs(15), &unreachable());
+        let (reached, wrong) =
+            (Some(w.now), is_wrong.then(|| (RouteKey::Elastic { allocation: own() }, None)));
+        w.peer("c", |peer| {
+            peer.reached = reached;
+            (peer.eni, peer.private_ips) =
+                (Some(eni("eni-c")), [(own(), Ipv4Addr::new(10, 0, 3, 11))].into());
+            peer.wrong_routes.extend(wrong);
+        });
+        w.looks_fail(secs(6), &unreachable());
+        assert_eq!(w.transfers().first(), is_wrong.then_some(&C));
+    }
+}
+
+#[test]
+fn an_operator_can_bring_the_elastic_ip_to_the_owner() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    assert_eq!(w.associations(), 0);
+    w.request(1, Requested::Rebalance, WhilePaused::Refuse);
+    w.run(ms(100));
+    assert_eq!((w.associations(), &w.answers[..]), (1, &[(RequestId(1), Ok(Answer::Kept))][..]));
+}
+
+#[test]
+fn an_elastic_ip_leaves_a_drained_member_that_still_serves_it() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    assert_eq!(w.associations(), 0);
+    w.apply(Term(2), &Command::Drain { member: name("b") });
+    w.run(ms(100));
+    assert_eq!(w.cloud.routes[&RouteKey::Elastic { allocation: own() }], at("eni-a"));
+}
+
+#[test]
+fn an_elastic_ip_leaves_a_host_only_for_a_notice_that_is_near() {
+    for (kind, associations) in [(NoticeKind::ScheduledEvent, 0), (NoticeKind::SpotInterruption, 1)] {
+        let w = served_by_b(|peer| peer.notice = Some(HostNotice::new(kind, None)));
+        assert_eq!(
+            (w.associations(), w.transfers().is_empty()),
+            (associations, associations == 1),
+            "{kind:?}"
+        );
+    }
+}
+
+#[test]
+fn a_contradicted_association_is_repeated_once_while_reads_fail() {
+    let mut w = World::elastic();
+    w.hands.fresh = false;
+    w.run(secs(10));
+    w.looks_fail(secs(4), &unreachable());
+    assert_eq!(w.associations(), 1);
+    w.looks_fail(secs(40), &unreachable());
+    assert_eq!((w.associations(), w.transfers()), (2, vec![]));
+}
+
+#[test]
+fn reads_that_keep_contradicting_a_swap_stop_counting_as_lag() {
+    let mut w = World::elastic().without_others();
+    let route = RouteKey::Elastic { allocation: own() };
+    w.hands.fresh = false;
+    w.run(secs(14));
+    assert!(w.engine.may_read_lag(&route));
+    w.run(secs(3));
+    for _ in 0..60 {
+        assert!(!w.engine.may_read_lag(&route), "after {} associations", w.associations());
+        w.run(secs(1));
+    }
+}
+
+const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
+
+/// The faults with which a member must not keep an Elastic IP of another member.
+const FAULTS: [fn(&mut Peer); 3] = [
+    |peer| peer.health = Health::Unhealthy("down".into()),
+    |peer| peer.closure = Some(Closure::Unconfirmed),
+    |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
+];
+
+fn zonal_b_reports(w: &mut World, change: impl FnOnce(&mut Peer)) {
+    w.reports("b", |peer| {
+        (peer.health, peer.private_ips) = (Health::Healthy, [(own(), SECONDARY_OF_B)].into());
+        change(peer);
+    });
+}
+
+/// With zonal routing, b serves the Elastic IP.
+fn zonal_at_b(failback: bool) -> World {
+    let mut w = World::with(|setup| {
+        super::zonal::zonal(setup);
+        (setup.elastic_ips, setup.tunable.failback) = (vec![own()], failback);
+    });
+    w.event(Event::PrivateIps(Ok(vec![SECONDARY])));
+    w.associate(own(), "eni-b", SECONDARY_OF_B);
+    w.reports("c", |_| {});
+    zonal_b_reports(&mut w, |_| {});
+    w.lead(1);
+    w.settle();
+    assert_eq!(server_and_target(&w), ("b", at("eni-b")));
+    w
+}
+
+/// This owner has just taken the Elastic IP from b, which has failed and recovered.
+fn zonal_after_b(failback: bool) -> World {
+    let mut w = zonal_at_b(failback);
+    zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
+    w.run(secs(1));
+    zonal_b_reports(&mut w, |_| {});
+    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+    w
+}
+
+fn server_and_target(w: &World) -> (&str, Observed) {
+    let server = w.ledger.server_of(&Resource::ElasticIp(own())).expect("a server");
+    (server.as_str(), w.cloud.routes[&RouteKey::Elastic { allocation: own() }].clone())
+}
+
+/// Somebody associates the Elastic IP with `address` on b. Returns whether it stays there.
+fn stays_at_b(mut w: World, address: Ipv4Addr, report: impl FnOnce(&mut Peer)) -> bool {
+    zonal_b_reports(&mut w, report);
+    w.run(secs(16));
+    w.associate(own(), "eni-b", address);
+    w.run(secs(11));
+    let (server, target) = server_and_target(&w);
+    assert_eq!(target, at(&format!("eni-{server}")));
+    let reason = &w.ledger.assignment.history.iter().last().expect("a reassignment").reason;
+    assert_eq!(reason.contains("somebody has moved"), server == "b", "{reason}");
+    server == "b"
+}
+
+#[test]
+fn a_moved_elastic_ip_stays_only_where_it_is_served() {
+    assert!(stays_at_b(zonal_after_b(false), SECONDARY_OF_B, |_| {}));
+    assert!(!stays_at_b(zonal_after_b(true), SECONDARY_OF_B, |_| {}), "failback");
+    assert!(!stays_at_b(zonal_after_b(false), Ipv4Addr::new(10, 0, 2, 10), |_| {}), "the primary address");
+    for (number, fault) in FAULTS.into_iter().enumerate() {
+        assert!(!stays_at_b(zonal_after_b(false), SECONDARY_OF_B, fault), "fault {number}");
+    }
+}
+
+#[test]
+fn a_moved_elastic_ip_leaves_a_failed_member_while_reads_fail() {
+    for fault in FAULTS {
+        let mut w = zonal_after_b(false);
+        w.associate(own(), "eni-b", SECONDARY_OF_B);
+        w.run(secs(11));
+        assert_eq!(w.engine.pending_server(&RouteKey::Elastic { allocation: own() }), Some(&name("b")));
+        w.looks_fail(secs(8), &unreachable());
+        assert_eq!(server_and_target(&w), ("a", at("eni-b")));
+        zonal_b_reports(&mut w, fault);
+        w.looks_fail(ms(100), &unreachable());
+        assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+    }
+}
+
+#[test]
+fn a_misplaced_elastic_ip_is_forgotten_once_a_read_shows_it_right() {
+    let mut w = zonal_after_b(false);
+    w.associate(own(), "eni-b", SECONDARY_OF_B);
+    w.run(secs(11));
+    w.associate(own(), "eni-a", SECONDARY);
+    w.run(secs(2));
+    let before = w.associations();
+    zonal_b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
+    w.looks_fail(secs(15), &unreachable());
+    assert_eq!(w.associations(), before);
+}
+
+#[test]
+fn a_lagging_read_does_not_reassign_an_elastic_ip() {
+    for is_reelected in [false, true] {
+        let mut w = zonal_after_b(false);
+        if is_reelected {
+            w.lead(2);
+        }
+        w.associate(own(), "eni-b", SECONDARY_OF_B);
+        w.run(secs(13));
+        assert_eq!(server_and_target(&w), ("a", at("eni-b")));
+        w.run(secs(4));
+        assert_eq!(server_and_target(&w), ("b", at("eni-b")));
+    }
+}
+
+#[test]
+fn an_association_that_does_not_show_is_repeated_although_the_former_server_has_recovered() {
+    let mut w = zonal_at_b(false);
+    w.hands.fresh = false;
+    zonal_b_reports(&mut w, |peer| peer.health = Health::Unhealthy("down".into()));
+    w.run(secs(1));
+    zonal_b_reports(&mut w, |_| {});
+    w.hands.fresh = true;
+    w.run(secs(17));
+    assert_eq!(server_and_target(&w), ("a", at("eni-a")));
+}

@@ -1,0 +1,254 @@
+//! Going back to the highest priority, and never for the sake of it.
+
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::{Cause, Command};
+use vipd_model::*;
+
+fn gone(peer: &mut Peer) {
+    peer.reachable = false;
+}
+
+/// b, of priority 200, was lost; a owns in its place, and b is back but not before `min_hold`.
+fn b_is_better() -> World {
+    let mut w = World::failed_over_with(|s| {
+        s.tunable.failback = true;
+        s.members[1].priority = 200;
+    });
+    w.peer("b", gone);
+    w.run(secs(20));
+    assert!(w.transfers().is_empty() && w.claim().done);
+    w.peer("b", |_| {});
+    w
+}
+
+#[test]
+fn it_goes_back_once_the_better_member_has_been_there_for_min_hold() {
+    let mut w = b_is_better();
+    w.run(ms(9000));
+    let waits = w.engine.waits(w.now).expect("it is shown");
+    assert_eq!((&waits.to, waits.reason.as_str()), (&name("b"), "failback: b has priority 200, a has 100"));
+    assert!((ms(980)..=ms(1000)).contains(&waits.left), "{waits:?}");
+    w.run(ms(990));
+    assert!(w.open() && w.transfers().is_empty());
+    w.run(ms(50));
+    assert_eq!(w.transfers(), [B]);
+    assert_eq!(w.engine.waits(w.now), None, "it goes");
+    let handover = w.ledger.handover.as_ref().expect("recorded");
+    assert_eq!(handover.reason, "failback: b has priority 200, a has 100");
+    assert_eq!(w.cause(), Cause::Failback);
+}
+
+#[test]
+fn fault_28_one_that_comes_and_goes_is_not_gone_back_to() {
+    let mut w = b_is_better();
+    for _ in 0..300 {
+        w.run(ms(500));
+        w.peer("b", gone);
+        w.run(ms(500));
+        w.peer("b", |_| {});
+    }
+    assert!(w.open() && w.transfers().is_empty());
+}
+
+#[test]
+fn the_new_owner_holds_it_for_min_hold_even_if_the_better_one_is_well() {
+    let mut w = World::failed_over_with(|s| {
+        s.tunable.failback = true;
+        s.members[1].priority = 200;
+    });
+    let since = w.now;
+    w.until(|w| !w.transfers().is_empty() || w.now.since(since) >= ms(9900));
+    assert!(w.transfers().is_empty());
+    w.run(ms(300));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
+fn it_does_not_go_back_where_that_is_not_wanted_or_not_better() {
+    type Change = fn(&mut World);
+    let cases: [(&str, Change); 7] = [
+        ("unhealthy", |w| drop(w.peer("b", |p| p.health = Health::Unhealthy("down".into())))),
+        ("not known to be healthy", |w| drop(w.peer("b", |p| p.health = Health::Unknown("?".into())))),
+        ("ineligible", |w| drop(w.peer("b", |p| p.ineligible = Some("no route access".into())))),
+        ("lags", |w| drop(w.raft(|v| v.last_index = 1000))),
+        ("drained", |w| drop(w.apply(Term(2), &Command::Drain { member: name("b") }))),
+        ("paused", |w| drop(w.apply(Term(2), &Command::Pause { at: WallMs(1) }))),
+        ("no quorum", |w| w.hands.acknowledge = false),
+    ];
+    for (case, change) in cases {
+        let mut w = b_is_better();
+        change(&mut w);
+        w.run(secs(60));
+        assert!(w.transfers().is_empty() && w.engine.waits(w.now).is_none(), "{case}");
+    }
+    for (case, failback, priority) in [("off", false, 200), ("equal", true, 100)] {
+        let mut w = World::steady_with(|s| {
+            s.tunable.failback = failback;
+            s.members[1].priority = priority;
+        });
+        w.run(secs(60));
+        assert!(w.transfers().is_empty(), "{case}");
+    }
+}
+
+#[test]
+fn after_the_end_of_a_pause_or_a_drain_it_goes_back() {
+    for (order, end) in [
+        (Command::Pause { at: WallMs(1) }, Command::Resume),
+        (Command::Drain { member: name("b") }, Command::Undrain { member: name("b") }),
+    ] {
+        let mut w = b_is_better();
+        w.apply(Term(2), &order);
+        w.run(secs(60));
+        w.apply(Term(2), &end);
+        w.run(ms(9990));
+        assert!(w.transfers().is_empty(), "{end}");
+        w.run(ms(50));
+        assert_eq!(w.transfers(), [B], "{end}");
+    }
+}
+
+#[test]
+fn a_failback_that_was_called_off_waits_anew() {
+    let mut w = b_is_better();
+    w.hands.apply = false;
+    w.run(secs(10));
+    w.refuse();
+    w.log.clear();
+    w.forget();
+    w.hands.apply = true;
+    w.run(ms(9900));
+    assert!(w.open() && w.transfers().is_empty());
+    w.run(ms(200));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
+fn an_unhealthy_owner_does_not_wait_for_the_better_member() {
+    let mut w = b_is_better();
+    w.run(secs(1));
+    w.unhealthy();
+    w.run(ms(50));
+    assert_eq!(w.transfers(), [B]);
+    let handover = w.ledger.handover.as_ref().expect("recorded");
+    assert_eq!(handover.reason, "HAProxy on a is unhealthy: down");
+}
+
+/// It would give the VIP back, because this member may change every table.
+#[test]
+fn it_does_not_go_back_to_a_member_that_ec2_denies_a_table() {
+    let mut w = b_is_better();
+    let denied = |p: &mut Peer| p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
+    w.peer("b", denied);
+    w.run(secs(60));
+    assert!(w.open() && w.transfers().is_empty());
+    w.peer("b", |_| {});
+    w.until(|w| w.transfers() == [B]);
+}
+
+/// Seconds until this owner transfers its leadership.
+fn until_transfer(w: &mut World) -> u64 {
+    let began = w.now;
+    w.forget();
+    while w.transfers().is_empty() {
+        w.run_by(ms(100), ms(100));
+    }
+    w.now.since(began).as_secs()
+}
+
+#[test]
+fn a_failback_that_fails_waits_twice_as_long_each_time() {
+    for b_is_elected in [false, true] {
+        let mut w = b_is_better();
+        w.peer("b", |p| p.applied = u64::MAX);
+        for wait in [10, 20, 40, 80] {
+            assert_eq!(until_transfer(&mut w), wait, "b is elected: {b_is_elected}");
+            let term = w.view.term.0;
+            if b_is_elected {
+                w.follow(term + 1, Some(B));
+                w.claimed_by("b", term + 1, &[]);
+            }
+            w.lead(term + 2);
+        }
+    }
+}
+
+#[test]
+fn a_failed_failback_delays_no_other_member() {
+    let mut w = b_is_better();
+    w.peer("b", |p| p.applied = u64::MAX);
+    let failback = Command::Handover {
+        from: name("a"),
+        to: name("c"),
+        term: Term(2),
+        reason: Cause::Failback.words(&name("a"), "why"),
+        cause: None,
+        at: w.wall(),
+    };
+    w.follow(3, Some(C));
+    w.apply(Term(2), &failback);
+    w.claimed_by("c", 3, &[]);
+    // The VIP goes from c to b while a is cut off, so a learns of that move only in a later term.
+    w.follow(5, None);
+    w.claimed_by("b", 4, &[]);
+    w.lead(6);
+    assert_eq!(until_transfer(&mut w), 10);
+}
+
+#[test]
+fn an_operators_move_does_not_delay_the_next_failback() {
+    let mut w = b_is_better();
+    w.peer("b", |p| p.applied = u64::MAX);
+    for _ in 0..3 {
+        assert_eq!(until_transfer(&mut w), 10);
+        w.there_and_back("b");
+    }
+}
+
+#[test]
+fn a_member_with_a_slow_disk_gets_no_failback() {
+    let mut w = b_is_better();
+    w.peer("b", |p| p.disk = Some(DiskProblem::Slow(ms(700))));
+    w.run(secs(60));
+    assert!(w.transfers().is_empty());
+}
+
+/// b, the owner, has handed over to c. This member is elected instead.
+fn elected_instead(reason: Cause) -> World {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.peer("b", |p| p.has_addresses = true);
+    let reason = reason.words(&name("b"), "why");
+    w.apply(
+        Term(1),
+        &Command::Handover {
+            from: name("b"),
+            to: name("c"),
+            term: Term(1),
+            reason,
+            cause: None,
+            at: w.wall(),
+        },
+    );
+    w.lead(2);
+    w
+}
+
+#[test]
+fn a_failed_handover_goes_back_to_the_owner_once() {
+    let mut w = elected_instead(Cause::Failback);
+    w.acknowledge_by(B);
+    assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
+    w.lead(3);
+    assert_eq!(w.claims(), 1, "b has not won the election either");
+}
+
+#[test]
+fn a_failed_handover_does_not_wait_for_an_owner_that_is_gone_or_has_to_leave() {
+    let mut w = elected_instead(Cause::Failback);
+    w.acknowledge_by(C);
+    w.pass(w.settings.election_max);
+    assert_eq!((w.claims(), w.transfers()), (1, vec![]));
+    assert_eq!(elected_instead(Cause::Stop).claims(), 1);
+}

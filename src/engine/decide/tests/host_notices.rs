@@ -1,0 +1,106 @@
+//! A member whose host has a notice from AWS.
+
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::{Cause, Command};
+use vipd_model::NoticeKind::*;
+use vipd_model::*;
+
+pub fn notice(kind: NoticeKind) -> HostNotice {
+    HostNotice::new(kind, None)
+}
+
+impl World {
+    pub fn gets_notice(&mut self, notice: HostNotice) {
+        self.event(Event::HostNotices(vec![notice]));
+        self.run(ms(100));
+    }
+}
+
+#[test]
+fn an_owner_hands_over_only_to_a_member_that_stays_longer() {
+    let due = HostNotice { is_near: true, ..notice(ScheduledEvent) };
+    // The notices of the owner, of b and of c, and the next owner. b has the higher priority.
+    for (own, of_b, of_c, next) in [
+        (SpotInterruption, None, None, Some(B)),
+        (Termination, Some(notice(RebalanceRecommendation)), None, Some(C)),
+        (Termination, Some(notice(Termination)), Some(due), Some(C)),
+        (SpotInterruption, Some(notice(Termination)), Some(notice(SpotInterruption)), None),
+        (RebalanceRecommendation, None, None, None),
+    ] {
+        let mut w = World::steady();
+        w.peer("b", |peer| peer.notice = of_b);
+        w.peer("c", |peer| peer.notice = of_c);
+        w.gets_notice(notice(own));
+        assert_eq!(w.transfers().first().copied(), next, "{own:?}, {of_b:?}, {of_c:?}");
+        assert!(next.is_none() || w.cause() == Cause::Notice);
+    }
+}
+
+#[test]
+fn an_owner_does_not_hand_over_to_a_member_that_would_hand_back() {
+    let mut w = World::steady();
+    w.peer("b", |peer| peer.health = Health::Absent("no socket".into()));
+    w.peer("c", |peer| peer.denied = [(table("rtb-1"), "no".into())].into());
+    w.gets_notice(notice(SpotInterruption));
+    assert_eq!(w.transfers(), []);
+}
+
+#[test]
+fn a_scheduled_event_moves_the_vip_shortly_before_its_window_unless_it_is_cancelled() {
+    for is_cancelled in [false, true] {
+        let mut w = World::steady();
+        let lead = w.settings.relay_limit + secs(300);
+        let start = WallMs(w.wall().0 + u64::try_from((lead + secs(2)).as_millis()).expect("minutes"));
+        w.gets_notice(HostNotice::new(ScheduledEvent, Some(start)));
+        w.run(ms(1_800));
+        assert_eq!(w.transfers(), []);
+        if is_cancelled {
+            w.event(Event::HostNotices(Vec::new()));
+        }
+        w.run(ms(200));
+        assert_eq!(w.transfers().is_empty(), is_cancelled);
+    }
+}
+
+#[test]
+fn a_pause_does_not_hold_the_vip_on_a_host_that_leaves() {
+    let mut w = World::steady();
+    w.apply(w.view.term, &Command::Pause { at: WallMs(0) });
+    w.gets_notice(notice(Termination));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
+fn a_member_with_a_notice_stays_eligible() {
+    let mut w = World::steady().without_others();
+    w.peer("c", |peer| peer.notice = Some(notice(SpotInterruption)));
+    w.unhealthy();
+    w.run(ms(50));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn the_vip_does_not_fail_back_to_a_member_with_a_notice() {
+    let mut w = World::steady_with(|setup| setup.tunable.failback = true).without_others();
+    w.raft(|view| view.nodes.get_mut(&B).expect("b").priority = 1_000);
+    w.peer("b", |peer| peer.notice = Some(notice(RebalanceRecommendation)));
+    w.run(secs(15));
+    assert_eq!(w.transfers(), []);
+    w.peer("b", |_| {});
+    w.until(|w| w.transfers() == [B]);
+}
+
+#[test]
+fn a_notice_moves_the_vip_to_no_member_with_a_closed_port() {
+    let due = HostNotice::new(ScheduledEvent, Some(WallMs(0)));
+    for (own, has_other, next) in
+        [(due, true, Some(C)), (due, false, None), (notice(Termination), false, None)]
+    {
+        let mut w = World::steady();
+        w.peer("b", |peer| peer.closure = Some(Closure::Unconfirmed));
+        w.peer("c", |peer| peer.reachable = has_other);
+        w.gets_notice(own);
+        assert_eq!(w.transfers().first().copied(), next, "{own:?}");
+    }
+}

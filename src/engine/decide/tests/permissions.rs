@@ -1,0 +1,580 @@
+//! DryRuns, and what follows where EC2 does not let a member change routes.
+
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::Cause;
+use vipd_model::route::{CloudError, Outcome, Swap, Verb};
+use vipd_model::*;
+
+fn rehearsed(w: &World) -> Vec<(Time, Swap)> {
+    let of = |(at, e): &(Time, Effect)| match e {
+        Effect::DryRun(swap) => Some((*at, swap.clone())),
+        _ => None,
+    };
+    w.past.iter().filter_map(of).collect()
+}
+
+fn tables(w: &World) -> Vec<String> {
+    rehearsed(w).into_iter().map(|(_, swap)| swap.route.id().to_owned()).collect()
+}
+
+/// As its report says when EC2 has just said yes, or no.
+fn told_of(w: &mut World, who: &str, of: &str, denied: bool) {
+    let now = w.now;
+    w.peer(who, |p| {
+        if denied {
+            p.denied.insert(table(of), "not allowed to call ec2:ReplaceRoute".into());
+        } else {
+            p.allowed.insert(table(of), now);
+        }
+    });
+}
+
+/// Denies this owner one table, and waits until it knows.
+fn denied(w: &mut World, of: &str) {
+    w.deny.insert(table(of));
+    w.run_by(secs(130), ms(100));
+    assert!(
+        w.engine.permissions().get(&table(of)).is_some_and(|r| r.denied.is_some()),
+        "{:?}",
+        w.engine.permissions()
+    );
+}
+
+#[test]
+fn one_table_a_minute_in_turn() {
+    let mut w = World::steady();
+    w.forget();
+    w.run_by(secs(300), ms(100));
+    let all = rehearsed(&w);
+    assert!((4..=5).contains(&all.len()), "{all:?}");
+    assert!(all.windows(2).all(|two| two[1].0.since(two[0].0) >= secs(60)), "{all:?}");
+    assert!(all.windows(2).all(|two| two[0].1.route.id() != two[1].1.route.id()), "{all:?}");
+    assert!(all.iter().all(|(_, s)| s.verb == Verb::Replace && s.eni == eni("eni-a")), "{all:?}");
+    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()) && w.engine.permissions().len() == 2);
+}
+
+#[test]
+fn a_follower_asks_as_well_and_not_while_there_is_no_leader() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.run_by(secs(60), ms(100));
+    assert_eq!(w.told(is_rehearsal).len(), 0, "no leader is known");
+    w.follow(1, Some(B));
+    w.run_by(secs(11), ms(100));
+    assert_eq!(w.told(is_rehearsal).len(), 1);
+}
+
+#[test]
+fn nothing_is_asked_within_ten_seconds_of_a_move() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    w.run_by(secs(65), ms(100));
+    w.forget();
+    // Due at any moment, and a move begins; it takes its time.
+    w.claimed_by("c", 2, &[]);
+    w.follow(2, Some(C));
+    w.run_by(secs(90), ms(100));
+    assert_eq!(w.told(is_rehearsal).len(), 0, "the move is under way");
+    let over = w.now;
+    w.moved(true);
+    w.until(|w| !w.told(is_rehearsal).is_empty());
+    assert!(w.told(is_rehearsal)[0].since(over) >= ms(9_900), "{:?}", w.told(is_rehearsal)[0].since(over));
+}
+
+#[test]
+fn one_that_cannot_own_asks_nothing() {
+    for mut w in [World::with(|s| s.members[0].witness = true), World::with(|s| s.eni = None)] {
+        w.claimed_by("b", 1, &[]);
+        w.moved(true);
+        w.follow(1, Some(B));
+        w.run_by(secs(120), ms(100));
+        assert_eq!(w.told(is_rehearsal).len(), 0);
+    }
+}
+
+#[test]
+fn a_missing_route_is_rehearsed_as_it_would_be_made() {
+    let mut w = World::with(|s| s.tunable.create_missing = true);
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    for t in ["rtb-1", "rtb-2"] {
+        w.cloud.routes.insert(route(t), Observed::Missing);
+    }
+    // The first look that shows it comes with the first DryRun.
+    w.run_by(secs(75), ms(100));
+    assert_eq!(rehearsed(&w).pop().map(|(_, s)| s.verb), Some(Verb::Create));
+}
+
+#[test]
+fn fault_38_an_owner_that_lacks_replace_route_alone_hands_over_to_one_that_has_it() {
+    let mut w = World::steady();
+    // What they knew before proves nothing: the policy may be wrong for all.
+    told_of(&mut w, "b", "rtb-2", false);
+    denied(&mut w, "rtb-2");
+    assert!(w.open() && w.transfers().is_empty(), "nobody is known to do better: it stays");
+    let told = |s: &Notice| matches!(s, Notice::Denied { resource: t, .. } if *t == table("rtb-2"));
+    assert_eq!(w.stories(told), 1, "told once");
+    told_of(&mut w, "c", "rtb-1", false);
+    assert!(w.open() && w.transfers().is_empty(), "another table");
+    told_of(&mut w, "c", "rtb-2", false);
+    w.until(|w| !w.transfers().is_empty());
+    assert_eq!(w.transfers(), [C], "priority is nothing without the right");
+    assert_eq!(w.cause(), Cause::Permission);
+    let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
+    assert!(
+        reason.starts_with("a may not change every route: not allowed to call ec2:ReplaceRoute"),
+        "{reason}"
+    );
+    assert!(reason.contains("route-table/rtb-2 (UnauthorizedOperation)"), "{reason}");
+}
+
+#[test]
+fn fault_38_where_it_is_denied_to_all_the_owner_stays() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-2");
+    told_of(&mut w, "b", "rtb-2", true);
+    told_of(&mut w, "c", "rtb-2", true);
+    w.run_by(secs(300), ms(100));
+    assert!(w.open() && w.transfers().is_empty());
+    w.deny.clear();
+    w.run_by(secs(130), ms(100));
+    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()), "the policy was mended");
+}
+
+#[test]
+fn fault_38_a_paused_group_does_not_move_for_it() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-2");
+    w.order(1, Directive::Pause, WhilePaused::Refuse);
+    w.run(secs(1));
+    told_of(&mut w, "c", "rtb-2", false);
+    w.run(secs(5));
+    assert!(w.open() && w.transfers().is_empty());
+}
+
+/// A denial is no bar: a failover from a dead owner is claimed by whoever is left.
+#[test]
+fn fault_38_a_denied_leader_claims_where_nobody_does_better() {
+    for better in [true, false] {
+        let mut w = World::new();
+        w.claimed_by("b", 1, &[]);
+        w.moved(true);
+        w.follow(1, Some(B));
+        w.deny.extend([table("rtb-1"), table("rtb-2")]);
+        w.run_by(secs(140), ms(100));
+        assert_eq!(w.engine.permissions().values().filter(|r| r.denied.is_some()).count(), 2);
+        w.peer("b", |p| p.reachable = false);
+        if better {
+            let now = w.now;
+            w.peer("c", |p| p.allowed.extend([(table("rtb-1"), now), (table("rtb-2"), now)]));
+        }
+        w.forget();
+        w.lead(2);
+        w.acknowledge();
+        assert_eq!((w.claims(), w.transfers().len()), if better { (0, 1) } else { (1, 0) });
+    }
+}
+
+#[test]
+fn fault_38_a_denied_member_is_no_target_and_the_refusal_says_what_to_add() {
+    let mut w = World::steady();
+    told_of(&mut w, "b", "rtb-1", true);
+    w.ask(1, Some("b"), TransferMode::DryRun);
+    let why = "not allowed to call ec2:ReplaceRoute".to_owned();
+    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Denied(name("b"), why)))]);
+    w.ask(2, None, TransferMode::DryRun);
+    let would = Answer::Would { from: Some(name("a")), to: name("c") };
+    assert_eq!(w.answers[1], (RequestId(2), Ok(would)), "the next best");
+}
+
+#[test]
+fn fault_38_a_swap_says_what_a_dry_run_says() {
+    let mut w = World::failed_over();
+    w.hands.swap = false;
+    let (swap, permit) = w.air.remove(0);
+    let refused = Outcome::Refused(unauthorized(&swap.route.resource()));
+    w.finish_one(swap.clone(), permit, refused);
+    w.finish(&done());
+    assert!(w.engine.permissions().get(&swap.route.resource()).is_some_and(|r| r.denied.is_some()));
+    w.until(|w| w.air.iter().any(|(s, _)| s.route == swap.route));
+    w.finish(&done());
+    assert!(w.engine.permissions().values().all(|r| r.denied.is_none()));
+}
+
+#[test]
+fn an_endpoint_that_ignores_dry_run_is_asked_once() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    w.run_by(ms(9_900), ms(100));
+    w.now = w.now + ms(200);
+    w.tick();
+    let swap = w.dry.pop().expect("a DryRun");
+    let ignored = CloudError::DryRunIgnored { action: "ReplaceRoute" };
+    w.event(Event::DryRunEnded { swap, result: Err(ignored) });
+    w.run_by(secs(300), ms(100));
+    assert_eq!(w.told(is_rehearsal).len(), 1, "it was a swap without a permit");
+    assert_eq!(w.stories(|s| matches!(s, Notice::Denied { .. })), 1);
+}
+
+#[test]
+fn what_is_denied_to_the_owner_is_asked_first_by_the_others() {
+    let mut w = World::with(|s| s.tunable.tables = ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec());
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    w.run_by(secs(71), ms(100));
+    assert_eq!(tables(&w), ["rtb-1", "rtb-2"]);
+    told_of(&mut w, "b", "rtb-1", true);
+    w.run_by(secs(4), ms(100));
+    assert_eq!(tables(&w).len(), 2, "the same change of policy may not have reached this member yet");
+    w.run_by(secs(2), ms(100));
+    assert_eq!(tables(&w)[2..], ["rtb-1"], "out of turn");
+    w.run_by(secs(181), ms(100));
+    assert_eq!(tables(&w)[3..], ["rtb-1", "rtb-3", "rtb-1"], "and the others are not forgotten");
+}
+
+/// The table was deleted, or has no route for the VIP.
+#[test]
+fn a_table_with_nothing_to_change_does_not_keep_the_others_from_being_checked() {
+    for is_denied_to_owner in [false, true] {
+        let mut w = World::new();
+        w.without_route.insert(table("rtb-1"));
+        w.claimed_by("b", 1, &[]);
+        w.moved(true);
+        w.follow(1, Some(B));
+        told_of(&mut w, "b", "rtb-1", is_denied_to_owner);
+        w.run_by(secs(135), ms(100));
+        assert_eq!(tables(&w).len(), 3, "one a minute: {:?}", tables(&w));
+        assert!(w.engine.permissions().contains_key(&table("rtb-2")), "{:?}", tables(&w));
+    }
+}
+
+/// The owner may need somebody who can change it, and cannot wait until its turn comes.
+#[test]
+fn what_is_denied_to_the_owner_and_not_known_here_is_asked_at_once() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    w.run_by(secs(20), ms(100));
+    assert_eq!(tables(&w), ["rtb-1"]);
+    w.forget();
+    told_of(&mut w, "b", "rtb-2", true);
+    w.run_by(secs(4), ms(100));
+    assert_eq!(tables(&w), ["rtb-2"]);
+    w.run_by(secs(26), ms(100));
+    assert_eq!(tables(&w), ["rtb-2", "rtb-2"], "the first answer came too soon for the owner to trust it");
+}
+
+/// A follower of b that has checked both tables.
+fn checked_follower(denied: &[&str]) -> World {
+    let mut w = World::new();
+    w.deny.extend(denied.iter().map(|id| table(id)));
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    w.run_by(secs(71), ms(100));
+    assert_eq!(tables(&w), ["rtb-1", "rtb-2"]);
+    w.forget();
+    w
+}
+
+#[test]
+fn a_table_that_is_denied_here_as_well_waits_for_its_turn() {
+    let mut w = checked_follower(&["rtb-2"]);
+    told_of(&mut w, "b", "rtb-2", true);
+    w.run_by(secs(30), ms(100));
+    assert!(tables(&w).is_empty(), "{:?}", tables(&w));
+}
+
+#[test]
+fn an_extra_check_without_an_answer_is_repeated_for_one_minute() {
+    let mut w = checked_follower(&[]);
+    told_of(&mut w, "b", "rtb-2", true);
+    for _ in 0..110 {
+        w.now = w.now + secs(1);
+        w.tick();
+        if let Some(swap) = w.dry.pop() {
+            let result = Err(CloudError::Throttled { action: "ReplaceRoute" });
+            w.event(Event::DryRunEnded { swap, result });
+        }
+    }
+    assert_eq!(tables(&w), ["rtb-2"; 12]);
+}
+
+#[test]
+fn of_a_table_that_has_lost_its_tag_no_denial_is_kept() {
+    let mut w = World::steady();
+    w.cloud.tables = vec![table("rtb-1"), table("rtb-2"), table("rtb-9")];
+    w.deny.insert(table("rtb-9"));
+    let is_denied =
+        |w: &World| w.engine.permissions().get(&table("rtb-9")).is_some_and(|r| r.denied.is_some());
+    for _ in 0..30 {
+        w.run_by(secs(10), ms(100));
+        if is_denied(&w) {
+            break;
+        }
+    }
+    assert!(is_denied(&w), "{:?}", w.engine.permissions());
+    w.cloud.tables.pop();
+    w.run_by(secs(11), ms(100));
+    assert!(!is_denied(&w), "one look later: {:?}", w.engine.permissions());
+}
+
+/// The policy lists tables by their ARN, and a new table is not among them.
+#[test]
+fn a_sick_owner_leaves_although_one_table_is_denied_to_all() {
+    for owner_is_denied in [false, true] {
+        let mut w = World::steady();
+        if owner_is_denied {
+            denied(&mut w, "rtb-2");
+        }
+        for other in ["b", "c"] {
+            told_of(&mut w, other, "rtb-2", true);
+        }
+        w.unhealthy();
+        w.run(secs(30));
+        assert_eq!(w.transfers().first(), Some(&B));
+    }
+}
+
+#[test]
+fn a_member_that_may_change_no_table_is_no_target_for_a_sick_owner() {
+    let mut w = World::steady();
+    told_of(&mut w, "b", "rtb-1", true);
+    let why = "not allowed".to_owned();
+    w.peer("b", |p| p.denied = [(table("rtb-1"), why.clone()), (table("rtb-2"), why)].into());
+    w.unhealthy();
+    w.run(secs(30));
+    assert_eq!(w.transfers().first(), Some(&C));
+}
+
+#[test]
+fn what_is_denied_to_all_alike_forbids_no_planned_move() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-2");
+    told_of(&mut w, "b", "rtb-2", true);
+    w.ask(1, Some("b"), TransferMode::DryRun);
+    assert_eq!(w.answers, [(RequestId(1), Ok(Answer::Would { from: Some(name("a")), to: name("b") }))]);
+}
+
+/// b's host died. This member took over and may not change rtb-2, which still leads to b.
+#[test]
+fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it() {
+    for b_serves in [false, true] {
+        let mut w = World::steady();
+        w.peer("b", |p| (p.reachable, p.eni, p.has_addresses) = (b_serves, Some(eni("eni-b")), true));
+        w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+        denied(&mut w, "rtb-2");
+        let now = w.now;
+        let why = "not allowed".to_owned();
+        // c may change rtb-2, and not rtb-1.
+        w.peer("c", |p| {
+            p.allowed = [(table("rtb-2"), now)].into();
+            p.denied = [(table("rtb-1"), why)].into();
+        });
+        w.run(secs(20));
+        assert_eq!(w.transfers().first().copied(), (!b_serves).then_some(C), "b serves: {b_serves}");
+    }
+}
+
+/// The host of b was restarted. EC2 lets nobody change rtb-2, which still leads to b, and b lacks the address.
+#[test]
+fn a_denied_table_that_leads_to_a_restarted_host_is_served_by_its_claim() {
+    for is_back in [false, true] {
+        let mut w = World::steady();
+        w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+        denied(&mut w, "rtb-2");
+        w.peer("b", |p| {
+            (p.reachable, p.eni) = (is_back, Some(eni("eni-b")));
+            p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
+        });
+        w.run(secs(20));
+        assert_eq!(w.transfers().first().copied(), is_back.then_some(B), "b is back: {is_back}");
+    }
+}
+
+/// IPv6 is off on both hosts, and EC2 denies each owner the table that leads to the other.
+#[test]
+fn a_table_whose_host_refuses_one_vip_goes_only_to_a_member_that_accepts_it() {
+    for b_accepts_it in [false, true] {
+        let v6: Vip = "fd00:77::10/128".parse().unwrap();
+        let mut w = World::steady_with(|s| s.vips = vec![vip(), v6]);
+        let serves_ipv4 = |p: &mut Peer, eni_of: &str| {
+            (p.health, p.serves_some) = (Health::Unhealthy("IPv6 is switched off on lo".into()), true);
+            (p.eni, p.has_addresses, p.refused) = (Some(eni(eni_of)), true, [v6].into());
+        };
+        w.peer("b", |p| serves_ipv4(p, "eni-b"));
+        w.peer("c", |p| serves_ipv4(p, "eni-c"));
+        w.event(Event::AddressesBlocked(Some("IPv6 is switched off on lo".into())));
+        for vip in [vip(), v6] {
+            w.cloud.routes.insert(RouteKey::Overlay { table: table("rtb-2"), vip }, at("eni-c"));
+        }
+        denied(&mut w, "rtb-2");
+        let now = w.now;
+        w.peer("b", |p| {
+            serves_ipv4(p, "eni-b");
+            if b_accepts_it {
+                p.refused.clear();
+            }
+            p.allowed = [(table("rtb-2"), now)].into();
+            p.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
+        });
+        w.run(secs(60));
+        assert_eq!(w.transfers().first().copied(), b_accepts_it.then_some(B), "b accepts it: {b_accepts_it}");
+    }
+}
+
+/// The policy was wrong for all and is corrected. Another member learns of it first.
+#[test]
+fn fault_38_an_owner_asks_once_more_before_it_leaves_for_a_denial() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-2");
+    w.deny.clear();
+    w.forget();
+    w.run(secs(5));
+    told_of(&mut w, "b", "rtb-1", false);
+    told_of(&mut w, "b", "rtb-2", false);
+    w.run(secs(30));
+    assert!(w.transfers().is_empty() && w.open(), "it may change the table again");
+    assert!(w.engine.permissions().values().all(|right| right.denied.is_none()));
+}
+
+/// The same, while a route of that table leads to a member that does not serve.
+#[test]
+fn fault_38_an_owner_tries_a_stranded_table_before_it_leaves_for_it() {
+    let mut w = World::steady();
+    for other in ["b", "c"] {
+        told_of(&mut w, other, "rtb-2", true);
+    }
+    denied(&mut w, "rtb-2");
+    w.deny.clear();
+    w.peer("b", |peer| {
+        peer.denied.clear();
+        peer.denied.insert(table("rtb-1"), "no".into());
+    });
+    told_of(&mut w, "b", "rtb-2", false);
+    w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
+    w.forget();
+    w.run(secs(15));
+    assert!(w.transfers().is_empty() && w.open());
+    assert_eq!(w.cloud.routes.get(&route("rtb-2")), Some(&at("eni-a")));
+}
+
+/// The policy was wrong for all and is corrected. EC2 had never denied b the table that it denies this owner, so b's
+/// report does not say that this denial has ended too. The end of b's own denial does.
+#[test]
+fn an_owner_asks_once_more_when_anothers_denial_has_ended() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-2");
+    w.run(secs(10));
+    let before = w.now;
+    w.peer("b", |peer| {
+        peer.allowed = [(table("rtb-2"), before)].into();
+        peer.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
+    });
+    w.run(secs(130));
+    assert!(w.transfers().is_empty(), "b is no better");
+    w.deny.clear();
+    let now = w.now;
+    w.peer("b", |peer| peer.allowed = [(table("rtb-1"), now), (table("rtb-2"), before)].into());
+    w.run(secs(30));
+    assert!(w.transfers().is_empty() && w.open());
+    assert!(!w.engine.permissions().values().any(|right| right.denied.is_some()));
+}
+
+/// The same, but this owner itself learns that one of its two denials has ended. EC2 had never denied b the other one.
+#[test]
+fn an_owner_asks_once_more_when_one_of_its_denials_has_ended() {
+    for allowed_to_b in ["rtb-1", "rtb-2"] {
+        let mut w = World::steady();
+        denied(&mut w, "rtb-1");
+        denied(&mut w, "rtb-2");
+        w.run(secs(10));
+        told_of(&mut w, "b", allowed_to_b, false);
+        w.run(secs(130));
+        w.deny.clear();
+        w.run(secs(130));
+        assert!(w.transfers().is_empty() && w.open(), "allowed to b: {allowed_to_b}");
+        assert!(!w.engine.permissions().values().any(|right| right.denied.is_some()));
+    }
+}
+
+/// c's policy changes all the time. That says nothing about this owner, to which EC2 repeats each denial.
+#[test]
+fn an_owner_leaves_for_a_repeated_denial_while_anothers_denials_come_and_go() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-1");
+    denied(&mut w, "rtb-2");
+    w.run(secs(10));
+    let now = w.now;
+    w.peer("b", |peer| peer.allowed = [(table("rtb-1"), now), (table("rtb-2"), now)].into());
+    for _ in 0..10 {
+        told_of(&mut w, "c", "rtb-1", true);
+        w.run(secs(1));
+        told_of(&mut w, "c", "rtb-1", false);
+        w.run(secs(1));
+    }
+    assert_eq!(w.transfers().first(), Some(&B));
+}
+
+/// The policy was corrected, but the table has no route yet that could be changed. So EC2 does not say whether it would
+/// allow it.
+#[test]
+fn a_denied_table_without_an_answer_is_not_asked_about_all_the_time() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-2");
+    w.without_route.insert(table("rtb-2"));
+    w.forget();
+    let now = w.now;
+    w.peer("b", |peer| {
+        peer.allowed = [(table("rtb-2"), now)].into();
+        peer.health = Health::Unhealthy("down".into());
+    });
+    w.run_by(secs(120), ms(100));
+    assert!((2..=3).contains(&rehearsed(&w).len()), "{:?}", tables(&w));
+}
+
+/// The routes lead to this owner, which serves them all. The other member might serve none.
+#[test]
+fn a_member_of_unknown_health_is_no_better_owner_because_ec2_denies_it_nothing() {
+    for powerless in [false, true] {
+        let mut w = World::steady();
+        w.peer("c", |p| p.reachable = false);
+        if powerless {
+            denied(&mut w, "rtb-1");
+        }
+        denied(&mut w, "rtb-2");
+        let now = w.now;
+        w.peer("b", |p| {
+            p.health = Health::Unknown("its socket cannot be read".into());
+            p.allowed = [(table("rtb-1"), now), (table("rtb-2"), now)].into();
+        });
+        w.run(secs(20));
+        assert_eq!(w.transfers(), [], "powerless: {powerless}");
+    }
+}
+
+/// b's source/dest check is on, so EC2 drops its answers. This member took over and may not change rtb-2.
+#[test]
+fn a_table_that_leads_to_a_member_that_is_not_eligible_is_stranded() {
+    let mut w = World::steady();
+    let off = "its source/dest check is on".to_owned();
+    w.peer("b", |p| (p.eni, p.has_addresses, p.ineligible) = (Some(eni("eni-b")), true, Some(off)));
+    w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+    denied(&mut w, "rtb-2");
+    let now = w.now;
+    w.peer("c", |p| {
+        p.allowed = [(table("rtb-2"), now)].into();
+        p.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
+    });
+    w.run(secs(20));
+    assert_eq!(w.transfers().first(), Some(&C));
+}

@@ -1,0 +1,178 @@
+//! What follows when the other members no longer reach a service port. This member has the ports 80 and 443.
+
+use super::world::*;
+use crate::decide::*;
+use vipd_model::*;
+
+const BOTH: &[u16] = &[80, 443];
+
+fn set(ports: &[u16]) -> PortSet {
+    ports.iter().copied().collect()
+}
+
+/// A member's ports, of which these are closed.
+fn with_closed(closed: &[u16]) -> Contact {
+    let open = BOTH.iter().copied().filter(|port| !closed.contains(port)).collect();
+    Contact { ports: Ports { open, closed: set(closed) }, ..Contact::default() }
+}
+
+impl World {
+    /// `observer` reports this of the local member and of the third one.
+    fn observes(&mut self, observer: &str, here: Contact, there: Contact) {
+        let third = if observer == "b" { "c" } else { "b" };
+        self.peer(observer, |peer| peer.contacts = [(name("a"), here), (name(third), there)].into());
+    }
+
+    fn both_observe(&mut self, closed_here: &[u16], closed_there: &[u16]) {
+        for observer in ["b", "c"] {
+            self.observes(observer, with_closed(closed_here), with_closed(closed_there));
+        }
+    }
+
+    fn sockets_show(&mut self, clients: &[u16], handshakes: &[u16]) {
+        self.event(Event::Probed(ProbeView {
+            own_ports: BOTH.iter().map(|port| ([10, 0, 1, 10], *port).into()).collect(),
+            used: Some(PortUse { with_clients: set(clients), with_handshakes: set(handshakes) }),
+            ..ProbeView::default()
+        }));
+    }
+
+    fn closure_after_the_limit(&mut self) -> Option<Closure> {
+        self.run(ms(2_600));
+        self.engine.closed_port().map(|(_, closure)| closure)
+    }
+
+    fn with_ports(change: impl FnOnce(&mut Setup)) -> Self {
+        let mut w = Self::with(change);
+        w.sockets_show(&[], &[]);
+        w
+    }
+}
+
+#[test]
+fn the_verdict_follows_from_the_probes_and_the_clients() {
+    use Closure::*;
+    // The ports that are closed here and on the other members, those with clients, and those with handshakes.
+    let cases: [([&[u16]; 4], _); 10] = [
+        ([&[], BOTH, &[], &[]], None),
+        ([BOTH, &[], &[], &[]], Some(Unreachable)),
+        ([BOTH, &[], &[443], &[]], Some(Unreachable)),
+        ([&[443], &[], BOTH, &[80]], Some(Unreachable)),
+        ([&[443], &[80], &[], &[]], Some(Unreachable)),
+        ([&[443], &[], &[80], &[80]], Some(Unconfirmed)),
+        ([BOTH, BOTH, BOTH, &[]], Some(Unconfirmed)),
+        ([&[443], &[], &[443], &[443]], Some(Vetoed)),
+        ([&[80], &[80], &[443], &[443]], Some(Vetoed)),
+        ([&[80], &[80], &[443], &[]], Some(Unconfirmed)),
+    ];
+    for (case @ [here, there, clients, handshakes], expected) in cases {
+        let mut w = World::with_ports(|_| {});
+        w.sockets_show(clients, handshakes);
+        w.both_observe(here, there);
+        assert_eq!(w.closure_after_the_limit(), expected, "{case:?}");
+        assert_eq!(w.engine.fitness().is_unhealthy(), expected == Some(Unreachable), "{case:?}");
+    }
+}
+
+#[test]
+fn a_member_with_an_open_port_still_serves_some_clients() {
+    for (closed, serves_some) in [(&[443][..], true), (BOTH, false)] {
+        let mut w = World::with_ports(|_| {});
+        w.both_observe(closed, &[]);
+        assert_eq!(w.closure_after_the_limit(), Some(Closure::Unreachable));
+        assert_eq!(w.engine.serves_some(), serves_some);
+    }
+}
+
+#[test]
+fn one_observer_moves_nothing() {
+    // The other observer reaches the port, or sends no probes.
+    for (other, expected) in [(with_closed(&[]), None), (Contact::default(), Some(Closure::Unconfirmed))] {
+        let mut w = World::with_ports(|_| {});
+        w.observes("b", with_closed(BOTH), with_closed(&[]));
+        w.observes("c", other, other);
+        assert_eq!(w.closure_after_the_limit(), expected);
+    }
+}
+
+#[test]
+fn a_witness_observes_but_its_own_port_proves_nothing() {
+    for (closed_at_b, expected) in [(&[][..], Closure::Unreachable), (BOTH, Closure::Unconfirmed)] {
+        let mut w = World::with_ports(|setup| setup.members[2].witness = true);
+        let peer_port =
+            Contact { ports: Ports { open: set(&[7400]), ..Ports::default() }, ..Contact::default() };
+        w.observes("b", with_closed(BOTH), peer_port);
+        w.peer("c", |peer| {
+            peer.contacts = [("a", with_closed(BOTH)), ("b", with_closed(closed_at_b)), ("c", peer_port)]
+                .map(|(who, contact)| (name(who), contact))
+                .into();
+        });
+        assert_eq!(w.closure_after_the_limit(), Some(expected));
+    }
+}
+
+#[test]
+fn a_full_haproxy_and_the_policy_keep_the_clients() {
+    let mut w = World::with_ports(|_| {});
+    w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
+    w.both_observe(BOTH, &[]);
+    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unconfirmed));
+
+    let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Report);
+    w.both_observe(BOTH, &[]);
+    assert_eq!(w.closure_after_the_limit(), Some(Closure::Reported));
+    assert!(!w.engine.fitness().is_unhealthy());
+}
+
+#[test]
+fn a_member_with_the_probes_off_neither_probes_nor_offers_a_port() {
+    let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Off);
+    w.peer("b", |peer| peer.service_ports = vec![([10, 0, 2, 10], 443).into()]);
+    assert!(w.engine.service_ports().is_empty());
+    assert_eq!(w.told(|effect| matches!(effect, Effect::Probe(_))).len(), 0);
+}
+
+#[test]
+fn the_verdict_outlasts_a_restart_of_the_observers() {
+    let mut w = World::with_ports(|_| {});
+    w.both_observe(BOTH, &[]);
+    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unreachable));
+    for observer in ["b", "c"] {
+        w.observes(observer, Contact::default(), with_closed(&[]));
+    }
+    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unreachable));
+    w.observes("b", with_closed(&[]), with_closed(&[]));
+    assert_eq!(w.engine.closed_port(), None);
+}
+
+#[test]
+fn a_port_that_opens_host_by_host_moves_nothing() {
+    let mut w = World::with_ports(|_| {});
+    w.both_observe(BOTH, BOTH);
+    w.run(secs(10));
+    w.both_observe(BOTH, &[]);
+    w.run(secs(2));
+    assert_eq!(w.engine.closed_port(), Some((80, Closure::Unconfirmed)));
+}
+
+#[test]
+fn a_port_that_has_never_answered_elsewhere_is_not_open_there() {
+    let mut w = World::with_ports(|_| {});
+    let only_80 = Contact { ports: Ports { open: set(&[80]), ..Ports::default() }, ..Contact::default() };
+    for (observer, third) in [("b", "c"), ("c", "b")] {
+        w.peer(observer, |peer| {
+            peer.contacts = [(name("a"), with_closed(&[443])), (name(third), only_80)].into();
+            peer.service_ports = BOTH.iter().map(|port| ([10, 0, 2, 10], *port).into()).collect();
+        });
+    }
+    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unconfirmed));
+}
+
+#[test]
+fn a_port_that_answers_only_on_the_other_hosts_is_in_doubt() {
+    let mut w = World::with_ports(|_| {});
+    for observer in ["b", "c"] {
+        w.observes(observer, Contact::default(), with_closed(&[]));
+    }
+    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unconfirmed));
+}

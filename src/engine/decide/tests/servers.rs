@@ -1,0 +1,255 @@
+//! The assignment of two Elastic IPs with zonal routing, unless a test says otherwise. At first b has one, and c the other.
+
+use std::net::Ipv4Addr;
+
+use super::world::*;
+use super::zonal::{dead, zonal};
+use crate::decide::*;
+use vipd_model::route::{Destination, ElasticIp};
+use vipd_model::*;
+
+fn allocations() -> [AllocationId; 2] {
+    ["eipalloc-1", "eipalloc-2"].map(table)
+}
+
+fn private_ips(who: &str) -> [Ipv4Addr; 2] {
+    [11, 12].map(|host| Ipv4Addr::new(10, 0, who.as_bytes()[0], host))
+}
+
+fn reports(w: &mut World, who: &str, change: impl FnOnce(&mut Peer)) {
+    w.reports(who, |peer| {
+        peer.private_ips = allocations().into_iter().zip(private_ips(who)).collect();
+        change(peer);
+    });
+}
+
+/// The member at which EC2 shows each Elastic IP.
+fn servers(w: &World) -> String {
+    let enis = w.cloud.elastic_ips.values().filter_map(|ip| Some(&ip.association.as_ref()?.eni));
+    enis.map(|eni| eni.as_str().trim_start_matches("eni-")).collect()
+}
+
+fn unknown(peer: &mut Peer) {
+    peer.health = Health::Unknown("no verdict".into());
+}
+
+fn group() -> World {
+    group_with(Routing::Zonal)
+}
+
+fn group_with(routing: Routing) -> World {
+    let mut w = World::with(|setup| {
+        zonal(setup);
+        (setup.elastic_ips, setup.tunable.routing) = (allocations().into(), routing);
+    });
+    w.event(Event::PrivateIps(Ok(private_ips("a").into())));
+    let associated = [("b", 0), ("c", 1)].map(|(who, index)| {
+        // With single routing, the leadership would return to a healthy server.
+        reports(&mut w, who, if routing == Routing::Single { unknown } else { |_: &mut Peer| {} });
+        let to = Destination { eni: eni(&format!("eni-{who}")), private_ip: Some(private_ips(who)[index]) };
+        ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, index as u8), association: Some(to) }
+    });
+    w.cloud.set_elastic_ips(&allocations(), allocations().into_iter().zip(associated).collect());
+    w.lead(1);
+    w.settle();
+    assert_eq!(servers(&w), "bc");
+    w
+}
+
+#[test]
+fn a_member_that_lacks_one_elastic_ip_keeps_the_other() {
+    let mut w = group();
+    reports(&mut w, "b", |peer| drop(peer.private_ips.pop_last()));
+    w.run(secs(5));
+    assert_eq!(servers(&w), "bc");
+}
+
+#[test]
+fn an_elastic_ip_leaves_a_server_whose_address_a_foreign_one_has_taken() {
+    let mut w = group();
+    let mut all = w.cloud.elastic_ips.clone();
+    let own = all.get_mut(&allocations()[0]).unwrap();
+    let foreign =
+        ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, 99), association: own.association.take() };
+    all.insert(table("eipalloc-f"), foreign);
+    w.cloud.set_elastic_ips(&allocations(), all);
+    w.run_by(secs(12), ms(50));
+    assert_eq!(servers(&w), "acb");
+}
+
+#[test]
+fn an_elastic_ip_stays_on_another_address_of_its_server() {
+    let mut w = group();
+    let (mut all, lowest) = (w.cloud.elastic_ips.clone(), Ipv4Addr::new(10, 0, b'b', 5));
+    let association = Some(Destination { eni: eni("eni-b"), private_ip: Some(lowest) });
+    all.insert(table("eipalloc-f"), ElasticIp { public_ip: Ipv4Addr::new(203, 0, 113, 99), association });
+    w.cloud.set_elastic_ips(&allocations(), all);
+    w.run_by(secs(12), ms(50));
+    reports(&mut w, "b", |peer| peer.private_ips.extend([(table("eipalloc-1"), lowest)]));
+    w.run_by(secs(12), ms(50));
+    assert_eq!(servers(&w), "bcb");
+}
+
+#[test]
+fn an_unassociated_elastic_ip_leaves_a_server_without_a_known_address() {
+    let mut w = group();
+    reports(&mut w, "b", |peer| peer.private_ips.clear());
+    let mut all = w.cloud.elastic_ips.clone();
+    all.get_mut(&allocations()[0]).unwrap().association = None;
+    w.cloud.set_elastic_ips(&allocations(), all);
+    w.run_by(secs(12), ms(50));
+    assert_eq!(servers(&w), "ac");
+}
+
+#[test]
+fn a_member_without_haproxy_ranks_below_one_that_is_denied() {
+    let mut w = group();
+    w.event(Event::Health(Health::Absent("no socket".into()).into()));
+    reports(&mut w, "c", |peer| {
+        peer.denied = [(Resource::ElasticIp(table("eipalloc-1")), "denied".into())].into()
+    });
+    reports(&mut w, "b", dead);
+    w.run(secs(1));
+    assert_eq!(servers(&w), "cc");
+}
+
+#[test]
+fn a_rebalance_ends_although_a_table_cannot_move() {
+    let mut w = group();
+    w.deny.insert(table("rtb-3"));
+    reports(&mut w, "c", dead);
+    w.run(secs(1));
+    w.request(1, Requested::Rebalance, WhilePaused::Refuse);
+    w.run(secs(2));
+    assert_eq!((servers(&w), &w.answers[..]), ("ba".into(), &[(RequestId(1), Ok(Answer::Kept))][..]));
+    reports(&mut w, "b", dead);
+    w.run(secs(2));
+    reports(&mut w, "b", |_| {});
+    w.run(secs(2));
+    assert_eq!(servers(&w), "aa", "a return would reset the clients again");
+}
+
+#[test]
+fn a_failed_check_behind_a_cut_link_moves_the_elastic_ip_at_once() {
+    for has_failed in [false, true] {
+        let mut w = group();
+        let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
+        let contact = Contact { serves: Some(false), has_failed, ports, ..Contact::default() };
+        reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
+        w.run_with(&[C], ms(400));
+        assert_eq!(servers(&w) != "bc", has_failed);
+    }
+}
+
+#[test]
+fn a_rebalance_ends_although_no_read_confirms_it() {
+    let mut w = group();
+    reports(&mut w, "b", dead);
+    reports(&mut w, "c", dead);
+    w.run(secs(2));
+    reports(&mut w, "c", |_| {});
+    w.hands.look = false;
+    w.request(1, Requested::Rebalance, WhilePaused::Refuse);
+    w.run(secs(3));
+    assert!(servers(&w).contains('c'));
+    reports(&mut w, "c", dead);
+    w.run(secs(4));
+    reports(&mut w, "c", |_| {});
+    w.run(secs(4));
+    assert_eq!(servers(&w), "aa");
+}
+
+#[test]
+fn with_single_routing_a_follower_takes_what_the_owner_cannot_receive() {
+    let mut w = group_with(Routing::Single);
+    w.event(Event::PrivateIps(Err("none is free".into())));
+    reports(&mut w, "b", dead);
+    w.run(secs(2));
+    assert_eq!((servers(&w), w.transfers()), ("cc".into(), vec![]));
+}
+
+#[test]
+fn a_server_without_a_report_is_probed_at_the_local_ports_except_by_a_witness() {
+    for is_witness in [false, true] {
+        let known = group();
+        let mut w = World::restarted_without(&["b"], |setup| {
+            zonal(setup);
+            (setup.elastic_ips, setup.members[0].witness) = (allocations().into(), is_witness);
+        });
+        (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
+        w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
+        w.event(Event::Probed(ProbeView {
+            own_ports: vec![([10, 0, 0, 1], 443).into()],
+            ..ProbeView::default()
+        }));
+        w.run_by(secs(31), ms(500));
+        let first = w.engine.probe_plan().targets.get(&name("b")).map(|(ports, _)| ports[0]);
+        assert_eq!(first, (!is_witness).then(|| (private_ips("b")[0], 443).into()));
+    }
+}
+
+#[test]
+fn a_backend_that_is_down_everywhere_moves_no_elastic_ip() {
+    for (down_on_b, expected) in [(1, "bc"), (2, "ac")] {
+        let mut w = group();
+        let down = ProxiesDown { count: 1, is_total: false, why: "backend app has no server".into() };
+        w.event(Event::Health(Checkup { proxies_down: Some(down), ..Health::Healthy.into() }));
+        let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
+        reports(&mut w, "c", |peer| {
+            peer.proxies_down = Some(1);
+            peer.contacts = [(name("b"), Contact { ports, ..Contact::default() })].into();
+        });
+        reports(&mut w, "b", |peer| {
+            peer.health = Health::Unhealthy("the kernel refuses a VIP".into());
+            (peer.serves_some, peer.proxies_down) = (true, Some(down_on_b));
+        });
+        w.run(secs(5));
+        assert_eq!(servers(&w), expected);
+    }
+}
+
+#[test]
+fn a_detour_reaches_the_only_healthy_member_behind_a_cut() {
+    for hears_b in [true, false] {
+        let mut w = group();
+        // Everything is assigned to c. Its quarantine keeps the owner from handing over.
+        reports(&mut w, "b", dead);
+        reports(&mut w, "c", |peer| peer.quarantined = true);
+        w.unhealthy();
+        w.run(secs(2));
+        assert_eq!((servers(&w), w.transfers()), ("cc".into(), vec![]));
+        reports(&mut w, "b", |peer| peer.reachable = false);
+        reports(&mut w, "c", |peer| {
+            dead(peer);
+            peer.healthy_peers.extend(hears_b.then(|| name("b")));
+        });
+        w.run_with(&[C], ms(5_500));
+        assert_eq!(w.transfers().first(), hears_b.then_some(&C));
+    }
+}
+
+#[test]
+fn an_unreported_server_starts_a_turn_only_if_another_member_hears_it() {
+    for (is_open, is_heard) in [(true, false), (false, false), (true, true)] {
+        let known = group();
+        let mut w = World::restarted_without(&["b"], |setup| {
+            zonal(setup);
+            setup.elastic_ips = allocations().into();
+        });
+        (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
+        let of_b = RouteKey::Elastic { allocation: allocations()[0].clone() };
+        w.ledger.assignment.unconfirmed.insert(of_b.resource(), [name("c")].into());
+        w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
+        w.event(Event::PrivateIps(Ok(private_ips("a").into())));
+        let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
+        let ports = [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open) })].into();
+        w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+        w.run(secs(1));
+        let contact = Contact { serves: is_heard.then_some(true), ..Contact::default() };
+        reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
+        w.lead(2);
+        w.run_with(&[C], secs(8));
+        assert_eq!(servers(&w), if is_open { "bc" } else { "ac" });
+        assert_eq!(w.transfers().first(), is_heard.then_some(&C));
+    }
+}

@@ -1,0 +1,136 @@
+//! What one member is told and does in the three usual moves. The files in `transcripts/` show a change of behaviour in a
+//! diff. `UPDATE_EXPECT=1` writes them anew.
+//!
+//! This member is a. Lines with `<-` are events, and the lines below each are its effects. The time is in milliseconds.
+
+use expect_test::expect_file;
+
+use super::former_owner::{LIMIT, owner, takes_part};
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::Command;
+use vipd_model::*;
+
+pub struct Transcript {
+    start: Time,
+    text: String,
+    /// The entry that the next `Event::Applied` brings.
+    pub entry: String,
+}
+
+impl Transcript {
+    /// Ticks and heartbeats appear only if they have an effect. A permit that only lasts longer is none.
+    pub fn note(&mut self, now: Time, event: &Event, was_open: bool, effects: &[Effect]) {
+        let is_renewal = |effect: &&Effect| was_open && matches!(effect, Effect::Gate(Some(_)));
+        let effects: Vec<String> =
+            effects.iter().filter(|effect| !is_renewal(effect)).map(describe_effect).collect();
+        if effects.is_empty() && matches!(event, Event::Tick | Event::Acknowledged { .. }) {
+            return;
+        }
+        self.text +=
+            &format!("{:5} <- {}\n", now.since(self.start).as_millis(), describe_event(event, &self.entry));
+        self.text.extend(effects.iter().map(|effect| format!("         {effect}\n")));
+    }
+}
+
+fn describe_event(event: &Event, entry: &str) -> String {
+    match event {
+        Event::Raft(view) => format!("{:?} in term {}", view.role, view.term),
+        Event::Acknowledged { .. } => "a heartbeat is acknowledged".to_owned(),
+        Event::Applied { .. } => format!("applied {entry}"),
+        Event::Relay(view) => format!("connections on this host: {}", view.connections.unwrap_or_default().1),
+        Event::Addresses(present) => format!("addresses on the interface: {}", present.len()),
+        Event::Peer(name, report) => format!("{name} reports: {:?}", report.health),
+        Event::RoutesRead { result: Ok(observed), .. } => {
+            let target = |target: &Observed| match target {
+                Observed::Active(Some(eni)) => eni.to_string(),
+                other => format!("{other:?}"),
+            };
+            format!("the routes lead to {}", list(observed.routes.values().map(target)))
+        }
+        Event::Swapped { swap, outcome, .. } => {
+            format!("the swap in {} ends: {}", swap.route.id(), variant(outcome))
+        }
+        other => variant(other),
+    }
+}
+
+fn describe_effect(effect: &Effect) -> String {
+    match effect {
+        Effect::Gate(permit) => format!("{} the gate", if permit.is_some() { "open" } else { "close" }),
+        Effect::Propose(Command::Assign { reasons, .. }) => {
+            format!("propose an assignment: {}", list(reasons.values()))
+        }
+        Effect::Transfer(to) => format!("transfer the leadership to member {}", to.0),
+        Effect::Relay(RelayPlan { directions, directed, .. }) => format!(
+            "relay: new connections to [{}], open ones to [{}], directing [{}]",
+            list(&directions.new),
+            list(&directions.holders),
+            list(directed.iter().map(|(host, _)| host))
+        ),
+        Effect::Propose(command) => format!("propose {command}"),
+        Effect::Swap(swap, _) => format!("point {} at {}", swap.route.id(), swap.eni),
+        Effect::Answer(_, answer) => format!("answer {answer:?}"),
+        Effect::Report(notice) => format!("log {}", variant(notice)),
+        other => variant(other),
+    }
+}
+
+fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
+}
+
+/// The name of an enum's variant.
+fn variant(value: &impl std::fmt::Debug) -> String {
+    format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
+}
+
+fn transcript_of(mut w: World, story: impl FnOnce(&mut World)) -> String {
+    w.transcript = Some(Transcript { start: w.now, text: String::new(), entry: String::new() });
+    story(&mut w);
+    w.transcript.expect("it was begun").text
+}
+
+#[test]
+fn a_failover_is_as_recorded() {
+    let mut w = World::with(|setup| setup.relay_limit = LIMIT);
+    w.peer("b", takes_part);
+    w.peer("c", takes_part);
+    w.finds(|view| view.connections = None);
+    w.claimed_long_ago_by("b", 1);
+    w.moved(true);
+    w.follow(1, Some(B));
+    let transcript = transcript_of(w, |w| {
+        w.event(Event::LeaderDied { term: Term(1) });
+        w.lead(2);
+        w.run(ms(50));
+    });
+    expect_file!["transcripts/failover.txt"].assert_eq(&transcript);
+}
+
+#[test]
+fn a_handover_is_as_recorded() {
+    let transcript = transcript_of(owner(), |w| {
+        w.ask(1, Some("b"), TransferMode::Do);
+        w.run(ms(10));
+        w.follow(3, Some(B));
+        w.claimed_by("b", 3, &[]);
+        w.run(ms(100));
+        w.routes_lead_to("eni-b");
+        w.moved(true);
+        w.counts(5);
+        w.run(secs(2));
+        w.counts(0);
+        w.run(ms(10));
+    });
+    expect_file!["transcripts/handover.txt"].assert_eq(&transcript);
+}
+
+#[test]
+fn a_reassignment_is_as_recorded() {
+    let transcript = transcript_of(World::in_zones(), |w| {
+        w.reports("b", |report| report.health = Health::Unhealthy("dead".into()));
+        w.run(ms(700));
+    });
+    expect_file!["transcripts/reassignment.txt"].assert_eq(&transcript);
+}

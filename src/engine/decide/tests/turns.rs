@@ -1,0 +1,643 @@
+//! Routes that lead to nobody who serves: the retry without a read, and the turns of the other members.
+
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::{Cause, Command};
+use vipd_model::route::{CloudError, Outcome};
+use vipd_model::*;
+
+fn unavailable() -> CloudError {
+    CloudError::Other { action: "ReplaceRoute", code: "Unavailable".into(), message: "try again".into() }
+}
+
+fn throttled_read() -> CloudError {
+    CloudError::Throttled { action: "DescribeRouteTables" }
+}
+
+/// b has died. This member has claimed the VIP, and c is healthy.
+fn after_failover() -> World {
+    let mut w = World::failed_over();
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    w
+}
+
+/// Time runs, and EC2 refuses every swap in these tables. Stops at the first transfer.
+fn refuse_swaps(w: &mut World, tables: &[&str], by: std::time::Duration) {
+    let (end, transfers) = (w.now + by, w.transfers().len());
+    w.hands.swap = false;
+    while w.now < end && w.transfers().len() == transfers {
+        for (swap, permit) in std::mem::take(&mut w.air) {
+            let is_refused = tables.contains(&swap.route.id());
+            w.finish_one(swap, permit, if is_refused { Outcome::Refused(unavailable()) } else { done() });
+        }
+        w.run_by(ms(100), ms(100));
+    }
+}
+
+const ALL_TABLES: &[&str] = &["rtb-1", "rtb-2"];
+
+/// c takes its turn, moves no route, and gives the VIP back.
+fn c_fails_its_turn(w: &mut World) {
+    c_hands_its_turn_to(w, "a");
+}
+
+/// c takes its turn, moves no route, and hands over. a wins the election, whoever the target is.
+fn c_hands_its_turn_to(w: &mut World, target: &str) {
+    let term = w.view.term.0 + 1;
+    w.follow(term, Some(C));
+    w.claimed_by("c", term, &[]);
+    let reason = Cause::Unserved.words(&name("c"), "refused");
+    let handover = Command::Handover {
+        from: name("c"),
+        to: name(target),
+        term: Term(term),
+        reason,
+        cause: None,
+        at: w.wall(),
+    };
+    w.apply(Term(term), &handover);
+    w.lead(term + 1);
+}
+
+/// How many seconds each of this member's turns lasts, while EC2 refuses these tables to everybody.
+fn turn_lengths(tables: &[&str], turns: usize) -> Vec<u64> {
+    let mut w = after_failover();
+    let turn = |_| {
+        let began = w.now;
+        refuse_swaps(&mut w, tables, secs(2_000));
+        let lasted = w.now.since(began).as_secs();
+        w.forget();
+        c_fails_its_turn(&mut w);
+        lasted
+    };
+    (0..turns).map(turn).collect()
+}
+
+#[test]
+fn a_failed_swap_is_repeated_without_a_read() {
+    for outcome in
+        [Outcome::Refused(unavailable()), Outcome::Unknown(timeout()), Outcome::Fenced(Fenced::LeaseOver)]
+    {
+        let mut w = after_failover();
+        w.finish(&outcome);
+        w.looks_fail(ms(1_100), &throttled_read());
+        assert!(w.cloud.routes.values().all(|to| *to == at("eni-a")), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_first_claim_swaps_although_no_read_succeeds() {
+    let mut w = World::new();
+    w.lead(1);
+    w.looks_fail(ms(1_100), &throttled_read());
+    assert!(w.cloud.routes.values().all(|to| *to == at("eni-a")));
+}
+
+#[test]
+fn a_reelected_owner_finishes_its_move_although_no_read_succeeds() {
+    let mut w = after_failover();
+    w.air.clear();
+    w.lead(3);
+    w.looks_fail(ms(1_100), &throttled_read());
+    assert!(w.cloud.routes.values().all(|to| *to == at("eni-a")));
+}
+
+#[test]
+fn an_old_read_does_not_outweigh_a_refused_swap() {
+    let mut w = World::steady();
+    w.there_and_back("b");
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    // Reads still show the routes from before the move to b.
+    w.routes_lead_to("eni-a");
+    refuse_swaps(&mut w, ALL_TABLES, secs(12));
+    assert!(w.ledger.is_out_of_sync(), "b would give up its address");
+    assert!(w.engine.route_error(&route("rtb-1")).is_some());
+    w.hands.swap = true;
+    w.until(|w| !w.ledger.is_out_of_sync());
+}
+
+#[test]
+fn an_owner_that_ec2_refuses_gives_way_after_five_seconds() {
+    for reads_work in [true, false] {
+        let mut w = after_failover();
+        let claimed = w.now;
+        w.hands.look = reads_work;
+        refuse_swaps(&mut w, ALL_TABLES, secs(60));
+        assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+        assert_eq!(w.now.since(claimed).as_secs(), 5);
+        let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
+        assert!(reason.contains("rtb-1") && reason.contains("Unavailable"), "{reason}");
+    }
+}
+
+#[test]
+fn slow_disks_lengthen_a_turn_unless_a_majority_is_fast() {
+    let slow = Some(DiskProblem::Slow(ms(500)));
+    for (disk_of_b, seconds) in [(None, 5), (slow, 8)] {
+        let mut w = after_failover();
+        let claimed = w.now;
+        w.peer("b", |p| (p.health, p.disk) = (Health::Unhealthy("down".into()), disk_of_b));
+        w.peer("c", |p| (p.applied, p.disk) = (u64::MAX, slow));
+        refuse_swaps(&mut w, ALL_TABLES, secs(60));
+        assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![C], seconds));
+    }
+}
+
+#[test]
+fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
+    let mut w = after_failover();
+    w.hands.fresh = false;
+    w.run(ms(14_900));
+    assert!(w.transfers().is_empty());
+    w.run(ms(300));
+    assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+}
+
+#[test]
+fn a_read_that_may_have_lagged_starts_no_turn_until_somebody_reads_again() {
+    let blind = || {
+        let mut w = after_failover();
+        w.hands.fresh = false;
+        w.run(secs(10));
+        w.looks_fail(secs(40), &throttled_read());
+        assert_eq!(w.transfers(), []);
+        w
+    };
+    let mut w = blind();
+    w.run(secs(2));
+    assert_eq!(w.transfers().first(), Some(&C), "after its own read");
+    let mut w = blind();
+    let read = w.now;
+    w.peer("c", |p| {
+        (p.reached, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni("eni-b")))].into())
+    });
+    w.looks_fail(ms(100), &throttled_read());
+    assert_eq!(w.transfers().first(), Some(&C), "after a follower's read");
+}
+
+#[test]
+fn failing_repeats_do_not_outdate_the_read_of_a_follower() {
+    for outcome in [Outcome::Refused(unavailable()), Outcome::Unknown(unavailable())] {
+        let mut w = after_failover();
+        w.hands.fresh = false;
+        w.run(secs(2));
+        w.hands.swap = false;
+        let mut repeats = 0;
+        for _ in 0..40 {
+            w.looks_fail(secs(1), &throttled_read());
+            repeats += w.air.len();
+            w.finish(&outcome);
+        }
+        assert!(repeats > 4 && w.transfers().is_empty(), "{repeats} repeats");
+        let (read, wrong) = (Some(w.now), [(route("rtb-2"), Some(eni("eni-b")))].into());
+        w.peer("c", |p| (p.applied, p.reached, p.wrong_routes) = (u64::MAX, read, wrong));
+        w.looks_fail(ms(100), &throttled_read());
+        assert_eq!(w.transfers().first(), Some(&C));
+    }
+}
+
+#[test]
+fn reads_that_cannot_have_lagged_still_count_when_reads_fail() {
+    let mut w = after_failover();
+    w.hands.fresh = false;
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    w.run(secs(20));
+    w.looks_fail(secs(2), &throttled_read());
+    assert_eq!(w.transfers(), []);
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.looks_fail(secs(16), &throttled_read());
+    assert_eq!(w.transfers().first(), Some(&C));
+}
+
+#[test]
+fn a_follower_reports_wrong_routes_while_its_read_is_current() {
+    let outdate: [fn(&mut World); 2] =
+        [|w| drop(w.claimed_by("c", 2, &[])), |w| w.looks_fail(secs(21), &throttled_read())];
+    for outdate in outdate {
+        let mut w = World::new();
+        w.claimed_by("b", 1, &[]);
+        w.peer("b", |p| p.eni = Some(eni("eni-b")));
+        w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
+        w.run(secs(21));
+        assert_eq!(w.engine.wrong_routes().collect::<Vec<_>>(), [(&route("rtb-2"), &Some(eni("eni-c")))]);
+        outdate(&mut w);
+        assert_eq!(w.engine.wrong_routes().count(), 0);
+    }
+}
+
+/// c reports that rtb-2 leads to `target`, by a read that ended at `read`. Returns whether c gets a turn while the
+/// owner's reads fail.
+fn believes_c(w: &mut World, target: &str, read: Time) -> bool {
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    w.peer("c", |p| (p.reached, p.wrong_routes) = (Some(read), [(route("rtb-2"), Some(eni(target)))].into()));
+    w.looks_fail(secs(16), &throttled_read());
+    !w.transfers().is_empty()
+}
+
+#[test]
+fn an_owner_that_cannot_read_gives_a_turn_for_a_route_that_a_follower_sees_stranded() {
+    // A member with an outdated ledger reports the routes that lead to the owner.
+    for (target, leaves) in [("eni-foreign", true), ("eni-b", false), ("eni-a", false)] {
+        let mut w = World::steady();
+        let now = w.now;
+        assert_eq!(believes_c(&mut w, target, now), leaves, "{target}");
+    }
+}
+
+#[test]
+fn an_owner_that_can_read_ignores_the_reads_of_followers() {
+    let mut w = World::steady();
+    w.hands.look = false;
+    let reached = Some(w.now);
+    w.peer("c", |p| (p.reached, p.wrong_routes) = (reached, [(route("rtb-2"), None)].into()));
+    w.run(secs(9));
+    assert!(w.transfers().is_empty());
+}
+
+#[test]
+fn a_followers_read_is_ignored_if_the_owner_has_a_newer_one() {
+    let mut w = World::steady();
+    let read = w.now;
+    w.run(secs(11));
+    assert!(!believes_c(&mut w, "eni-foreign", read));
+}
+
+#[test]
+fn a_followers_read_is_ignored_if_it_may_lag_behind_the_claim() {
+    let mut w = World::steady();
+    w.lead(3);
+    w.run(secs(3));
+    let now = w.now;
+    assert!(!believes_c(&mut w, "eni-foreign", now));
+}
+
+#[test]
+fn nobody_gets_a_turn_while_the_former_owner_serves() {
+    for reads_work in [true, false] {
+        let mut w = World::steady();
+        w.there_and_back("b");
+        w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+        w.hands.look = reads_work;
+        refuse_swaps(&mut w, ALL_TABLES, secs(60));
+        assert!(w.transfers().is_empty(), "reads work: {reads_work}");
+        w.peer("b", |p| p.reachable = false);
+        refuse_swaps(&mut w, ALL_TABLES, secs(6));
+        assert_eq!(w.transfers(), [C]);
+    }
+}
+
+#[test]
+fn a_member_that_fails_its_turn_waits_twice_as_long_each_time() {
+    assert_eq!(turn_lengths(ALL_TABLES, 5), [5, 10, 20, 40, 80]);
+}
+
+#[test]
+fn turns_are_rare_while_some_clients_are_served() {
+    assert_eq!(turn_lengths(&["rtb-2"], 2), [5, 600]);
+}
+
+#[test]
+fn a_member_that_missed_one_handover_gets_its_turn_soon() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    let reason = Cause::Health.words(&name("b"), "no answer");
+    let missed = Command::Handover {
+        from: name("b"),
+        to: name("c"),
+        term: Term(1),
+        reason,
+        cause: None,
+        at: w.wall(),
+    };
+    w.apply(Term(1), &missed);
+    w.lead(2);
+    w.acknowledge();
+    w.apply_all();
+    w.put_addresses();
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    refuse_swaps(&mut w, &["rtb-2"], secs(9));
+    assert!(w.transfers().is_empty());
+    refuse_swaps(&mut w, &["rtb-2"], secs(2));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn missed_handovers_alone_get_the_short_backoff() {
+    let mut w = after_failover();
+    w.peer("c", |p| p.applied = u64::MAX);
+    for wait in [5, 10, 20, 40] {
+        let began = w.now;
+        refuse_swaps(&mut w, &["rtb-2"], secs(60));
+        assert_eq!((w.transfers(), w.now.since(began).as_secs()), (vec![C], wait));
+        // c does not win the election, and a is elected again.
+        w.forget();
+        w.lead(w.view.term.0 + 2);
+    }
+}
+
+#[test]
+fn a_reelected_owner_remembers_missed_turns_while_a_route_is_wrong() {
+    let mut w = World::steady();
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+    refuse_swaps(&mut w, &["rtb-2"], secs(20));
+    for wait in [10, 20] {
+        // c does not win the election, and a is elected again.
+        w.forget();
+        w.lead(w.view.term.0 + 2);
+        let began = w.now;
+        refuse_swaps(&mut w, &["rtb-2"], secs(60));
+        assert_eq!((w.transfers(), w.now.since(began).as_secs()), (vec![C], wait));
+    }
+}
+
+#[test]
+fn a_missed_handover_does_not_lengthen_the_long_backoff() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, &["rtb-2"], secs(6));
+    w.lead(w.view.term.0 + 2);
+    refuse_swaps(&mut w, &["rtb-2"], secs(11));
+    c_fails_its_turn(&mut w);
+    let began = w.now;
+    refuse_swaps(&mut w, &["rtb-2"], secs(610));
+    assert_eq!(w.now.since(began).as_secs(), 600);
+}
+
+#[test]
+fn a_turn_is_free_if_the_working_routes_lead_to_its_target() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, ALL_TABLES, secs(6));
+    w.cloud.routes.insert(route("rtb-1"), at("eni-c"));
+    w.peer("c", |p| (p.applied, p.eni, p.has_addresses) = (u64::MAX, Some(eni("eni-c")), true));
+    c_fails_its_turn(&mut w);
+    let began = w.now;
+    refuse_swaps(&mut w, ALL_TABLES, secs(60));
+    assert_eq!(w.now.since(began).as_secs(), 10);
+}
+
+#[test]
+fn claims_that_are_applied_together_show_no_missed_handover() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.hand_over("b", "c", 1);
+    let claim = Command::Claim { member: name("c"), term: Term(2), at: w.wall(), routes: [].into() };
+    w.index += 1;
+    w.ledger.apply(w.index, 2, &claim);
+    w.claimed_by("b", 3, &[]);
+    w.peer("b", |p| (p.reachable, p.eni) = (false, Some(eni("eni-b"))));
+    w.peer("c", |p| p.applied = u64::MAX);
+    w.lead(4);
+    refuse_swaps(&mut w, ALL_TABLES, secs(6));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn a_member_that_has_failed_its_turn_does_not_take_a_missed_one() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, &["rtb-2"], secs(6));
+    w.peer("c", |p| (p.applied, p.has_addresses) = (u64::MAX, true));
+    w.forget();
+    c_hands_its_turn_to(&mut w, "b");
+    w.acknowledge_by(C);
+    assert_eq!((w.claims(), w.transfers()), (0, vec![C]));
+}
+
+#[test]
+fn failed_turns_are_forgotten_once_clients_are_served() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, &["rtb-2"], secs(6));
+    c_fails_its_turn(&mut w);
+    refuse_swaps(&mut w, &[], secs(20));
+    w.forget();
+    w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+    refuse_swaps(&mut w, &["rtb-2"], secs(20));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn an_owner_whose_haproxy_never_started_leaves_for_a_member_that_has_one() {
+    let absent = || Health::Absent("no such file".into());
+    let unreadable = || Health::Unknown("permission denied".into());
+    let cases = [
+        (absent(), Health::Healthy, true),
+        (absent(), absent(), false),
+        (absent(), unreadable(), false),
+        (unreadable(), Health::Healthy, false),
+    ];
+    for (ours, theirs, leaves) in cases {
+        let mut w = World::steady();
+        for other in ["b", "c"] {
+            w.peer(other, |p| p.health = theirs.clone());
+        }
+        w.event(Event::Health(ours.clone().into()));
+        w.run(ms(4_900));
+        assert!(w.transfers().is_empty(), "HAProxy may start a moment after vipd");
+        w.run(ms(200));
+        assert_eq!(w.transfers().first(), leaves.then_some(&B), "{ours:?}, {theirs:?}");
+    }
+}
+
+#[test]
+fn an_owner_without_a_target_passes_the_leadership_to_a_voter_that_hears_one() {
+    for hears_b in [true, false] {
+        let mut w = World::steady_with(|s| s.members[2].witness = true);
+        w.peer("b", |p| p.reachable = false);
+        w.peer("c", |p| p.healthy_peers.extend(hears_b.then(|| name("b"))));
+        w.unhealthy();
+        w.run(ms(5_100));
+        assert_eq!(w.transfers().first(), hears_b.then_some(&C));
+    }
+}
+
+#[test]
+fn a_witness_passes_the_leadership_on_and_not_back() {
+    let mut w = World::with(|s| s.members[0].witness = true);
+    w.claimed_by("b", 1, &[]);
+    w.hand_over("b", "a", 1);
+    w.lead(2);
+    assert_eq!(w.transfers(), [C], "b has the higher priority");
+}
+
+#[test]
+fn a_pause_does_not_hold_a_failover_that_is_half_done() {
+    for tables in [ALL_TABLES, &["rtb-2"]] {
+        let mut w = after_failover();
+        w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+        refuse_swaps(&mut w, tables, secs(6));
+        assert_eq!(w.transfers(), [C], "{tables:?}");
+    }
+}
+
+#[test]
+fn a_paused_owner_without_ec2_soon_returns_its_turn_to_a_member_with_it() {
+    for has_ec2 in [true, false] {
+        let mut w = after_failover();
+        w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+        refuse_swaps(&mut w, &["rtb-2"], secs(6));
+        w.forget();
+        c_fails_its_turn(&mut w);
+        refuse_swaps(&mut w, &["rtb-2"], secs(1));
+        w.looks_fail(secs(4), &unreachable());
+        let reached = has_ec2.then_some(w.now);
+        w.peer("c", |p| (p.applied, p.reached) = (u64::MAX, reached));
+        w.hands.look = false;
+        refuse_swaps(&mut w, &["rtb-2"], secs(7));
+        assert_eq!(w.transfers().first(), has_ec2.then_some(&C));
+    }
+}
+
+#[test]
+fn a_pause_holds_an_owner_to_which_the_routes_lead() {
+    let mut w = World::steady();
+    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    w.unhealthy();
+    w.run(secs(60));
+    assert!(w.transfers().is_empty());
+}
+
+#[test]
+fn an_owner_without_a_lease_counts_no_repair() {
+    let mut w = World::steady();
+    w.hands.acknowledge = false;
+    w.routes_lead_to("eni-b");
+    w.run(ms(300));
+    w.forget();
+    w.run(secs(30));
+    assert!(!w.told(is_look).is_empty());
+    assert_eq!((w.engine.repairs(), w.told(|e| matches!(e, Effect::Propose(_))).len()), (0, 0));
+}
+
+#[test]
+fn a_member_takes_its_turn_although_others_look_better() {
+    for (cause, takes_it) in [(Cause::Unserved, true), (Cause::Stop, false)] {
+        let mut w = World::with(|s| s.vips.push("fd00:77::10/128".parse().expect("a vip")));
+        w.event(Event::AddressesBlocked(Some("IPv6 is off".into())));
+        w.claimed_by("b", 1, &[]);
+        let reason = cause.words(&name("b"), "refused");
+        w.apply(
+            Term(1),
+            &Command::Handover {
+                from: name("b"),
+                to: name("a"),
+                term: Term(1),
+                reason,
+                cause: None,
+                at: w.wall(),
+            },
+        );
+        w.lead(2);
+        assert_eq!((w.claims(), w.transfers()), if takes_it { (1, vec![]) } else { (0, vec![C]) });
+    }
+}
+
+#[test]
+fn a_leader_reads_the_whole_log_before_it_chooses_the_next_owner() {
+    let mut w = World::with(|s| s.members[0].witness = true);
+    w.claimed_by("b", 1, &[]);
+    w.view.last_index = w.index + 1;
+    w.lead(2);
+    assert!(w.transfers().is_empty());
+    w.hand_over("b", "a", 1);
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn a_long_move_is_not_given_up_for_one_failed_swap() {
+    let tables = (1..=100).map(|n| table(&format!("rtb-{n}"))).collect();
+    let mut w = World::failed_over_with(|s| s.tunable.tables = tables);
+    let (swap, permit) = w.air.remove(0);
+    w.finish_one(swap, permit, Outcome::Refused(unavailable()));
+    w.run_by(secs(15), ms(100));
+    assert!(w.transfers().is_empty() && !w.ledger.is_out_of_sync());
+}
+
+#[test]
+fn each_stranded_route_has_its_own_five_seconds() {
+    let mut w = after_failover();
+    w.deny.insert(table("rtb-1"));
+    w.run(secs(60));
+    w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+    w.hands.swap = false;
+    w.until(|w| w.air.iter().any(|(swap, _)| swap.route == route("rtb-2")));
+    let at = w.air.iter().position(|(swap, _)| swap.route == route("rtb-2")).expect("a swap");
+    let (swap, permit) = w.air.remove(at);
+    w.finish_one(swap, permit, Outcome::Refused(unavailable()));
+    w.hands.swap = true;
+    w.run(secs(10));
+    assert!(w.transfers().is_empty());
+}
+
+#[test]
+fn a_detour_does_not_lead_back_to_a_member_that_has_just_made_one() {
+    let mut w = after_failover();
+    w.peer("c", |p| (p.health, p.healthy_peers) = (Health::Unhealthy("down".into()), [name("b")].into()));
+    w.unhealthy();
+    let began = w.now;
+    for due in [5, 15, 35] {
+        w.forget();
+        refuse_swaps(&mut w, &[], secs(60));
+        assert_eq!((w.transfers(), w.cause(), w.now.since(began).as_secs()), (vec![C], Cause::Unserved, due));
+        c_fails_its_turn(&mut w);
+    }
+}
+
+#[test]
+fn a_member_that_a_route_leads_to_gets_a_turn_and_waits_if_it_does_not_take_it() {
+    let mut w = after_failover();
+    w.deny.insert(table("rtb-1"));
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), false));
+    w.peer("c", |p| p.reachable = false);
+    // The first wait is `policy.min_hold_s`.
+    for wait in [10, 10, 20, 40] {
+        let began = w.now;
+        while w.transfers().is_empty() && w.now.since(began) < secs(60) {
+            w.run_by(ms(100), ms(100));
+        }
+        assert_eq!((w.transfers(), w.cause()), (vec![B], Cause::Unserved));
+        assert_eq!(w.now.since(began).as_secs(), wait);
+        w.forget();
+        w.lead(w.view.term.0 + 2);
+    }
+}
+
+#[test]
+fn an_old_read_is_distrusted_whatever_the_wall_clocks_say() {
+    let mut w = World::new();
+    w.claimed_at("b", 1, &[], WallMs(0));
+    w.routes_lead_to("eni-a");
+    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), true));
+    w.lead(2);
+    refuse_swaps(&mut w, ALL_TABLES, secs(4));
+    assert!(w.claims() == 1 && w.ledger.is_out_of_sync());
+}
+
+/// b has just lost the VIP and reports again, and c is down. `policy.min_hold_s` is five minutes.
+fn with_long_hold(report_of_b: impl FnOnce(&mut Peer)) -> World {
+    let mut w = World::failed_over_with(|s| s.tunable.min_hold = secs(300));
+    w.peer("c", |p| p.reachable = false);
+    w.peer("b", report_of_b);
+    w
+}
+
+#[test]
+fn a_long_hold_delays_a_turn_by_ten_seconds_at_most() {
+    let mut w = with_long_hold(|p| p.applied = u64::MAX);
+    w.cloud.routes.insert(route("rtb-2"), at("eni-c"));
+    let claimed = w.now;
+    refuse_swaps(&mut w, &["rtb-2"], secs(60));
+    assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 10));
+}
+
+#[test]
+fn a_long_hold_delays_a_detour_by_ten_seconds_at_most() {
+    let mut w = with_long_hold(|p| {
+        (p.health, p.healthy_peers) = (Health::Unhealthy("down".into()), [name("c")].into())
+    });
+    w.unhealthy();
+    let claimed = w.now;
+    refuse_swaps(&mut w, &[], secs(60));
+    assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 10));
+}

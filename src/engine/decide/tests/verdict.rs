@@ -1,0 +1,46 @@
+//! What `status` says about a member, from the table of members.
+
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::Command;
+use vipd_model::*;
+
+#[test]
+fn a_verdict_follows_the_report() {
+    type Change = fn(&mut Peer);
+    let cases: [(Change, Verdict); 11] = [
+        (|_| {}, Verdict::Served),
+        (|p| p.closure = Some(Closure::Vetoed), Verdict::Served),
+        (|p| p.closure = Some(Closure::Unconfirmed), Verdict::PortInDoubt),
+        (|p| p.closure = Some(Closure::Reported), Verdict::PortClosed),
+        (|p| p.health = Health::Unhealthy("down".into()), Verdict::Unhealthy),
+        (|p| p.health = Health::Absent("no socket".into()), Verdict::NoSocket),
+        (|p| p.health = Health::Unknown("no access".into()), Verdict::Unknown),
+        (|p| p.has_addresses = false, Verdict::NoAddress),
+        (|p| p.are_all_proxies_down = true, Verdict::ProxiesDown),
+        (|p| p.ineligible = Some("no interface".into()), Verdict::Ineligible),
+        (|p| p.reachable = false, Verdict::Silent),
+    ];
+    let mut w = World::steady();
+    for (change, expected) in cases {
+        w.peer("b", |p| {
+            p.has_addresses = true;
+            change(p);
+        });
+        let members = w.engine.members();
+        let b = members.named("b").expect("a member");
+        assert_eq!(members.verdict(b, route("rtb-1").vip()), expected);
+    }
+}
+
+#[test]
+fn a_drained_member_is_needed_only_if_no_other_one_reaches_ec2() {
+    let mut w = World::steady();
+    w.apply(Term(2), &Command::Drain { member: name("c") });
+    w.peer("b", |p| p.reachable = false);
+    assert_eq!(w.engine.members().drained_caller(), None, "the owner reaches EC2");
+    w.looks_fail(secs(15), &unreachable());
+    assert_eq!(w.engine.members().drained_caller(), Some(&name("c")));
+    w.peer("b", |_| {});
+    assert_eq!(w.engine.members().drained_caller(), None, "b reaches EC2");
+}

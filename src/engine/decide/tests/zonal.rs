@@ -1,0 +1,844 @@
+//! An owner with zonal routing. Member a runs in zone za with rtb-1, b in zb with rtb-2, and c in zc with rtb-3.
+
+use super::host_notices::notice;
+use super::reload::as_it_is;
+use super::world::*;
+use crate::decide::*;
+use crate::ledger::{Cause, Command};
+use vipd_model::route::CloudError;
+use vipd_model::*;
+
+pub(super) fn zonal(setup: &mut Setup) {
+    setup.tunable.routing = Routing::Zonal;
+    setup.tunable.tables = ["rtb-1", "rtb-2", "rtb-3"].map(table).to_vec();
+    setup.tunable.table_zones =
+        setup.tunable.tables.iter().cloned().zip(["za", "zb", "zc"].map(|zone| Some(name(zone)))).collect();
+    setup.members.iter_mut().for_each(|member| member.zone = Some(format!("z{}", member.name)));
+}
+
+impl World {
+    /// `who` reports that it serves, apart from `change`.
+    pub fn reports(&mut self, who: &str, change: impl FnOnce(&mut Peer)) {
+        let applied = self.index;
+        self.peer(who, |peer| {
+            (peer.eni, peer.routing) = (Some(eni(&format!("eni-{who}"))), Some(Routing::Zonal));
+            (peer.has_addresses, peer.applied) = (true, applied);
+            change(peer);
+        });
+    }
+
+    pub fn zonal_with(change: impl FnOnce(&mut Setup)) -> Self {
+        let mut w = Self::with(|setup| {
+            zonal(setup);
+            change(setup);
+        });
+        ["b", "c"].into_iter().for_each(|who| w.reports(who, |_| {}));
+        w
+    }
+
+    pub fn in_zones() -> Self {
+        let mut w = Self::zonal_with(|_| {});
+        w.lead(1);
+        w.settle();
+        assert_eq!(w.targets(), "abc");
+        w.forget();
+        w
+    }
+
+    /// The member behind each table's route.
+    pub fn targets(&self) -> String {
+        let behind =
+            |target: &Observed| ["a", "b", "c"].into_iter().find(|who| *target == at(&format!("eni-{who}")));
+        self.cloud.routes.values().map(|target| behind(target).unwrap_or("-")).collect()
+    }
+
+    fn swaps(&self) -> Vec<String> {
+        let effects: Vec<Effect> = self.past.iter().map(|(_, effect)| effect.clone()).collect();
+        swapped(&effects).into_iter().map(str::to_owned).collect()
+    }
+
+    /// Reloads the configuration with these tables. Reads show no others from now on.
+    fn manage(&mut self, tables: &[&str]) {
+        self.cloud.tables = tables.iter().map(|id| table(id)).collect();
+        self.event(Event::Configured(Tunable { tables: self.cloud.tables.clone(), ..as_it_is(self) }));
+    }
+
+    /// Stops managing rtb-2, and returns the target of its route.
+    fn drop_second_table(&mut self) -> Observed {
+        let target = self.cloud.routes.remove(&route("rtb-2")).expect("a route");
+        self.manage(&["rtb-1", "rtb-3"]);
+        self.run(secs(1));
+        assert_eq!(self.ledger.assignment.servers.len(), 2);
+        self.forget();
+        target
+    }
+
+    /// Time runs, and only `followers` acknowledge.
+    pub fn run_with(&mut self, followers: &[Incarnation], by: std::time::Duration) {
+        self.hands.acknowledge = false;
+        for _ in 0..by.as_millis() / 10 {
+            followers.iter().for_each(|id| drop(self.acknowledge_by(*id)));
+            self.run(ms(10));
+        }
+        self.hands.acknowledge = true;
+    }
+}
+
+pub(super) fn dead(peer: &mut Peer) {
+    peer.health = Health::Unhealthy("dead".into());
+}
+
+#[test]
+fn a_new_group_writes_only_the_routes_that_are_wrong() {
+    let mut w = World::zonal_with(|_| {});
+    w.lead(1);
+    w.run(secs(2));
+    let mut swaps = w.swaps();
+    swaps.sort();
+    assert_eq!((w.targets(), swaps), ("abc".into(), vec!["rtb-1".into(), "rtb-3".into()]));
+    assert!(w.ledger.is_in_sync() && w.ledger.assignment.unconfirmed.is_empty());
+}
+
+#[test]
+fn the_owner_replaces_its_directions_of_single_routing() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    w.lead(1);
+    w.run(secs(3));
+    let plans = w
+        .past
+        .iter()
+        .filter_map(|(_, effect)| if let Effect::Relay(plan) = effect { Some(plan) } else { None });
+    let directed: Vec<_> = plans.map(|plan| plan.directed.first()).collect();
+    let (_, newest) = directed.iter().flatten().next_back().expect("directions");
+    assert!(newest.new.is_none() && !newest.holders.is_empty(), "{newest:?}");
+    assert_eq!(directed.last(), Some(&None), "each member directs its own kernel again");
+}
+
+#[test]
+fn a_new_owner_replaces_the_directions_of_a_host_without_a_table() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    w.lead(1);
+    w.settle();
+    w.reports("b", dead);
+    w.run(secs(1));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    w.finds(|_| {});
+    let directed = |w: &World| Vec::from_iter(w.plan().directed.into_iter().map(|(host, _)| host));
+    assert_eq!(directed(&w), []);
+    w.lead(2);
+    w.run(ms(200));
+    assert_eq!(directed(&w), [name("b")]);
+    assert_eq!(w.plan().released, ["a", "c"].map(name));
+    w.run(secs(1));
+    assert_eq!(directed(&w), []);
+    assert_eq!(w.plan().released, ["a", "b", "c"].map(name));
+}
+
+#[test]
+fn the_owner_releases_no_host_whose_vipd_it_does_not_hear() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    w.lead(1);
+    w.settle();
+    w.finds(|_| {});
+    assert_eq!(w.plan().released, ["a", "b", "c"].map(name));
+    let heard = Contact { serves: Some(true), ..Contact::default() };
+    w.reports("b", |peer| {
+        super::former_owner::takes_part(peer);
+        peer.contacts = [(name("c"), heard)].into();
+    });
+    w.reports("c", |peer| {
+        super::former_owner::takes_part(peer);
+        peer.reachable = false;
+    });
+    assert_eq!((w.plan().directed, w.plan().released), (vec![], vec![name("a"), name("b")]));
+}
+
+#[test]
+fn the_leader_asks_about_a_server_before_its_report_expires() {
+    let mut w = World::in_zones();
+    let heard = w.now;
+    w.hands.report = false;
+    w.reports("c", |peer| peer.heard = heard);
+    let is_missed = |w: &World| w.engine.contacts().get(&name("c")).is_some_and(|contact| contact.is_missed);
+    w.run(ms(1_900));
+    assert!(!is_missed(&w));
+    w.run(ms(200));
+    assert!(is_missed(&w), "although c acknowledges every append");
+    let answer = Contact { serves: Some(true), ..Contact::default() };
+    w.reports("b", |peer| peer.contacts = [(name("c"), answer)].into());
+    w.reports("c", |peer| (peer.heard, peer.reachable) = (heard, false));
+    w.run(secs(5));
+    assert_eq!(w.targets(), "abc");
+}
+
+#[test]
+fn zonal_routing_waits_for_an_older_member_and_for_every_file() {
+    for too_old in [Release::too_old("0.2.0"), None] {
+        let mut w = World::zonal_with(|_| {});
+        w.reports("c", |peer| (peer.too_old, peer.routing) = (too_old, Some(Routing::Single)));
+        w.lead(1);
+        w.run(secs(8));
+        assert_eq!((w.targets(), w.ledger.all_upgraded), ("aaa".into(), too_old.is_none()));
+        assert_eq!(w.engine.upgrade_waits_for().len(), usize::from(too_old.is_some()));
+        w.reports("c", |_| {});
+        w.run(ms(500));
+        assert_eq!(w.targets(), "abc");
+    }
+}
+
+#[test]
+fn a_group_without_the_new_features_writes_no_new_entry() {
+    let mut w = World::zonal_with(|setup| setup.tunable.routing = Routing::Single);
+    w.lead(1);
+    w.run(secs(8));
+    assert!(!serde_json::to_string(&w.ledger).expect("JSON").contains("upgraded"));
+    assert_eq!(w.ledger.assignment.version, 0);
+}
+
+#[test]
+fn a_silent_follower_loses_its_table_within_300_ms_and_without_a_read() {
+    let mut w = World::in_zones();
+    w.hands.look = false;
+    w.run_with(&[C], ms(200));
+    assert_eq!(w.targets(), "abc");
+    w.run_with(&[C], ms(100));
+    assert_eq!((w.targets(), w.swaps()), ("aac".into(), vec!["rtb-2".into()]));
+    assert_eq!(w.ledger.assignment.history.back().map(|entry| &*entry.reason), Some("b does not answer"));
+}
+
+/// c has been late with its acknowledgements, `ago`.
+fn after_c_was_late(ago: std::time::Duration) -> World {
+    let mut w = World::in_zones();
+    w.run_with(&[B], ms(150));
+    w.run(ago);
+    w
+}
+
+#[test]
+fn a_leader_with_poor_links_waits_longer_before_it_takes_a_table() {
+    for (ago, patience) in [(secs(1), ms(2_400)), (secs(11), ms(200))] {
+        let mut w = after_c_was_late(ago);
+        w.run_with(&[C], patience);
+        assert_eq!(w.targets(), "abc", "{ago:?}");
+        w.run_with(&[C], ms(200));
+        assert_ne!(w.targets(), "abc", "{ago:?}");
+    }
+}
+
+#[test]
+fn failing_probes_end_the_wait_of_a_leader_with_poor_links() {
+    let mut w = after_c_was_late(secs(1));
+    w.run_with(&[C], ms(500));
+    let ports = Ports { closed: [80].into_iter().collect(), ..Ports::default() };
+    w.reports("c", |peer| peer.contacts = [(name("b"), Contact { ports, ..Contact::default() })].into());
+    w.run_with(&[C], ms(20));
+    assert_ne!(w.targets(), "abc");
+}
+
+#[test]
+fn a_member_that_only_acknowledges_is_lost_in_the_end_despite_poor_links() {
+    let mut w = after_c_was_late(secs(1));
+    let heard = w.now.before(ms(2_500));
+    w.reports("b", |peer| (peer.reachable, peer.heard) = (false, heard));
+    w.run(ms(2_400));
+    assert_eq!(w.targets(), "abc");
+    w.run(ms(200));
+    assert_ne!(w.targets(), "abc");
+}
+
+#[test]
+fn a_reelected_leader_remembers_its_poor_links() {
+    let mut w = after_c_was_late(secs(1));
+    w.lead(2);
+    w.run_with(&[C], secs(2));
+    assert_eq!(w.targets(), "abc");
+}
+
+#[test]
+fn a_silent_member_keeps_its_tables_while_only_its_haproxy_listens() {
+    for (b_listens, a_listens, targets) in [(true, false, "bbb"), (false, false, "aaa"), (true, true, "aaa")]
+    {
+        let mut w = World::in_zones();
+        w.event(Event::Health(Health::Absent("no socket".into()).into()));
+        w.reports("c", dead);
+        w.run(secs(1));
+        assert_eq!(w.targets(), "bbb");
+        let probed = |listens: bool| Contact {
+            ports: Ports { open: listens.then_some(443).into_iter().collect(), ..Ports::default() },
+            ..Contact::default()
+        };
+        w.reports("c", |peer| {
+            dead(peer);
+            peer.contacts = [(name("a"), probed(a_listens)), (name("b"), probed(b_listens))].into();
+        });
+        w.run_with(&[C], secs(2));
+        assert_eq!(w.targets(), targets, "b listens: {b_listens}, a listens: {a_listens}");
+        w.run_with(&[C], timing::UNATTENDED_LIMIT);
+        assert_eq!(w.targets(), "aaa");
+    }
+}
+
+#[test]
+fn a_restarted_member_is_probed_before_it_has_listed_its_ports() {
+    let mut w = World::in_zones();
+    let probed = |w: &World| w.engine.probe_plan().targets[&name("b")].0.len();
+    w.reports("b", |peer| peer.service_ports = vec![([10, 0, 0, 2], 443).into()]);
+    w.reports("b", |peer| peer.quarantined = true);
+    assert_eq!(probed(&w), 1);
+    w.reports("b", |_| {});
+    assert_eq!(probed(&w), 0);
+}
+
+#[test]
+fn a_leader_that_was_frozen_blames_no_follower() {
+    let mut w = World::in_zones();
+    w.now = w.now + ms(400);
+    w.run_with(&[B], ms(50));
+    w.run(secs(1));
+    assert_eq!(w.swaps(), [""; 0]);
+}
+
+#[test]
+fn a_table_returns_after_min_hold_and_later_after_each_relapse() {
+    let mut w = World::in_zones();
+    for wait in [10, 20, 40] {
+        w.reports("b", dead);
+        w.run(ms(20));
+        assert_eq!(w.targets(), "aac");
+        w.reports("b", |_| {});
+        w.run(secs(wait) - ms(200));
+        assert_eq!(w.targets(), "aac", "{wait}");
+        w.run(ms(400));
+        assert_eq!(w.targets(), "abc", "{wait}");
+    }
+    assert_eq!(w.engine.repairs(), 0);
+}
+
+#[test]
+fn a_failure_that_may_be_shared_moves_nothing() {
+    let mut w = World::in_zones();
+    w.reports("b", |peer| (peer.health, peer.failure_spread) = (Health::Unhealthy("503".into()), secs(3)));
+    w.run(secs(1));
+    assert_eq!(w.targets(), "abc");
+}
+
+#[test]
+fn a_new_owner_swaps_only_the_tables_of_the_lost_one_and_those_without_a_zone() {
+    let mut w = World::in_zones();
+    let tunable =
+        Tunable { tables: ["rtb-1", "rtb-2", "rtb-3", "rtb-4"].map(table).to_vec(), ..as_it_is(&w) };
+    w.event(Event::Configured(tunable));
+    w.follow(2, Some(B));
+    w.claimed_by("b", 2, &[]);
+    w.moved(true);
+    w.run(secs(70));
+    w.forget();
+    (w.hands.look, w.hands.swap) = (false, false);
+    w.lead(3);
+    w.run_with(&[C], ms(30));
+    assert_eq!(w.swaps(), ["rtb-4", "rtb-2"], "the second does not wait for the first");
+}
+
+#[test]
+fn a_replaced_owner_that_acknowledges_a_moment_late_keeps_its_table() {
+    let mut w = World::in_zones();
+    w.follow(2, Some(B));
+    w.claimed_by("b", 2, &[]);
+    w.moved(true);
+    w.run(secs(1));
+    w.forget();
+    w.lead(3);
+    w.run_with(&[C], ms(10));
+    assert_eq!(w.claim().kind, crate::ledger::Kind::Failover);
+    w.run(secs(1));
+    assert_eq!((w.swaps(), w.targets()), (Vec::new(), "abc".into()));
+}
+
+#[test]
+fn a_swap_in_flight_ends_before_the_route_goes_elsewhere() {
+    let mut w = World::in_zones();
+    w.reports("b", dead);
+    w.run(ms(20));
+    w.reports("b", |_| {});
+    w.hands.swap = false;
+    w.run(ms(10_100));
+    assert_eq!(w.air.len(), 1, "the return");
+    w.reports("b", dead);
+    w.run(ms(100));
+    assert_eq!(w.air.len(), 1, "two calls on one route could overtake each other");
+    w.hands.swap = true;
+    w.run(ms(30));
+    assert_eq!(w.targets(), "aac");
+}
+
+#[test]
+fn a_swap_waits_only_if_it_repeats_the_last_one() {
+    let to = |who| route::Swap { route: route("rtb-2"), eni: eni(who), verb: route::Verb::Replace };
+    let (mut backoff, start) =
+        (crate::decide::swaps::rewrites::RewriteBackoff::default(), Time::from_millis(1_000));
+    (0..3).for_each(|_| backoff.wrote(&to("eni-b"), start));
+    assert!(!backoff.allows(&to("eni-b"), start + ms(3_999)) && backoff.allows(&to("eni-a"), start));
+    backoff.wrote(&to("eni-a"), start);
+    assert!(backoff.allows(&to("eni-b"), start), "the route returns");
+    assert!(!backoff.allows(&to("eni-a"), start + ms(999)) && backoff.allows(&to("eni-a"), start + secs(1)));
+}
+
+#[test]
+fn a_pause_holds_the_tables_unless_their_member_is_lost() {
+    let mut w = World::in_zones();
+    w.apply(Term(1), &Command::Pause { at: WallMs(0) });
+    w.reports("b", dead);
+    w.run(secs(12));
+    assert_eq!(w.targets(), "abc");
+    w.order(1, Directive::Drain(name("c")), WhilePaused::Refuse);
+    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::Paused))]);
+    w.run_with(&[B], ms(400));
+    assert_eq!(w.targets(), "aba");
+    w.run(secs(12));
+    assert_eq!(w.targets(), "aba", "nothing returns");
+}
+
+#[test]
+fn a_pause_keeps_no_clients_on_a_stopping_member_that_is_unhealthy() {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    w.lead(1);
+    w.run(secs(16));
+    w.apply(Term(1), &Command::Pause { at: WallMs(0) });
+    w.unhealthy();
+    w.run(secs(3));
+    w.finds(|_| {});
+    assert_eq!(w.plan().directions.new, None, "the pause holds");
+    w.event(Event::Stopping(Stop::Daemon));
+    assert_eq!(w.plan().directions.new, Some(name("b")));
+}
+
+#[test]
+fn a_drain_is_answered_when_a_read_shows_the_table_elsewhere() {
+    let mut w = World::in_zones();
+    w.hands.fresh = false;
+    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.run(secs(11));
+    assert_eq!(w.answers, [(RequestId(1), Err(Refusal::StillServes(name("b"))))]);
+    w.cloud.routes.insert(route("rtb-2"), at("eni-a"));
+    w.order(2, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.run(secs(2));
+    assert_eq!(w.answers.last(), Some(&(RequestId(2), Ok(Answer::Kept))));
+}
+
+#[test]
+fn a_waiting_drain_does_not_undo_an_undrain() {
+    let mut w = World::in_zones();
+    w.hands.fresh = false;
+    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.run(secs(1));
+    w.order(2, Directive::Undrain(name("b")), WhilePaused::Refuse);
+    w.run(secs(2));
+    assert!(w.engine.ledger().drained.is_empty());
+    assert!(w.answers.contains(&(RequestId(1), Err(Refusal::Undrained(name("b"))))));
+}
+
+#[test]
+fn an_added_table_waits_for_its_first_read() {
+    for (target, swaps) in [("eni-b", vec![]), ("eni-c", vec!["rtb-2"])] {
+        let mut w = World::in_zones();
+        w.drop_second_table();
+        w.cloud.routes.insert(route("rtb-2"), at(target));
+        w.hands.look = false;
+        w.manage(&["rtb-1", "rtb-2", "rtb-3"]);
+        w.run(ms(400));
+        assert_eq!(w.ledger.assignment.servers.len(), 3, "the assignment comes before the read");
+        w.hands.look = true;
+        w.run(secs(3));
+        assert_eq!(w.targets(), "abc");
+        assert_eq!(w.swaps(), swaps);
+        assert!(w.ledger.assignment.unconfirmed.is_empty());
+    }
+}
+
+#[test]
+fn an_added_table_is_written_if_no_read_succeeds() {
+    let mut w = World::in_zones();
+    w.drop_second_table();
+    w.hands.look = false;
+    w.manage(&["rtb-1", "rtb-2", "rtb-3"]);
+    w.run(ms(1_400));
+    assert_eq!((w.targets(), w.swaps()), ("abc".into(), vec!["rtb-2".into()]));
+}
+
+#[test]
+fn a_table_that_returns_to_the_target_of_its_last_write_is_not_written() {
+    let mut w = World::zonal_with(|_| {});
+    w.routes_lead_to("eni-a");
+    w.lead(1);
+    w.run(secs(2));
+    assert!(w.swaps().contains(&"rtb-2".to_owned()));
+    let target = w.drop_second_table();
+    w.cloud.routes.insert(route("rtb-2"), target);
+    w.manage(&["rtb-1", "rtb-2", "rtb-3"]);
+    w.run(secs(3));
+    assert_eq!((w.targets(), w.swaps()), ("abc".into(), vec![]));
+}
+
+#[test]
+fn a_table_that_returns_before_its_swap_is_not_written() {
+    let mut w = World::zonal_with(|setup| setup.tunable.min_hold = secs(0));
+    w.routes_lead_to("eni-a");
+    w.lead(1);
+    w.run(secs(2));
+    w.forget();
+    w.hands.apply = false;
+    let commit_assignment = |w: &mut World| {
+        w.until(|w| w.log.iter().any(|(_, command)| matches!(command, Command::Assign { .. })));
+        w.log.retain(|(_, command)| matches!(command, Command::Assign { .. }));
+        w.apply_next();
+        w.ledger.server_of(&route("rtb-2").resource()).cloned()
+    };
+    w.reports("b", dead);
+    assert_eq!(commit_assignment(&mut w), Some(name("a")));
+    w.reports("b", |_| {});
+    assert_eq!(commit_assignment(&mut w), Some(name("b")));
+    w.hands.apply = true;
+    w.run(secs(3));
+    assert_eq!((w.targets(), w.swaps()), ("abc".into(), vec![]));
+    assert!(w.ledger.assignment.unconfirmed.is_empty());
+}
+
+#[test]
+fn the_zones_of_tagged_tables_are_read_as_soon_as_the_tables_are_found() {
+    let mut w = World::zonal_with(|setup| setup.tunable.table_zones.clear());
+    w.event(Event::Configured(Tunable { tables: Vec::new(), ..as_it_is(&w) }));
+    w.hands.look = false;
+    w.lead(1);
+    w.run(ms(100));
+    w.hands.look = true;
+    w.run(secs(2));
+    assert_eq!(w.told(|effect| *effect == Effect::ReadZones).len(), 1);
+}
+
+#[test]
+fn zones_are_read_once_and_remembered() {
+    let mut w =
+        World::zonal_with(|setup| setup.tunable.table_zones = [(table("rtb-3"), Some(name("zb")))].into());
+    w.lead(1);
+    w.run(ms(50));
+    assert_eq!(w.told(|effect| *effect == Effect::ReadZones).len(), 1);
+    let subnets = [("rtb-1", vec!["za", "zc"]), ("rtb-2", vec!["zc"]), ("rtb-3", vec!["zc"])];
+    let subnets = subnets.map(|(id, zones)| (table(id), zones.into_iter().map(name).collect()));
+    w.event(Event::ZonesRead(Ok(subnets.into())));
+    w.run(secs(1));
+    assert_eq!(w.targets(), "acb");
+    assert_eq!(w.engine.why_crossing(&table("rtb-1")).as_deref(), Some("its subnets are in za and zc"));
+    w.follow(2, None);
+    w.lead(3);
+    w.run(secs(1));
+    w.event(Event::ZonesRead(Err(CloudError::Throttled { action: "DescribeSubnets" })));
+    w.run(secs(12));
+    assert_eq!(w.targets(), "acb");
+}
+
+#[test]
+fn every_member_has_the_address_without_a_leader() {
+    let mut w = World::restarted(zonal);
+    w.run(ms(20));
+    assert_eq!(w.present, [vip()].into());
+}
+
+#[test]
+fn a_follower_keeps_the_address_until_single_routing_has_every_route() {
+    let mut w = World::in_zones();
+    w.follow(2, Some(B));
+    w.claimed_by("b", 2, &[]);
+    w.moved(true);
+    w.settings.tunable.routing = Routing::Single;
+    w.event(Event::Configured(as_it_is(&w)));
+    let (epoch, version) = (w.claim().epoch, w.ledger.assignment.version);
+    w.apply(
+        Term(2),
+        &Command::Assign {
+            epoch,
+            version,
+            at: w.wall(),
+            layout: None,
+            elastic_ips: Default::default(),
+            reasons: Default::default(),
+        },
+    );
+    w.run(secs(30));
+    let now = w.now;
+    w.reports("b", |peer| peer.heard = now);
+    w.run(secs(2));
+    assert_eq!(w.present, [vip()].into());
+    let (version, resources) = (w.ledger.assignment.version, ["rtb-1", "rtb-3"].map(table).to_vec());
+    w.apply(Term(2), &Command::Confirm { version, resources });
+    w.run(secs(2));
+    assert!(w.present.is_empty());
+}
+
+#[test]
+fn a_late_assignment_changes_nothing() {
+    let mut w = World::in_zones();
+    let (epoch, version, before) = (w.claim().epoch, w.ledger.assignment.version, w.ledger.clone());
+    for (epoch, version) in [(epoch, version - 1), (Epoch(epoch.0 - 1), version)] {
+        w.apply(
+            Term(1),
+            &Command::Assign {
+                epoch,
+                version,
+                at: w.wall(),
+                layout: None,
+                elastic_ips: Default::default(),
+                reasons: Default::default(),
+            },
+        );
+    }
+    assert_eq!(w.ledger, before);
+    let json = serde_json::to_string(&before).expect("JSON");
+    assert_eq!(serde_json::from_str::<crate::ledger::Ledger>(&json).expect("a ledger"), before);
+}
+
+/// A group with the relay, whose owner has just given b and c their tables.
+fn with_relay() -> World {
+    let mut w = World::zonal_with(|setup| setup.relay_limit = secs(600));
+    ["b", "c"].into_iter().for_each(|who| w.reports(who, super::former_owner::takes_part));
+    w.lead(1);
+    w.run(secs(16));
+    w.finds(|_| {});
+    w
+}
+
+#[test]
+fn a_host_searches_only_while_a_move_may_have_left_connections_elsewhere() {
+    let mut w = with_relay();
+    let state = |w: &World| {
+        let directions = w.plan().directions;
+        assert_eq!(directions.holders.len(), 3);
+        (
+            directions.is_searching(&name("a")),
+            directions.likely.iter().map(Name::to_string).collect::<String>(),
+        )
+    };
+    assert_eq!(state(&w), (false, String::new()), "a has given tables away, and got none");
+
+    let reports_idle = |w: &mut World, is_idle| {
+        w.reports("c", |peer| {
+            super::former_owner::takes_part(peer);
+            peer.relay.as_mut().unwrap().is_idle = is_idle;
+        });
+    };
+    for who in ["b", "c"] {
+        w.apply(Term(1), &Command::Drain { member: name(who) });
+    }
+    w.run(secs(2));
+    w.reports("b", |peer| peer.relay = Some(RelayReport { is_idle: true, ..RelayReport::default() }));
+    assert_eq!((w.targets(), state(&w)), ("aaa".into(), (true, "bc".into())));
+    reports_idle(&mut w, true);
+    assert!(!state(&w).0);
+    w.finds(|view| view.probed.get_mut(&name("c")).unwrap().state.as_mut().unwrap().has_traffic = true);
+    assert!(state(&w).0, "packets still follow the old route");
+    reports_idle(&mut w, false);
+    w.run_by(secs(121), ms(100));
+    w.finds(|_| {});
+    let (is_searching, likely) = state(&w);
+    assert!(!is_searching && likely.len() == 1, "the newest predecessor is still asked first: {likely}");
+}
+
+#[test]
+fn a_member_that_has_given_tables_away_reports_whether_it_is_idle() {
+    let mut w = with_relay();
+    let is_idle = |w: &World| w.engine.relay_report(w.now).unwrap().is_idle;
+    assert_eq!((w.plan().sockets, is_idle(&w)), (Sockets::Count, false));
+    w.finds(|view| view.connections = view.connections.map(|(at, _)| (at, 0)));
+    assert!(is_idle(&w));
+    w.run_by(secs(121), ms(100));
+    assert_eq!((w.plan().sockets, is_idle(&w)), (Sockets::Ignore, false));
+}
+
+#[test]
+fn a_host_that_reaches_nobody_keeps_its_holders_for_a_while() {
+    let mut w = with_relay();
+    for (silences, holders) in [([0, 5], 2), ([5, 5], 3), ([16, 16], 1)] {
+        w.finds(|view| {
+            super::former_owner::silent("b", secs(silences[0]))(view);
+            super::former_owner::silent("c", secs(silences[1]))(view);
+        });
+        assert_eq!(w.plan().directions.holders.len(), holders, "{silences:?}");
+    }
+}
+
+#[test]
+fn a_follower_that_another_member_hears_keeps_its_table_while_it_serves() {
+    let mut w = World::in_zones();
+    w.run_with(&[C], ms(150));
+    assert!(w.engine.contacts()[&name("b")].is_missed, "the others are asked before the verdict is due");
+    for (serves, targets) in [(true, "abc"), (false, "acc")] {
+        let contact = Contact { serves: Some(serves), ..Contact::default() };
+        w.reports("c", |peer| peer.contacts = [(name("b"), contact)].into());
+        w.run_with(&[C], secs(1));
+        assert_eq!(w.targets(), targets);
+    }
+}
+
+#[test]
+fn an_unhealthy_member_gets_a_turn_if_the_owner_only_has_to_call() {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    w.reports("c", |peer| {
+        dead(peer);
+        peer.applied = u64::MAX;
+    });
+    w.reports("b", |peer| peer.reachable = false);
+    w.run_with(&[C], ms(4_900));
+    assert!(w.transfers().is_empty());
+    w.run_with(&[C], secs(2));
+    assert_eq!(w.transfers().first(), Some(&C));
+    let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
+    assert!(reason.ends_with("has not been changed in time"), "{reason}");
+}
+
+#[test]
+fn a_turn_for_a_denied_table_is_recorded_as_a_turn() {
+    let mut w = World::in_zones();
+    w.deny.insert(table("rtb-2"));
+    w.reports("b", |peer| peer.reachable = false);
+    w.run_with(&[C], secs(1));
+    let allowed = [(table("rtb-2"), w.now)].into();
+    w.reports("c", |peer| {
+        dead(peer);
+        (peer.applied, peer.allowed) = (u64::MAX, allowed);
+    });
+    w.run_with(&[C], secs(6));
+    assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));
+    let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
+    assert!(reason.contains("rtb-2 (UnauthorizedOperation)"), "{reason}");
+}
+
+#[test]
+fn a_turn_for_a_table_that_has_to_leave_the_owner_is_recorded_as_a_turn() {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    w.reports("b", |peer| (peer.applied, peer.cut_off) = (u64::MAX, Some("no way".into())));
+    w.reports("c", |peer| (peer.applied, peer.cut_off) = (u64::MAX, Some("no way".into())));
+    w.event(Event::Health(Health::Absent("no socket".into()).into()));
+    w.until(|w| !w.transfers().is_empty());
+    assert_eq!(w.cause(), Cause::Unserved);
+}
+
+/// b is lost, and this member's HAProxy is dead. c could not change the routes, and gives this member a turn.
+fn with_a_turn_to_call() -> World {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    w.reports("b", |peer| peer.reachable = false);
+    w.run_with(&[C], secs(1));
+    w.air.clear();
+    w.follow(2, Some(C));
+    w.claimed_by("c", 2, &[]);
+    w.unhealthy();
+    w.reports("c", |peer| peer.applied = u64::MAX);
+    let (cause, at) = (Cause::Unserved, w.wall());
+    let reason = cause.words(&name("c"), "refused");
+    w.apply(
+        Term(2),
+        &Command::Handover { from: name("c"), to: name("a"), term: Term(2), reason, cause: Some(cause), at },
+    );
+    w.lead(3);
+    w
+}
+
+#[test]
+fn an_unhealthy_owner_stays_until_it_has_changed_the_tables_that_it_may() {
+    for (denied, targets) in [(None, "ccc"), (Some("rtb-2"), "cbc")] {
+        let mut w = with_a_turn_to_call();
+        (w.hands.swap, w.deny) = (true, denied.map(table).into_iter().collect());
+        w.run_with(&[C], secs(2));
+        assert_eq!((w.targets(), w.transfers().first()), (targets.into(), Some(&C)));
+    }
+}
+
+#[test]
+fn a_turn_is_free_if_no_served_route_follows_the_owner() {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    w.reports("b", |peer| peer.reachable = false);
+    w.run_with(&[C], ms(6_200));
+    assert_eq!(w.transfers(), [C]);
+    w.air.clear();
+    w.follow(2, Some(C));
+    w.claimed_by("c", 2, &[]);
+    let (cause, at) = (Cause::Unserved, w.wall());
+    let reason = cause.words(&name("c"), "refused");
+    w.apply(
+        Term(2),
+        &Command::Handover { from: name("c"), to: name("a"), term: Term(2), reason, cause: Some(cause), at },
+    );
+    w.forget();
+    w.lead(3);
+    w.reports("c", |peer| peer.applied = u64::MAX);
+    w.run_with(&[C], secs(12));
+    assert_eq!(w.transfers().first(), Some(&C));
+}
+
+#[test]
+fn tables_leave_a_host_with_a_notice_even_in_a_pause_and_return_when_it_ends() {
+    let mut w = World::in_zones();
+    w.reports("b", |peer| peer.notice = Some(notice(NoticeKind::RebalanceRecommendation)));
+    w.run(secs(1));
+    assert_eq!(w.targets(), "abc");
+    w.apply(w.view.term, &Command::Pause { at: WallMs(0) });
+    w.reports("c", |peer| peer.notice = Some(notice(NoticeKind::SpotInterruption)));
+    w.run(secs(1));
+    assert_eq!(w.targets(), "aba", "b is the last choice");
+    w.apply(w.view.term, &Command::Resume);
+    w.run(secs(15));
+    assert_eq!(w.targets(), "aba");
+    w.reports("c", |_| {});
+    w.run(secs(2));
+    assert_eq!(w.targets(), "abc");
+}
+
+#[test]
+fn a_table_leaves_a_host_with_a_notice_for_a_member_of_unknown_health() {
+    let mut w = World::in_zones();
+    w.event(Event::Health(Health::Unknown("no answer".into()).into()));
+    w.reports("b", dead);
+    w.reports("c", |peer| peer.notice = Some(notice(NoticeKind::Termination)));
+    w.run(secs(1));
+    assert_eq!(w.targets(), "aaa");
+}
+
+#[test]
+fn a_notice_moves_a_table_to_no_member_with_a_closed_port() {
+    let mut w = World::in_zones();
+    for name in ["b", "c"] {
+        w.reports(name, |peer| peer.closure = Some(Closure::Unconfirmed));
+    }
+    w.gets_notice(notice(NoticeKind::SpotInterruption));
+    w.run(secs(1));
+    assert_eq!(w.targets(), "abc");
+}
+
+#[test]
+fn a_table_does_not_return_to_a_member_with_a_closed_port() {
+    let mut w = World::in_zones();
+    w.reports("b", dead);
+    w.run(secs(1));
+    let away = w.targets();
+    w.reports("b", |peer| peer.closure = Some(Closure::Unconfirmed));
+    w.run(secs(15));
+    assert!(w.targets() == away && !away.contains('b'), "{away}");
+}
+
+/// The link to the owner b is cut just as b begins zonal routing, and the operator then takes the change back.
+#[test]
+fn a_member_that_has_missed_its_assignment_keeps_the_address() {
+    let mut w = World::zonal_with(|_| {});
+    w.follow(1, Some(B));
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.run(secs(1));
+    w.cloud.routes.insert(route("rtb-1"), at("eni-a"));
+    w.event(Event::Configured(Tunable { routing: Routing::Single, ..as_it_is(&w) }));
+    w.run(secs(3));
+    assert!(!w.present.is_empty());
+}

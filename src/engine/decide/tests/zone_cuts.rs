@@ -1,0 +1,139 @@
+//! When the table of zone zb may go to the owner, although the owner is cut off from b. The group is that of `zonal.rs`.
+
+use super::world::*;
+use super::zonal::dead;
+use crate::decide::*;
+use vipd_model::route::{CloudError, Outcome};
+use vipd_model::*;
+
+fn open() -> Ports {
+    Ports { open: [443].into_iter().collect(), ..Ports::default() }
+}
+
+fn closed() -> Ports {
+    Ports { closed: [443].into_iter().collect(), ..Ports::default() }
+}
+
+/// The owner's probes of b have the result `ports`, and its probes of c succeed.
+fn probe_b(w: &mut World, ports: Ports) {
+    let ports = [(name("b"), ports), (name("c"), open())].into();
+    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
+}
+
+/// The report of a member whose HAProxy is dead, and whose probes of b succeed.
+fn only_observes_b(peer: &mut Peer) {
+    dead(peer);
+    peer.contacts = [(name("b"), Contact { ports: open(), ..Contact::default() })].into();
+}
+
+/// The owner's probes of b fail, and those of c succeed. The HAProxy of c is dead, and the vipd of b is silent.
+fn with_b_silent_behind_a_cut() -> World {
+    let mut w = World::in_zones();
+    probe_b(&mut w, closed());
+    w.reports("c", only_observes_b);
+    w.run_with(&[C], timing::UNATTENDED_LIMIT + secs(2));
+    assert_eq!(w.targets(), "aba");
+    w
+}
+
+#[test]
+fn a_table_crosses_a_cut_when_its_haproxy_no_longer_listens() {
+    let mut w = with_b_silent_behind_a_cut();
+    w.reports("c", |peer| {
+        dead(peer);
+        peer.contacts.clear();
+    });
+    w.run_with(&[C], ms(20));
+    assert_eq!(w.targets(), "aaa");
+}
+
+#[test]
+fn a_drain_moves_a_table_across_a_cut() {
+    let mut w = with_b_silent_behind_a_cut();
+    w.hands.acknowledge = false;
+    w.order(1, Directive::Drain(name("b")), WhilePaused::Refuse);
+    w.run_with(&[C], secs(1));
+    assert_eq!(w.targets(), "aaa");
+}
+
+#[test]
+fn a_table_crosses_a_cut_if_its_member_is_known_to_serve_nobody() {
+    let failures: [fn(&mut Peer); 3] =
+        [dead, |peer| peer.is_host_stopping = true, |peer| peer.ineligible = Some("no interface".into())];
+    for failure in failures {
+        let mut w = with_b_silent_behind_a_cut();
+        w.hands.acknowledge = false;
+        w.reports("b", |peer| {
+            failure(peer);
+            peer.reachable = false;
+        });
+        w.run_with(&[C], ms(20));
+        assert_eq!(w.targets(), "aaa");
+    }
+}
+
+#[test]
+fn the_last_probes_of_a_lost_observer_hold_no_table() {
+    let mut w = World::zonal_with(|setup| setup.members.extend([member("d", 70), member("e", 60)]));
+    let (d, e) = (Incarnation(4), Incarnation(5));
+    ["d", "e"].into_iter().for_each(|who| w.reports(who, dead));
+    w.lead(1);
+    w.settle();
+    probe_b(&mut w, closed());
+    w.reports("c", only_observes_b);
+    w.run_with(&[C, d, e], secs(2));
+    assert_eq!(w.targets(), "aba");
+    w.run_with(&[d, e], timing::ABSENCE_MIN + ms(20));
+    assert_eq!(w.targets(), "aaa");
+}
+
+#[test]
+fn a_member_is_barred_only_if_its_probes_fail_too() {
+    for (service_ports, targets) in [(open(), "aaa"), (closed(), "aba")] {
+        let mut w = World::in_zones();
+        probe_b(&mut w, service_ports);
+        let heard = Contact { serves: Some(false), ports: open(), ..Contact::default() };
+        w.reports("c", |peer| {
+            dead(peer);
+            peer.contacts = [(name("b"), heard)].into();
+        });
+        w.run_with(&[C], secs(2));
+        assert_eq!(w.targets(), targets, "{service_ports:?}");
+    }
+}
+
+#[test]
+fn a_table_crosses_a_cut_if_its_haproxy_is_dead_and_ec2_refuses_the_other_member() {
+    let mut w = World::in_zones();
+    w.hands.swap = false;
+    probe_b(&mut w, closed());
+    let heard = Contact { serves: Some(false), has_failed: true, ..Contact::default() };
+    w.reports("c", |peer| peer.contacts = [(name("b"), heard)].into());
+    let refusal =
+        CloudError::Other { action: "ReplaceRoute", code: "IncorrectState".into(), message: String::new() };
+    for _ in 0..2 {
+        w.run_with(&[C], ms(1_500));
+        assert_eq!(w.air[0].0.eni, eni("eni-c"));
+        w.finish(&Outcome::Refused(refusal.clone()));
+    }
+    w.hands.swap = true;
+    w.run_with(&[C], secs(1));
+    assert_eq!(w.targets(), "aac");
+}
+
+/// After the loss of b's host, the owner's probes fail a moment before those of c. That looks like a cut.
+#[test]
+fn a_member_is_never_cut_off_from_its_own_zone() {
+    let mut w = World::zonal_with(|setup| {
+        setup.members[0].zone = Some("zb".into());
+        setup.tunable.table_zones.insert(table("rtb-1"), Some(name("zb")));
+    });
+    w.lead(1);
+    w.settle();
+    assert_eq!(w.targets(), "abc");
+    probe_b(&mut w, closed());
+    let contact = Contact { ports: open(), ..Contact::default() };
+    w.reports("c", |peer| peer.contacts = [(name("b"), contact)].into());
+    w.run_with(&[C], ms(300));
+    assert_eq!(w.targets(), "aac");
+}

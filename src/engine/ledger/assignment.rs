@@ -1,0 +1,158 @@
+//! Which member serves each route table and Elastic IP. The owner serves every resource that is not explicitly
+//! assigned. With single routing, that includes all route tables.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Claim, REASON_CHARS};
+use vipd_model::{Epoch, Name, Resource, RouteTableId, Term, WallMs};
+
+/// The maximum number of reassignments in the history, and of resources listed per reassignment. With these limits the
+/// history adds at most 100 KiB to a snapshot.
+const REASSIGNMENTS_KEPT: usize = 128;
+const RESOURCES_NAMED: usize = 8;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Assignment {
+    /// The log index of the newest change; 0 before the first one.
+    pub version: u64,
+    pub is_zonal: bool,
+    /// Maps route tables to their zones. A table is listed only if it belongs to exactly one zone. The ledger stores
+    /// the zones so that a failover does not have to read them from EC2.
+    pub zones: BTreeMap<RouteTableId, Name>,
+    pub servers: BTreeMap<Resource, Name>,
+    /// The resources whose reassignment has not been confirmed by a read-back yet. Each value lists the resource's
+    /// previous servers, because the resource may still point to one of them.
+    pub unconfirmed: BTreeMap<Resource, BTreeSet<Name>>,
+    /// The term and time at which zonal routing was turned off. Set only if the latest change turned it off.
+    pub ended: Option<(Term, WallMs)>,
+    /// Past reassignments, oldest first.
+    pub history: VecDeque<Reassignment>,
+}
+
+/// The compact form of an assignment's `zones` and `servers`, for use in a log entry. Grouping the resources by zone
+/// and by member saves enough space to fit the maximum number of routes into one entry.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Layout {
+    zones: BTreeMap<Name, Vec<RouteTableId>>,
+    servers: BTreeMap<Name, Vec<Resource>>,
+}
+
+/// Resources that went from one member to another.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Reassignment {
+    pub from: Name,
+    pub to: Name,
+    /// The first few resources that moved. `count` is the total.
+    pub resources: Vec<Resource>,
+    pub count: usize,
+    pub reason: String,
+    pub term: Term,
+    pub epoch: Epoch,
+    pub version: u64,
+    pub at: WallMs,
+}
+
+impl Layout {
+    pub fn new(zones: &BTreeMap<RouteTableId, Name>, servers: &BTreeMap<Resource, Name>) -> Self {
+        Self { zones: group(zones), servers: group(servers) }
+    }
+}
+
+impl Assignment {
+    pub(super) fn is_unused(&self) -> bool {
+        self.version == 0
+    }
+
+    pub fn has_server(&self, name: &Name) -> bool {
+        self.servers.values().any(|server| server == name)
+    }
+
+    pub fn has_table(&self, name: &Name) -> bool {
+        self.servers.iter().any(|(resource, server)| server == name && matches!(resource, Resource::Table(_)))
+    }
+
+    /// Returns true if any resource may point to the member `name`. That includes resources that were taken from
+    /// `name`, until their reassignment is confirmed.
+    pub fn may_lead_to(&self, name: &Name) -> bool {
+        self.possible_resources(name).next().is_some()
+    }
+
+    /// Like `may_lead_to`, but considers only route tables.
+    pub fn may_have_table(&self, name: &Name) -> bool {
+        self.possible_resources(name).any(|resource| matches!(resource, Resource::Table(_)))
+    }
+
+    /// Like `may_lead_to`, but considers only Elastic IPs.
+    pub fn may_have_elastic_ip(&self, name: &Name) -> bool {
+        self.possible_resources(name).any(|resource| matches!(resource, Resource::ElasticIp(_)))
+    }
+
+    fn possible_resources(&self, name: &Name) -> impl Iterator<Item = &Resource> {
+        let assigned =
+            self.servers.iter().filter(move |(_, server)| *server == name).map(|(resource, _)| resource);
+        assigned.chain(
+            self.unconfirmed.iter().filter(|(_, former)| former.contains(name)).map(|(resource, _)| resource),
+        )
+    }
+
+    pub fn has_elastic_ips(&self) -> bool {
+        self.servers.keys().any(|resource| matches!(resource, Resource::ElasticIp(_)))
+    }
+
+    pub(super) fn replace(
+        &mut self,
+        version: u64,
+        claim: &Claim,
+        at: WallMs,
+        layout: Option<&Layout>,
+        elastic_ips: &BTreeMap<Resource, Name>,
+        reasons: &BTreeMap<Name, String>,
+    ) {
+        let servers = layout.map_or_else(|| elastic_ips.clone(), |layout| ungroup(&layout.servers));
+        let before = std::mem::replace(&mut self.servers, servers);
+        self.version = version;
+        let was_zonal = std::mem::replace(&mut self.is_zonal, layout.is_some());
+        self.zones = layout.map(|layout| ungroup(&layout.zones)).unwrap_or_default();
+        self.ended = (was_zonal && !self.is_zonal).then_some((claim.term, at));
+        let mut moved: BTreeMap<(&Name, &Name), Vec<Resource>> = BTreeMap::new();
+        for resource in before.keys().chain(self.servers.keys()).collect::<BTreeSet<_>>() {
+            let from = before.get(resource).unwrap_or(&claim.member);
+            let to = self.servers.get(resource).unwrap_or(&claim.member);
+            if from != to {
+                self.unconfirmed.entry(resource.clone()).or_default().insert(from.clone());
+                moved.entry((from, to)).or_default().push(resource.clone());
+            }
+        }
+        // With single routing, do not record a reassignment that happens during a move. It is part of the move, which
+        // has its own history entry.
+        if !was_zonal && !self.is_zonal && !claim.done {
+            return;
+        }
+        self.history.extend(moved.into_iter().map(|((from, to), resources)| Reassignment {
+            from: from.clone(),
+            to: to.clone(),
+            count: resources.len(),
+            resources: resources.into_iter().take(RESOURCES_NAMED).collect(),
+            reason: reasons.get(from).map(|why| why.chars().take(REASON_CHARS).collect()).unwrap_or_default(),
+            term: claim.term,
+            epoch: claim.epoch,
+            version,
+            at,
+        }));
+        self.history.drain(..self.history.len().saturating_sub(REASSIGNMENTS_KEPT));
+    }
+}
+
+fn group<K: Clone>(names: &BTreeMap<K, Name>) -> BTreeMap<Name, Vec<K>> {
+    let mut groups: BTreeMap<Name, Vec<K>> = BTreeMap::new();
+    for (key, name) in names {
+        groups.entry(name.clone()).or_default().push(key.clone());
+    }
+    groups
+}
+
+fn ungroup<K: Clone + Ord>(groups: &BTreeMap<Name, Vec<K>>) -> BTreeMap<K, Name> {
+    groups.iter().flat_map(|(name, keys)| keys.iter().map(|key| (key.clone(), name.clone()))).collect()
+}

@@ -1,0 +1,255 @@
+//! The reasons for planned moves. The ledger stores each reason twice: as a [`Cause`] for decisions and metrics, and as
+//! a human-readable sentence.
+//!
+//! Do not reword the sentences: versions before 0.3 store only the sentence, and parse the cause from it.
+
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::{Handover, Kind, Move};
+use vipd_model::{Ineligible, Name};
+
+/// The cause of a switchover.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    /// HAProxy on the owner is unhealthy.
+    Health,
+    /// The owner's vipd is being stopped.
+    Stop,
+    Drain,
+    Failback,
+    /// The owner cannot reach EC2.
+    Ec2,
+    /// The owner has become ineligible: it is a witness, or there is a problem with its interface or its source/dest
+    /// check.
+    Ineligible,
+    /// EC2 denies the owner permission to change some or all of the routes.
+    Permission,
+    /// For several seconds, some routes have led to no member that can serve clients. The owner could not repair them.
+    Unserved,
+    /// The owner is leaving the group.
+    Membership,
+    /// An operator requested the move.
+    Operator,
+    /// AWS has announced that it will interrupt or terminate the owner's instance.
+    Notice,
+}
+
+/// Why an owner gives the VIP away.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Reason {
+    pub cause: Cause,
+    pub text: String,
+}
+
+impl Reason {
+    /// Returns the reason that is recorded for `vipctl transfer-leader`.
+    pub fn asked() -> Self {
+        Self { cause: Cause::Operator, text: ASKED.to_owned() }
+    }
+
+    /// Returns the reason for a move away from an ineligible owner. The cause is `Drain` for a drained owner, and
+    /// `Membership` for an owner that is leaving the group. This holds even if the move had to wait until another
+    /// member could take over.
+    pub fn ineligible(owner: &Name, why: &Ineligible) -> Self {
+        let cause = match why {
+            Ineligible::Drained => Cause::Drain,
+            Ineligible::LeavesGroup => Cause::Membership,
+            Ineligible::Witness | Ineligible::UnknownInterface | Ineligible::Host(_) => Cause::Ineligible,
+        };
+        Self { cause, text: Cause::Ineligible.words(owner, &why.to_string()) }
+    }
+}
+
+const ASKED: &str = "asked by an operator";
+
+impl Cause {
+    pub const ALL: [Cause; 11] = [
+        Cause::Health,
+        Cause::Stop,
+        Cause::Drain,
+        Cause::Failback,
+        Cause::Ec2,
+        Cause::Ineligible,
+        Cause::Permission,
+        Cause::Unserved,
+        Cause::Membership,
+        Cause::Operator,
+        Cause::Notice,
+    ];
+
+    /// The label in metrics.
+    pub fn label(self) -> &'static str {
+        match self {
+            Cause::Health => "health",
+            Cause::Stop => "stop",
+            Cause::Drain => "drain",
+            Cause::Failback => "failback",
+            Cause::Ec2 => "ec2",
+            Cause::Ineligible => "not-eligible",
+            Cause::Permission => "permission",
+            Cause::Unserved => "unserved",
+            Cause::Membership => "membership",
+            Cause::Operator => "operator",
+            Cause::Notice => "notice",
+        }
+    }
+
+    /// Builds the reason that is recorded when `owner` hands over the VIP. `why` gives the details, and may be empty.
+    pub fn reason(self, owner: &Name, why: &str) -> Reason {
+        Reason { cause: self, text: self.words(owner, why) }
+    }
+
+    /// Returns the human-readable sentence for this cause.
+    pub fn words(self, owner: &Name, why: &str) -> String {
+        match self {
+            Cause::Health => format!("HAProxy on {owner} is unhealthy: {why}"),
+            Cause::Stop => format!("{owner} is stopping"),
+            Cause::Drain => format!("{owner} is drained"),
+            Cause::Failback => format!("failback: {why}"),
+            Cause::Ec2 => format!("{owner} does not reach EC2: {why}"),
+            Cause::Ineligible => format!("{owner} may not own: {why}"),
+            Cause::Permission => format!("{owner} may not change every route: {why}"),
+            Cause::Unserved => format!("clients are not served by {owner}: {why}"),
+            Cause::Membership => format!("{owner} leaves the group"),
+            Cause::Operator => ASKED.to_owned(),
+            Cause::Notice => format!("{owner} has a notice from AWS: {why}"),
+        }
+    }
+
+    /// Parses the cause from `sentence`, for records without a stored cause. An unrecognized sentence yields
+    /// `Cause::Operator`.
+    fn of_sentence(owner: &Name, sentence: &str) -> Self {
+        let exact = [
+            Cause::Stop.reason(owner, ""),
+            Cause::Drain.reason(owner, ""),
+            Cause::Membership.reason(owner, ""),
+            Reason::ineligible(owner, &Ineligible::Drained),
+            Reason::ineligible(owner, &Ineligible::LeavesGroup),
+        ];
+        if let Some(reason) = exact.iter().find(|reason| reason.text == sentence) {
+            return reason.cause;
+        }
+        let with_details = [
+            Cause::Health,
+            Cause::Failback,
+            Cause::Ec2,
+            Cause::Ineligible,
+            Cause::Permission,
+            Cause::Unserved,
+            Cause::Notice,
+        ];
+        let begins = |cause: &Cause| sentence.starts_with(&cause.words(owner, ""));
+        with_details.into_iter().find(begins).unwrap_or(Cause::Operator)
+    }
+}
+
+/// Deserializes a stored cause. An unknown cause, written by a newer version, becomes `None` so that the rest of the
+/// record can still be read.
+pub(super) fn known_cause<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Cause>, D::Error> {
+    let Some(name) = Option::<String>::deserialize(from)? else { return Ok(None) };
+    Ok(Cause::deserialize(serde::de::value::StrDeserializer::<D::Error>::new(&name)).ok())
+}
+
+impl Handover {
+    pub fn cause(&self) -> Cause {
+        self.stored_cause.unwrap_or_else(|| Cause::of_sentence(&self.from, &self.reason))
+    }
+}
+
+impl Move {
+    /// Returns the cause of a switchover, or `None` for any other kind of move.
+    pub fn cause(&self) -> Option<Cause> {
+        let from = self.from.as_ref().filter(|_| self.kind == Kind::Switchover)?;
+        Some(self.stored_cause.unwrap_or_else(|| Cause::of_sentence(from, &self.reason)))
+    }
+}
+
+/// Returns the metric label for a move. Labels come from a small fixed set, and never contain free text from an
+/// operator or from HAProxy.
+pub fn label(moved: &Move) -> &'static str {
+    match moved.kind {
+        Kind::First => FIRST,
+        Kind::Failover => LOST,
+        Kind::Renewal => "renewal",
+        Kind::Switchover => moved.cause().unwrap_or(Cause::Operator).label(),
+    }
+}
+
+const FIRST: &str = "first-start";
+const LOST: &str = "leader-lost";
+
+/// Returns every pair of move kind and [`label`] that the metrics count. Renewals are excluded, because they do not
+/// move the VIP.
+pub fn counted() -> Vec<(&'static str, &'static str)> {
+    let switchovers = Cause::ALL.map(|cause| (Kind::Switchover.label(), cause.label()));
+    [(Kind::First.label(), FIRST), (Kind::Failover.label(), LOST)].into_iter().chain(switchovers).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ledger::{Command, Ledger};
+    use vipd_model::{Term, WallMs};
+
+    const DRAINED: &str = "it is drained";
+
+    fn name(text: &str) -> Name {
+        text.parse().expect("a name")
+    }
+
+    #[test]
+    fn each_cause_is_read_out_of_its_own_words() {
+        let labels: std::collections::BTreeSet<_> = Cause::ALL.iter().map(|c| c.label()).collect();
+        assert_eq!(labels.len(), Cause::ALL.len());
+        // Text from HAProxy or EC2 and the names of members are not taken for the cause.
+        for owner in ["a", "haproxy", "failback"].map(name) {
+            let others: Vec<String> = Cause::ALL.iter().map(|c| c.words(&owner, "x")).collect();
+            for cause in Cause::ALL {
+                for why in others.iter().map(String::as_str).chain(["", DRAINED, "b has priority 200"]) {
+                    let late = cause == Cause::Ineligible && why == DRAINED;
+                    let expected = if late { Cause::Drain } else { cause };
+                    assert_eq!(
+                        Cause::of_sentence(&owner, &cause.words(&owner, why)),
+                        expected,
+                        "{owner}: {why}"
+                    );
+                }
+            }
+        }
+        assert_eq!(Cause::of_sentence(&name("a"), "a may not own: it leaves the group"), Cause::Membership);
+        // The stop of another member is not this owner's, so the text counts as an operator's.
+        assert_eq!(Cause::of_sentence(&name("a"), "b is stopping"), Cause::Operator);
+    }
+
+    /// The cause of the handover with these fields, and that of its move.
+    fn causes(fields: &str) -> [Option<Cause>; 2] {
+        let claim =
+            |member, term| Command::Claim { member: name(member), term, at: WallMs(0), routes: vec![] };
+        let entry = format!(r#"{{"type":"handover","from":"a","to":"b","term":1,"at":0,{fields}}}"#);
+        let mut ledger = Ledger::default();
+        ledger.apply(1, 1, &claim("a", Term(1)));
+        ledger.apply(2, 1, &serde_json::from_str(&entry).unwrap());
+        let announced = ledger.handover.as_ref().map(Handover::cause);
+        ledger.apply(3, 2, &claim("b", Term(2)));
+        let restored: Ledger = serde_json::from_str(&serde_json::to_string(&ledger).unwrap()).unwrap();
+        [announced, restored.last_move().unwrap().cause()]
+    }
+
+    #[test]
+    fn the_stored_names_of_the_causes_are_fixed() {
+        let names = r#"["health","stop","drain","failback","ec2","ineligible","permission","unserved","membership","operator","notice"]"#;
+        assert_eq!(serde_json::to_string(&Cause::ALL).unwrap(), names);
+    }
+
+    #[test]
+    fn a_stored_cause_wins_over_the_sentence() {
+        assert_eq!(causes(r#""reason":"a is stopping","cause":"unserved""#), [Some(Cause::Unserved); 2]);
+    }
+
+    #[test]
+    fn records_of_older_and_newer_versions_fall_back_to_the_sentence() {
+        assert_eq!(causes(r#""reason":"a is stopping""#), [Some(Cause::Stop); 2]);
+        assert_eq!(causes(r#""reason":"a is stopping","cause":"new-cause""#), [Some(Cause::Stop); 2]);
+    }
+}

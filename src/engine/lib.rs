@@ -1,0 +1,6 @@
+//! The decisions of a member (`decide`), and the state that results from the Raft log (`ledger`).
+//!
+//! Invariant: no IO, clock, `await`, lock, log or randomness. The same events always give the same effects.
+
+pub mod decide;
+pub mod ledger;

@@ -1,0 +1,273 @@
+//! Checks whether HAProxy is healthy.
+//!
+//! Invariant: it reports what the checks add up to. The engine decides what follows from that.
+//!
+//! The HTTP check sees what clients see, whereas the runtime socket is a side channel that allows only a few
+//! connections. An unresponsive socket is therefore tolerated for a short time, as long as an HTTP check passes. After
+//! that time, HAProxy counts as frozen. The HTTP check cannot rule that out, because another program may be serving its
+//! URL. If HAProxy stops listening on the socket, it always counts as unhealthy.
+//!
+//! ```text
+//!   RuntimeSocket --Probe--> Judge --Verdict--+
+//!   HttpCheck ------Probe--> Judge --Verdict--+--> Board --> watch<Checkup> --> driver
+//!   TcpCheck -------Probe--> Judge --Verdict--+
+//!   proxies::read -------------------Reading--+
+//! ```
+//!
+//! Each check sends one probe at a time, with a deadline. The check's `Judge` counts the results and produces the
+//! verdict, without a clock or IO. Each check runs in its own task, so a hung check does not delay the others. If an
+//! HTTP or TCP probe times out while HAProxy is busy, the probe counts as passed. A failover would not help, because
+//! the same clients would overload the next HAProxy. [`external`] adds the checks that run outside vipd.
+
+mod board;
+pub mod external;
+mod http;
+mod judge;
+mod proxies;
+mod socket;
+mod tcp;
+
+#[cfg(debug_assertions)]
+pub use socket::fuzz;
+
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::board::{Board, Entry};
+use self::http::HttpCheck;
+pub use self::http::{Target, UrlError};
+use self::judge::{Judge, Probe, Verdict};
+use self::proxies::Load;
+use self::socket::RuntimeSocket;
+use self::tcp::TcpCheck;
+use vipd_config::{HealthConfig, InForce};
+use vipd_model::Checkup;
+use vipd_runtime::fault;
+
+/// Starts the checks in `config`. Must be called inside a tokio runtime. The checks stop when the last receiver is
+/// dropped. If no check is configured, the result stays `NotChecked`. Otherwise it is `Unknown` until the first
+/// verdict. Each failure reason names the check that produced it.
+pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
+    let mut checks = Vec::new();
+    if let Some(path) = &config.haproxy_socket {
+        checks.push(Check::Socket(RuntimeSocket::new(path.clone(), config.timeout)));
+    }
+    if let Some(url) = &config.http {
+        checks.push(Check::Http(HttpCheck::new(url, config.timeout, config.is_fall_given)));
+    }
+    for address in &config.tcp {
+        checks.push(Check::Tcp(TcpCheck::new(address, config.timeout, config.is_fall_given)));
+    }
+    let (tx, rx) = watch::channel(Checkup::default());
+    let tx = Arc::new(tx);
+    if checks.is_empty() {
+        // Keep the sender alive while there are receivers, because dropping it would wake them as if the health had
+        // changed.
+        tokio::spawn(async move { tx.closed().await });
+        return rx;
+    }
+    let judge = Judge::new(config.rise, config.fall);
+    let unjudged = |_| Verdict { health: judge.verdict(), is_weak: false };
+    let board = Board::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
+    let reading_due = Arc::new(Notify::new());
+    if let Some(path) = &config.haproxy_socket {
+        board.run_while_read(read_proxies(path.clone(), board.clone(), Arc::clone(&reading_due)));
+    }
+    for (place, check) in checks.into_iter().enumerate() {
+        let runner = Runner {
+            check,
+            judge: judge.clone(),
+            interval: config.interval,
+            timeout: config.timeout,
+            board: board.clone(),
+            place,
+            reading_due: Arc::clone(&reading_due),
+        };
+        board.run_while_read(runner.run());
+    }
+    rx
+}
+
+/// Like [`spawn`], but restarts the checks when their configuration changes. The old verdict stays in effect for up to
+/// 5 s while the new checks reach their first verdict. This keeps the reload itself from moving the VIP.
+pub fn follow(mut config: watch::Receiver<InForce>) -> watch::Receiver<Checkup> {
+    let mut wanted = config.borrow_and_update().config.health.clone();
+    let mut verdicts = spawn(&wanted);
+    let (tx, rx) = watch::channel(verdicts.borrow_and_update().clone());
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                () = tx.closed() => return,
+                Ok(()) = verdicts.changed() => {
+                    let verdict = verdicts.borrow_and_update().clone();
+                    tx.send_if_modified(|shown| std::mem::replace(shown, verdict.clone()) != verdict);
+                }
+                Ok(()) = config.changed() => {
+                    let newer = config.borrow_and_update().config.health.clone();
+                    if newer != wanted {
+                        wanted = newer;
+                        verdicts = spawn(&wanted);
+                        let judged = verdicts.wait_for(|checkup| !checkup.health.is_unknown());
+                        let _ = tokio::time::timeout(FIRST_VERDICT_WAIT, judged).await;
+                        verdicts.mark_changed();
+                    }
+                }
+            }
+        }
+    });
+    rx
+}
+
+/// How long a configuration reload waits for the first verdict of the new checks. This is ten times what a verdict
+/// usually needs (`interval + timeout x fall`).
+const FIRST_VERDICT_WAIT: Duration = Duration::from_secs(5);
+
+/// The delays between connection attempts. Retries are needed because nothing may be listening for a moment while
+/// HAProxy reloads. There are only three attempts within 7 ms, because every millisecond prolongs the outage if HAProxy
+/// has died. The first attempt usually succeeds, because the new process normally binds before the old one stops.
+const AGAIN_AFTER: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(5)];
+
+/// The minimum interval between early probes, which are triggered when the held connection closes. If the server closes
+/// the connection after every response, this limit prevents a busy loop by allowing only 50 probes a second. The first
+/// early probe after a quiet period is not delayed.
+const STIR_GAP: Duration = Duration::from_millis(20);
+
+/// How long an unresponsive runtime socket is tolerated while HAProxy still responds to clients. If a thread hangs for
+/// several seconds, HAProxy's own watchdog terminates the process.
+const BUSY_MAX: Duration = Duration::from_secs(5);
+
+/// How often the state of HAProxy's frontends and backends is read. A probe can request an earlier reading, but
+/// readings are always at least `READING_GAP` apart.
+const READING_INTERVAL: Duration = Duration::from_secs(1);
+const READING_GAP: Duration = Duration::from_millis(100);
+
+/// The failure reason if the HTTP check suggests that HAProxy is at its connection limit, but the runtime socket shows
+/// no load.
+const NO_NEW_CONNECTIONS: &str = "http check: new connections get no answer although HAProxy is not full, as when a \
+                                  firewall or a full conntrack table drops them";
+
+enum Check {
+    Socket(RuntimeSocket),
+    Http(HttpCheck),
+    Tcp(TcpCheck),
+}
+
+impl Check {
+    async fn probe(&mut self) -> Probe {
+        match self {
+            Check::Socket(socket) => socket.probe().await,
+            Check::Http(http) => http.probe().await,
+            Check::Tcp(tcp) => tcp.probe().await,
+        }
+    }
+
+    /// Waits until the check's held connection closes, which calls for an early probe. Never returns for a TCP check.
+    async fn stirred(&mut self) {
+        match self {
+            Check::Socket(socket) => socket.closed().await,
+            Check::Http(http) => http.closed().await,
+            Check::Tcp(_) => std::future::pending().await,
+        }
+    }
+
+    /// `failing` is how long the check's verdict has been unhealthy.
+    fn verdict(&self, judge: &Judge, failing: Duration) -> Verdict {
+        let health = judge.verdict();
+        let is_weak = match self {
+            Check::Socket(_) => !judge.is_dead() && failing < BUSY_MAX,
+            Check::Http(_) => false,
+            // A pass is weak evidence, because the kernel accepts connections even for a frozen process.
+            Check::Tcp(_) => !health.is_unhealthy(),
+        };
+        Verdict { health, is_weak }
+    }
+}
+
+/// Runs one check for ever.
+struct Runner {
+    check: Check,
+    judge: Judge,
+    interval: Duration,
+    timeout: Duration,
+    board: Board,
+    /// The index of this check's entry in `board`.
+    place: usize,
+    reading_due: Arc<Notify>,
+}
+
+impl Runner {
+    async fn run(mut self) {
+        let mut gap_until = Instant::now();
+        let mut failing_since = None;
+        loop {
+            let started = Instant::now();
+            fault!(wait "health.probe");
+            let probe = self.probe().await;
+            let busy = if let Probe::Busy(why) = &probe { Some(why.clone()) } else { None };
+            self.judge.note(probe);
+            failing_since = self.judge.verdict().is_unhealthy().then(|| failing_since.unwrap_or(started));
+            let failing = failing_since.map(|since| since.elapsed()).unwrap_or_default();
+            let (verdict, spread) =
+                (self.check.verdict(&self.judge, failing), self.judge.spread(self.interval));
+            self.board.show(self.place, Entry { verdict, spread, busy });
+            if let Check::Socket(socket) = &self.check {
+                self.board.show_checked_process(socket.process());
+            }
+            // While counting failures towards `fall`, start the probes at most `timeout` apart. This yields a verdict
+            // within `interval + timeout x fall` (FAULTS 80).
+            let pause = if self.judge.is_falling() { self.interval.min(self.timeout) } else { self.interval };
+            tokio::select! {
+                () = sleep_until(started + pause) => {}
+                () = self.check.stirred() => {
+                    sleep_until(gap_until).await;
+                    gap_until = Instant::now() + STIR_GAP;
+                }
+            }
+        }
+    }
+
+    /// Runs one probe. If half the timeout passes without a response, HAProxy's load is read concurrently, so that the
+    /// verdict does not have to wait for that reading.
+    async fn probe(&mut self) -> Probe {
+        let mut probing = pin!(self.check.probe());
+        let probe = tokio::select! {
+            probe = &mut probing => probe,
+            () = sleep(self.timeout / 2) => {
+                self.reading_due.notify_one();
+                probing.await
+            }
+        };
+        if matches!(probe, Probe::Rejected(_)) && !self.judge.verdict().is_unhealthy() {
+            // Request a reading now, to learn whether a backend has just lost its servers.
+            self.reading_due.notify_one();
+        }
+        match (probe, self.board.load()) {
+            (Probe::TimedOut(_) | Probe::Busy(_), Some(Load::Full(why) | Load::Throttled(why))) => {
+                Probe::Busy(why)
+            }
+            // Open connections work and new ones do not, yet HAProxy is idle. The cause cannot be load, so count this
+            // as a failure. A full conntrack table has these symptoms.
+            (Probe::Busy(_), None) if self.board.was_idle_within(self.timeout + READING_GAP) => {
+                Probe::Rejected(NO_NEW_CONNECTIONS.to_owned())
+            }
+            (probe, _) => probe,
+        }
+    }
+}
+
+async fn read_proxies(path: PathBuf, board: Board, is_due: Arc<Notify>) {
+    loop {
+        let started = Instant::now();
+        board.show_reading(proxies::read(&path).await);
+        sleep(READING_GAP).await;
+        tokio::select! {
+            () = sleep_until(started + READING_INTERVAL) => {}
+            () = is_due.notified() => {}
+        }
+    }
+}

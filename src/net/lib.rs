@@ -1,0 +1,19 @@
+//! Reads and changes this host's network settings, through netlink.
+//!
+//! Invariant: it knows nothing of the group, so vipctl can use it too. Each request has its own socket and timeout.
+
+mod capability;
+pub mod error;
+pub mod ethtool;
+pub mod loops;
+pub mod monitor;
+pub mod ports;
+pub mod request;
+pub mod sock_diag;
+pub mod survey;
+
+pub use capability::may_configure;
+pub use error::NetError;
+pub use loops::LoopGuard;
+#[cfg(debug_assertions)]
+pub use request::fuzz;

@@ -1,0 +1,349 @@
+//! Every gauge: its name, its help text, and how its value is read.
+
+use std::cell::OnceCell;
+use std::time::Duration;
+
+use crate::metrics::{Gauge, Sample};
+use crate::rpc::status::View;
+use vipd_api::clients::Clients;
+use vipd_api::proto::{Member, RelayState, Route, Status};
+use vipd_api::relay::{forwarding, has_relay, targets};
+use vipd_engine::decide::{Engine, Role};
+use vipd_model::{DiskProblem, NoticeKind, Routing};
+use vipd_runtime::clock;
+use vipd_transport::tls::{Credentials, Lifetime};
+
+/// What the gauges are read from.
+pub(super) struct Snapshot<'a> {
+    pub(super) view: View<'a>,
+    pub(super) lifelines: usize,
+    pub(super) lease_lowest: Duration,
+    pub(super) credentials: Option<&'a Credentials>,
+    /// The whole status is costly, so it is built only if a gauge reads it.
+    pub(super) status: OnceCell<Status>,
+}
+
+pub(super) struct Row {
+    name: &'static str,
+    help: &'static str,
+    read: Read,
+}
+
+enum Read {
+    /// The gauge is 0 until the member belongs to a group.
+    Always(fn(&Snapshot<'_>) -> f64),
+    /// The gauge is absent while its value is unknown, so that no alert fires for a member that is still starting.
+    IfKnown(fn(&Snapshot<'_>) -> Option<f64>),
+    ByLabels(&'static [&'static str], fn(&Snapshot<'_>) -> Vec<Sample>),
+}
+
+use Read::{Always, ByLabels, IfKnown};
+
+/// The gauges that are updated as soon as this member's state changes.
+pub(super) const AT_ONCE: &[Row] = &[
+    Row { name: "vipd_term", help: "Raft's term", read: Always(|s| s.engine().raft().term.0 as f64) },
+    Row {
+        name: "vipd_is_leader",
+        help: "1 on the leader",
+        read: Always(|s| (s.engine().raft().role == Role::Leader).into()),
+    },
+    Row {
+        name: "vipd_is_owner",
+        help: "1 on the owner of the VIP",
+        read: Always(|s| s.engine().owns(s.view.now).into()),
+    },
+    Row {
+        name: "vipd_is_server",
+        help: "1 on a member to which a route table or an Elastic IP is assigned",
+        read: Always(|s| s.engine().is_server().into()),
+    },
+    Row {
+        name: "vipd_zonal_routing",
+        help: "1 while zonal routing is in force",
+        read: Always(|s| (s.engine().routing() == Routing::Zonal).into()),
+    },
+    Row {
+        name: "vipd_lifelines",
+        help: "Lifelines with an end here: on a follower its own to the leader, on the leader one of each other member",
+        read: Always(|s| s.lifelines as f64),
+    },
+    Row {
+        name: "vipd_has_leader",
+        help: "1 where a leader is known",
+        read: Always(|s| s.view.has_quorum().into()),
+    },
+    Row {
+        name: "vipd_lease_remaining_seconds",
+        help: "Until the owner's lease ends; 0 where there is none",
+        read: Always(|s| {
+            s.engine().open_permit().map_or(0.0, |permit| permit.deadline().since(s.view.now).as_secs_f64())
+        }),
+    },
+    Row {
+        name: "vipd_lease_lowest_seconds",
+        help: "The least that was left of the owner's lease within the last 15 to 30 s; 0 where there was none",
+        read: Always(|s| s.lease_lowest.as_secs_f64()),
+    },
+    Row {
+        name: "vipd_haproxy_healthy",
+        help: "0 where HAProxy is known to be unhealthy",
+        read: IfKnown(|s| Some((!s.engine().health().is_unhealthy()).into())),
+    },
+    Row {
+        name: "vipd_haproxy_known",
+        help: "0 where it is not known whether HAProxy is healthy: no check has an answer",
+        read: IfKnown(|s| Some((!s.engine().health().is_unknown()).into())),
+    },
+    Row {
+        name: "vipd_haproxy_busy",
+        help: "1 while a limit of HAProxy, such as maxconn, keeps new clients waiting",
+        read: Always(|s| s.engine().checkup().busy.is_some().into()),
+    },
+    Row {
+        name: "vipd_haproxy_proxies_down",
+        help: "Frontends that accept no connection, and backends without a server",
+        read: Always(|s| s.engine().checkup().proxies_down.as_ref().map_or(0, |down| down.count).into()),
+    },
+    Row {
+        name: "vipd_service_port_closed",
+        help: "1 while neither another member nor a client is seen to connect to one of this member's service ports",
+        read: Always(|s| s.engine().closed_port().is_some_and(|(_, closure)| closure.is_risk()).into()),
+    },
+    Row {
+        name: "vipd_may_own",
+        help: "0 where this member may not own the VIP; vipctl status says why",
+        read: IfKnown(|s| Some(s.engine().ineligible().is_none().into())),
+    },
+    Row {
+        name: "vipd_is_witness",
+        help: "1 on a member that votes and is never to own",
+        read: Always(|s| s.view.config.is_witness().into()),
+    },
+    Row {
+        name: "vipd_paused",
+        help: "1 while operators keep the group from moving",
+        read: Always(|s| s.engine().ledger().paused.is_some().into()),
+    },
+    Row {
+        name: "vipd_config_refused",
+        help: "1 if the last reload was refused, so the previous configuration is in force",
+        read: Always(|s| s.view.refused.is_some().into()),
+    },
+    Row {
+        name: "vipd_cannot_restart",
+        help: "1 if vipd would not start with the configuration and the TLS files that are on the disk now",
+        read: Always(|s| s.view.start_problem.is_some().into()),
+    },
+];
+
+/// The gauges that change slowly, or need the whole status.
+pub(super) const EACH_SECOND: &[Row] = &[
+    Row {
+        name: "vipd_clients_served",
+        help: "1 if every route leads to a member that serves, 0 if one does not; absent if this member cannot know",
+        read: IfKnown(|s| Clients::of(s.status()).are_served().map(f64::from)),
+    },
+    Row {
+        name: "vipd_learner_for_seconds",
+        help: "How long a member has been a learner that no change under way makes a voter; 0 where none is, and on all but the leader",
+        read: Always(|s| s.status().members.iter().filter_map(|m| m.learner_for_s).max().unwrap_or(0) as f64),
+    },
+    Row {
+        name: "vipd_peer_lag_entries",
+        help: "Log entries a member is behind the leader",
+        read: ByLabels(&["member"], |s| {
+            s.status().members.iter().map(|m| sample([&m.name], m.lag as f64)).collect()
+        }),
+    },
+    Row {
+        name: "vipd_disk_sync_seconds",
+        help: "How long a sync of the data directory takes: the shortest of the last three",
+        read: Always(|s| s.engine().disk().sync.as_secs_f64()),
+    },
+    Row {
+        name: "vipd_disk_free_bytes",
+        help: "The free space for the data directory",
+        read: IfKnown(|s| s.engine().disk().free_bytes.map(|bytes| bytes as f64)),
+    },
+    Row {
+        name: "vipd_disk_problem",
+        help: "1 for the worst problem of the data directory's disk: stalled, full or slow",
+        read: ByLabels(&["problem"], disk_problems),
+    },
+    Row {
+        name: "vipd_host_notice",
+        help: "1 for AWS's most urgent notice that this host leaves",
+        read: ByLabels(&["kind"], host_notices),
+    },
+    Row {
+        name: "vipd_certificate_expiry_seconds",
+        help: "Until this member's certificate expires, less than 0 if it has expired; absent without TLS",
+        read: IfKnown(|s| s.view.certificate.map(seconds_left)),
+    },
+    Row {
+        name: "vipd_certificate_lifetime_seconds",
+        help: "How long this member's certificate is valid in all; absent without TLS",
+        read: IfKnown(|s| Some(s.view.certificate?.seconds() as f64)),
+    },
+    Row {
+        name: "vipd_ca_expiry_seconds",
+        help: "Until the CA of this member's certificate expires; absent without TLS",
+        read: IfKnown(|s| s.credentials?.ca_lifetime().map(seconds_left)),
+    },
+    Row {
+        name: "vipd_ca_lifetime_seconds",
+        help: "How long that CA is valid in all; absent without TLS",
+        read: IfKnown(|s| Some(s.credentials?.ca_lifetime()?.seconds() as f64)),
+    },
+    Row {
+        name: "vipd_relayed_connections",
+        help: "Connections that a former owner still serves, by the owner",
+        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.connections as f64))),
+    },
+    Row {
+        name: "vipd_relay_remaining_seconds",
+        help: "How long until those that are still open are reset",
+        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.ends_in_s.unwrap_or(0) as f64))),
+    },
+    Row {
+        name: "vipd_traffic_enters",
+        help: "1 if clients' packets enter at that member's host, by the owner",
+        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.has_traffic.into()))),
+    },
+    Row {
+        name: "vipd_traffic_forwarded",
+        help: "1 if that member's host forwards the clients' packets that enter there, by the owner",
+        read: ByLabels(&["member"], |s| s.relays(|member, _| Some(forwarding(member).is_some().into()))),
+    },
+    Row {
+        name: "vipd_route_lag_seconds",
+        help: "How long packets still entered at that member after EC2 had shown the last move away from it, by the owner",
+        read: ByLabels(&["member"], |s| s.relays(|_, relay| Some(relay.route_lag_ms? as f64 / 1000.0))),
+    },
+    Row {
+        name: "vipd_move_resets_connections",
+        help: "1 where a planned move to that member would reset the open connections, by the owner",
+        read: ByLabels(&["member"], move_resets),
+    },
+    Row {
+        name: "vipd_route_in_sync",
+        help: "1 where the route or the Elastic IP points at the member to which it is assigned",
+        read: ByLabels(&["vip", "route_table"], routes_in_sync),
+    },
+    Row {
+        name: "vipd_route_server",
+        help: "1 for the member to which a route table or an Elastic IP is assigned, by the owner",
+        read: ByLabels(&["route_table", "zone", "server"], route_servers),
+    },
+    Row {
+        name: "vipd_served_from_other_zone",
+        help: "1 if a route table of that zone is assigned to a member in another zone, by the owner",
+        read: ByLabels(&["route_table", "zone"], served_from_other_zones),
+    },
+];
+
+/// The gauges of a member that does not belong to a group yet.
+pub fn at_start() -> impl Iterator<Item = Gauge> {
+    let rows = AT_ONCE.iter().chain(EACH_SECOND).filter(|row| matches!(row.read, Always(_)));
+    rows.map(|&Row { name, help, .. }| Gauge { name, help, labels: &[], samples: vec![sample([], 0.0)] })
+}
+
+impl Row {
+    pub(super) fn read(&self, snapshot: &Snapshot<'_>) -> Gauge {
+        let (labels, samples): (&[&str], _) = match self.read {
+            Always(read) => (&[], vec![sample([], read(snapshot))]),
+            IfKnown(read) => (&[], Vec::from_iter(read(snapshot).map(|value| sample([], value)))),
+            ByLabels(labels, read) => (labels, read(snapshot)),
+        };
+        Gauge { name: self.name, help: self.help, labels, samples }
+    }
+}
+
+impl Snapshot<'_> {
+    fn engine(&self) -> &Engine {
+        self.view.engine
+    }
+
+    pub(super) fn status(&self) -> &Status {
+        self.status.get_or_init(|| self.view.status())
+    }
+
+    /// Returns one sample for each member's relay. Only the owner exports these samples, so that summing the metric
+    /// across members does not count a relay twice.
+    fn relays(&self, value: fn(&Member, &RelayState) -> Option<f64>) -> Vec<Sample> {
+        let members = self.status().members.iter().filter(|_| self.engine().is_owner());
+        members
+            .filter_map(|member| Some(sample([&member.name], value(member, member.relay.as_ref()?)?)))
+            .collect()
+    }
+
+    /// Each assigned route, with the name of the member that serves it. Empty unless this member is the owner.
+    fn assigned_routes(&self) -> impl Iterator<Item = (&Route, &str)> {
+        let routes =
+            self.status().vips.iter().flat_map(|vip| &vip.routes).filter(|_| self.engine().is_owner());
+        routes.filter_map(|route| Some((route, route.member.as_deref()?)))
+    }
+}
+
+fn sample<const N: usize>(labels: [&str; N], value: f64) -> Sample {
+    (labels.map(str::to_owned).into(), value)
+}
+
+fn seconds_left(lifetime: Lifetime) -> f64 {
+    lifetime.seconds_left(clock::wall()) as f64
+}
+
+fn disk_problems(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+    let problem = snapshot.engine().disk().problem();
+    vec![
+        sample(["slow"], matches!(problem, Some(DiskProblem::Slow(_))).into()),
+        sample(["full"], matches!(problem, Some(DiskProblem::Full(_))).into()),
+        sample(["stalled"], matches!(problem, Some(DiskProblem::Stalled(_))).into()),
+    ]
+}
+
+fn host_notices(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+    let worst = snapshot.engine().host_notice().map(|notice| notice.kind);
+    NoticeKind::ALL.map(|kind| sample([kind.word()], (worst == Some(kind)).into())).into()
+}
+
+fn move_resets(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+    let Status { members, owner, .. } = snapshot.status();
+    if !has_relay(members, owner.as_deref()) {
+        return Vec::new();
+    }
+    targets(members).map(|(member, why)| sample([&member.name], (!why.is_empty()).into())).collect()
+}
+
+fn routes_in_sync(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+    let routes =
+        snapshot.status().vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
+    routes.map(|(vip, route)| sample([&vip.address, &route.route_table], route.in_sync.into())).collect()
+}
+
+fn route_servers(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+    let routes = snapshot.assigned_routes();
+    routes.map(|(route, server)| sample([&route.route_table, route.zone(), server], 1.0)).collect()
+}
+
+fn served_from_other_zones(snapshot: &Snapshot<'_>) -> Vec<Sample> {
+    let routes = snapshot.assigned_routes().filter(|(route, _)| route.zone.is_some());
+    routes
+        .map(|(route, _)| sample([&route.route_table, route.zone()], route.crosses_zones.is_some().into()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If these gauges started at 0, an alert would conclude that the member does not serve.
+    #[test]
+    fn whether_a_member_serves_is_absent_until_it_is_known() {
+        let names: Vec<&str> = at_start().map(|gauge| gauge.name).collect();
+        assert!(names.contains(&"vipd_has_leader"), "a member that finds no group raises an alert");
+        for name in ["vipd_haproxy_healthy", "vipd_haproxy_known", "vipd_may_own", "vipd_clients_served"] {
+            assert!(!names.contains(&name), "{name}");
+        }
+    }
+}

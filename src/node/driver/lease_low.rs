@@ -1,0 +1,72 @@
+//! Tracks how close the lease came to expiring. The remaining time is sampled before each event, so the samples include
+//! the minimum just before each renewal.
+
+use std::time::Duration;
+
+use vipd_model::Time;
+
+/// The length of a sampling window. A minimum stays visible for one to two windows, which is usually longer than
+/// Prometheus's scrape interval.
+const WINDOW: Duration = Duration::from_secs(15);
+
+/// The minimum remaining lease time in the current window and in the previous one.
+#[derive(Debug, Default)]
+pub(super) struct LeaseLow {
+    since: Time,
+    least: Option<Duration>,
+    before: Option<Duration>,
+}
+
+impl LeaseLow {
+    /// Samples the remaining lease time. `deadline` is when the current permit expires. If it is `None`, there is no
+    /// permit and no sample is taken.
+    pub fn note(&mut self, now: Time, deadline: Option<Time>) {
+        if now.since(self.since) >= WINDOW {
+            *self = Self { since: now, least: None, before: self.least };
+        }
+        if let Some(left) = deadline.map(|deadline| deadline.since(now)) {
+            self.least = Some(self.least.map_or(left, |least| least.min(left)));
+        }
+    }
+
+    /// The least remaining lease time in the two windows; `None` if there was no lease.
+    pub fn lowest(&self) -> Option<Duration> {
+        self.least.into_iter().chain(self.before).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(n: u64) -> Time {
+        Time::from_millis(n)
+    }
+
+    #[test]
+    fn the_least_is_what_was_left_before_it_was_renewed() {
+        let mut lease_low = LeaseLow::default();
+        lease_low.note(ms(20_000), None);
+        assert_eq!(lease_low.lowest(), None);
+        for (now, deadline) in [(20_000, 20_200), (20_170, 20_200), (20_171, 20_360)] {
+            lease_low.note(ms(now), Some(ms(deadline)));
+        }
+        assert_eq!(lease_low.lowest(), Some(Duration::from_millis(30)));
+        lease_low.note(ms(20_400), Some(ms(20_360)));
+        assert_eq!(lease_low.lowest(), Some(Duration::ZERO), "it was over");
+    }
+
+    #[test]
+    fn it_is_kept_for_a_window_at_least_and_for_two_at_most() {
+        let mut lease_low = LeaseLow::default();
+        lease_low.note(ms(20_000), Some(ms(20_001)));
+        let mut last = 0;
+        for now in (20_100..60_000).step_by(100) {
+            lease_low.note(ms(now), Some(ms(now + 500)));
+            if lease_low.lowest() == Some(Duration::from_millis(1)) {
+                last = now;
+            }
+        }
+        assert!((35_000..=50_000).contains(&last), "{last}");
+    }
+}

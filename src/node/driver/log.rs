@@ -1,0 +1,333 @@
+//! Logs the engine's notices, and the changes of state that matter to an operator.
+
+use std::time::Duration;
+
+use super::Driver;
+use vipd_api::proto;
+use vipd_cloud::Cloud;
+use vipd_datapath::Interface;
+use vipd_engine::decide::{Change, Exit, Notice, Refusal, Waits};
+use vipd_engine::ledger::{Kind, Phases, Reassignment, cause};
+use vipd_model::route::{Outcome, Swap};
+use vipd_model::{Checkup, EniId, Health, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
+
+/// A problem is logged once this many consecutive checks have found it. The checks run once a second.
+const LASTS: u32 = 3;
+
+/// How many consecutive checks have found a problem.
+#[derive(Debug, Default)]
+pub(super) struct Lasting(u32);
+
+impl Lasting {
+    /// Records the result of one check. Returns `Some(true)` when the problem has persisted for [`LASTS`] checks, and
+    /// `Some(false)` when it clears after that.
+    fn look(&mut self, is_wrong: bool) -> Option<bool> {
+        if is_wrong {
+            self.0 = self.0.saturating_add(1);
+            return (self.0 == LASTS).then_some(true);
+        }
+        (std::mem::take(&mut self.0) >= LASTS).then_some(false)
+    }
+}
+
+/// Returns the log fields `table` and `vip` for `route`. For an Elastic IP, `table` is the allocation id and `vip` is
+/// omitted.
+fn fields(route: &RouteKey) -> (impl tracing::Value, impl tracing::Value) {
+    (tracing::field::display(route.resource()), route.vip().map(tracing::field::display))
+}
+
+fn noun(route: &RouteKey) -> &'static str {
+    if route.is_elastic() { "Elastic IP" } else { "route" }
+}
+
+pub(super) fn swap_ended(swap: &Swap, outcome: &Outcome) {
+    let (table, vip) = fields(&swap.route);
+    let (done, failed) = if swap.route.is_elastic() {
+        ("Elastic IP associated", "Elastic IP not associated")
+    } else {
+        ("route swapped", "route not swapped")
+    };
+    match outcome {
+        Outcome::Done { request_id } => {
+            let request_id = request_id.as_deref().unwrap_or("");
+            tracing::info!(table, vip, eni = %swap.eni, request_id, "{done}");
+        }
+        Outcome::Refused(error) | Outcome::Unknown(error) => {
+            tracing::warn!(table, vip, %error, "{failed}")
+        }
+        Outcome::Fenced(why) => tracing::warn!(table, vip, %why, "call stopped by the fence"),
+    }
+}
+
+pub(super) fn exit(exit: Exit) {
+    match exit {
+        Exit::Complete => {}
+        Exit::AllHostsStop => tracing::info!("every host is going down, so vipd waits for no other member"),
+        Exit::WithAddress => {
+            tracing::warn!(
+                "vipd stops. The routes have moved, and the VIP is still on this host's interface"
+            );
+        }
+        Exit::WithRoutes => tracing::warn!(
+            "vipd stops, and not every route has moved in time: routes may still point here; \
+             HAProxy and the address serve them until another member has moved them"
+        ),
+    }
+}
+
+impl<C: Cloud, N: Interface> Driver<C, N> {
+    /// Logs that a move is delayed by `policy.min_hold_s`. The message is not repeated while the target stays the same.
+    pub(super) fn log_waiting_move(&mut self, now: vipd_model::Time) {
+        let waits = self.engine.waits(now);
+        let to = waits.as_ref().map(|w| w.to.clone());
+        if self.waits_for == to {
+            return;
+        }
+        if let Some(Waits { to, left, reason }) = waits {
+            tracing::info!(%to, left_s = left.as_secs(), %reason, "a move waits for policy.min_hold_s");
+        }
+        self.waits_for = to;
+    }
+
+    /// Logs the loss of quorum, and members that stop responding. Either must persist for [`LASTS`] checks, so that an
+    /// ordinary move causes no warning.
+    pub(super) fn log_silence(&mut self, members: &[proto::Member]) {
+        match self.without_majority.look(!self.view().has_quorum()) {
+            Some(true) => tracing::warn!(
+                "this member has no leader with a majority: vipctl status on another member says whether only this one is cut off"
+            ),
+            Some(false) => tracing::info!("there is a leader with a majority again"),
+            None => {}
+        }
+        let me = self.adapters.config.config.member.as_str();
+        for member in members.iter().filter(|member| member.name != me) {
+            let silence = self.silent.entry(member.name.clone()).or_default();
+            match silence.look(!member.reachable) {
+                Some(true) => tracing::warn!(member = member.name, "the member does not answer"),
+                Some(false) => tracing::info!(member = member.name, "the member answers again"),
+                None => {}
+            }
+        }
+    }
+
+    /// Logs when HAProxy becomes healthy, unhealthy or unknown. If only the reason changes, `vipctl status` shows it
+    /// but the log does not.
+    pub(super) fn log_health(&self, newer: &Health) {
+        if std::mem::discriminant(newer) == std::mem::discriminant(self.engine.health()) {
+            return;
+        }
+        match newer {
+            Health::Healthy => tracing::info!("HAProxy is healthy"),
+            Health::Unhealthy(why) => tracing::warn!(%why, "HAProxy is unhealthy"),
+            Health::Unknown(why) | Health::Absent(why) => {
+                tracing::warn!(%why, "whether HAProxy is healthy is not known");
+            }
+            Health::NotChecked => {}
+        }
+    }
+
+    /// Logs when HAProxy becomes busy, and when the number of proxies that are down changes.
+    pub(super) fn log_proxies(&self, newer: &Checkup) {
+        let before = self.engine.checkup();
+        match (&before.busy, &newer.busy) {
+            (None, Some(why)) => tracing::warn!(%why, "HAProxy is busy, and new clients wait"),
+            (Some(_), None) => tracing::info!("HAProxy is no longer busy"),
+            (None, None) | (Some(_), Some(_)) => {}
+        }
+        let count = before.proxies_down.as_ref().map_or(0, |down| down.count);
+        match newer.proxies_down.as_ref().filter(|down| down.count != count) {
+            Some(down) if down.count > 0 => {
+                tracing::warn!(why = %down.why, "HAProxy cannot serve every client")
+            }
+            Some(_) => tracing::info!("every frontend and backend of HAProxy is up"),
+            None => {}
+        }
+    }
+
+    pub(super) fn report(&mut self, notice: Notice) {
+        match notice {
+            Notice::MembersChanged { change, outcome: Ok(()) } => {
+                tracing::info!(change = in_words(&change), "the members have changed")
+            }
+            Notice::MembersChanged { change, outcome: Err(why) } => {
+                tracing::warn!(change = in_words(&change), %why, "the members have not changed")
+            }
+            Notice::FallingSilent { term } => {
+                tracing::warn!(%term, "no quorum acknowledges this leader in time: pausing its heartbeats, so that the others can elect another one");
+            }
+            Notice::AddressRestored { vip } => {
+                tracing::warn!(%vip, "no quorum, and routes still lead to this member: adding the address again");
+            }
+            Notice::TrafficEnded { lag } => {
+                let lag_ms = lag.as_millis();
+                tracing::info!(
+                    lag_ms,
+                    "clients' packets have followed the routes: the last one entered here this long after EC2 showed the change"
+                );
+            }
+            Notice::Claiming { term } => tracing::info!(%term, "elected: claiming the VIP"),
+            Notice::LeaderDied { term, place } => {
+                tracing::info!(%term, place, "the leader's process has exited: asking for votes");
+            }
+            Notice::Owning { term, epoch } => tracing::info!(%term, %epoch, "this member owns the VIP"),
+            Notice::NotClaiming { reason, to: Some(to) } => {
+                tracing::warn!(%reason, %to, "not claiming the VIP: handing the leadership over");
+            }
+            Notice::NotClaiming { reason, to: None } => {
+                tracing::warn!(%reason, "not claiming the VIP, although no other member may own it")
+            }
+            Notice::HandingOver { to, reason } => tracing::info!(%to, %reason, "handing over"),
+            Notice::TransferTriggered { to } => tracing::info!(%to, "leadership is being transferred"),
+            Notice::Repair { swap } => {
+                self.adapters.metrics.repairs.inc();
+                let found = self.engine.observed().and_then(|observed| observed.routes.get(&swap.route));
+                let target = match found {
+                    Some(Observed::Active(eni) | Observed::Blackhole(eni)) => {
+                        eni.as_ref().map_or("no interface", EniId::as_str)
+                    }
+                    Some(Observed::Missing) | None => "nothing",
+                };
+                let (table, vip) = fields(&swap.route);
+                tracing::warn!(
+                    table,
+                    vip,
+                    target,
+                    "the {} was changed by someone else: correcting it",
+                    noun(&swap.route)
+                );
+            }
+            Notice::RouteMissing { route, words } => {
+                let (table, vip) = fields(&route);
+                tracing::error!(table, vip, "{words}");
+            }
+            Notice::Denied { resource: Resource::Table(table), why } => {
+                tracing::error!(%table, %why, "EC2 does not let this member change the routes of a table");
+            }
+            Notice::Denied { resource: Resource::ElasticIp(allocation), why } => {
+                tracing::error!(%allocation, %why, "EC2 does not let this member associate an Elastic IP");
+            }
+            Notice::Reassigned(Reassignment { from, to, resources, count, reason, .. }) => {
+                self.adapters.metrics.reassignments.inc();
+                let first: Vec<&str> = resources.iter().map(Resource::as_str).collect();
+                tracing::info!(%from, %to, count, ?first, %reason, "routes go to another member");
+            }
+            Notice::Routing(routing) => tracing::info!(routing = routing.word(), "the routing has changed"),
+            Notice::Contended { route, times } => {
+                let (table, vip) = fields(&route);
+                tracing::error!(
+                    table,
+                    vip,
+                    times,
+                    "the {} was changed by someone else again and again within a minute: vipd now corrects it less often",
+                    noun(&route)
+                );
+            }
+            Notice::MoveEnded { kind, .. } => self.move_ended(kind),
+            Notice::AddressLost { vip } => {
+                self.adapters.metrics.address_repairs.inc();
+                tracing::warn!(%vip, "someone else took the address away: it is put back");
+            }
+            Notice::PortClosed(Some((port, closure))) => {
+                tracing::warn!(
+                    port,
+                    verdict = closure.word(),
+                    "no other member can connect to a service port of this host any more"
+                );
+            }
+            Notice::TooOld(member, release) => {
+                tracing::warn!(
+                    "{member} runs vipd {release}, which is too old for this group: {UPGRADE_ADVICE}"
+                );
+            }
+            Notice::PortClosed(None) => {
+                tracing::info!("the other members no longer agree that a service port of this host is closed")
+            }
+            Notice::Host(Some(notice)) if notice.outlook().is_leaving() => {
+                tracing::warn!(%notice, "this host leaves soon, so its clients go to a member that stays longer");
+            }
+            Notice::Host(Some(notice)) => {
+                tracing::warn!(%notice, "AWS has a notice for this host, so it is the last choice")
+            }
+            Notice::Host(None) => tracing::info!("AWS has no notice for this host any more"),
+            Notice::StopWaits { to } => tracing::info!(%to, "a move is under way: waiting for its end"),
+            Notice::StopHandover(Ok(())) => tracing::info!("handed over"),
+            Notice::StopHandover(Err(Refusal::NotLeader)) => {}
+            Notice::StopHandover(Err(refusal @ Refusal::NotInSync(_))) => {
+                tracing::warn!(%refusal, "handed over, but not every route is right");
+            }
+            Notice::StopHandover(Err(refusal)) => tracing::warn!(%refusal, "stopping without a handover"),
+            Notice::Released { vip } => tracing::info!(%vip, "address released"),
+            Notice::Orders { drained, paused } => {
+                let drained: Vec<_> = drained.iter().map(Name::as_str).collect();
+                tracing::info!(?drained, paused, "the operators' orders have changed");
+            }
+        }
+    }
+
+    fn move_ended(&mut self, kind: Kind) {
+        if let Some(last) = self.engine.ledger().last_move().filter(|_| kind != Kind::Renewal) {
+            tracing::info!(kind = kind.label(), reason = %last.reason, "the move has ended");
+            self.adapters.metrics.moved(kind.label(), cause::label(last));
+            self.unmeasured = Some(last.epoch);
+        }
+        self.measure_move();
+    }
+
+    /// Records the duration of each phase of a move in the metrics. Does nothing until the routes are in sync or the
+    /// next move has begun. That can be later than `move_ended`, because a move counts as ended after a few seconds
+    /// even if EC2 has not changed the routes yet.
+    pub(super) fn measure_move(&mut self) {
+        let mut moves = self.engine.ledger().moves.iter().rev().enumerate();
+        let Some((later_moves, moved)) = moves.find(|(_, moved)| Some(moved.epoch) == self.unmeasured) else {
+            return;
+        };
+        if !moved.in_sync && later_moves == 0 {
+            return;
+        }
+        self.unmeasured = None;
+        let Phases { detect, elect, claim, address, route, verify } = moved.phases;
+        let named = [
+            ("detect", detect),
+            ("elect", elect),
+            ("claim", claim),
+            ("address", address),
+            ("route", route),
+            ("verify", verify),
+        ];
+        for (phase, us) in named {
+            if let Some(us) = us {
+                self.adapters.metrics.phase(phase, Duration::from_micros(us));
+            }
+        }
+    }
+}
+
+fn in_words(change: &Change) -> String {
+    match change {
+        Change::Learn { member, .. } => format!("add {} at {} as a learner", member.name, member.peer),
+        Change::Promote(id) => format!("promote incarnation {id}"),
+        Change::Remove(ids) => {
+            ids.iter().fold("remove incarnation".to_owned(), |words, id| format!("{words} {id}"))
+        }
+        Change::Replace { old, member, .. } => {
+            format!("replace incarnation {old} by {} at {}", member.name, member.peer)
+        }
+        Change::Relocate { member, .. } => format!("move {} to {}", member.name, member.peer),
+        Change::Describe(_, member) => format!("update the description of {}", member.name),
+        Change::Finish => "finish an interrupted change".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_lasts_for_three_looks_is_told_once_and_so_is_its_end() {
+        let mut lasting = Lasting::default();
+        let looks = [true, true, false, true, true, true, true, false, false];
+        let told = looks.map(|is_wrong| lasting.look(is_wrong));
+        let expected = [None, None, None, None, None, Some(true), None, Some(false), None];
+        assert_eq!(told, expected);
+    }
+}

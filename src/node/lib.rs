@@ -1,0 +1,11 @@
+//! One running member: the loop that joins the engine to the adapters (`driver`), and what the member shows to
+//! operators, Prometheus and systemd.
+//!
+//! Invariant: it carries out the engine's effects and decides nothing itself. It reaches the cloud only through the trait
+//! `Cloud`, so the simulation runs it unchanged.
+
+pub mod driver;
+pub mod metrics;
+pub mod relay_task;
+pub mod rpc;
+pub mod systemd;

@@ -1,0 +1,271 @@
+//! The relay task. It applies the plan from [`decide`](vipd_engine::decide), and reports probe results and connection counts.
+//!
+//! ```text
+//!   driver --RelayPlan--> task --directions, probes--> this host's kernel, and the other members' kernels
+//!          <--RelayView--      <--answers, counts-----
+//! ```
+//!
+//! A failure in this task never blocks a move: the VIP then moves as if the relay were disabled.
+
+mod addresses;
+mod secret_file;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+pub use self::addresses::resolve_own;
+use self::addresses::{Addresses, lookup};
+pub use self::secret_file::SecretFile;
+use vipd_datapath::relay_datapath::{
+    HANDSHAKE_GRACE, NEW_TARGET_LIFETIME, OWNER_PRECEDENCE, Peer, Probes, Relay, RelayError,
+};
+use vipd_engine::decide::timing::PROBE_INTERVAL;
+use vipd_engine::decide::{Gate, Permit, Probed, RelayPlan, RelayView, Sockets};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Name, Secret, Time};
+use vipd_raft::Group;
+use vipd_runtime::clock;
+use vipd_runtime::{sleep, until};
+
+/// After the plan changes, directions and probes are sent at this interval for `QUICK_PERIOD`. The interval is short
+/// because a message may get lost. Also, the plan needs fresh probe results after a failover, and when forwarded
+/// handshakes stall.
+const QUICK_INTERVAL: Duration = Duration::from_millis(100);
+const QUICK_PERIOD: Duration = Duration::from_millis(900);
+const _: () =
+    assert!(QUICK_PERIOD.as_millis() > HANDSHAKE_GRACE.as_millis() + 2 * QUICK_INTERVAL.as_millis());
+
+// The first assertion ensures that a host's kernel keeps following the owner's directions if one message is lost. The
+// second ensures that, if the owner falls silent, the host's own vipd takes over before the directions expire.
+const _: () = assert!(2 * PROBE_INTERVAL.as_millis() < OWNER_PRECEDENCE.as_millis());
+const _: () =
+    assert!(OWNER_PRECEDENCE.as_millis() + PROBE_INTERVAL.as_millis() < NEW_TARGET_LIFETIME.as_millis());
+
+/// After counting connections, wait at least this multiple of the time that the count took. This limits the load,
+/// because counting 100 000 connections is slow.
+const COUNT_PAUSE_FACTOR: u32 = 4;
+
+/// How often the members' names are resolved again.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The delay before retrying after the relay setup or a DNS lookup has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// The task that runs the relay on this member.
+pub struct Task<R> {
+    pub me: Name,
+    /// This member's own peer address.
+    pub address: SocketAddr,
+    pub secret: Secret,
+    pub group: Group,
+    pub gate: Arc<Gate>,
+    pub kernel: R,
+    pub plan: watch::Receiver<RelayPlan>,
+    pub view: watch::Sender<RelayView>,
+}
+
+impl<R: Relay> Task<R> {
+    /// Runs until the process exits. Directions are sent from a separate loop, so that slow operations cannot delay
+    /// them.
+    pub async fn run(self) {
+        tokio::join!(self.prepare(), self.direct(), self.probe(), self.tend_sockets());
+    }
+
+    /// Applies the plan's directions.
+    async fn direct(&self) {
+        let mut pace = Pace::new(&self.plan);
+        loop {
+            let plan = pace.plan();
+            // Check the permit just before sending, because this process may have been frozen since the plan was made.
+            let permit = self.gate.current().filter(|permit| Some(permit.epoch()) == plan.claim);
+            let is_valid = |permit: &Permit| {
+                self.gate.check(permit, clock::now()).is_ok() || mutant::on(Mutant::DirectWithoutLease)
+            };
+            if let Some(permit) = permit.filter(is_valid) {
+                for (host, directions) in &plan.directed {
+                    self.kernel.direct(host, directions, &permit);
+                }
+                for host in &plan.released {
+                    self.kernel.release(host, &permit);
+                }
+            }
+            // Keep the kernel's current directions until the first probes have run. Before that, the plan does not know
+            // which members are reachable.
+            if self.view.borrow().has_started {
+                self.kernel.suggest(&plan.directions);
+            }
+            tokio::select! {
+                biased;
+                () = self.kernel.reloaded() => {}
+                () = pace.next_round(PROBE_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Probes repeatedly to learn which members are reachable through the tunnel, what state their hosts are in, and
+    /// whether client traffic is arriving at this host.
+    async fn probe(&self) {
+        let mut pace = Pace::new(&self.plan);
+        loop {
+            self.probe_once().await;
+            if self.view.borrow().expects_first_answer() {
+                pace.quicken();
+            }
+            let interval = self.plan.borrow().probe_interval(&self.me, &self.view.borrow());
+            pace.next_round(interval).await;
+        }
+    }
+
+    async fn probe_once(&self) {
+        let asked = clock::now();
+        match self.kernel.probe().await {
+            Ok(probes) => self.view.send_modify(|view| note_probes(view, asked, clock::now(), probes)),
+            Err(error) => tracing::debug!(%error, "the other members could not be probed"),
+        }
+    }
+
+    /// Counts or closes this host's connections.
+    async fn tend_sockets(&self) {
+        let mut plan = self.plan.clone();
+        loop {
+            let (wanted, began) = (plan.borrow_and_update().sockets, clock::now());
+            let outcome = match wanted {
+                Sockets::Ignore => None,
+                Sockets::Count => Some(self.kernel.count_connections().await),
+                Sockets::Close => {
+                    let newest = plan.clone();
+                    let is_wanted = move || newest.borrow().sockets == Sockets::Close;
+                    Some(self.kernel.close_connections(is_wanted).await.map(|()| 0))
+                }
+            };
+            // Close the connections only once. A second pass would abort legitimate connections that were opened after
+            // the first.
+            let is_final =
+                wanted == Sockets::Ignore || (wanted == Sockets::Close && matches!(outcome, Some(Ok(_))));
+            match outcome {
+                // Discard the result if the plan has switched to another operation in the meantime. A change of plan
+                // interrupts `close_connections`, so publishing a count of 0 would be wrong.
+                Some(Ok(count)) if plan.borrow().sockets == wanted => {
+                    self.view.send_modify(|view| view.connections = Some((began, count)));
+                }
+                Some(Err(error)) => tracing::warn!(%error, "the open connections could not be listed"),
+                Some(Ok(_)) | None => {}
+            }
+            let pause = PROBE_INTERVAL.max(clock::now().since(began) * COUNT_PAUSE_FACTOR);
+            let pause = (!is_final).then_some(pause);
+            until(&mut plan, pause, |plan| plan.sockets != wanted).await;
+        }
+    }
+
+    /// Sets up the relay at startup, and again whenever the members, their addresses or their secrets change.
+    async fn prepare(&self) {
+        let (mut addresses, mut secrets) = (Addresses::default(), self.group.reports().secrets.watch());
+        let (mut resolved, mut resolve_at) = (None, clock::now());
+        let mut prepared = None;
+        loop {
+            // With an empty data directory, the members are unknown until we have joined the group. Leave the kernel's
+            // rules unchanged until then, because the previous process's rules may still be serving clients.
+            let Some(members) = self.group.peer_addresses() else {
+                sleep(QUICK_INTERVAL).await;
+                continue;
+            };
+            let (known, now) = (secrets.borrow_and_update().clone(), clock::now());
+            if resolved.as_ref().is_some_and(|(of, with)| (of, with) == (&members, &known))
+                && now < resolve_at
+            {
+                until(&mut secrets, Some(PROBE_INTERVAL), |secrets| *secrets != known).await;
+                continue;
+            }
+            let found = addresses.resolve(&members, self.address, lookup).await;
+            resolve_at = now + if found.len() == members.len() { RESOLVE_INTERVAL } else { RETRY_PAUSE };
+            let peer = |(name, address)| Peer { secret: known.get(&name).copied(), name, address };
+            let peers: BTreeSet<Peer> = found.into_iter().map(peer).collect();
+            resolved = Some((members, known));
+            if prepared.as_ref() == Some(&peers) {
+                continue;
+            }
+            prepared = self.install(&peers).await.then_some(peers);
+            if prepared.is_none() {
+                resolve_at = now + RETRY_PAUSE;
+            }
+        }
+    }
+
+    /// Installs the kernel rules for `peers`. Returns true on success.
+    async fn install(&self, peers: &BTreeSet<Peer>) -> bool {
+        let problem = self.kernel.prepare(peers.clone()).await.err().map(|error| error.to_string());
+        self.group.reports().publish_secret(self.secret);
+        if self.view.borrow().problem != problem {
+            match &problem {
+                Some(problem) => {
+                    tracing::warn!(%problem, "planned moves reset connections: the relay cannot be set up")
+                }
+                None => tracing::info!("the relay is set up again"),
+            }
+        }
+        self.probe_once().await;
+        let is_installed = problem.is_none();
+        self.view.send_modify(|view| (view.problem, view.has_started) = (problem, true));
+        is_installed
+    }
+}
+
+/// Removes the relay from the kernel when vipd exits, unless clients may still need it. Checks the kernel as well as
+/// `plan`, because client traffic may have started to arrive since the plan was made.
+pub async fn close_unless_needed(kernel: &impl Relay, plan: &RelayPlan) -> Result<(), RelayError> {
+    if plan.outlasts_vipd || kernel.probe().await.is_ok_and(|probes| probes.traffic_age.is_some()) {
+        return Ok(());
+    }
+    kernel.close().await
+}
+
+/// Records the results of one round of probes in `view`. `asked` is the time at which the round began. Members that are
+/// no longer probed are removed from `view`.
+fn note_probes(view: &mut RelayView, asked: Time, now: Time, probes: Probes) {
+    let mut probed = BTreeMap::new();
+    for (name, answer) in probes.answers {
+        let before = view.probed.get(&name).copied();
+        probed
+            .insert(name, Probed::after(before, asked, answer.map(|(age, state)| (now.before(age), state))));
+    }
+    view.probed = probed;
+    view.is_stalled = probes.is_stalled;
+    view.has_traffic = probes.traffic_age.is_some();
+    view.entered = probes.traffic_age.map(|age| now.before(age)).or(view.entered);
+}
+
+/// Paces a loop. When the plan changes, the loop runs immediately, then every `QUICK_INTERVAL` for `QUICK_PERIOD`, and
+/// then at its normal interval.
+struct Pace {
+    plans: watch::Receiver<RelayPlan>,
+    plan: RelayPlan,
+    changed: Time,
+}
+
+impl Pace {
+    fn new(plans: &watch::Receiver<RelayPlan>) -> Self {
+        Self { plans: plans.clone(), plan: plans.borrow().clone(), changed: clock::now() }
+    }
+
+    /// The newest plan.
+    fn plan(&mut self) -> RelayPlan {
+        if self.plan != *self.plans.borrow() {
+            (self.plan, self.changed) = (self.plans.borrow().clone(), clock::now());
+        }
+        self.plan.clone()
+    }
+
+    fn quicken(&mut self) {
+        self.changed = clock::now();
+    }
+
+    async fn next_round(&mut self, interval: Duration) {
+        let pause = if clock::now().since(self.changed) < QUICK_PERIOD { QUICK_INTERVAL } else { interval };
+        until(&mut self.plans, Some(pause), |plan| *plan != self.plan).await;
+        self.plan();
+    }
+}

@@ -1,0 +1,84 @@
+//! Stores the members' tunnel secrets in the data directory. After a restart, vipd needs the stored secrets to send
+//! directions and probes to a host on which vipd is down.
+//!
+//! The file has a line `MEMBER SECRET` for each member. Losing the file is harmless as long as the other members are
+//! sending reports.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use tokio::sync::watch;
+
+use vipd_model::{Name, Secret};
+
+const FILE: &str = "tunnel-secrets";
+
+pub struct SecretFile {
+    directory: PathBuf,
+    me: Name,
+    pub own: Secret,
+    pub others: BTreeMap<Name, Secret>,
+}
+
+impl SecretFile {
+    /// Reads the file. If this member has no secret in it, generates one.
+    pub fn open(directory: &Path, me: &Name) -> io::Result<Self> {
+        let text = std::fs::read_to_string(directory.join(FILE)).unwrap_or_default();
+        let entry = |line: &str| {
+            let (member, secret) = line.split_once(' ')?;
+            Some((member.parse().ok()?, Secret::from_hex(secret)?))
+        };
+        let mut others: BTreeMap<Name, Secret> = text.lines().filter_map(entry).collect();
+        let mut drawn = [0; 16];
+        getrandom::fill(&mut drawn).map_err(io::Error::other)?;
+        let own = others.remove(me).unwrap_or(Secret::new(drawn));
+        Ok(Self { directory: directory.to_owned(), me: me.clone(), own, others })
+    }
+
+    /// Writes the file now, and whenever the other members' secrets change.
+    pub async fn keep(self, mut others: watch::Receiver<BTreeMap<Name, Secret>>) {
+        loop {
+            let line = |(member, secret): (&Name, &Secret)| format!("{member} {}\n", secret.to_hex());
+            let text: String =
+                others.borrow_and_update().iter().chain([(&self.me, &self.own)]).map(line).collect();
+            let directory = self.directory.clone();
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&directory, &text)).await {
+                tracing::debug!(%error, "the tunnel secrets could not be saved");
+            }
+            if others.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Writes the secrets through a temporary file, which only this user can read.
+fn write(directory: &Path, text: &str) -> io::Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    file.write_all(text.as_bytes())?;
+    file.persist(directory.join(FILE))?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn secrets_outlast_a_restart_and_a_damaged_line_is_skipped() {
+        let (directory, me) = (tempfile::tempdir().unwrap(), "a".parse().unwrap());
+        let (directory, path) = (directory.path(), directory.path().join(FILE));
+        std::fs::write(&path, "a 12\n\0\0\n").unwrap();
+        let first = SecretFile::open(directory, &me).unwrap();
+        assert_ne!(first.own, SecretFile::open(directory, &me).unwrap().own);
+        let (own, others) = (first.own, BTreeMap::from([("b".parse().unwrap(), Secret::new([7; 16]))]));
+        let changes = watch::channel(others.clone()).1;
+        first.keep(changes).await;
+        let second = SecretFile::open(directory, &me).unwrap();
+        assert_eq!((second.own, second.others), (own, others));
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+}

@@ -1,0 +1,587 @@
+//! Handles operators' requests by passing them to the local driver or delegating them to the leader.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot};
+
+use super::delegated;
+use vipd_api::advice::add_too_old;
+use vipd_api::proto;
+use vipd_api::routes;
+use vipd_api::words::FailureKind;
+use vipd_api::words::REASSIGNMENT;
+use vipd_config::reachable_address;
+use vipd_engine::decide::{
+    Answer, Directive, MemberChange, Refusal, Requested, RequestedBy, TransferMode, WhilePaused,
+};
+use vipd_engine::ledger::Reason;
+use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
+use vipd_raft::{self as raft, Group, Unanswered, Who};
+use vipd_runtime::fault;
+use vipd_runtime::log_limit::Refusals;
+use vipd_transport::tls::Principal;
+
+/// Requests to the driver.
+pub enum Query {
+    Status(oneshot::Sender<proto::Status>),
+    History(usize, oneshot::Sender<proto::History>),
+    Request {
+        what: Requested,
+        while_paused: WhilePaused,
+        wait: Duration,
+        reply: oneshot::Sender<Result<Answer, Refusal>>,
+    },
+}
+
+/// An operator's request that failed.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Failure(pub proto::Failure);
+
+impl Failure {
+    fn new(kind: FailureKind, cause: impl Into<String>, next: impl Into<String>) -> Self {
+        Self(proto::Failure { kind: kind.into(), cause: cause.into(), next: next.into() })
+    }
+
+    /// The failure returned while this member is not in a running group yet. `waits` describes what it is waiting for.
+    fn starting(waits: Option<String>) -> Self {
+        let waits = waits.map(|words| format!(": {words}")).unwrap_or_default();
+        Self::new(
+            FailureKind::NoQuorum,
+            format!("this member belongs to no running group yet{waits}"),
+            "run vipctl status on the other members. If no group works there, start them with the same [[members]] list (after a \
+             change of it: systemctl restart vipd). vipctl doctor on this host examines this member",
+        )
+    }
+
+    fn stopping() -> Self {
+        Self::new(FailureKind::Failed, "this member is stopping", "ask another member")
+    }
+
+    /// The failure returned if the leader did not respond to a delegated change, so that the outcome is unknown.
+    fn unknown(leader: &str) -> Self {
+        Self::new(
+            FailureKind::Failed,
+            format!("{leader}, the leader, did not answer in time, so the outcome is unknown"),
+            "see vipctl history -n 1 and vipctl status before you ask again",
+        )
+    }
+
+    fn no_leader() -> Self {
+        Self::new(
+            FailureKind::NoQuorum,
+            "no leader answers",
+            "see which members run (vipctl status) and whether they reach each other; a majority is needed",
+        )
+    }
+}
+
+impl From<&Refusal> for Failure {
+    fn from(refusal: &Refusal) -> Self {
+        let kind = match refusal {
+            Refusal::NoQuorum => FailureKind::NoQuorum,
+            other if other.is_precondition() => FailureKind::Refused,
+            _ => FailureKind::Failed,
+        };
+        Self::new(kind, refusal.to_string(), refusal.next())
+    }
+}
+
+impl From<Failure> for tonic::Status {
+    fn from(failure: Failure) -> Self {
+        let code = match failure.0.kind() {
+            FailureKind::Usage => tonic::Code::InvalidArgument,
+            FailureKind::Refused => tonic::Code::FailedPrecondition,
+            FailureKind::NoQuorum => tonic::Code::Aborted,
+            FailureKind::Failed => tonic::Code::Internal,
+        };
+        tonic::Status::with_details(code, failure.0.cause.clone(), failure.0.encode_to_vec().into())
+    }
+}
+
+/// How long to wait for the leader's view of the group, before this member answers with its own view.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
+
+/// The timeout for a member's self-examination. It allows for three rounds of EC2 calls at one second each, plus the
+/// checks of local files.
+const EXAMINATION_TIMEOUT: Duration = Duration::from_millis(3500);
+
+/// How long a request waits for a switchover if it does not set `wait_ms`.
+const USUAL_WAIT: Duration = Duration::from_secs(10);
+/// The upper limit for a request's `wait_ms`. vipctl enforces the same limit.
+const LONGEST_WAIT: Duration = Duration::from_secs(3600);
+
+fn wait(wait_ms: u64) -> Duration {
+    match wait_ms {
+        0 => USUAL_WAIT,
+        ms => Duration::from_millis(ms).min(LONGEST_WAIT),
+    }
+}
+
+fn while_paused(force: bool) -> WhilePaused {
+    if force { WhilePaused::Move } else { WhilePaused::Refuse }
+}
+
+fn member(text: &str) -> Result<Name, Failure> {
+    text.parse().map_err(|e| {
+        Failure::new(
+            FailureKind::Refused,
+            format!("no member is named that: {e}"),
+            "vipctl status lists the members",
+        )
+    })
+}
+
+fn ordered(request: &proto::OrderRequest) -> Result<Requested, Failure> {
+    use proto::order_request::Order;
+    match request.order() {
+        Order::Drain => Ok(Requested::Order(Directive::Drain(member(&request.member)?))),
+        Order::Undrain => Ok(Requested::Order(Directive::Undrain(member(&request.member)?))),
+        Order::Pause => Ok(Requested::Order(Directive::Pause)),
+        Order::Resume => Ok(Requested::Order(Directive::Resume)),
+        Order::Rebalance => Ok(Requested::Rebalance),
+        Order::Unspecified => Err(Failure::new(
+            FailureKind::Usage,
+            "this vipd does not know that order",
+            "compare vipctl --version with the version that vipctl status shows",
+        )),
+    }
+}
+
+/// Runs diagnostic checks on this member and its environment. Implemented by the `doctor` module.
+pub trait Examiner: Send + Sync + 'static {
+    /// The smallest AWS policies that this member's configuration needs. `status` is this member's own view.
+    fn iam_policies(&self, status: proto::Status) -> BoxFuture<'_, proto::IamPolicies>;
+
+    /// Checks for problems that would break a failover to this member. `status` is this member's own view.
+    fn examine(&self, status: proto::Status) -> BoxFuture<'_, Vec<proto::Finding>>;
+
+    /// Describes what this member is waiting for, if it is not in a group yet.
+    fn waits(&self) -> String;
+
+    /// Examines this member when it is not in a group. The diagnosis includes what the member is waiting for.
+    fn examine_alone(&self) -> BoxFuture<'_, proto::Diagnosis>;
+
+    /// Lists the ports on which this member would answer clients.
+    fn service_ports(&self) -> BoxFuture<'_, proto::ServicePorts>;
+
+    /// Builds the diagnosis from the status of the whole group and from the members' examinations, which are keyed by
+    /// name.
+    fn diagnose(
+        &self,
+        status: &proto::Status,
+        examined: BTreeMap<String, proto::Findings>,
+    ) -> proto::Diagnosis;
+
+    /// Returns a warning to add to the output of `status`. Only this member knows about the warning.
+    fn local_warning(&self) -> Option<proto::Problem>;
+}
+
+/// Validates the new member in a request. `next` is the correct usage of the command, which is included in any error.
+fn newcomer(newcomer: Option<&proto::Newcomer>, next: &str) -> Result<Member, Failure> {
+    let usage = |cause: String, next: &str| Failure::new(FailureKind::Usage, cause, next);
+    let n = newcomer.ok_or_else(|| usage("no new member is named".to_owned(), next))?;
+    let address = |key: &str, text: &str| {
+        let wrong =
+            || usage(format!("{key} \"{}\" is not a HOST:PORT that others can reach", truncate(text)), next);
+        reachable_address(text).ok_or_else(wrong)
+    };
+    Ok(Member {
+        name: n.name.parse().map_err(|e: vipd_model::ParseError| usage(e.to_string(), next))?,
+        peer: address("peer", &n.peer)?,
+        admin: n.admin.as_deref().map(|text| address("admin", text)).transpose()?,
+        zone: None,
+        priority: n.priority.unwrap_or(USUAL_PRIORITY),
+        witness: n.witness,
+    })
+}
+
+/// Parses the membership change in `request`. Returns `None` if the request only lists the members.
+fn member_change(request: &proto::MembersRequest) -> Result<Option<MemberChange>, Failure> {
+    use proto::members_request::Change;
+    Ok(Some(match request.change() {
+        Change::List => return Ok(None),
+        Change::Add => {
+            let next = "vipctl member add NAME --peer HOST:PORT";
+            MemberChange::Add(newcomer(request.newcomer.as_ref(), next)?)
+        }
+        Change::Promote => MemberChange::Promote(member(&request.member)?),
+        Change::Remove => MemberChange::Remove(member(&request.member)?),
+        Change::Replace => {
+            let next = "vipctl member replace OLD NEW --peer HOST:PORT";
+            let (old, new) = (member(&request.member)?, newcomer(request.newcomer.as_ref(), next)?);
+            MemberChange::Replace { old, new }
+        }
+        Change::Unspecified => {
+            return Err(Failure::new(
+                FailureKind::Usage,
+                "this vipd does not know that change of the members",
+                "compare vipctl --version with the version that vipctl status shows",
+            ));
+        }
+    }))
+}
+
+/// Returns the latest result of each permission check by member `name`, and the tables that it has not checked yet.
+fn rights(status: proto::Status, name: &Name) -> (Vec<proto::Right>, Vec<String>) {
+    let member = status.members.into_iter().find(|m| m.name == name.as_str()).unwrap_or_default();
+    let asked = |table: &String| member.rights.iter().any(|right| right.route_table == *table);
+    // Take the first overlay address and all Elastic IPs. The other overlay addresses use the same tables as the first.
+    let vips = status.vips.into_iter().enumerate().filter(|(at, vip)| *at == 0 || vip.allocation.is_some());
+    let not_asked =
+        vips.flat_map(|(_, vip)| vip.routes).map(|r| r.route_table).filter(|table| !asked(table)).collect();
+    (member.rights, not_asked)
+}
+
+/// Returns a warning if a planned move to the member `to` would reset the open connections.
+fn resets(status: &proto::Status, to: &str) -> Option<String> {
+    let member = status.members.iter().find(|m| m.name == to)?;
+    let why = member.resets_connections.as_deref().filter(|why| !why.is_empty())?;
+    Some(format!("the open connections are reset: {why}"))
+}
+
+/// Passes requests to the driver or to the leader. Cheap to clone.
+#[derive(Clone)]
+pub struct AdminHandler {
+    queries: mpsc::Sender<Query>,
+    group: tokio::sync::watch::Receiver<Option<Group>>,
+    examiner: Arc<OnceLock<Arc<dyn Examiner>>>,
+    /// The caller's identity, which is sent along with requests to other members.
+    who: Arc<Who>,
+    /// Rate-limits the log messages about requests delegated by other members.
+    refusals: Arc<Refusals>,
+}
+
+impl AdminHandler {
+    pub fn new(queries: mpsc::Sender<Query>, group: tokio::sync::watch::Receiver<Option<Group>>) -> Self {
+        Self { queries, group, examiner: Arc::default(), who: Arc::default(), refusals: Arc::default() }
+    }
+
+    /// Returns a copy of this handler that acts on behalf of `who`. Delegated requests carry that identity.
+    pub fn asked_by(&self, who: Option<&Principal>) -> Self {
+        Self { who: Arc::new(who.map(Who::from).unwrap_or_default()), ..self.clone() }
+    }
+
+    /// Sets the `Examiner` for this member. Only the first call has an effect.
+    pub fn set_examiner(&self, examiner: Arc<dyn Examiner>) {
+        let _ = self.examiner.set(examiner);
+    }
+
+    fn examiner(&self) -> Result<&dyn Examiner, Failure> {
+        self.examiner.get().map(AsRef::as_ref).ok_or_else(|| self.starting())
+    }
+
+    fn starting(&self) -> Failure {
+        Failure::starting(self.examiner.get().map(|examiner| examiner.waits()))
+    }
+
+    /// Asks every member to examine itself, and then checks the group as a whole. Without a group, this member examines
+    /// only itself.
+    pub async fn doctor(&self) -> Result<proto::Diagnosis, Failure> {
+        let group = self.group.borrow().clone();
+        let Some(group) = group else { return Ok(self.examiner()?.examine_alone().await) };
+        let others = group.others().into_iter().map(|name| {
+            let group = group.clone();
+            async move {
+                let verb = raft::Verb::Examine(proto::ExamineRequest {});
+                match group.ask(&name, verb, &self.who, EXAMINATION_TIMEOUT).await {
+                    Ok(raft::Answer::Findings(answer)) => Some(answer),
+                    Ok(_) | Err(_) => None,
+                }
+            }
+        });
+        let (mine, others) = tokio::join!(self.examine(), join_all(others));
+        let status = self.status(false).await?;
+        let all = others.into_iter().flatten().chain([mine?]);
+        let examined = all.map(|answer| (answer.member.clone(), answer)).collect();
+        Ok(self.examiner()?.diagnose(&status, examined))
+    }
+
+    async fn examine(&self) -> Result<proto::Findings, Failure> {
+        let status = self.ask(Query::Status).await?;
+        let examiner = self.examiner()?;
+        let (findings, service_ports) =
+            tokio::join!(examiner.examine(status.clone()), examiner.service_ports());
+        let service_ports = Some(service_ports);
+        Ok(proto::Findings { member: status.seen_by, findings, service_ports, attempts: Vec::new() })
+    }
+
+    pub async fn iam_policies(&self) -> Result<proto::IamPolicies, Failure> {
+        let status = self.ask(Query::Status).await?;
+        Ok(self.examiner()?.iam_policies(status).await)
+    }
+
+    async fn ask<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> Query) -> Result<T, Failure> {
+        if self.group.borrow().is_none() {
+            return Err(self.starting());
+        }
+        let (tx, rx) = oneshot::channel();
+        fault!(wait "rpc.query");
+        self.queries.send(query(tx)).await.map_err(|_| Failure::stopping())?;
+        rx.await.map_err(|_| Failure::stopping())
+    }
+
+    /// Sends a request to this member's engine. With `force`, the VIP may move even if the group is paused.
+    async fn request(
+        &self,
+        what: Requested,
+        force: bool,
+        wait_ms: u64,
+    ) -> Result<Result<Answer, Refusal>, Failure> {
+        let (while_paused, wait) = (while_paused(force), wait(wait_ms));
+        self.ask(|reply| Query::Request { what, while_paused, wait, reply }).await
+    }
+
+    /// Delegates a request to the leader, and returns its answer.
+    async fn delegate(&self, verb: raft::Verb, deadline: Duration) -> Result<raft::Answer, Failure> {
+        let group = self.group.borrow().clone().ok_or_else(|| self.starting())?;
+        match group.delegate(verb, &self.who, deadline).await {
+            Ok(raft::Answer::Failure(failure)) => Err(Failure(failure)),
+            Ok(answer) => Ok(answer),
+            Err(Unanswered::NotSent) => Err(Failure::no_leader()),
+            Err(Unanswered::Unknown(leader)) => Err(Failure::unknown(&leader)),
+        }
+    }
+
+    /// Returns the leader's view of the group. Returns this member's own view instead if `local` is true, or if the
+    /// leader does not respond.
+    pub async fn status(&self, local: bool) -> Result<proto::Status, Failure> {
+        let mut status = self.view(local).await?;
+        if let Some(warning) = self.examiner.get().and_then(|examiner| examiner.local_warning()) {
+            status.add_problem(warning);
+        }
+        Ok(status)
+    }
+
+    async fn view(&self, local: bool) -> Result<proto::Status, Failure> {
+        if !local {
+            let verb = raft::Verb::Status(proto::StatusRequest { local: true });
+            if let Ok(raft::Answer::Status(mut status)) = self.delegate(verb, LEADER_TIMEOUT).await {
+                add_too_old(&mut status);
+                return Ok(status);
+            }
+        }
+        self.ask(Query::Status).await
+    }
+
+    pub async fn history(&self, limit: u32) -> Result<proto::History, Failure> {
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        self.ask(|tx| Query::History(limit, tx)).await
+    }
+
+    /// Performs a switchover. If this member is not the leader, delegates the request to the leader.
+    pub async fn transfer(
+        &self,
+        request: proto::TransferLeaderRequest,
+    ) -> Result<proto::TransferLeaderResponse, Failure> {
+        match self.transfer_here(&request).await {
+            Err(Undone::NotLeader) => {}
+            Err(Undone::Failed(failure)) => return Err(failure),
+            Ok(response) => return Ok(response),
+        }
+        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
+        match self.delegate(raft::Verb::Transfer(request), deadline).await? {
+            raft::Answer::Transfer(response) => Ok(response),
+            _ => Err(Failure::no_leader()),
+        }
+    }
+
+    /// Applies an operator's order, such as a drain or a pause. The order is durable once the leader has written it to
+    /// the log.
+    pub async fn order(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, Failure> {
+        match self.order_here(&request).await {
+            Err(Undone::NotLeader) => {}
+            Err(Undone::Failed(failure)) => return Err(failure),
+            Ok(response) => return Ok(response),
+        }
+        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
+        match self.delegate(raft::Verb::Order(request), deadline).await? {
+            raft::Answer::Orders(response) => Ok(response),
+            _ => Err(Failure::no_leader()),
+        }
+    }
+
+    /// Applies the requested membership change, if any, and returns the list of members.
+    pub async fn members(&self, request: proto::MembersRequest) -> Result<proto::Members, Failure> {
+        self.members_for(request, Asked::ByAnOperator).await
+    }
+
+    async fn members_for(
+        &self,
+        request: proto::MembersRequest,
+        asked: Asked,
+    ) -> Result<proto::Members, Failure> {
+        let moved = match (self.members_here(&request).await, asked) {
+            (Ok(Here::Done(members)), _) => return Ok(members),
+            // This member is the one being removed, and was the owner. It has now handed over the VIP, so delegate the
+            // removal itself to the new leader.
+            (Ok(Here::HandedOver(moved)), _) => moved,
+            (Err(Undone::NotLeader), Asked::ByAnOperator) => None,
+            (Err(Undone::NotLeader), Asked::ByAMember) => return Err(Failure::no_leader()),
+            (Err(Undone::Failed(failure)), _) => return Err(failure),
+        };
+        let deadline = wait(request.wait_ms) + LEADER_TIMEOUT;
+        match self.delegate(raft::Verb::Members(request), deadline).await? {
+            raft::Answer::Members(members) => {
+                Ok(proto::Members { last_move: moved.or(members.last_move.clone()), ..members })
+            }
+            _ => Err(Failure::no_leader()),
+        }
+    }
+
+    async fn members_here(&self, request: &proto::MembersRequest) -> Result<Here, Undone> {
+        if let Some(what) = member_change(request)? {
+            let what = Requested::Members(what);
+            match self.request(what, request.force, request.wait_ms).await? {
+                Ok(Answer::Moved(epoch)) => return Ok(Here::HandedOver(self.made(epoch).await?)),
+                Ok(Answer::Kept | Answer::Would { .. }) => {}
+                Err(Refusal::NotLeader) => return Err(Undone::NotLeader),
+                Err(refusal) => return Err(Undone::Failed(Failure::from(&refusal))),
+            }
+        }
+        let status = self.status(request.change() != proto::members_request::Change::List).await?;
+        Ok(Here::Done(proto::Members {
+            members: status.members,
+            changing: status.changing,
+            warnings: status.warnings,
+            last_move: None,
+        }))
+    }
+
+    async fn order_here(&self, request: &proto::OrderRequest) -> Result<proto::StandingOrders, Undone> {
+        let what = ordered(request)?;
+        // Read the status before the move. Only the owner knows whether a move resets connections, and afterwards this
+        // member is no longer the owner.
+        let before = self.ask(Query::Status).await?;
+        let last_move = match self.request(what, request.force, request.wait_ms).await? {
+            Ok(Answer::Moved(epoch)) => self.made(epoch).await?,
+            Ok(Answer::Kept | Answer::Would { .. }) => None,
+            Err(Refusal::NotLeader) => return Err(Undone::NotLeader),
+            Err(refusal) => return Err(Undone::Failed(Failure::from(&refusal))),
+        };
+        let status = self.ask(Query::Status).await?;
+        let is_drain = request.order() == proto::order_request::Order::Drain;
+        let elastic = routes::elastic_ips_move(&before, &request.member).filter(|_| is_drain);
+        Ok(proto::StandingOrders {
+            drained: status.members.into_iter().filter(|m| m.drained).map(|m| m.name).collect(),
+            paused: status.paused,
+            paused_since: status.paused_since,
+            warnings: last_move.iter().filter_map(|made| resets(&before, &made.to)).chain(elastic).collect(),
+            last_move,
+        })
+    }
+
+    async fn made(&self, epoch: Epoch) -> Result<Option<proto::Move>, Failure> {
+        Ok(self.history(0).await?.moves.into_iter().find(|m| m.epoch == epoch.0 && m.kind != REASSIGNMENT))
+    }
+
+    async fn transfer_here(
+        &self,
+        request: &proto::TransferLeaderRequest,
+    ) -> Result<proto::TransferLeaderResponse, Undone> {
+        let what = Requested::Transfer {
+            to: request.to.as_deref().map(member).transpose()?,
+            reason: Reason::asked(),
+            mode: if request.dry_run { TransferMode::DryRun } else { TransferMode::Do },
+            by: RequestedBy::Operator,
+        };
+        let answer = self.request(what, request.force, request.wait_ms).await?;
+        match answer {
+            Ok(Answer::Moved(epoch)) => {
+                let last_move = self.made(epoch).await?;
+                Ok(proto::TransferLeaderResponse { last_move, ..Default::default() })
+            }
+            // The engine never returns `Kept` for a transfer request.
+            Ok(Answer::Kept) => Ok(proto::TransferLeaderResponse::default()),
+            Ok(Answer::Would { from, to }) => {
+                let would = proto::Move {
+                    kind: "switchover".to_owned(),
+                    from: from.map(|n| n.to_string()),
+                    to: to.to_string(),
+                    reason: Reason::asked().text,
+                    ..proto::Move::default()
+                };
+                let status = self.ask(Query::Status).await?;
+                // With zonal routing, changing the owner does not move the Elastic IPs, so do not warn about them.
+                let owner = status.owner.as_deref().filter(|_| !routes::is_zonal(&status));
+                let elastic = owner.and_then(|owner| routes::elastic_ips_move(&status, owner));
+                let warnings = resets(&status, to.as_str()).into_iter().chain(elastic).collect();
+                let (rights, not_asked) = rights(status, &to);
+                let last_move = Some(would);
+                Ok(proto::TransferLeaderResponse { last_move, dry_run: true, rights, not_asked, warnings })
+            }
+            Err(Refusal::NotLeader) => Err(Undone::NotLeader),
+            Err(refusal) => Err(Undone::Failed(Failure::from(&refusal))),
+        }
+    }
+
+    /// Answers a request that another member delegated. If this member is not the leader, the request fails and is not
+    /// delegated again.
+    pub async fn answer(&self, delegated: raft::Delegated) -> raft::Answer {
+        if let Err(denied) = delegated::admit(&delegated, &self.refusals) {
+            return raft::Answer::Failure(proto::Failure::from(&denied));
+        }
+        // Keep the original caller's identity, in case this member has to delegate the rest of the request to a new
+        // leader.
+        Self { who: Arc::new(delegated.who), ..self.clone() }.carry_out(delegated.verb).await
+    }
+
+    async fn carry_out(&self, verb: raft::Verb) -> raft::Answer {
+        match verb {
+            raft::Verb::Status(_) => match self.status(true).await {
+                Ok(status) => raft::Answer::Status(status),
+                Err(Failure(failure)) => raft::Answer::Failure(failure),
+            },
+            raft::Verb::Examine(_) => match self.examine().await {
+                Ok(findings) => raft::Answer::Findings(findings),
+                Err(Failure(failure)) => raft::Answer::Failure(failure),
+            },
+            raft::Verb::ServicePorts(_) => match self.examiner() {
+                Ok(examiner) => raft::Answer::ServicePorts(examiner.service_ports().await),
+                Err(Failure(failure)) => raft::Answer::Failure(failure),
+            },
+            raft::Verb::Transfer(request) => match self.transfer_here(&request).await {
+                Ok(response) => raft::Answer::Transfer(response),
+                Err(Undone::NotLeader) => raft::Answer::Failure(Failure::no_leader().0),
+                Err(Undone::Failed(Failure(failure))) => raft::Answer::Failure(failure),
+            },
+            raft::Verb::Order(request) => match self.order_here(&request).await {
+                Ok(orders) => raft::Answer::Orders(orders),
+                Err(Undone::NotLeader) => raft::Answer::Failure(Failure::no_leader().0),
+                Err(Undone::Failed(Failure(failure))) => raft::Answer::Failure(failure),
+            },
+            raft::Verb::Members(request) => match self.members_for(request, Asked::ByAMember).await {
+                Ok(members) => raft::Answer::Members(members),
+                Err(Failure(failure)) => raft::Answer::Failure(failure),
+            },
+        }
+    }
+}
+
+#[cfg(debug_assertions)]
+pub mod fuzz;
+/// The sender of a request. If this member is not the leader, it delegates operators' requests to the leader, and
+/// refuses requests from other members.
+enum Asked {
+    ByAnOperator,
+    ByAMember,
+}
+
+enum Here {
+    Done(proto::Members),
+    HandedOver(Option<proto::Move>),
+}
+
+enum Undone {
+    NotLeader,
+    Failed(Failure),
+}
+
+impl From<Failure> for Undone {
+    fn from(failure: Failure) -> Self {
+        Undone::Failed(failure)
+    }
+}

@@ -1,0 +1,205 @@
+//! The listeners. Each port is served until the process exits. Each function here binds its port before it returns. The
+//! exception is a busy metrics port, which is bound later.
+
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tower::layer::util::{Identity, Stack};
+
+use super::admin;
+use super::admin_handler::AdminHandler;
+use super::bind::{self, BindError};
+use super::http::{self, Readiness, router};
+use crate::metrics::Metrics;
+use vipd_api::proto;
+use vipd_api::proto::peer_server::PeerServer;
+use vipd_config::Config;
+use vipd_raft::PeerService;
+use vipd_raft::lifeline::Lifelines;
+use vipd_transport::conn::accept;
+use vipd_transport::conn::authorize::AuthorizeLayer;
+use vipd_transport::conn::caller::Age;
+use vipd_transport::conn::inflight_bytes::InflightLimitLayer;
+use vipd_transport::conn::limiter::ConnectionLimiter;
+use vipd_transport::conn::limits::{self, Bounds};
+use vipd_transport::conn::socket::{SocketAuthenticator, SocketError};
+use vipd_transport::conn::truncate_errors::TruncateErrorsLayer;
+use vipd_transport::tls::Transport;
+
+/// Why a port or socket cannot be served.
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    #[error(transparent)]
+    Tcp(#[from] BindError),
+    #[error(transparent)]
+    Unix(#[from] SocketError),
+    #[error("gRPC reflection: {0}")]
+    Reflection(#[from] tonic_reflection::server::Error),
+}
+
+type Layers = Stack<InflightLimitLayer, Stack<AuthorizeLayer, Stack<TruncateErrorsLayer, Identity>>>;
+
+/// Builds the gRPC server used for every port and socket. Its layers authorize the caller, and then limit the request
+/// bytes held in memory. They also truncate long error messages.
+fn server(bounds: &Bounds, age: Age) -> Server<Layers> {
+    Server::builder()
+        .max_connection_age(age.max)
+        .max_concurrent_streams(bounds.streams)
+        .initial_stream_window_size(bounds.stream_window_bytes)
+        .initial_connection_window_size(bounds.connection_window_bytes)
+        .http2_max_header_list_size(limits::HEADERS_MAX_BYTES)
+        .http2_max_pending_accept_reset_streams(Some(limits::RESETS_PENDING_MAX))
+        .http2_max_local_error_reset_streams(Some(limits::RESETS_OF_ERRORS_MAX))
+        .timeout(limits::REQUEST_DEADLINE)
+        .tcp_nodelay(true)
+        .http2_keepalive_interval(Some(limits::KEEPALIVE))
+        .http2_keepalive_timeout(Some(limits::KEEPALIVE))
+        .layer(TruncateErrorsLayer)
+        .layer(AuthorizeLayer::default())
+        .layer(InflightLimitLayer::new(bounds))
+}
+
+/// Binds and serves the peer port, which carries both gRPC calls and lifelines.
+pub async fn peers(
+    config: &Config,
+    transport: &Transport,
+    service: PeerServer<PeerService>,
+    lifelines: Lifelines,
+) -> Result<(), ListenError> {
+    let listener = bind::required("peer.listen", config.peer_listen).await?;
+    let limiter = ConnectionLimiter::new(limits::PEERS);
+    let known = lifelines.clone();
+    tokio::spawn(limits::track_member_addresses(limiter.clone(), move || known.addresses()));
+    serve_members(listener, transport, service, lifelines, limiter, Age::USUAL);
+    Ok(())
+}
+
+/// Serves a peer port that is already bound. The connection limits for non-members apply to all source addresses.
+pub fn serve_peers(
+    listener: TcpListener,
+    transport: &Transport,
+    service: PeerServer<PeerService>,
+    lifelines: Lifelines,
+) {
+    serve_peers_until(listener, transport, service, lifelines, Age::USUAL);
+}
+
+/// Like [`serve_peers`], but `age` sets the maximum connection age. Lifelines have no maximum age.
+pub fn serve_peers_until(
+    listener: TcpListener,
+    transport: &Transport,
+    service: PeerServer<PeerService>,
+    lifelines: Lifelines,
+    age: Age,
+) {
+    serve_members(listener, transport, service, lifelines, ConnectionLimiter::new(limits::PEERS), age);
+}
+
+fn serve_members(
+    listener: TcpListener,
+    transport: &Transport,
+    service: PeerServer<PeerService>,
+    lifelines: Lifelines,
+    limiter: ConnectionLimiter,
+    age: Age,
+) {
+    let on_lifeline = move |wire, principal| async move {
+        // Once its greeting is verified, a lifeline moves to a new task, so that `accept` can no longer evict it.
+        if let Some(greeted) = lifelines.greet(wire, &principal).await {
+            tokio::spawn(lifelines.hold(greeted));
+        }
+    };
+    let calls = accept::members(listener, transport, limiter, on_lifeline, age);
+    tokio::spawn(async move {
+        let server = &mut server(&limits::PEER_BOUNDS, age);
+        panic_on_end("peer", server.add_service(service).serve_with_incoming(calls).await);
+    });
+}
+
+/// Panics when the server of a port stops, because the member would otherwise keep running with that port dead.
+#[allow(clippy::panic, reason = "FAULTS 5: the process ends whole")]
+fn panic_on_end(port: &str, served: Result<(), tonic::transport::Error>) {
+    panic!("the {port} port is no longer served: {served:?}");
+}
+
+/// Serves the operators' TCP port and unix socket, with gRPC's health and reflection services.
+pub async fn operators(
+    config: &Config,
+    transport: &Transport,
+    handler: AdminHandler,
+) -> Result<(), ListenError> {
+    let routes = routes(handler).await?;
+    if let Some(address) = config.admin_listen {
+        serve_operators(bind::required("admin.listen", address).await?, transport, routes.clone());
+    }
+    if let Some(path) = &config.admin_socket {
+        let authenticator = SocketAuthenticator::new(config.admin_group.as_deref())?;
+        let listener = authenticator.listen(path, config.admin_group.as_deref())?;
+        tokio::spawn(async move {
+            let calls = accept::local(listener, authenticator);
+            let server = &mut server(&limits::OPERATOR_BOUNDS, Age::USUAL);
+            panic_on_end("operators' unix", server.add_routes(routes).serve_with_incoming(calls).await);
+        });
+    }
+    Ok(())
+}
+
+/// The gRPC services for operators.
+pub async fn routes(handler: AdminHandler) -> Result<Routes, ListenError> {
+    let (reporter, health) = tonic_health::server::health_reporter();
+    reporter.set_serving::<proto::admin_server::AdminServer<admin::AdminService>>().await;
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .build_v1()?;
+    let (health, reflection) = (
+        health.max_decoding_message_size(limits::NAMES_MAX_BYTES),
+        reflection.max_decoding_message_size(limits::NAMES_MAX_BYTES),
+    );
+    Ok(Routes::new(admin::service(handler)).add_service(health).add_service(reflection))
+}
+
+/// Serves an operators' port that is already bound.
+pub fn serve_operators(listener: TcpListener, transport: &Transport, routes: Routes) {
+    serve_operators_until(listener, transport, routes, Age::USUAL);
+}
+
+/// Like [`serve_operators`], but `age` sets the maximum connection age.
+pub fn serve_operators_until(listener: TcpListener, transport: &Transport, routes: Routes, age: Age) {
+    let calls = accept::operators(listener, transport, age);
+    tokio::spawn(async move {
+        let server = &mut server(&limits::OPERATOR_BOUNDS, age);
+        panic_on_end("operators'", server.add_routes(routes).serve_with_incoming(calls).await);
+    });
+}
+
+/// Serves the HTTP port, if one is configured. If the port is in use, keeps retrying in the background, because
+/// failover does not depend on this port. The returned channel holds the bind error until a retry succeeds.
+pub async fn monitors(
+    config: &Config,
+    metrics: Metrics,
+    readiness: watch::Receiver<Readiness>,
+) -> Result<watch::Receiver<Option<String>>, ListenError> {
+    let key = "metrics.listen";
+    let (problem, problem_rx) = watch::channel(None);
+    let Some(address) = config.metrics_listen else { return Ok(problem_rx) };
+    let routes = router(metrics, readiness);
+    match bind::now(key, address).await {
+        Ok(listener) => drop(tokio::spawn(http::serve(listener, routes))),
+        Err(error) if error.is_busy() => {
+            tracing::warn!("{error}; vipd runs without the metrics port, and keeps trying");
+            let report =
+                move |error: Option<BindError>| drop(problem.send_replace(error.map(|e| e.to_string())));
+            report(Some(error));
+            tokio::spawn(async move {
+                let listener = bind::eventually(key, address, |error| report(Some(error))).await;
+                report(None);
+                tracing::info!(%address, "the metrics port is served now");
+                http::serve(listener, routes).await;
+            });
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(problem_rx)
+}

@@ -1,0 +1,17 @@
+//! The APIs for operators (gRPC, on a TCP port and a unix socket) and for monitoring (plain HTTP).
+//!
+//! ```text
+//!   vipctl --conn--> AdminService --> AdminHandler --Query--> driver
+//!   another member --Forward-----------------------------------^    '--Forward--> the leader
+//!   Prometheus --HTTP--> http
+//! ```
+
+pub mod admin;
+pub mod admin_handler;
+pub mod bind;
+mod delegated;
+pub mod http;
+pub mod listen;
+pub mod status;
+
+pub use vipd_api::{config_drift, words};

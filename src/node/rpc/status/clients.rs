@@ -1,0 +1,46 @@
+//! Judges whether clients are served: does each route lead to a member that has the address and a working HAProxy?
+//!
+//! The judgement uses only the routes and the table of members, so every member can make it, with or without a quorum.
+
+use vipd_api::clients::Clients;
+use vipd_api::proto;
+use vipd_engine::decide::Verdict;
+
+pub(super) fn summarize(routes: &[JudgedRoute<'_>]) -> Clients {
+    let failing = routes.iter().filter(|route| route.is_failure()).count();
+    let is_served = |route: &JudgedRoute<'_>| matches!(route.target, Target::Member(_, Verdict::Served));
+    match failing {
+        0 if !routes.is_empty() && routes.iter().all(is_served) => Clients::Served,
+        0 => Clients::Unknown,
+        _ if failing == routes.len() => Clients::NotServed,
+        _ => Clients::PartlyServed,
+    }
+}
+
+/// Where a route leads.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Target<'a> {
+    /// The member that receives the packets, and what it does for their clients.
+    Member(&'a proto::Member, Verdict),
+    /// The route is missing, or its target is gone.
+    Nothing,
+    /// The route has not been read since the last move, or it leads to a host outside the group.
+    Unknown,
+}
+
+pub(super) struct JudgedRoute<'a> {
+    pub vip: &'a proto::VipRoutes,
+    pub route: &'a proto::Route,
+    pub target: Target<'a>,
+}
+
+impl JudgedRoute<'_> {
+    /// Returns true if the route's clients are definitely not being served.
+    pub fn is_failure(&self) -> bool {
+        match self.target {
+            Target::Member(_, verdict) => verdict.is_failure(),
+            Target::Nothing => true,
+            Target::Unknown => false,
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Past moves and reassignments, as operators see them.
+
+use prost::Message as _;
+
+use super::View;
+use vipd_api::proto;
+use vipd_api::words::REASSIGNMENT;
+use vipd_engine::ledger::{Move, Phases, Reassignment};
+
+/// The maximum size of a history response. It is limited because any viewer may request the history. With two route
+/// tables, all stored moves take 74 KiB. With many tables, EC2's request ids may use up to half of the limit. Once they
+/// have used that half, older moves are sent without their request ids.
+pub(super) const HISTORY_MAX_BYTES: usize = 128 * 1024;
+
+/// The encoding overhead of one protobuf field (its tag and length), in bytes.
+const FRAMED: usize = 4;
+
+impl View<'_> {
+    /// Returns up to `limit` past moves, newest first. A `limit` of 0 means no limit. The list is truncated to fit into
+    /// `HISTORY_MAX_BYTES`.
+    pub fn history(&self, limit: usize) -> proto::History {
+        let limit = if limit == 0 { usize::MAX } else { limit };
+        let (mut left, mut for_ids) = (HISTORY_MAX_BYTES, HISTORY_MAX_BYTES / 2);
+        let fits = |(_, mut shown): (u64, proto::Move)| {
+            let ids: usize = shown.request_ids.iter().map(|id| id.len() + FRAMED).sum();
+            match for_ids.checked_sub(ids) {
+                Some(less) => for_ids = less,
+                // The budget for request ids is used up. Omit them from this move and from all older moves.
+                None => {
+                    for_ids = 0;
+                    shown.request_ids_left_out = u32::try_from(shown.request_ids.len()).unwrap_or(u32::MAX);
+                    shown.request_ids = Vec::new();
+                }
+            }
+            left = left.checked_sub(shown.encoded_len() + FRAMED)?;
+            Some(shown)
+        };
+        let ledger = self.engine.ledger();
+        // A move's epoch and a reassignment's version are both log indexes, so they can be sorted together.
+        let moves = ledger.moves.iter().map(|moved| (moved.epoch.0, a_move(moved)));
+        let reassignments =
+            ledger.assignment.history.iter().map(|entry| (entry.version, a_reassignment(entry)));
+        let mut all: Vec<_> = moves.chain(reassignments).collect();
+        all.sort_by_key(|(index, _)| *index);
+        proto::History { moves: all.into_iter().rev().take(limit).map_while(fits).collect() }
+    }
+}
+
+/// Converts a move to its protobuf form. Durations are in milliseconds, with three decimals.
+pub fn a_move(m: &Move) -> proto::Move {
+    #[allow(clippy::cast_precision_loss, reason = "a move takes less than 2^52 microseconds")]
+    let ms = |us: u64| us as f64 / 1000.0;
+    let Phases { detect, elect, claim, address, route, verify } = m.phases;
+    proto::Move {
+        kind: m.kind.label().to_owned(),
+        from: m.from.as_ref().map(ToString::to_string),
+        to: m.to.to_string(),
+        term: m.term.0,
+        epoch: m.epoch.0,
+        reason: m.reason.clone(),
+        at: m.at.rfc3339(),
+        total_ms: m.total_us.map(ms),
+        phases_ms: Some(proto::Phases {
+            detect: detect.map(ms),
+            elect: elect.map(ms),
+            claim: claim.map(ms),
+            address: address.map(ms),
+            route: route.map(ms),
+            verify: verify.map(ms),
+        }),
+        request_ids: m.request_ids.clone(),
+        ..proto::Move::default()
+    }
+}
+
+fn a_reassignment(entry: &Reassignment) -> proto::Move {
+    proto::Move {
+        kind: REASSIGNMENT.to_owned(),
+        from: Some(entry.from.to_string()),
+        to: entry.to.to_string(),
+        term: entry.term.0,
+        epoch: entry.epoch.0,
+        reason: entry.reason.clone(),
+        at: entry.at.rfc3339(),
+        resources: entry.resources.iter().map(ToString::to_string).collect(),
+        resources_left_out: u32::try_from(entry.count.saturating_sub(entry.resources.len()))
+            .unwrap_or(u32::MAX),
+        ..proto::Move::default()
+    }
+}

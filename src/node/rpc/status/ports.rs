@@ -1,0 +1,36 @@
+//! Interprets the results of the service port probes for `status`.
+
+use vipd_api::problem::{Kind, Names};
+use vipd_api::proto::{self, Problem};
+use vipd_engine::decide::Closure;
+
+const CHECK_FILTERS: &str =
+    "check its firewall, its security group, and whether its connection tracking table is full";
+
+pub(super) fn closure(member: &proto::Member) -> Option<Closure> {
+    Closure::of_word(&member.closed_port_verdict)
+}
+
+pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {
+    let cause = format!("no other member can connect to its port {}", member.closed_port?);
+    let closed = |more: &str| {
+        Problem::new(Kind::PortClosed, format!("{who} {} not accept clients", who.pick("does", "do")))
+            .because(&format!("{cause}{more}"))
+            .with_remedy(CHECK_FILTERS)
+    };
+    Some(match closure(member)? {
+        Closure::Unreachable => closed(""),
+        Closure::Reported => closed(", and policy.on_unreachable is \"report\""),
+        Closure::FollowsClients => {
+            closed(", and the fault came with the clients, so another move would not help")
+        }
+        Closure::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
+            .because(&cause)
+            .with_remedy(format!("connect from a client; if that fails, {CHECK_FILTERS}")),
+        Closure::Vetoed => {
+            Problem::new(Kind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
+                .because(&cause)
+                .with_remedy("allow the service ports between the members")
+        }
+    })
+}

@@ -1,0 +1,328 @@
+//! Detects problems with the group and its members, and suggests remedies. Functions that need only a `proto::Status`
+//! are shared with `doctor`.
+
+use super::{View, ports, unmanaged};
+use vipd_api::advice::{NO_QUORUM, PROXIES_MAY_DIFFER, disk_remedy, held, lingering, too_old, two_haproxys};
+use vipd_api::config_drift::{Difference, differences};
+use vipd_api::problem::{Kind, Names, per_member};
+use vipd_api::proto::{self, Problem};
+use vipd_api::report::read_disk;
+use vipd_api::words::HealthState;
+use vipd_api::{notices, relay, routes};
+use vipd_config::OnQuorumLoss;
+use vipd_engine::decide::Closure;
+use vipd_model::{DiskProblem, WallMs, truncate};
+use vipd_runtime::clock;
+use vipd_transport::tls::Lifetime;
+
+impl View<'_> {
+    /// Returns all problems and warnings, most serious first. The caller must have filled in every field of `status`
+    /// except the problems, the warnings and the state.
+    pub(super) fn problems(&self, status: &proto::Status, outage: Option<Problem>) -> Vec<Problem> {
+        let members = &status.members;
+        let mut all: Vec<Problem> = outage.into_iter().chain(self.why_outside_group(members)).collect();
+        // A host outside the group does not know where the routes should lead.
+        if !self.is_outside() {
+            all.extend(self.routing_problems(status));
+            all.extend(routes::out_of_sync(status));
+        }
+        all.extend(self.engine.nobody_may_own().map(|why| {
+            Problem::new(Kind::NoEligibleOwner, "no member may own the VIP, so the routes stay as they are")
+                .because(&why)
+        }));
+        all.extend(per_member(members, |m, who| self.trouble(m, who)));
+        all.extend(per_member(members, ports::closed_port));
+        all.extend(per_member(members, notices::problem));
+        all.extend(per_member(members, second_haproxy));
+        all.extend(per_member(members, limited_haproxy));
+        all.extend(per_member(members, |m, _| self.sick_disk(m)));
+        all.extend(differing_settings(members));
+        all.extend(self.host_problems(members));
+        all.extend(relay::problems(status));
+        all.extend(too_old(members));
+        all.extend(held(status));
+        let owner = self.engine.ledger().owner().and_then(|name| self.eni_of(name));
+        let enis: Vec<&str> = members.iter().map(|m| m.eni.as_str()).collect();
+        all.extend(unmanaged::problems(&self.unmanaged.borrow(), owner.as_deref(), &enis, &self.config.aws));
+        all.extend(per_member(members, refused_file));
+        all.extend(per_member(members, needs_restart));
+        all.extend(per_member(members, |m, _| self.too_far(m)));
+        all.extend(per_member(members, |m, _| expiry(m)));
+        all.extend(self.engine.size_warning().map(|warning| Problem::new(Kind::SmallGroup, warning)));
+        // Warn only about tables that belong to a zone. For any other table, cross-zone traffic is expected.
+        all.extend(routes::crossing(status, |route| route.zone.is_some()));
+        all.extend(lingering(status));
+        all.sort_by_key(Problem::kind);
+        all
+    }
+
+    /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
+    fn why_outside_group(&self, members: &[proto::Member]) -> Option<Problem> {
+        let me = &self.config.member;
+        if let Some(at) = self.engine.raft().removed {
+            let summary =
+                format!("the group has removed {me} (log entry {at}), so it neither votes nor owns");
+            let remedy = "stop vipd here: systemctl disable --now vipd";
+            return Some(Problem::new(Kind::Removed, summary).of_members([me]).with_remedy(remedy));
+        }
+        if self.is_outside() {
+            return Some(self.outside().of_members([me]));
+        }
+        (!self.has_quorum()).then(|| self.no_quorum(members))
+    }
+
+    /// Builds the problem for a host that is not a member yet, with instructions for adding it.
+    fn outside(&self) -> Problem {
+        if !self.not_taken_in.is_empty() {
+            let summary = format!("{}; until then this host is not a member", self.not_taken_in);
+            return Problem::new(Kind::NotAMember, summary);
+        }
+        let me = &self.config.member;
+        let summary = format!("{me} is not a member of the group yet, and no leader has answered it");
+        Problem::new(Kind::NotAMember, summary).with_remedy(format!(
+            "vipctl status on another member says whether there is a leader, and vipctl member add {me} --peer HOST:PORT \
+             there adds this host"
+        ))
+    }
+
+    fn no_quorum(&self, members: &[proto::Member]) -> Problem {
+        let names = |are_reporting: bool| {
+            members.iter().map(|m| &m.name).filter(move |name| self.reports(name) == are_reporting)
+        };
+        let result = match self.config.policy.on_quorum_loss {
+            OnQuorumLoss::Hold => NO_QUORUM,
+            OnQuorumLoss::Release => {
+                "no quorum: the owner removes the VIP (policy.on_quorum_loss), and the routes stay as they are"
+            }
+        };
+        if self.engine.is_majority(|name| self.reports(name.as_str())) {
+            let running = format!("{result}; a majority is running ({})", Names::of(names(true)));
+            return match members.iter().find_map(|m| self.delay(m)) {
+                Some(delay) => Problem::new(Kind::NoQuorum, format!("{running}, but {}", delay.summary))
+                    .with_remedy(format!("keep this group, and {}", delay.remedy)),
+                None => Problem::new(Kind::NoQuorum, running)
+                    .with_remedy("keep this group; vipctl doctor says what is in the way"),
+            };
+        }
+        let silent = Names::of(names(false));
+        let summary = format!("{result}; {silent} {} not answer", silent.pick("does", "do"));
+        Problem::new(Kind::NoQuorum, summary).of_members(names(false)).with_remedy(format!(
+            "run vipctl status on {silent}: if a group works there, only {} is cut off; otherwise start vipd there, or, if \
+             those hosts are lost for good, found a new group (RECOVERY.md, \"A majority is lost for good\")",
+            self.config.member
+        ))
+    }
+
+    /// Returns the most serious problem of member `m`, with its remedy.
+    fn trouble(&self, m: &proto::Member, who: &Names) -> Option<Problem> {
+        let may_not_own =
+            || Problem::new(Kind::NotEligible, format!("{who} may not own")).because(&m.not_eligible);
+        if !m.reachable {
+            return match self.wrong_address(m) {
+                _ if self.is_outside() => None,
+                Some(problem) => Some(problem),
+                None if !self.reports(&m.name) => Some(self.silence(m, who)),
+                None if !m.not_eligible.is_empty() => Some(may_not_own()),
+                None => Some(self.not_acknowledging(m)),
+            };
+        }
+        // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
+        if m.health() != HealthState::Healthy && !m.witness && ports::closure(m) != Some(Closure::Unreachable)
+        {
+            return Some(not_healthy(m, who));
+        }
+        if !m.not_eligible.is_empty() && !m.witness {
+            return Some(may_not_own());
+        }
+        if !m.cloud_error.is_empty() {
+            let summary = format!("{who} {} not reach EC2", who.pick("does", "do"));
+            return Some(Problem::new(Kind::Ec2Unreachable, summary).because_of_ec2(&m.cloud_error));
+        }
+        let denied = || m.rights.iter().filter(|right| !right.allowed);
+        let tables = || denied().map(|right| truncate(&right.route_table));
+        let error = &denied().next()?.error;
+        let summary = format!(
+            "{who} {} a permission for {}, so {} the last choice as the owner",
+            who.pick("lacks", "lack"),
+            Names::of(tables()),
+            who.pick("it is", "they are")
+        );
+        Some(Problem::new(Kind::PermissionDenied, summary).because_of_ec2(error).of_resources(tables()))
+    }
+
+    fn silence(&self, m: &proto::Member, who: &Names) -> Problem {
+        let since = match m.silent_ms {
+            Some(ms) => format!("silent for {} s", ms / 1000),
+            None => format!("no report since vipd started on {}", self.config.member),
+        };
+        let summary = format!("{who} {} not answer: {since}", who.pick("does", "do"));
+        let problem = Problem::new(Kind::Silent, summary);
+        if !self.has_quorum() {
+            // Do not advise replacing the silent host, because a replaced host loses its vote. We have no quorum, so
+            // the fault may be on our side: the local member may be cut off.
+            return problem.with_remedy("change nothing there if vipctl status on that host shows a group");
+        }
+        problem.with_remedy(format!(
+            "systemctl status vipd there. If the host is lost, a new one at the same address joins by itself; at another \
+             address: vipctl member replace {} --peer HOST:PORT",
+            m.name
+        ))
+    }
+
+    /// Builds the problem for a member that sends reports but does not acknowledge the leader's messages. The problem
+    /// includes the most likely cause.
+    fn not_acknowledging(&self, m: &proto::Member) -> Problem {
+        // A measured round trip means that `m` answers our reports, so its peer port is open.
+        let (cause, remedy) = match (m.round_trip_ms, self.delay(m)) {
+            (None, _) => ("its peer port does not answer".to_owned(), open_port(&m.peer)),
+            (Some(_), Some(delay)) => (delay.summary, delay.remedy),
+            (Some(round_trip), None) => (
+                format!("its peer port answers within {round_trip:.0} ms"),
+                "look for lost packets, and for a host that is short of CPU (journalctl -u vipd there)"
+                    .to_owned(),
+            ),
+        };
+        let summary = format!(
+            "{} reports, but acknowledges nothing that the leader sends, so it does not count for the quorum; {cause}",
+            m.name
+        );
+        Problem::new(Kind::NotAcknowledging, summary).with_remedy(remedy)
+    }
+
+    /// Returns the disk problem that `m` has reported, if any. Returns `None` if `m` has stopped sending reports,
+    /// because its last report is stale.
+    fn disk_problem(&self, m: &proto::Member) -> Option<DiskProblem> {
+        read_disk(m)?.problem().filter(|_| self.reports(&m.name))
+    }
+
+    fn sick_disk(&self, m: &proto::Member) -> Option<Problem> {
+        let problem = self.disk_problem(m)?;
+        let summary = format!("{} endangers the next failover: {problem}", m.name);
+        Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(problem)))
+    }
+
+    /// Reports a slow disk or network link that delays the votes and acknowledgements of `m`. Ignores a full disk,
+    /// because it causes no delay.
+    fn delay(&self, m: &proto::Member) -> Option<Problem> {
+        let Some(disk) = self.disk_problem(m).filter(|problem| !matches!(problem, DiskProblem::Full(_)))
+        else {
+            return self.too_far(m);
+        };
+        let summary = format!("{} answers late, because {disk}", m.name);
+        Some(Problem::new(Kind::Disk, summary).with_remedy(disk_remedy(disk)))
+    }
+
+    /// Returns a problem if the round-trip time to `m` is at least `round_trip_limit`. Acknowledgements from `m` then
+    /// arrive too late to count towards the local member's quorum.
+    fn too_far(&self, m: &proto::Member) -> Option<Problem> {
+        let limit = self.config.timing.round_trip_limit().as_secs_f64() * 1000.0;
+        let round_trip = m.round_trip_least_ms.filter(|round_trip| *round_trip >= limit)?;
+        let summary = format!(
+            "a round trip from {} to {} takes {round_trip:.0} ms, and the timings wait {limit:.0} ms for an answer",
+            self.config.member, m.name
+        );
+        let remedy = "repair the network, or raise the maximum of raft.election_ms to three round trips";
+        Some(Problem::new(Kind::SlowLink, summary).with_remedy(remedy))
+    }
+}
+
+pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
+    let problem = match m.health() {
+        HealthState::Unhealthy => {
+            Problem::new(Kind::Unhealthy, format!("{who} {} unhealthy", who.pick("is", "are")))
+        }
+        _ => Problem::new(Kind::HealthUnknown, format!("the health of {who} is unknown")),
+    };
+    let has_lost_comparison = m.serves_some_vips && m.refused_vips.is_empty() && m.proxies_down > Some(0);
+    let remedy = if m.haproxy_blamed {
+        "systemctl status haproxy there says more".to_owned()
+    } else if has_lost_comparison {
+        format!("repair those proxies, which are up on another member; {PROXIES_MAY_DIFFER}")
+    } else {
+        String::new()
+    };
+    problem.because(&m.health_reason).with_remedy(remedy)
+}
+
+/// Returns the remedy for a peer port that the leader cannot reach.
+pub(super) fn open_port(peer: &str) -> String {
+    let (host, port) = peer.rsplit_once(':').unwrap_or((peer, ""));
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    format!(
+        "open its peer port {peer} to the other members (nc -zv {host} {port} from another member shows whether it is)"
+    )
+}
+
+/// One problem for each setting that is not the same on every member.
+fn differing_settings(members: &[proto::Member]) -> Vec<Problem> {
+    let all = differences(members);
+    let problem = |of_setting: &[Difference]| {
+        let values: Vec<String> = of_setting.iter().map(ToString::to_string).collect();
+        Some(Problem::new(Kind::SettingsDiffer, values.join("; ")).with_remedy(of_setting.first()?.remedy()))
+    };
+    all.chunk_by(|one, next| one.what == next.what).filter_map(problem).collect()
+}
+
+fn refused_file(m: &proto::Member, who: &Names) -> Option<Problem> {
+    (!m.config_refused.is_empty()).then(|| {
+        Problem::new(
+            Kind::ConfigRefused,
+            format!("{who} {} old configuration", who.pick("keeps its", "keep their")),
+        )
+        .because(&m.config_refused)
+        .with_remedy("correct the file there, then systemctl reload vipd")
+    })
+}
+
+fn needs_restart(m: &proto::Member, who: &Names) -> Option<Problem> {
+    (!m.restart_for.is_empty()).then(|| {
+        let keys = truncate(&m.restart_for.join(", "));
+        Problem::new(
+            Kind::RestartNeeded,
+            format!("{who} {} a restart to apply {keys}", who.pick("needs", "need")),
+        )
+        .with_remedy("systemctl restart vipd there, on the owner last")
+    })
+}
+
+/// Warns of a certificate that expires soon, relative to its lifetime.
+pub(super) fn expiry(m: &proto::Member) -> Option<Problem> {
+    let at = |text: &str| {
+        let ms = text.parse::<jiff::Timestamp>().ok()?.as_millisecond();
+        u64::try_from(ms).ok().map(WallMs)
+    };
+    let until = at(m.certificate_expires.as_deref()?)?;
+    // Older versions do not report when their certificate became valid. Treat those certificates as long-lived.
+    let from = m.certificate_from.as_deref().and_then(at).unwrap_or(WallMs(0));
+    let (lifetime, now) = (Lifetime { from, until }, clock::wall());
+    lifetime.warning(now)?;
+    let summary = format!("the certificate of {} {}", m.name, lifetime.ending(now));
+    Some(Problem::new(Kind::CertificateExpires, summary).with_remedy(Lifetime::how_to_renew(&m.name)))
+}
+
+fn second_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
+    let processes = m.second_haproxy.filter(|_| m.reachable)?;
+    Some(two_haproxys([processes.older, processes.newer], who))
+}
+
+/// Reports an HAProxy that passes its health checks, but is too busy to accept clients or has all its proxies down.
+fn limited_haproxy(m: &proto::Member, who: &Names) -> Option<Problem> {
+    if !m.reachable || m.health() != HealthState::Healthy {
+        None
+    } else if m.all_proxies_down {
+        Some(cannot_serve(m, who))
+    } else if !m.haproxy_busy.is_empty() {
+        let problem =
+            Problem::new(Kind::HaproxyBusy, format!("HAProxy on {who} is busy, so new clients wait"));
+        let remedy = "raise the limit in haproxy.cfg; a move of the VIP would not help";
+        Some(problem.because(&m.haproxy_busy).with_remedy(remedy))
+    } else {
+        None
+    }
+}
+
+pub(super) fn cannot_serve(m: &proto::Member, who: &Names) -> Problem {
+    Problem::new(Kind::HaproxyCannotServe, format!("HAProxy on {who} runs, but cannot serve"))
+        .because(&m.proxies_down_reason)
+        .with_remedy("HAProxy's log says more. If that is intended, set health.haproxy_serving = false")
+}

@@ -1,0 +1,291 @@
+//! A member's report about itself: how the sender writes it, and how the other members read it.
+
+use std::time::Duration;
+
+use super::{View, millis};
+use vipd_api::config_drift::health_settings;
+use vipd_api::notices::{self, read_notice};
+use vipd_api::proto;
+use vipd_api::report::{health, read_disk, read_health};
+use vipd_api::words::MemberRole;
+use vipd_config::Config;
+use vipd_engine::decide::{Closure, Contact, Peer, Permission, Ports, RelayReport, Role};
+use vipd_model::{EniId, Health, Incarnation, Member, Name, Release, Resource, RouteKey, Routing, Time};
+use vipd_net::ports::ADDRESSES_MAX;
+use vipd_runtime::clock;
+
+impl View<'_> {
+    /// This member's report about itself.
+    pub fn me(&self) -> proto::Member {
+        let d = self.engine;
+        let name = &self.config.member;
+        let own = self.config.own();
+        // Report `fitness`, which covers more than HAProxy's health. For example, a member that cannot add the VIP to
+        // its interface is as useless as a member whose HAProxy is dead.
+        let fitness = d.fitness();
+        let (word, reason) = health(&fitness);
+        let raft = d.raft();
+        let down = d.checkup().proxies_down.as_ref();
+        let elastic_ips = || self.config.vip.elastic_ips.iter();
+        let table_zone = |(table, zone): (_, &Option<Name>)| {
+            format!("{table} = {}", zone.as_ref().map_or("none", Name::as_str))
+        };
+        proto::Member {
+            name: name.to_string(),
+            zone: own.zone.clone().unwrap_or_else(|| self.local_host.zone.clone()),
+            role: if raft.removed.is_some() {
+                MemberRole::Removed
+            } else {
+                role(raft.role, raft.is_voter(name))
+            }
+            .into(),
+            voter: raft.is_voter(name) && raft.removed.is_none(),
+            witness: own.witness,
+            drained: self.is_drained(name),
+            reachable: true,
+            health: word.into(),
+            haproxy_blamed: d.checkup().blames_haproxy,
+            health_reason: reason.to_owned(),
+            eni: self.local_host.eni.as_ref().map(ToString::to_string).unwrap_or_default(),
+            peer: own.peer.clone(),
+            admin: own.admin.clone().unwrap_or_default(),
+            applied: d.applied(),
+            lag: 0,
+            vip_local: self.has_vip(),
+            serves_some_vips: d.serves_some(),
+            refused_vips: d.refused_vips().iter().map(ToString::to_string).collect(),
+            has_other_vips: d.has_other_vips(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            priority: own.priority,
+            lease_ms: u64::try_from(self.config.timing.lease().as_millis()).unwrap_or(u64::MAX),
+            incarnation: d.incarnation().to_string(),
+            // Omit a drain from `not_eligible`, because all members already know from the ledger who is drained.
+            not_eligible: d.ineligible_apart_from_drain().map(|why| why.to_string()).unwrap_or_default(),
+            quarantined: self.quarantined,
+            cloud_error: d.cut_off().unwrap_or_default().to_owned(),
+            config_refused: self.refused.unwrap_or_default().to_owned(),
+            restart_for: self.restart.iter().map(ToString::to_string).collect(),
+            cloud_seen_ms: d.reached().map(|at| millis(self.now.since(at))),
+            rights: self.rights(),
+            configured_vips: self.config.vip.addresses.iter().map(ToString::to_string).collect(),
+            configured_tables: self.configured_tables(),
+            timings: timings(self.config),
+            certificate_expires: self.certificate.map(|of| of.until.rfc3339()),
+            certificate_days: self.certificate.map(|of| of.seconds_left(clock::wall()).div_euclid(86_400)),
+            certificate_from: self.certificate.map(|of| of.from.rfc3339()),
+            round_trip_ms: None,
+            round_trip_least_ms: None,
+            failback: Some(self.config.policy.failback),
+            min_hold_s: Some(self.config.policy.min_hold.as_secs()),
+            on_quorum_loss: self.config.policy.on_quorum_loss.to_string(),
+            learner_for_s: None,
+            not_in_service: Some(self.not_in_service().unwrap_or_default()),
+            relay: self.relay(),
+            resets_connections: None,
+            unfit: None,
+            haproxy_absent: matches!(fitness, Health::Absent(_)),
+            haproxy_busy: d.checkup().busy.clone().unwrap_or_default(),
+            proxies_down: down.map(|down| down.count),
+            proxies_down_reason: down.map(|down| down.why.clone()).unwrap_or_default(),
+            all_proxies_down: down.is_some_and(|down| down.is_total),
+            healthy_peers: d.healthy_peers().into_iter().map(ToString::to_string).collect(),
+            disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
+            disk_pending_ms: Some(millis(d.disk().pending)),
+            disk_free_bytes: d.disk().free_bytes,
+            leads_without_quorum: self.engine.leads_without_quorum(self.now),
+            second_hosts: self.second_hosts(),
+            unresolved: self.unresolved.iter().map(ToString::to_string).collect(),
+            routing: Some(self.config.vip.routing.word().to_owned()),
+            zone_id: self.local_host.zone_id.clone().unwrap_or_default(),
+            configured_elastic_ips: elastic_ips().map(ToString::to_string).collect(),
+            vip_interface: self.config.vip.interface.clone(),
+            configured_health: health_settings(self.config),
+            configured_table_zones: self.config.aws.table_zones.iter().map(table_zone).collect(),
+            private_ips: elastic_ips()
+                .filter_map(|ip| d.private_ip(name, ip))
+                .map(|ip| ip.to_string())
+                .collect(),
+            stopping: d.is_stopping(),
+            failure_may_be_shared: d.may_share_failure(),
+            failure_spread_ms: Some(millis(d.checkup().spread)),
+            host_stopping: d.is_host_stopping(),
+            // Version 0.4 assigns no Elastic IPs with single routing unless every member says this.
+            assigns_elastic_ips: true,
+            wrong_routes: d.wrong_routes().map(wrong_route).collect(),
+            contacts: d.contacts().into_iter().map(contact).collect(),
+            service_ports: d.service_ports().iter().map(ToString::to_string).collect(),
+            closed_port: d.closed_port().map(|(port, _)| port.into()),
+            closed_port_verdict: d
+                .closed_port()
+                .map(|(_, closure)| closure.word().to_owned())
+                .unwrap_or_default(),
+            notice: d.host_notice().map(notices::report),
+            silent_ms: None,
+            second_haproxy: d
+                .checkup()
+                .two_processes
+                .map(|[older, newer]| proto::HaproxyProcesses { older, newer }),
+        }
+    }
+
+    /// Returns true if every overlay address is on the interface. If the group has only Elastic IPs, returns true if
+    /// one of them is assigned to this member.
+    fn has_vip(&self) -> bool {
+        let vips = &self.config.vip.addresses;
+        if vips.is_empty() {
+            self.engine.is_server()
+        } else {
+            vips.iter().all(|vip| self.engine.addresses().contains(vip))
+        }
+    }
+
+    fn configured_tables(&self) -> Vec<String> {
+        let aws = &self.config.aws;
+        let tag = aws.route_table_tag.iter().map(|(key, value)| format!("tag {key}={value}"));
+        aws.route_tables.iter().map(ToString::to_string).chain(tag).collect()
+    }
+
+    fn rights(&self) -> Vec<proto::Right> {
+        let right = |(table, right): (&Resource, &Permission)| proto::Right {
+            route_table: table.to_string(),
+            allowed: right.denied.is_none(),
+            age_ms: millis(self.now.since(right.at)),
+            error: right.denied.as_ref().map(|d| d.why.clone()).unwrap_or_default(),
+        };
+        self.engine.permissions().iter().map(right).collect()
+    }
+}
+
+fn wrong_route((route, target): (&RouteKey, &Option<EniId>)) -> proto::WrongRoute {
+    proto::WrongRoute {
+        resource: route.id().to_owned(),
+        address: route.vip().map(|vip| vip.to_string()).unwrap_or_default(),
+        target: target.as_ref().map(ToString::to_string).unwrap_or_default(),
+    }
+}
+
+fn contact((member, contact): (Name, Contact)) -> proto::Contact {
+    proto::Contact {
+        member: member.to_string(),
+        missed: contact.is_missed,
+        serves: contact.serves,
+        failed: contact.has_failed,
+        open_ports: contact.ports.open.iter().map(u32::from).collect(),
+        closed_ports: contact.ports.closed.iter().map(u32::from).collect(),
+    }
+}
+
+fn role(role: Role, voter: bool) -> MemberRole {
+    match role {
+        Role::Leader => MemberRole::Leader,
+        Role::Candidate => MemberRole::Candidate,
+        Role::Follower if voter => MemberRole::Follower,
+        Role::Follower | Role::Learner => MemberRole::Learner,
+    }
+}
+
+fn timings(config: &Config) -> String {
+    let t = &config.timing;
+    let [heartbeat, least, most] = [t.heartbeat, t.election_min, t.election_max].map(millis);
+    format!("heartbeat {heartbeat} ms, election {least} to {most} ms")
+}
+
+/// Parses a member's report into its incarnation and a `Member`. The `Member` holds the settings from the sender's own
+/// configuration file.
+fn read_member(member: &proto::Member) -> Option<(Incarnation, Member)> {
+    let id = u64::from_str_radix(&member.incarnation, 16).ok()?;
+    let text = |text: &str| Some(text.to_owned()).filter(|t| !t.is_empty());
+    let says = Member {
+        name: member.name.parse().ok()?,
+        peer: member.peer.clone(),
+        admin: text(&member.admin),
+        zone: text(&member.zone),
+        priority: member.priority,
+        witness: member.witness,
+    };
+    Some((Incarnation(id), says))
+}
+
+/// Parses a report that arrived at `at`.
+pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
+    let too_old = Release::too_old(&member.version);
+    Peer {
+        reachable,
+        heard: at,
+        health: read_health(member),
+        applied: member.applied,
+        quarantined: member.quarantined,
+        ineligible: Some(member.not_eligible.clone()).filter(|why| !why.is_empty()),
+        eni: member.eni.parse().ok(),
+        has_addresses: member.vip_local || member.has_other_vips,
+        serves_some: member.serves_some_vips,
+        proxies_down: member.proxies_down,
+        are_all_proxies_down: member.all_proxies_down,
+        refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),
+        reached: member.cloud_seen_ms.map(|ms| at.before(Duration::from_millis(ms))),
+        cut_off: Some(member.cloud_error.clone()).filter(|why| !why.is_empty()),
+        wrong_routes: member.wrong_routes.iter().filter_map(read_wrong_route).collect(),
+        allowed: rights(member)
+            .filter(|(_, right)| right.allowed)
+            .map(|(table, right)| (table, at.before(Duration::from_millis(right.age_ms))))
+            .collect(),
+        denied: rights(member)
+            .filter(|(_, right)| !right.allowed)
+            .map(|(table, right)| (table, right.error.clone()))
+            .collect(),
+        says: read_member(member),
+        too_old,
+        relay: member.relay.as_ref().filter(|_| too_old.is_none()).map(read_relay),
+        disk: read_disk(member).and_then(|disk| disk.problem()),
+        healthy_peers: member.healthy_peers.iter().filter_map(|name| name.parse().ok()).collect(),
+        routing: member.routing.as_deref().and_then(Routing::of_word),
+        zone_id: Some(member.zone_id.clone()).filter(|id| !id.is_empty()),
+        private_ips: (member.configured_elastic_ips.iter().zip(&member.private_ips))
+            .filter_map(|(allocation, ip)| Some((allocation.parse().ok()?, ip.parse().ok()?)))
+            .collect(),
+        is_stopping: member.stopping,
+        failure_spread: Duration::from_millis(member.failure_spread_ms()),
+        is_host_stopping: member.host_stopping,
+        leads_without_quorum: member.leads_without_quorum,
+        contacts: member.contacts.iter().filter_map(read_contact).collect(),
+        service_ports: member
+            .service_ports
+            .iter()
+            .filter_map(|port| port.parse().ok())
+            .take(ADDRESSES_MAX)
+            .collect(),
+        closure: Closure::of_word(&member.closed_port_verdict),
+        notice: read_notice(member),
+    }
+}
+
+/// The permissions in a report, by table.
+fn rights(member: &proto::Member) -> impl Iterator<Item = (Resource, &proto::Right)> {
+    member.rights.iter().filter_map(|right| Some((right.route_table.parse().ok()?, right)))
+}
+
+fn read_contact(contact: &proto::Contact) -> Option<(Name, Contact)> {
+    let read = |ports: &[u32]| ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
+    let ports = Ports { open: read(&contact.open_ports), closed: read(&contact.closed_ports) };
+    let read =
+        Contact { is_missed: contact.missed, serves: contact.serves, has_failed: contact.failed, ports };
+    Some((contact.member.parse().ok()?, read))
+}
+
+fn read_wrong_route(wrong: &proto::WrongRoute) -> Option<(RouteKey, Option<EniId>)> {
+    let route = match wrong.resource.parse().ok()? {
+        Resource::Table(table) => RouteKey::Overlay { table, vip: wrong.address.parse().ok()? },
+        Resource::ElasticIp(allocation) => RouteKey::Elastic { allocation },
+    };
+    Some((route, wrong.target.parse().ok()))
+}
+
+fn read_relay(relay: &proto::RelayState) -> RelayReport {
+    let problem = Some(relay.problem.clone()).filter(|why| !why.is_empty());
+    RelayReport {
+        problem,
+        open: relay.connections,
+        unreached: relay.unreached.iter().filter_map(|name| name.parse().ok()).collect(),
+        is_idle: relay.idle,
+    }
+}

@@ -1,0 +1,148 @@
+//! The part of `status` that shows the actual and the desired target of each route and Elastic IP.
+
+use super::View;
+use vipd_api::problem::{Kind, per_resource};
+use vipd_api::proto::{self, Problem};
+use vipd_api::routes::no_routes;
+use vipd_api::words::RouteState;
+use vipd_model::route::Destination;
+use vipd_model::{AllocationId, Name, Observed, Release, RouteKey, Routing, Vip};
+
+impl View<'_> {
+    /// Returns the routes of every VIP. Overlay addresses come first, followed by Elastic IPs.
+    pub(super) fn vips(&self) -> Vec<proto::VipRoutes> {
+        let (owner, tables) =
+            (self.engine.ledger().owner().map(ToString::to_string), self.engine.managed_tables());
+        let overlay = |vip: &Vip| proto::VipRoutes {
+            address: vip.to_string(),
+            owner: owner.clone(),
+            routes: tables
+                .iter()
+                .map(|table| self.route(&RouteKey::Overlay { table: table.clone(), vip: *vip }))
+                .collect(),
+            allocation: None,
+        };
+        let elastic = |allocation: &AllocationId| {
+            let found = self.engine.observed().and_then(|observed| observed.elastic_ips.get(allocation));
+            let route = self.route(&RouteKey::Elastic { allocation: allocation.clone() });
+            let private_ip =
+                found.filter(|_| route.target.is_some()).and_then(|ip| ip.association.as_ref()?.private_ip);
+            proto::VipRoutes {
+                address: found.map_or_else(|| allocation.to_string(), |ip| format!("{}/32", ip.public_ip)),
+                owner: owner.clone(),
+                routes: vec![proto::Route { private_ip: private_ip.map(|ip| ip.to_string()), ..route }],
+                allocation: Some(allocation.to_string()),
+            }
+        };
+        let vip = &self.config.vip;
+        vip.addresses.iter().map(overlay).chain(vip.elastic_ips.iter().map(elastic)).collect()
+    }
+
+    fn route(&self, key: &RouteKey) -> proto::Route {
+        let (observed, ledger) = (self.engine.observed(), self.engine.ledger());
+        let is_absent = observed.is_some_and(|observed| observed.is_absent(key));
+        let (state, target) = match observed.and_then(|observed| observed.routes.get(key)) {
+            Some(Observed::Active(eni)) => (RouteState::Active, eni.as_ref()),
+            Some(Observed::Blackhole(eni)) => (RouteState::Blackhole, eni.as_ref()),
+            Some(Observed::Missing) => (RouteState::Missing, None),
+            None if is_absent => (RouteState::Missing, None),
+            None => (RouteState::Unknown, None),
+        };
+        let server = ledger.server_of(&key.resource());
+        let wanted = server.and_then(|server| self.destination(key, server));
+        let in_sync = observed.zip(wanted).is_some_and(|(observed, wanted)| observed.leads_to(key, &wanted));
+        // Show an out-of-sync route as unknown if our data is stale: reads are failing, and none has succeeded since
+        // the latest move.
+        let is_outdated =
+            !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
+        let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
+        let adoption = self.engine.pending_server(key).map(|member| {
+            format!(
+                "{member} serves the address, so vipd assigns it to {member} once a later read confirms that"
+            )
+        });
+        let error = match self
+            .engine
+            .route_error(key)
+            .or(self.engine.read_error_of(key))
+            .or(adoption.as_deref())
+        {
+            Some(error) => error,
+            None if is_absent && key.is_elastic() => {
+                "the Elastic IP does not exist in this region and account; correct vip.elastic_ips or aws.region"
+            }
+            None if is_absent => {
+                "the route table does not exist in this region and account; correct aws.route_tables or aws.region"
+            }
+            None => "",
+        };
+        let table = match key {
+            RouteKey::Overlay { table, .. } => Some(table),
+            RouteKey::Elastic { .. } => None,
+        };
+        proto::Route {
+            route_table: key.id().to_owned(),
+            target: target.map(ToString::to_string),
+            state: state.into(),
+            in_sync,
+            error: error.to_owned(),
+            member: server.map(ToString::to_string),
+            zone: table.and_then(|table| ledger.assignment.zones.get(table)).map(ToString::to_string),
+            crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
+            private_ip: None,
+        }
+    }
+
+    /// Returns the destination that would route `key` to `member`. The ENI comes from the member's newest report.
+    fn destination(&self, key: &RouteKey, member: &Name) -> Option<Destination> {
+        let private_ip = match key {
+            RouteKey::Overlay { .. } => None,
+            RouteKey::Elastic { allocation } => Some(self.engine.private_ip(member, allocation)?),
+        };
+        Some(Destination { eni: self.eni_of(member)?.parse().ok()?, private_ip })
+    }
+
+    /// Returns the problems that prevent vipd from managing the routes as configured.
+    pub(super) fn routing_problems(&self, status: &proto::Status) -> Vec<Problem> {
+        let mut all = Vec::new();
+        let older: Vec<&str> = self.engine.upgrade_waits_for().into_iter().map(Name::as_str).collect();
+        let vip = &self.config.vip;
+        let features = match (vip.routing, vip.elastic_ips.is_empty()) {
+            (Routing::Zonal, true) => "zonal routing is",
+            (Routing::Zonal, false) => "zonal routing and the Elastic IPs are",
+            (Routing::Single, _) => "the Elastic IPs are",
+        };
+        if !older.is_empty() {
+            let summary = format!(
+                "{features} off until every member has reported version {} or newer",
+                Release::PREVIOUS
+            );
+            let remedy = format!("upgrade or start {}", older.join(", "));
+            all.push(Problem::new(Kind::UpgradeNeeded, summary).of_members(older).with_remedy(remedy));
+        }
+        all.extend(self.engine.zone_error().map(|error| {
+            let summary = "the zones of the route tables cannot be read, so a table without a known one leads to the owner";
+            Problem::new(Kind::ZonesUnreadable, summary).because_of_ec2(error)
+        }));
+        all.extend(
+            no_routes(status)
+                .map(|problem| problem.because_of_ec2(self.engine.read_error().unwrap_or_default())),
+        );
+        all.extend(per_resource(self.engine.contended().keys(), RouteKey::id, |route, ids| {
+            let (subject, action) = match route {
+                RouteKey::Overlay { vip, .. } => (format!("{vip} in {ids}"), "ReplaceRoute"),
+                RouteKey::Elastic { .. } => (format!("the association of {ids}"), "AssociateAddress"),
+            };
+            let times = self.engine.contended().get(route)?;
+            let summary = format!(
+                "{subject} was changed by someone else {times} times within a minute, so vipd corrects it less and less often"
+            );
+            Some(Problem::new(Kind::RouteContended, summary).with_remedy(format!(
+                "CloudTrail names who, a few minutes later: aws cloudtrail lookup-events --start-time $(date -ud '-20 min' \
+                 +%FT%TZ) --lookup-attributes AttributeKey=EventName,AttributeValue={action} --query \
+                 \"Events[? ! contains(CloudTrailEvent, ' vipd/')].CloudTrailEvent\""
+            )))
+        }));
+        all
+    }
+}

@@ -1,0 +1,497 @@
+//! Limits for the size of an answer, whatever other members report.
+
+mod causes;
+mod clients;
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+
+use super::history::HISTORY_MAX_BYTES;
+use super::problems::{expiry, open_port};
+use super::*;
+use vipd_engine::decide::{Event, Now, Peer, RaftView, Settings, Tunable};
+use vipd_engine::ledger::{Claim, Kind, Ledger, MOVES_KEPT, Move, Phases, REQUEST_IDS_KEPT};
+use vipd_model::route::{CloudError, ObservedRoutes, ROUTES_MAX};
+use vipd_model::{Epoch, Health, Observed, OnQuorumLoss, RouteKey, RouteTableId, Term};
+use vipd_raft::REPORT_MAX_BYTES;
+use vipd_raft::fuzz::{Said, peer};
+use vipd_runtime::clock;
+
+pub(super) const FILE: &str = r#"
+cluster = "edge"
+member = "az-a"
+data_dir = "/nonexistent"
+[peer]
+listen = "127.0.0.1:7400"
+[[members]]
+name = "az-a"
+peer = "127.0.0.1:7400"
+[[members]]
+name = "az-b"
+peer = "127.0.0.1:1"
+[[members]]
+name = "az-c"
+peer = "127.0.0.1:2"
+[vip]
+addresses = ["192.168.77.10/32"]
+[aws]
+route_tables = ["rtb-0a"]
+[tls]
+insecure = true
+"#;
+
+/// Whether another member accepts the report.
+fn is_taken(report: &proto::Member) -> bool {
+    let (envelope, member) = (Some(proto::Envelope::default()), Some(report.clone()));
+    let message = proto::ReportRequest { envelope, member, ..Default::default() }.encode_to_vec();
+    matches!(peer(&[&[13], &message[..]].concat()), Some(Said::Report(_)))
+}
+
+/// az-a leads, and may not own.
+struct Scene {
+    local_host: LocalHost,
+    config: Config,
+    engine: Engine,
+    now: Time,
+    heard: Heard,
+    exits: BTreeMap<Name, Time>,
+    unmanaged: watch::Receiver<Vec<UnmanagedRoute>>,
+}
+
+impl Scene {
+    fn new() -> Self {
+        Self::with_eni(None)
+    }
+
+    fn with_eni(eni: Option<EniId>) -> Self {
+        let config = Config::parse(FILE.as_bytes(), "test", None).unwrap();
+        let settings = Settings {
+            elastic_ips: Vec::new(),
+            zone_id: None,
+            me: config.member.clone(),
+            my_incarnation: Incarnation(1),
+            vips: config.vip.addresses.clone(),
+            eni: eni.clone(),
+            margin: config.timing.margin(),
+            election_max: config.timing.election_max,
+            attempt_timeout: Duration::from_secs(1),
+            refresh_address: None,
+            relay_limit: std::time::Duration::ZERO,
+            tunable: Tunable {
+                routing: Default::default(),
+                table_zones: BTreeMap::new(),
+                own: config.own().clone(),
+                tables: config.aws.route_tables.clone(),
+                create_missing: false,
+                reconcile: Duration::from_secs(10),
+                on_unreachable: vipd_model::OnUnreachable::Move,
+                shutdown_wait: std::time::Duration::ZERO,
+                on_quorum_loss: OnQuorumLoss::Hold,
+                failback: false,
+                min_hold: Duration::ZERO,
+            },
+        };
+        let now = Time::from_millis(100_000);
+        let engine = Engine::new(settings, Now { time: now, wall: WallMs(0) });
+        let local_host = LocalHost { zone: String::new(), zone_id: None, eni };
+        let (heard, unmanaged) = (Heard::new(), watch::channel(Vec::new()).1);
+        let mut scene = Self { local_host, config, engine, now, heard, exits: BTreeMap::new(), unmanaged };
+        scene.found();
+        scene
+    }
+
+    /// The members of the file form the group.
+    fn found(&mut self) {
+        let ids = || (1..).map(Incarnation).zip(&self.config.members);
+        let view = RaftView {
+            role: Role::Leader,
+            term: Term(1),
+            leader: Some(Incarnation(1)),
+            configs: vec![ids().map(|(id, _)| id).collect()],
+            nodes: ids().map(|(id, m)| (id, m.clone())).collect(),
+            membership: 1,
+            ..RaftView::default()
+        };
+        self.step(Event::Raft(view));
+    }
+
+    /// This member gets the VIP.
+    fn own(&mut self) {
+        let claim = Claim {
+            member: self.config.member.clone(),
+            term: Term(1),
+            epoch: Epoch(1),
+            at: WallMs(0),
+            previous: None,
+            kind: Kind::First,
+            serial: 0,
+            done: true,
+        };
+        let ledger = std::sync::Arc::new(Ledger { claim: Some(claim), ..Ledger::default() });
+        self.step(Event::Applied { ledger, index: 1 });
+    }
+
+    /// EC2 answers the next read of the routes.
+    fn read(&mut self, result: Result<ObservedRoutes, CloudError>) {
+        self.read_after(Duration::from_secs(60), result);
+    }
+
+    fn read_after(&mut self, wait: Duration, result: Result<ObservedRoutes, CloudError>) {
+        self.now = self.now + wait;
+        self.step(Event::Tick);
+        let asked = self.engine.read_asked().expect("a read");
+        self.step(Event::RoutesRead { asked, result });
+    }
+
+    fn step(&mut self, event: Event) {
+        self.engine.step(Now { time: self.now, wall: WallMs(0) }, event);
+    }
+
+    /// Delivers another member's report.
+    fn say(&mut self, name: &str, says: proto::Member) {
+        let peer = report::read_report(&says, self.now, true);
+        let name: Name = name.parse().unwrap();
+        self.step(Event::Peer(name.clone(), peer));
+        self.heard.insert(name, (self.now, says.into()));
+    }
+
+    fn view(&self) -> View<'_> {
+        View {
+            config: &self.config,
+            refused: None,
+            start_problem: None,
+            restart: &[],
+            local_host: &self.local_host,
+            engine: &self.engine,
+            heard: &self.heard,
+            exits: &self.exits,
+            leader_heard: None,
+            quarantined: false,
+            not_taken_in: String::new(),
+            strays: Vec::new(),
+            unresolved: Vec::new(),
+            now: self.now,
+            certificate: None,
+            unmanaged: &self.unmanaged,
+        }
+    }
+}
+
+/// The limit for a group of three in which one member lies.
+const STATUS_MAX_BYTES: usize = 32 * 1024;
+
+#[test]
+fn fault_66_whatever_one_member_says_a_status_has_a_bound() {
+    let text = |bytes: usize| "x".repeat(bytes);
+    let list = |n: usize| (0..n).map(|i| format!("{i:011}")).collect::<Vec<_>>();
+    let base = || proto::Member {
+        name: "az-b".into(),
+        health: "unhealthy".into(),
+        certificate_days: Some(1),
+        configured_vips: vec!["v".into()],
+        ..proto::Member::default()
+    };
+    let most = REPORT_MAX_BYTES - 100;
+    let with = |change: &dyn Fn(&mut proto::Member)| {
+        let mut member = base();
+        change(&mut member);
+        assert!(is_taken(&member), "{} bytes", member.encoded_len());
+        assert!(member.encoded_len() > REPORT_MAX_BYTES * 3 / 4, "as long as may be");
+        member
+    };
+    let all = [
+        ("VIPs", with(&|m| m.configured_vips = list(1020))),
+        ("route tables", with(&|m| m.configured_tables = list(1020))),
+        (
+            "a few long tables",
+            with(&|m| m.configured_tables = (0..16).map(|i| format!("{i:0990}")).collect()),
+        ),
+        ("timings", with(&|m| m.timings = text(most))),
+        ("a policy", with(&|m| (m.on_quorum_loss, m.min_hold_s) = (text(most), Some(1)))),
+        ("its health", with(&|m| m.health_reason = text(most))),
+        ("its word for that", with(&|m| m.health = text(most))),
+        (
+            "a denial",
+            with(&|m| {
+                m.health = "healthy".into();
+                m.rights = vec![proto::Right { error: text(most), ..proto::Right::default() }];
+            }),
+        ),
+        ("its file", with(&|m| m.config_refused = text(most))),
+        ("what takes a restart", with(&|m| m.restart_for = list(1020))),
+        ("a certificate's end", with(&|m| m.certificate_expires = Some(text(most)))),
+        (
+            "some of each",
+            with(&|m| {
+                m.health_reason = "\u{1f980}".repeat(400);
+                m.config_refused = "\u{1f980}".repeat(400);
+                m.certificate_expires = Some("\u{1f980}".repeat(400));
+                m.timings = "\u{1f980}".repeat(400);
+                m.restart_for = vec!["\u{1f980}".repeat(400)];
+                m.configured_tables = (0..8).map(|i| format!("{i}{}", text(900))).collect();
+            }),
+        ),
+    ];
+    for (what, lies) in all {
+        let mut scene = Scene::new();
+        scene.say("az-c", proto::Member { configured_vips: vec!["w".into()], min_hold_s: Some(0), ..base() });
+        scene.say("az-b", lies);
+        let status = scene.view().status();
+        let (bytes, problems) = (status.encoded_len(), status.problems.len());
+        println!("{what}: a status of {bytes} bytes, {problems} problems");
+        assert!(problems > 3, "{:#?}", status.problems);
+        assert!(bytes <= STATUS_MAX_BYTES, "{what}: {bytes} bytes, {problems} problems");
+    }
+}
+
+/// The limits for each route: in sync, out of sync, and out of sync with the longest denial that is kept.
+const ROUTE_MAX_BYTES: [usize; 3] = [96, 192, 1792];
+
+#[test]
+fn fault_66_each_route_adds_to_a_status_and_no_more_than_its_bound() {
+    let own: EniId = "eni-0123456789abcdef0".parse().unwrap();
+    let other: EniId = "eni-0123456789abcdef1".parse().unwrap();
+    let tables = |n: usize| (0..n).map(|i| format!("rtb-{i:017x}").parse::<RouteTableId>().unwrap());
+    // EC2's text is cut at 400 characters, and an ARN in it is repeated (`vpc/errors.rs`).
+    let resource = format!("arn:aws:ec2:ap-southeast-1:123456789012:route-table/rtb-{:017x}", 0);
+    let denied = CloudError::Unauthorized { action: "ReplaceRoute", resource, message: "m".repeat(400) };
+    assert!(denied.to_string().len() <= DENIAL_MAX, "the line to add to the policy is its end");
+    let status = |n: usize, eni: &EniId, then: Option<&CloudError>| {
+        let mut scene = Scene::with_eni(Some(own.clone()));
+        scene.config.aws.route_tables = tables(n).collect();
+        scene.step(Event::Configured(crate::driver::tunable(&scene.config, &scene.local_host)));
+        scene.own();
+        let vip = scene.config.vip.addresses[0];
+        scene.step(Event::Addresses([vip].into()));
+        let routes = tables(n)
+            .map(|table| (RouteKey::Overlay { table, vip }, Observed::Active(Some(eni.clone()))))
+            .collect();
+        let observed = ObservedRoutes { routes, tables: tables(n).collect(), ..ObservedRoutes::default() };
+        for result in [Ok(observed)].into_iter().chain(then.map(|error| Err(error.clone()))) {
+            scene.read(result);
+        }
+        scene.view().status()
+    };
+    for ((eni, then), most) in
+        [(&own, None), (&other, None), (&other, Some(&denied))].into_iter().zip(ROUTE_MAX_BYTES)
+    {
+        let (one, all) = (status(1, eni, then), status(ROUTES_MAX, eni, then));
+        let (bytes, each) =
+            (all.encoded_len(), (all.encoded_len() - one.encoded_len()).div_ceil(ROUTES_MAX - 1));
+        println!("{ROUTES_MAX} routes: a status of {bytes} bytes, {each} bytes each");
+        let routes = &all.vips[0].routes;
+        assert!(routes.len() == ROUTES_MAX && routes.iter().all(|r| r.in_sync == (*eni == own)));
+        assert!(routes.iter().all(|r| then.is_none_or(|error| r.error == error.to_string())));
+        let named =
+            |r: &proto::Route| all.problem_details.iter().any(|p| p.resources.contains(&r.route_table));
+        assert!(routes.iter().all(|r| named(r) != r.in_sync), "{:#?}", all.problems);
+        assert!(each <= most, "{each} bytes each");
+    }
+}
+
+#[test]
+fn fault_66_a_history_has_a_bound_and_leaves_out_the_oldest_request_ids_first() {
+    let a_move = |i: u64, ids: usize, reason: usize| Move {
+        stored_cause: None,
+        kind: Kind::Switchover,
+        from: Some("az-a".parse().unwrap()),
+        to: "az-b".parse().unwrap(),
+        term: Term(i),
+        epoch: Epoch(i),
+        reason: "r".repeat(reason),
+        at: WallMs(1_764_000_000_000),
+        total_us: Some(352_123),
+        in_sync: true,
+        phases: Phases {
+            detect: Some(1),
+            elect: Some(1),
+            claim: Some(1),
+            address: Some(1),
+            ..Phases::default()
+        },
+        request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned(); ids],
+    };
+    let shown = |ids: usize, reason: usize| {
+        let mut scene = Scene::new();
+        let moves = (0..MOVES_KEPT as u64).map(|i| a_move(i, ids, reason)).collect();
+        let ledger = std::sync::Arc::new(Ledger { moves, ..Ledger::default() });
+        scene.step(Event::Applied { ledger, index: 1 });
+        let history = scene.view().history(0);
+        println!("{ids} request ids: {} moves, {} bytes", history.moves.len(), history.encoded_len());
+        assert!(history.encoded_len() <= HISTORY_MAX_BYTES, "{} bytes", history.encoded_len());
+        assert_eq!(history.moves[0].epoch, MOVES_KEPT as u64 - 1, "the newest first");
+        history.moves
+    };
+    // With two route tables nothing is left out.
+    let two = shown(4, 40);
+    assert!(two.len() == MOVES_KEPT && two.iter().all(|m| m.request_ids.len() == 4));
+    assert!(two.iter().all(|m| m.request_ids_left_out == 0));
+    let full = shown(REQUEST_IDS_KEPT, 100);
+    let with = full.iter().filter(|m| m.request_ids.len() == REQUEST_IDS_KEPT).count();
+    assert_eq!(full.len(), MOVES_KEPT, "every move is there");
+    assert!(with > 20 && full[..with].iter().all(|m| !m.request_ids.is_empty()), "{with} with request ids");
+    assert!(full[with..].iter().all(|m| m.request_ids.is_empty()));
+    let left_out = |m: &proto::Move| m.request_ids_left_out as usize;
+    assert!(full.iter().all(|m| m.request_ids.len() + left_out(m) == REQUEST_IDS_KEPT), "and it says so");
+    // The reason is as long as a forged one may be.
+    let forged = shown(REQUEST_IDS_KEPT, 8_000);
+    assert!(forged.len() < 20);
+}
+
+#[test]
+fn the_first_problem_says_what_to_type() {
+    let mut scene = Scene::new();
+    let first = |scene: &Scene| scene.view().status().problems[0].clone();
+    let next = "; run vipctl status on az-b and az-c: if a group works there, only az-a is cut off; otherwise start vipd there, \
+                or, if those hosts are lost for good, found a new group (RECOVERY.md, \"A majority is lost for good\")";
+    assert!(first(&scene).ends_with(next), "{}", first(&scene));
+    // It may be this member that is cut off.
+    let all = scene.view().status().problems;
+    assert!(!all.iter().any(|problem| problem.contains("member replace")), "{all:#?}");
+    assert!(first(&scene).starts_with("no quorum: the routes stay as they are"));
+    scene.config.policy.on_quorum_loss = OnQuorumLoss::Release;
+    assert!(first(&scene).contains("the owner removes the VIP"), "{}", first(&scene));
+    for name in ["az-b", "az-c"] {
+        let member = proto::Member { health: "healthy".into(), ..proto::Member::default() };
+        scene.say(name, member);
+    }
+    assert!(
+        first(&scene).ends_with("keep this group; vipctl doctor says what is in the way"),
+        "{}",
+        first(&scene)
+    );
+    let refused = "the group knows az-a at 10.0.1.10, this host is 10.0.4.10: vipctl member replace az-a";
+    let view = View { not_taken_in: refused.to_owned(), ..scene.view() };
+    assert!(view.status().problems[0].starts_with(refused));
+}
+
+/// A host that is not a member yet hears none of the others, and says nothing about them.
+#[test]
+fn a_host_that_is_not_taken_in_says_so_and_blames_nobody() {
+    let mut scene = Scene::new();
+    let reason = "the group has no member az-a: vipctl member add az-a --peer HOST:PORT adds it".to_owned();
+    let told = View { not_taken_in: reason.clone(), ..scene.view() }.status().problems;
+    assert_eq!(told[0], format!("{reason}; until then this host is not a member"));
+    assert!(!told.iter().any(|p| p.contains("systemctl restart vipd there")), "{told:#?}");
+    scene.step(Event::Raft(RaftView::default()));
+    let silent = scene.view().status().problems;
+    assert!(silent[0].starts_with("az-a is not a member of the group yet"), "{silent:#?}");
+    assert!(!silent.iter().any(|p| p.contains("systemctl")), "{silent:#?}");
+}
+
+/// az-a owns, and the route leads to az-b. Both are well, and az-c is not.
+#[test]
+fn a_wrong_route_comes_before_a_standbys_trouble() {
+    let mut scene = Scene::new();
+    scene.local_host.eni = Some("eni-0a".parse().unwrap());
+    scene.own();
+    scene.say("az-b", proto::Member { health: "healthy".into(), ..proto::Member::default() });
+    let unhealthy = proto::Member { health: "unhealthy".into(), ..proto::Member::default() };
+    scene.say("az-c", unhealthy);
+    let first = |scene: &Scene| {
+        let mut all = scene.view().status().problem_details.into_iter();
+        all.find(|problem| problem.kind() > vipd_api::problem::Kind::NoQuorum).unwrap().line()
+    };
+    assert!(!first(&scene).contains("rtb-0a"), "not read yet: {}", first(&scene));
+    let route = RouteKey::Overlay { table: "rtb-0a".parse().unwrap(), vip: scene.config.vip.addresses[0] };
+    let routes = [(route, Observed::Active(Some("eni-0b".parse().unwrap())))].into();
+    scene.read(Ok(ObservedRoutes { routes, tables: vec!["rtb-0a".parse().unwrap()], ..Default::default() }));
+    assert!(first(&scene).contains("in rtb-0a points at eni-0b"), "{}", first(&scene));
+}
+
+#[test]
+fn fault_86_a_closed_peer_port_comes_with_a_command_that_works_for_ipv6_too() {
+    for (peer, command) in [
+        ("[fd00::1]:7400", "(nc -zv fd00::1 7400 from another member shows whether it is)"),
+        ("10.0.2.10:7400", "(nc -zv 10.0.2.10 7400 from another member shows whether it is)"),
+    ] {
+        let said = open_port(peer);
+        assert!(said.ends_with(command) && said.contains(&format!("peer port {peer} ")), "{said}");
+    }
+}
+
+/// The doctor repeats it. It is the check by which the leader chooses.
+#[test]
+fn the_leader_says_who_is_unfit_to_take_over() {
+    let mut scene = Scene::new();
+    for name in ["az-b", "az-c"] {
+        scene.say(name, proto::Member { health: "healthy".into(), ..proto::Member::default() });
+    }
+    let name: Name = "az-c".parse().unwrap();
+    let peer = Peer { quarantined: true, ..scene.engine.peers()[&name].clone() };
+    scene.step(Event::Peer(name, peer));
+    let unfit: Vec<_> = scene.view().status().members.into_iter().map(|m| m.unfit).collect();
+    let started = "az-c has just started and takes no leadership yet";
+    assert_eq!(unfit, [None, Some(String::new()), Some(started.to_owned())]);
+}
+
+/// Certificates that live for a day are renewed every day.
+#[test]
+fn a_certificate_is_a_problem_by_the_share_of_its_lifetime_that_is_left() {
+    const HOUR: i64 = 3600;
+    let now = i64::try_from(clock::wall().0 / 1000).unwrap();
+    let at = |s: i64| WallMs(u64::try_from(s * 1000).unwrap()).rfc3339();
+    let said = |whole: Option<i64>, left: i64| {
+        expiry(&proto::Member {
+            name: "az-b".into(),
+            certificate_from: whole.map(|whole| at(now + left - whole)),
+            certificate_expires: Some(at(now + left)),
+            ..proto::Member::default()
+        })
+        .map(|problem| problem.line())
+    };
+    assert_eq!(said(Some(24 * HOUR), 23 * HOUR), None);
+    let missed = said(Some(24 * HOUR), 7 * HOUR).unwrap();
+    assert!(
+        missed.contains("ends in 6 hours") && missed.contains("vipctl certs issue member az-b"),
+        "{missed}"
+    );
+    assert!(said(None, 29 * 24 * HOUR).is_some(), "a member of an earlier version");
+    assert_eq!(said(None, 31 * 24 * HOUR), None);
+}
+
+#[test]
+fn a_name_that_does_not_resolve_is_given_as_the_cause() {
+    let mut scene = Scene::new();
+    scene.config.members[1].peer = "az-b.example:7400".to_owned();
+    scene.found();
+    let of_c = "the name proxy.example does not resolve".to_owned();
+    scene.say("az-c", proto::Member { unresolved: vec![of_c], ..Default::default() });
+    let unresolved =
+        vec![Unresolved { name: "az-b.example".into(), cause: "unknown".into(), has_addresses: false }];
+    let proto::Status { problems, warnings, .. } = View { unresolved, ..scene.view() }.status();
+    let cause = "az-a cannot connect to az-b: the name az-b.example does not resolve";
+    assert!(problems.iter().any(|p| p.starts_with(cause)), "{problems:?}");
+    assert!(
+        warnings.iter().any(|w| w.contains("on az-c") && w.contains("the name proxy.example")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn a_member_at_another_address_is_not_called_a_clone() {
+    let scene = Scene::new();
+    let strays = vec![Stray {
+        member: "az-b".into(),
+        source: "10.0.4.10".parse().ok(),
+        kind: vipd_raft::StrayKind::Unconfirmed,
+    }];
+    let problems = View { strays, ..scene.view() }.status().problems.join("\n");
+    assert!(problems.contains("vipctl member replace az-b --peer 10.0.4.10:1"), "{problems}");
+    assert!(!problems.contains("clone"), "{problems}");
+}
+
+#[test]
+fn a_second_host_is_named_although_the_member_reports() {
+    let scene = Scene::new();
+    let strays = vec![Stray {
+        member: "az-c".into(),
+        source: "10.0.4.10".parse().ok(),
+        kind: vipd_raft::StrayKind::Rival,
+    }];
+    let problems = View { strays, ..scene.view() }.status().problems.join("\n");
+    assert!(problems.contains("two hosts report as az-c"), "{problems}");
+    assert!(problems.contains("systemctl disable --now vipd on 10.0.4.10"), "{problems}");
+    assert!(!problems.contains("asks to join"), "{problems}");
+}

@@ -1,0 +1,132 @@
+//! One cause is one problem.
+
+use super::clients::{active, standby};
+use super::*;
+use vipd_api::problem::Kind;
+
+impl Scene {
+    fn steady() -> Self {
+        let mut scene = Self::of_three();
+        scene.read_routes(&[active("eni-0a"), active("eni-0a")]);
+        scene.renew_lease();
+        scene
+    }
+
+    #[track_caller]
+    fn only_problem(&self) -> proto::Problem {
+        let mut all = self.view().status().problem_details;
+        assert_eq!(all.len(), 1, "{all:#?}");
+        all.remove(0)
+    }
+}
+
+/// EC2 names the table and the calling instance in each denial.
+fn denied(member: &str, policy: &str) -> proto::Member {
+    let right = |table: &str| {
+        let message = format!(
+            "User: arn:aws:sts::1:assumed-role/vipd/i-{member} is denied because no {policy} allows it"
+        );
+        let error =
+            CloudError::Unauthorized { action: "ReplaceRoute", resource: format!("arn:{table}"), message };
+        proto::Right { route_table: table.into(), error: error.to_string(), ..proto::Right::default() }
+    };
+    proto::Member { rights: vec![right("rtb-0a"), right("rtb-0b")], ..standby(member) }
+}
+
+#[test]
+fn members_share_a_denial_only_if_its_remedy_is_the_same() {
+    let mut scene = Scene::steady();
+    for name in ["az-b", "az-c"] {
+        scene.say(name, denied(name, "identity-based policy"));
+    }
+    let problem = scene.only_problem();
+    assert_eq!(
+        (problem.kind(), &problem.members[..]),
+        (Kind::PermissionDenied, &["az-b", "az-c"].map(String::from)[..])
+    );
+    assert!(
+        problem.summary.starts_with("az-b and az-c lack a permission for rtb-0a and rtb-0b"),
+        "{problem:?}"
+    );
+    assert!(problem.reason.contains("UnauthorizedOperation"), "{problem:?}");
+    assert!(problem.line().ends_with(r#""Resource": "arn:rtb-0a"}; likewise for rtb-0b"#), "{problem:?}");
+
+    scene.say("az-c", denied("az-c", "service control policy"));
+    let all = scene.view().status().problem_details;
+    assert!(all.len() == 2 && !all[1].repeats_cause && all[1].remedy.contains("organization"), "{all:#?}");
+}
+
+#[test]
+fn members_that_are_too_old_share_a_problem_that_names_the_way_out() {
+    let mut scene = Scene::steady();
+    let mut of_older_leader = scene.view().status();
+    for (name, version) in [("az-b", "0.4.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
+        scene.say(name, proto::Member { version: version.into(), ..standby(name) });
+        assert_eq!(scene.view().status().problems.is_empty(), version == "0.4.0");
+    }
+    let (problem, status) = (scene.only_problem(), scene.view().status());
+    assert_eq!((problem.key.as_str(), status.clients.as_str()), ("too-old", "served"));
+    assert!(problem.summary.starts_with("az-b and az-c run vipd 0.3, but"), "{problem:?}");
+    assert!(problem.remedy.contains("one version at a time, or stop"), "{problem:?}");
+
+    of_older_leader.members.clone_from(&status.members);
+    for mut completed in [of_older_leader, status.clone()] {
+        vipd_api::advice::add_too_old(&mut completed);
+        assert_eq!((completed.state.as_str(), &completed.problems), ("degraded", &status.problems));
+    }
+}
+
+#[test]
+fn routes_with_one_fault_share_a_problem() {
+    let mut scene = Scene::of_three();
+    scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
+    scene.read_routes(&[active("eni-0b"), active("eni-0b")]);
+    scene.renew_lease();
+    assert_eq!(
+        scene.only_problem().summary,
+        "192.168.77.10/32 in rtb-0a and rtb-0b points at eni-0b (active)"
+    );
+}
+
+#[test]
+fn a_silent_member_is_not_healthy() {
+    let mut scene = Scene::steady();
+    let name: Name = "az-c".parse().unwrap();
+    let since = scene.now.before(Duration::from_secs(12));
+    scene.heard.get_mut(&name).unwrap().0 = since;
+    scene.silence("az-c");
+    assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
+    assert_eq!(scene.view().status().members[2].health, "unknown");
+
+    scene.heard.remove(&name);
+    assert_eq!(scene.only_problem().summary, "az-c does not answer: no report since vipd started on az-a");
+    scene.exits.insert(name, since);
+    assert_eq!(scene.only_problem().summary, "az-c does not answer: silent for 12 s");
+}
+
+#[test]
+fn a_member_with_more_proxies_down_is_told_the_key() {
+    let mut scene = Scene::steady();
+    let worse = proto::Member { serves_some_vips: true, proxies_down: Some(1), ..standby("az-b") };
+    scene.say("az-b", proto::Member { health: "unhealthy".into(), ..worse });
+    assert!(scene.only_problem().remedy.contains("health.haproxy_serving = false"));
+}
+
+#[test]
+fn a_second_haproxy_degrades_the_group() {
+    let mut scene = Scene::steady();
+    let checkup = vipd_model::Checkup { two_processes: Some([7, 9]), ..Health::Healthy.into() };
+    scene.step(Event::Health(checkup));
+    assert!(scene.only_problem().remedy.starts_with("kill -USR1 7 "));
+    assert_eq!(scene.view().status().state, "degraded");
+}
+
+#[test]
+fn the_manual_lists_every_key() {
+    let page = include_str!("../../../../../docs/VIPCTL.md");
+    for kind in Kind::ALL {
+        let severity = proto::Problem::new(*kind, "").severity;
+        let row = page.lines().find(|line| line.starts_with(&format!("| `{severity}` |"))).unwrap();
+        assert!(row.contains(&format!("`{}`", kind.word())), "{kind:?}");
+    }
+}

@@ -1,0 +1,157 @@
+//! Reports unmanaged route tables in the VPC that contain a route for a VIP.
+
+use std::collections::BTreeSet;
+
+use vipd_api::problem::Kind;
+use vipd_api::proto::Problem;
+use vipd_config::AwsConfig;
+use vipd_model::route::UnmanagedRoute;
+
+/// The maximum number of tables that a message lists by id. For the rest, it shows only a count.
+const NAMED_MAX: usize = 8;
+
+/// Returns up to two problems for `status`. The first lists the tables whose subnets cannot reach the VIP now. The
+/// second lists the tables whose subnets will lose the VIP at the next move. `owner` and `members` are ENI ids.
+pub(super) fn problems(
+    routes: &[UnmanagedRoute],
+    owner: Option<&str>,
+    members: &[&str],
+    aws: &AwsConfig,
+) -> Vec<Problem> {
+    let (right, wrong): (Vec<_>, Vec<_>) = routes
+        .iter()
+        .filter(|route| route.concerns(members))
+        .partition(|route| Some(route.target.as_str()) == owner);
+    let now = "clients there do not reach the owner";
+    let next = "clients there lose the VIP when it moves";
+    [(wrong, now), (right, next)]
+        .into_iter()
+        .filter(|(routes, _)| !routes.is_empty())
+        .map(|(routes, then)| {
+            let summary =
+                format!("vipd does not manage {}, which has a route for the VIP: {then}", tables(&routes));
+            let ids: BTreeSet<_> = routes.iter().take(NAMED_MAX).map(|route| &route.table).collect();
+            Problem::new(Kind::UnmanagedTable, summary)
+                .of_resources(ids)
+                .with_remedy(remedy(&routes, members, aws))
+        })
+        .collect()
+}
+
+/// Formats `routes` as a list with entries like `rtb-0a (192.168.77.10/32 to eni-0a)`.
+fn tables(routes: &[&UnmanagedRoute]) -> String {
+    let named = routes.iter().take(NAMED_MAX);
+    let named: Vec<_> = named.map(|r| format!("{} ({} to {})", r.table, r.destination, r.target)).collect();
+    let more = routes.len().saturating_sub(NAMED_MAX);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    format!("{}{more}", named.join(", "))
+}
+
+/// Returns advice on how to make vipd manage the tables. If a route leads to a non-member's interface, the advice adds
+/// that the interface may be a firewall. A route to a firewall must stay as it is, because another table routes the
+/// traffic from the firewall to the owner.
+pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> String {
+    let how = manage(routes, aws);
+    let is_foreign = |target: &&str| target.starts_with("eni-") && !members.contains(target);
+    let targets = routes.iter().take(NAMED_MAX).map(|route| route.target.as_str());
+    let foreign: BTreeSet<&str> = targets.filter(is_foreign).collect();
+    if foreign.is_empty() {
+        return how;
+    }
+    let foreign: Vec<&str> = foreign.into_iter().collect();
+    format!(
+        "{how}; unless {} is a firewall on the path to the VIP: then leave the table as it is",
+        foreign.join(" or ")
+    )
+}
+
+fn manage(routes: &[&UnmanagedRoute], aws: &AwsConfig) -> String {
+    let mut ids: Vec<_> = routes.iter().take(NAMED_MAX).map(|r| r.table.as_str()).collect();
+    ids.dedup();
+    match &aws.route_table_tag {
+        Some((key, value)) => {
+            format!("aws ec2 create-tags --resources {} --tags 'Key={key},Value={value}'", ids.join(" "))
+        }
+        None => format!(
+            "add {} to aws.route_tables on every member and to the role (vipctl iam-policy), then systemctl reload vipd; \
+             or delete the route if no client in that table's subnets uses the VIP",
+            ids.join(", ")
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use vipd_config::Config;
+    use vipd_model::Vip;
+
+    fn problems(
+        routes: &[UnmanagedRoute],
+        owner: Option<&str>,
+        members: &[&str],
+        aws: &AwsConfig,
+    ) -> Vec<String> {
+        super::problems(routes, owner, members, aws).iter().map(Problem::line).collect()
+    }
+
+    fn route(table: &str, target: &str) -> UnmanagedRoute {
+        let vip: Vip = "192.168.77.10/32".parse().unwrap();
+        UnmanagedRoute {
+            destination: vip.to_string(),
+            table: table.parse().unwrap(),
+            vip,
+            target: target.into(),
+        }
+    }
+
+    #[test]
+    fn a_table_that_misleads_clients_now_comes_first_with_what_to_do() {
+        let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
+        let routes = [route("rtb-0b", "eni-0b"), route("rtb-0c", "eni-0a")];
+        let members = ["eni-0a", "eni-0b"];
+        let said = problems(&routes, Some("eni-0b"), &members, &config.aws);
+        assert_eq!(said.len(), 2);
+        assert!(said[0].contains("rtb-0c (192.168.77.10/32 to eni-0a)"), "{said:?}");
+        assert!(said[0].contains("do not reach the owner") && said[0].contains("add rtb-0c to"), "{said:?}");
+        assert!(said[1].contains("rtb-0b") && said[1].contains("when it moves"), "{said:?}");
+        assert_eq!(problems(&[], Some("eni-0b"), &members, &config.aws), Vec::<String>::new());
+
+        let mut aws = config.aws;
+        aws.route_table_tag = Some(("vipd:cluster".into(), "edge".into()));
+        let said = problems(&routes, None, &members, &aws);
+        let command = "aws ec2 create-tags --resources rtb-0b rtb-0c --tags 'Key=vipd:cluster,Value=edge'";
+        assert!(said.len() == 1 && said[0].ends_with(command), "{said:?}");
+    }
+
+    #[test]
+    fn a_wider_route_counts_if_it_leads_to_a_member() {
+        let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
+        let said = |target: &str| {
+            let wide = UnmanagedRoute { destination: "192.168.0.0/16".into(), ..route("rtb-0c", target) };
+            problems(&[wide], Some("eni-0b"), &["eni-0a", "eni-0b"], &config.aws)
+        };
+        assert!(said("eni-0a")[0].contains("rtb-0c (192.168.0.0/16 to eni-0a)"), "{:?}", said("eni-0a"));
+        assert_eq!(said("eni-0f"), Vec::<String>::new(), "a NAT instance");
+    }
+
+    /// Managing its table would lead the clients around the firewall.
+    #[test]
+    fn a_route_to_the_interface_of_a_firewall_may_be_right() {
+        let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
+        let said = |target: &str| {
+            problems(&[route("rtb-0c", target)], Some("eni-0b"), &["eni-0a", "eni-0b"], &config.aws).remove(0)
+        };
+        let unless = "; unless eni-0f is a firewall on the path to the VIP: then leave the table as it is";
+        assert!(said("eni-0f").ends_with(unless), "{}", said("eni-0f"));
+        assert!(!said("eni-0a").contains("firewall") && !said("vgw-0a").contains("firewall"));
+    }
+
+    #[test]
+    fn many_tables_are_counted() {
+        let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
+        let routes: Vec<_> = (0..200).map(|i| route(&format!("rtb-{i:017x}"), "eni-0a")).collect();
+        let said = problems(&routes, None, &[], &config.aws);
+        assert!(said.len() == 1 && said[0].contains("and 192 more") && said[0].len() < 1024, "{said:?}");
+    }
+}

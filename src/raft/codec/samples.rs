@@ -1,0 +1,128 @@
+//! One valid message of each kind, for the codec's tests and as seeds for the fuzzer.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "samples")]
+
+use vipd_model::{Term, WallMs};
+
+use super::*;
+
+pub(crate) fn id(term: u64, index: u64) -> LogId {
+    LogId::new_term_index(term, index)
+}
+
+pub(crate) fn node(name: &str) -> Node {
+    Node {
+        name: name.to_owned(),
+        peer: format!("{name}.example:7400"),
+        admin: Some(format!("{name}.example:7401")),
+        zone: Some("eu-west-1a".to_owned()),
+        priority: Some(200),
+        witness: true,
+    }
+}
+
+pub(crate) fn membership() -> Membership {
+    let nodes = BTreeMap::from([(1, node("az-a")), (u64::MAX, node("az-b")), (3, node("az-c"))]);
+    Membership::new(vec![[1].into(), [1, u64::MAX].into()], nodes).unwrap()
+}
+
+pub(crate) fn entry(term: u64, index: u64, payload: EntryPayload<Command, Membership>) -> Entry {
+    Entry { log_id: id(term, index), payload }
+}
+
+pub(crate) fn note(text: &str) -> Command {
+    let name = |text: &str| text.parse().expect("a name");
+    Command::Handover {
+        from: name("az-a"),
+        to: name("az-b"),
+        term: Term(3),
+        reason: text.to_owned(),
+        cause: None,
+        at: WallMs(1),
+    }
+}
+
+/// A command of every kind, in a log from its beginning, as a group would agree on them.
+pub(crate) fn commands() -> Vec<Entry> {
+    use vipd_engine::ledger::Phases;
+    use vipd_model::{Epoch, RouteKey};
+    let name = |text: &str| text.parse().expect("a name");
+    let route = |table: &str| RouteKey::Overlay {
+        table: table.parse().expect("a table"),
+        vip: "192.168.77.10/32".parse().expect("a VIP"),
+    };
+    let routes = vec![route("rtb-0a"), route("rtb-0b")];
+    let phases = Phases { detect: Some(312_000), elect: Some(9_000), ..Phases::default() };
+    let claim = |member: &str, at| Command::Claim {
+        member: name(member),
+        term: Term(3),
+        at: WallMs(at),
+        routes: routes.clone(),
+    };
+    let all = [
+        Command::Pause { at: WallMs(1) },
+        Command::Resume,
+        Command::Drain { member: name("az-c") },
+        Command::Undrain { member: name("az-c") },
+        claim("az-b", 4),
+        Command::Intent { epoch: Epoch(4), serial: 1, routes: routes.clone() },
+        Command::Outcome { epoch: Epoch(4), serial: 1, settled: vec![route("rtb-0a")] },
+        note("asked by an operator"),
+        Command::Recall { term: Term(3), at: WallMs(1) },
+        claim("az-a", 5),
+        Command::Moved {
+            epoch: Epoch(9),
+            phases,
+            total_us: 352_000,
+            in_sync: true,
+            request_ids: vec!["59dbff89-35bd-4eac-99ed-be587EXAMPLE".to_owned()],
+        },
+        Command::Calm { epoch: Epoch(9) },
+    ];
+    (0..).zip(all).map(|(index, command)| entry(3, index, EntryPayload::Normal(command))).collect()
+}
+
+pub(crate) fn entries() -> Vec<Entry> {
+    let note = |text: &str| EntryPayload::Normal(note(text));
+    vec![
+        entry(3, 8, EntryPayload::Blank),
+        entry(3, 9, note("a \"quoted\" one, für alle")),
+        entry(4, 10, EntryPayload::Membership(membership())),
+        entry(7, 11, note("")),
+    ]
+}
+
+pub(crate) fn append() -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest {
+        vote: Vote::new_committed(7, 1),
+        prev_log_id: Some(id(2, 7)),
+        entries: entries(),
+        leader_commit: Some(id(3, 9)),
+    }
+}
+
+pub(crate) fn push() -> SnapshotPush {
+    let mut ledger = Ledger::default();
+    ledger.apply(9, 3, &note("kept"));
+    SnapshotPush {
+        vote: Some(Vote::new_committed(7, 1)),
+        meta: SnapshotMeta {
+            last_log_id: Some(id(3, 9)),
+            last_membership: StoredMembership::new(Some(id(2, 4)), membership()),
+        },
+        data: serde_json::to_vec(&ledger).unwrap(),
+    }
+}
+
+pub(crate) fn transfer() -> TransferLeaderRequest<TypeConfig> {
+    TransferLeaderRequest::new(Vote::new_committed(7, 1), 3, Some(id(7, 11)))
+}
+
+pub(crate) fn vote_request() -> VoteRequest<TypeConfig> {
+    let vote = Vote::new(8, 0xffff_0000_1111_2222);
+    VoteRequest {
+        vote,
+        last_log_id: Some(id(7, 11)),
+        leadership_transfer_from: Some(Vote::new_committed(7, 1)),
+    }
+}

@@ -1,0 +1,84 @@
+//! Rate-limits the logging of refused requests and operator commands, so that no caller can fill the disk.
+
+use std::fmt;
+use std::num::NonZeroU64;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use crate::clock;
+use vipd_model::Time;
+
+/// How many refusals are logged within a [`WINDOW`]. Ten lines are enough to show who is attempting what.
+const REFUSALS_MAX: u32 = 10;
+/// How many operator commands are logged within a [`WINDOW`]. This is enough for both manual and scripted use.
+const ORDERS_MAX: u32 = 60;
+const WINDOW: Duration = Duration::from_secs(60);
+
+/// The log rate limits of one listening port: one for refused requests and one for operator commands.
+#[derive(Default, Debug)]
+pub struct Refusals {
+    refused: Mutex<Window>,
+    orders: Mutex<Window>,
+}
+
+#[derive(Default, Debug)]
+struct Window {
+    since: Time,
+    count: u32,
+    /// The number of events suppressed since the last logged one.
+    left_out: u64,
+}
+
+impl Refusals {
+    /// Logs a refused request as a warning, or at debug level if the rate limit is exceeded. All callers share the
+    /// limit, so a flood from one caller can hide the attempts of others. To make that gap visible, the next warning
+    /// includes the number of suppressed lines.
+    pub fn log(&self, from: &dyn fmt::Display, what: fmt::Arguments<'_>) {
+        match left_out(&self.refused, REFUSALS_MAX, clock::now()) {
+            Some(0) => tracing::warn!(%from, "{what}"),
+            Some(left_out) => tracing::warn!(%from, left_out, "{what}"),
+            None => tracing::debug!(%from, "{what}"),
+        }
+    }
+
+    /// Counts an operator command against the rate limit. Returns `None` if the limit is exceeded, in which case the
+    /// caller should log at debug level only. Otherwise returns `Some(n)`, where `n` is the number of commands
+    /// suppressed since the last logged one, if any.
+    pub fn count_order(&self) -> Option<Option<NonZeroU64>> {
+        left_out(&self.orders, ORDERS_MAX, clock::now()).map(NonZeroU64::new)
+    }
+}
+
+/// Counts an event, and returns `None` if it must be suppressed. Otherwise returns the number of events suppressed
+/// since the last logged one.
+fn left_out(window: &Mutex<Window>, most: u32, now: Time) -> Option<u64> {
+    let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
+    if now.since(window.since) >= WINDOW {
+        (window.since, window.count) = (now, 0);
+    }
+    if window.count >= most {
+        window.left_out += 1;
+        return None;
+    }
+    window.count += 1;
+    Some(std::mem::take(&mut window.left_out))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_left_out_is_counted_and_said_with_the_next_line() {
+        let window = Mutex::default();
+        let begun = Time::default() + 2 * WINDOW;
+        let all =
+            |at: Time, many: u32| (0..many).map(|_| left_out(&window, REFUSALS_MAX, at)).collect::<Vec<_>>();
+        let of_it = usize::try_from(REFUSALS_MAX).unwrap();
+        assert_eq!(all(begun, REFUSALS_MAX), vec![Some(0); of_it]);
+        assert_eq!(all(begun + WINDOW / 2, 7), vec![None; 7]);
+        assert_eq!(all(begun + WINDOW, 2), [Some(7), Some(0)]);
+        assert_eq!(all(begun + WINDOW, REFUSALS_MAX).last(), Some(&None));
+        assert_eq!(all(begun + 3 * WINDOW, 1), [Some(2)], "those of the window before");
+    }
+}

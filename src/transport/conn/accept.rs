@@ -1,0 +1,223 @@
+//! Accepts connections and identifies their callers.
+//!
+//! ```text
+//!   TCP --accept--> a task each, at most UNKNOWN_MAX --handshake--> Caller --> tonic, or a lifeline
+//!   unix --accept--> SO_PEERCRED --------------------------------> Caller --> tonic
+//! ```
+
+use std::collections::VecDeque;
+use std::future::Future;
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::caller::{Age, Caller, Known, Origin};
+use super::detect::{Protocol, Rewound, detect};
+use super::limiter::{ConnectionLimiter, ConnectionSlot};
+use super::limits;
+use super::socket::SocketAuthenticator;
+use crate::tls::{ConnectError, Port, Principal, Role, Transport, Wire};
+use vipd_runtime::log_limit::Refusals;
+
+/// The maximum number of unidentified connections per port. At the limit, each new connection evicts the oldest. To
+/// evict a member's connection, an attacker would have to open this many connections during the member's handshake,
+/// which takes two round trips.
+pub const UNKNOWN_MAX: usize = 256;
+
+/// The handshake timeout. It allows for lost packets, which TCP retransmits within one second (RFC 6298).
+pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The delay before retrying a failed accept(2). Without it, the loop would spin while the process is out of file
+/// descriptors.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// The placeholder address under which connections to the unix socket are counted.
+const NO_ADDRESS: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+
+/// The capacity of the queue that passes identified connections to tonic. The queue is normally empty, because tonic
+/// picks up each connection immediately.
+const CALLS_MAX: usize = 16;
+
+/// The stream that tonic reads its connections from.
+pub type Connections<S> = ReceiverStream<io::Result<Known<S>>>;
+
+/// Accepts the next connection. If accept(2) fails, it tries again after a pause. `port` names the listener in the log.
+pub async fn next<C, F>(port: &str, accept: impl Fn() -> F) -> C
+where
+    F: Future<Output = io::Result<C>>,
+{
+    loop {
+        match accept().await {
+            Ok(connection) => return connection,
+            Err(error) => {
+                tracing::warn!(%error, "the {port} accepts no connection");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Accepts connections until the process exits. For each connection, spawns a task that runs `greet` to identify the
+/// caller.
+pub async fn accept<F>(port: Port, listener: TcpListener, greet: impl Fn(TcpStream, SocketAddr) -> F + Send)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let mut unknown: VecDeque<AbortHandle> = VecDeque::new();
+    let name = format!("{} port", port.label());
+    loop {
+        let (stream, address) = next(&name, || listener.accept()).await;
+        unknown.retain(|task| !task.is_finished());
+        if unknown.len() >= UNKNOWN_MAX
+            && let Some(oldest) = unknown.pop_front()
+        {
+            oldest.abort();
+        }
+        // Disable Nagle's algorithm, which would delay small messages such as votes.
+        let _ = stream.set_nodelay(true);
+        unknown.push_back(tokio::spawn(greet(stream, address)).abort_handle());
+        // Yield after each connection, because each TLS handshake computes a signature on the thread that also sends
+        // the heartbeats. If a flood of connections were accepted in batches, every step of a heartbeat would wait
+        // behind a whole batch, and the lease would expire.
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Returns `slot` if the caller may keep it. Viewers may not use the slots that are reserved for operators.
+fn keep_slot(slot: ConnectionSlot, principal: &Principal) -> Option<ConnectionSlot> {
+    match principal.role() {
+        Some(Role::Viewer) => Some(slot).filter(ConnectionSlot::leaves_room),
+        Some(Role::Member | Role::Operator) | None => Some(slot),
+    }
+}
+
+/// Authenticates the incoming connections on one port. Cheap to clone.
+#[derive(Clone)]
+pub struct Acceptor {
+    transport: Transport,
+    port: Port,
+    limiter: ConnectionLimiter,
+    refusals: Arc<Refusals>,
+}
+
+impl Acceptor {
+    pub fn new(transport: &Transport, port: Port, limiter: ConnectionLimiter) -> Self {
+        Self { transport: transport.clone(), port, limiter, refusals: Arc::default() }
+    }
+
+    /// Reserves a slot for an identified caller. `None` if no slot is left for it.
+    fn reserve(&self, from: SocketAddr, principal: Principal) -> Option<Caller> {
+        let slot = Arc::new(keep_slot(self.limiter.admit(from.ip())?, &principal)?);
+        Some(Caller { from: Origin::Tcp(from), principal, slot })
+    }
+
+    /// Authenticates the caller within `HANDSHAKE_DEADLINE`. Without TLS, the caller's identity is not verified.
+    pub async fn handshake(&self, stream: TcpStream, from: SocketAddr) -> Option<(Wire, Principal)> {
+        let handshake = self.transport.accept(self.port, stream);
+        match tokio::time::timeout(HANDSHAKE_DEADLINE, handshake).await {
+            Ok(Ok(known)) => return Some(known),
+            Ok(Err(error)) => self.log_refusal(from, &error),
+            Err(_) => tracing::debug!(%from, "a handshake did not end"),
+        }
+        None
+    }
+
+    fn log_refusal(&self, from: SocketAddr, why: &ConnectError) {
+        let port = self.port.label();
+        self.refusals.log(&from, format_args!("a connection to the {port} port is refused: {why}"));
+    }
+}
+
+/// Accepts connections on the peer port, and returns a stream of the gRPC connections. Lifelines go to `on_lifeline`
+/// instead, and count towards `UNKNOWN_MAX` until it returns.
+pub fn members<F: Future<Output = ()> + Send>(
+    listener: TcpListener,
+    transport: &Transport,
+    limiter: ConnectionLimiter,
+    on_lifeline: impl FnOnce(Wire, Principal) -> F + Clone + Send + Sync + 'static,
+    age: Age,
+) -> Connections<Rewound> {
+    let acceptor = Acceptor::new(transport, Port::Peer, limiter);
+    let (sender, calls) = mpsc::channel(CALLS_MAX);
+    tokio::spawn(accept(Port::Peer, listener, move |stream, from| {
+        let (acceptor, sender, on_lifeline) = (acceptor.clone(), sender.clone(), on_lifeline.clone());
+        async move {
+            let Some((wire, principal)) = acceptor.handshake(stream, from).await else { return };
+            match detect(wire).await {
+                Some(Protocol::Http2(wire)) => {
+                    let Some(caller) = acceptor.reserve(from, principal) else { return };
+                    let _ = sender.send(Ok(Known::new(wire, caller, age))).await;
+                }
+                Some(Protocol::Lifeline(wire)) => on_lifeline(wire, principal).await,
+                None => tracing::debug!(%from, "closed a connection that is neither HTTP/2 nor a lifeline"),
+            }
+        }
+    }));
+    ReceiverStream::new(calls)
+}
+
+/// Accepts the operators' connections over TCP.
+pub fn operators(listener: TcpListener, transport: &Transport, age: Age) -> Connections<Wire> {
+    let acceptor = Acceptor::new(transport, Port::Operators, ConnectionLimiter::new(limits::OPERATORS));
+    let (sender, calls) = mpsc::channel(CALLS_MAX);
+    tokio::spawn(accept(Port::Operators, listener, move |stream, from| {
+        let (acceptor, sender) = (acceptor.clone(), sender.clone());
+        async move {
+            if let Some((wire, principal)) = acceptor.handshake(stream, from).await
+                && let Some(caller) = acceptor.reserve(from, principal)
+            {
+                let _ = sender.send(Ok(Known::new(wire, caller, age))).await;
+            }
+        }
+    }));
+    ReceiverStream::new(calls)
+}
+
+/// Accepts the connections of the unix socket.
+pub fn local(listener: UnixListener, authenticator: SocketAuthenticator) -> Connections<UnixStream> {
+    let (sender, calls) = mpsc::channel(CALLS_MAX);
+    let limiter = ConnectionLimiter::new(limits::LOCAL);
+    tokio::spawn(async move {
+        loop {
+            let (stream, _) = next("unix socket", || listener.accept()).await;
+            // Drop the connection if the peer's credentials are unavailable, because the caller cannot be identified.
+            let Ok(peer) = stream.peer_cred() else { continue };
+            let Some(slot) = limiter.admit(NO_ADDRESS) else { continue };
+            let (authenticator, sender) = (authenticator.clone(), sender.clone());
+            tokio::spawn(async move {
+                let principal = authenticator.principal(&peer).await;
+                let Some(slot) = keep_slot(slot, &principal).map(Arc::new) else { return };
+                let caller = Caller { from: Origin::Unix { pid: peer.pid() }, principal, slot };
+                let _ = sender.send(Ok(Known::new(stream, caller, Age::USUAL))).await;
+            });
+        }
+    });
+    ReceiverStream::new(calls)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_flood_is_accepted() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let flood: Vec<_> = (0..50).map(|_| std::net::TcpStream::connect(address).unwrap()).collect();
+        let (sender, mut handshakes) = mpsc::channel(flood.len());
+        tokio::spawn(accept(Port::Peer, listener, move |_, _| {
+            let sender = sender.clone();
+            async move { sender.send(()).await.unwrap() }
+        }));
+        for _ in &flood {
+            handshakes.recv().await.unwrap();
+            assert!(handshakes.len() <= 1, "{} more handshakes ran first", handshakes.len());
+        }
+    }
+}

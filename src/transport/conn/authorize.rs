@@ -1,0 +1,103 @@
+//! Applies the table in `roles.rs` to every request of a port.
+
+use std::future::{Ready, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::future::Either;
+use prost::Message as _;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tower::{Layer, Service};
+
+use super::caller::{Caller, Origin};
+use super::roles::{self, Denied};
+use vipd_api::proto::Failure;
+use vipd_runtime::log_limit::Refusals;
+
+/// Puts a [`Guard`] in front of a service.
+#[derive(Clone, Default, Debug)]
+pub struct AuthorizeLayer(Arc<Refusals>);
+
+impl<S> Layer<S> for AuthorizeLayer {
+    type Service = Guard<S>;
+
+    fn layer(&self, inner: S) -> Guard<S> {
+        Guard(inner, Arc::clone(&self.0))
+    }
+}
+
+/// Passes authorized requests to the inner service. Rejects all other requests without reading their bodies.
+#[derive(Clone, Debug)]
+pub struct Guard<S>(S, Arc<Refusals>);
+
+impl<S, B> Service<Request<B>> for Guard<S>
+where
+    S: Service<Request<B>, Response = Response<Body>>,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = Either<S::Future, Ready<Result<S::Response, S::Error>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let caller = request.extensions().get::<Caller>().cloned();
+        match roles::check(caller.as_ref().map(|c| &c.principal), request.uri().path()) {
+            Ok(allowed) => {
+                if let Some(Caller { principal, from, .. }) = caller {
+                    if roles::is_for_operators(allowed) {
+                        let method = request.uri().path();
+                        // `count_order` returns `None` if too many requests were logged within the last minute.
+                        match self.1.count_order() {
+                            Some(left_out) => {
+                                tracing::info!(who = %principal, %from, method, left_out, "request by an operator");
+                            }
+                            None => {
+                                tracing::debug!(who = %principal, %from, method, "request by an operator")
+                            }
+                        }
+                    }
+                    // Store the address and the principal as separate extensions, because the handlers in `raft/` do
+                    // not use the `Caller` type.
+                    if let Origin::Tcp(address) = from {
+                        request.extensions_mut().insert(address);
+                    }
+                    request.extensions_mut().insert(principal);
+                }
+                Either::Left(self.0.call(request))
+            }
+            Err(denied) => {
+                let from = caller.map(|c| c.from.to_string()).unwrap_or_default();
+                self.1.log(&from, format_args!("refused: {denied}"));
+                Either::Right(ready(Ok(refuse(&denied).into_http())))
+            }
+        }
+    }
+}
+
+impl From<&Denied> for Failure {
+    fn from(denied: &Denied) -> Self {
+        let next = match denied {
+            Denied::NoSuchMethod(_) => "compare vipctl --version with the version that vipctl status shows",
+            Denied::Role { .. } => {
+                "use an operator's certificate: vipctl certs issue operator NAME; on the unix socket be root or in admin.group"
+            }
+            Denied::Unknown => "connect with a certificate: --ca, --cert, --key",
+        };
+        Self { kind: "refused".to_owned(), cause: denied.to_string(), next: next.to_owned() }
+    }
+}
+
+fn refuse(denied: &Denied) -> Status {
+    let code = match denied {
+        Denied::NoSuchMethod(_) => tonic::Code::Unimplemented,
+        Denied::Role { .. } => tonic::Code::PermissionDenied,
+        Denied::Unknown => tonic::Code::Unauthenticated,
+    };
+    let failure = Failure::from(denied);
+    Status::with_details(code, denied.to_string(), failure.encode_to_vec().into())
+}

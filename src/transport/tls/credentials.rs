@@ -1,0 +1,331 @@
+//! The local certificate and key, and the trusted CA. A reload replaces them atomically.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::SingleCertAndKey;
+use rustls::version::TLS13;
+use rustls::{ClientConfig, ServerConfig};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::error::{ConnectError, LoadError};
+use super::expiry::Lifetime;
+use super::identity::{Identity, Port, Principal, Role};
+use super::material::{Files, Material, Version};
+use super::verify::{Clients, ExpectedPeer, Server, provider};
+use super::wire::Wire;
+use vipd_model::{Name, WallMs};
+use vipd_runtime::clock;
+use vipd_runtime::dns;
+
+/// The delay between the connection attempts if a name has several addresses. A member in another zone answers within a
+/// few milliseconds, so one attempt is usually enough. All attempts fit within the 500 ms connect timeout between
+/// members.
+const STAGGER: Duration = Duration::from_millis(50);
+
+/// The maximum number of addresses to try per host name. A few are enough, because a member's host name refers to a
+/// single host, which has one address per IP family.
+const ADDRESSES_MAX: usize = 4;
+
+/// How long to keep a rejected client's connection open, so that the client can read the TLS alert.
+const LINGER: Duration = Duration::from_millis(500);
+
+/// The maximum number of bytes to drain from a rejected client. This covers everything that a client sends before it
+/// reads the alert: its part of the handshake, and one request.
+const LINGER_BYTES: u64 = 64 * 1024;
+
+/// The certificate, key and CA that are currently in use. A reload does not affect established connections.
+#[derive(Debug)]
+pub struct Credentials {
+    files: Files,
+    wanted: Wanted,
+    ready: RwLock<Arc<Ready>>,
+}
+
+/// Whose certificate the file must contain.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Wanted {
+    /// The certificate of this member.
+    Member { cluster: Name, name: Name },
+    /// The certificate of any operator or viewer.
+    Person,
+}
+
+#[derive(Debug)]
+struct Ready {
+    /// The version of the files, taken just before they were read.
+    version: Version,
+    material: Material,
+    peer: Arc<ServerConfig>,
+    operators: Arc<ServerConfig>,
+}
+
+impl Credentials {
+    /// Loads the files of a member.
+    pub fn of_member(files: Files, cluster: &Name, name: &Name) -> Result<Self, LoadError> {
+        Self::load(files, Wanted::Member { cluster: cluster.clone(), name: name.clone() })
+    }
+
+    /// Loads the TLS files of an operator or a viewer. The cluster name is taken from the certificate.
+    pub fn of_person(files: Files) -> Result<Self, LoadError> {
+        Self::load(files, Wanted::Person)
+    }
+
+    fn load(files: Files, wanted: Wanted) -> Result<Self, LoadError> {
+        let ready = Ready::read(&files, &wanted)?;
+        Ok(Self { files, wanted, ready: RwLock::new(Arc::new(ready)) })
+    }
+
+    /// Reloads the files. If anything is wrong with them, the old credentials stay in use. Open connections keep the
+    /// credentials with which they were made.
+    pub fn reload(&self) -> Result<(), LoadError> {
+        let ready = Arc::new(Ready::read(&self.files, &self.wanted)?);
+        *self.ready.write().unwrap_or_else(PoisonError::into_inner) = ready;
+        Ok(())
+    }
+
+    /// Whether a file has changed since it was read.
+    pub fn are_outdated(&self) -> bool {
+        self.files.version() != self.ready().version
+    }
+
+    fn ready(&self) -> Arc<Ready> {
+        Arc::clone(&self.ready.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The identity in the certificate.
+    pub fn identity(&self) -> Identity {
+        self.ready().material.identity.clone()
+    }
+
+    /// Returns the start and end of the period in which every certificate in the chain is valid.
+    pub fn validity(&self) -> (WallMs, WallMs) {
+        let ready = self.ready();
+        (ready.material.from, ready.material.until)
+    }
+
+    pub fn ca_lifetime(&self) -> Option<Lifetime> {
+        self.ready().material.ca
+    }
+
+    /// Returns the earliest `nextUpdate` time of the revocation lists, or `None` if no list has that field.
+    pub fn next_list(&self) -> Option<WallMs> {
+        self.ready().material.next_list
+    }
+
+    /// Performs the handshake with a client on one of the ports, without a deadline. A refused client gets a TLS alert,
+    /// and a moment to read it.
+    pub async fn accept(&self, port: Port, stream: TcpStream) -> Result<(Wire, Principal), ConnectError> {
+        let ready = self.ready();
+        let config = match port {
+            Port::Peer => &ready.peer,
+            Port::Operators => &ready.operators,
+        };
+        let accept = TlsAcceptor::from(Arc::clone(config)).accept(stream).into_fallible();
+        let stream = match accept.await {
+            Ok(stream) => stream,
+            Err((error, stream)) => {
+                linger(stream).await;
+                return Err(ConnectError::Handshake(error));
+            }
+        };
+        let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+        let identity = shown.and_then(|leaf| Identity::of_certificate(leaf).ok());
+        // This should not fail, because the verifier has just parsed the same certificate. If it does, refuse the
+        // client.
+        let identity = identity.ok_or_else(|| {
+            ConnectError::Handshake(io::Error::other(rustls::Error::NoCertificatesPresented))
+        })?;
+        Ok((Wire::Tls(Box::new(stream.into())), Principal::Proven(identity)))
+    }
+
+    /// Connects to the member at `address` (`host:port`), without a deadline.
+    pub async fn connect(&self, whom: ExpectedPeer, address: &str) -> Result<Wire, ConnectError> {
+        let config = self.client(whom).map_err(|e| ConnectError::Handshake(io::Error::other(e)))?;
+        let tcp = tcp(address).await?;
+        // This server name is a placeholder that is neither sent nor verified. The server is identified by the URI in
+        // its certificate instead.
+        let name = ServerName::IpAddress(std::net::Ipv4Addr::UNSPECIFIED.into());
+        let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await;
+        Ok(Wire::Tls(Box::new(stream.map_err(ConnectError::Handshake)?.into())))
+    }
+
+    fn client(&self, whom: ExpectedPeer) -> Result<ClientConfig, rustls::Error> {
+        let ready = self.ready();
+        let server = Server {
+            issued: ready.material.issued.clone(),
+            cluster: ready.material.identity.cluster.clone(),
+            whom,
+            algorithms: provider().signature_verification_algorithms,
+        };
+        let mut config = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(server))
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&ready.material.key))));
+        config.enable_sni = false;
+        // Disable resumption, because no certificate is presented or verified in a resumed session.
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
+}
+
+impl Ready {
+    fn read(files: &Files, wanted: &Wanted) -> Result<Self, LoadError> {
+        let version = files.version();
+        let material = Material::read(files, clock::wall())?;
+        let found = &material.identity;
+        let other =
+            |wanted: String| LoadError::Other { path: files.cert.clone(), found: found.to_string(), wanted };
+        match wanted {
+            Wanted::Member { cluster, name } => {
+                let mine = Identity { cluster: cluster.clone(), role: Role::Member, name: name.clone() };
+                if *found != mine {
+                    return Err(other(mine.to_string()));
+                }
+            }
+            Wanted::Person if found.role == Role::Member => {
+                return Err(other("for operators and viewers".to_owned()));
+            }
+            Wanted::Person => {}
+        }
+        let (peer, operators) = (server(&material, Port::Peer)?, server(&material, Port::Operators)?);
+        Ok(Self { version, peer, operators, material })
+    }
+}
+
+fn server(material: &Material, port: Port) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let clients =
+        Clients { issued: material.issued.clone(), cluster: material.identity.cluster.clone(), port };
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])?
+        .with_client_cert_verifier(Arc::new(clients))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&material.key))));
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    // Disable session resumption. Otherwise a client could resume a session after its certificate was revoked.
+    config.send_tls13_tickets = 0;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    Ok(Arc::new(config))
+}
+
+async fn tcp(address: &str) -> Result<TcpStream, ConnectError> {
+    let addresses = dns::lookup_with_port(address).await?.into_iter();
+    let stream = first_to_connect(addresses.take(ADDRESSES_MAX)).await.map_err(ConnectError::Tcp)?;
+    // Disable Nagle's algorithm, which would delay small messages such as votes.
+    stream.set_nodelay(true).map_err(ConnectError::Tcp)?;
+    Ok(stream)
+}
+
+/// Tries `addresses` concurrently, and returns the first connection that succeeds. With sequential attempts, one
+/// unresponsive address would use up the deadline. An example is an IPv6 address behind a firewall that allows only
+/// IPv4.
+async fn first_to_connect(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+    let attempts = addresses.zip(0..).map(|(address, before)| async move {
+        tokio::time::sleep(STAGGER * before).await;
+        TcpStream::connect(address).await
+    });
+    let mut attempts: FuturesUnordered<_> = attempts.collect();
+    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    while let Some(attempt) = attempts.next().await {
+        match attempt {
+            Ok(stream) => return Ok(stream),
+            Err(error) => failed = error,
+        }
+    }
+    Err(failed)
+}
+
+/// Gives a refused client time to read the alert. If the connection were closed with unread data, TCP would reset it,
+/// and the alert would be lost.
+async fn linger(mut stream: TcpStream) {
+    let drain = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream.take(LINGER_BYTES), &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(LINGER, drain).await;
+}
+
+/// Whether connections to a member use mutual TLS or plain TCP.
+#[derive(Clone, Debug)]
+pub enum Transport {
+    /// Without TLS (`tls.insecure`).
+    Insecure,
+    Mutual(Arc<Credentials>),
+}
+
+impl Transport {
+    pub async fn accept(&self, port: Port, stream: TcpStream) -> Result<(Wire, Principal), ConnectError> {
+        match self {
+            Transport::Insecure => Ok((Wire::Plain(stream), Principal::Unproven)),
+            Transport::Mutual(credentials) => credentials.accept(port, stream).await,
+        }
+    }
+
+    /// Connects within `deadline`. With TLS the other end has to prove that it is the expected member.
+    pub async fn connect(
+        &self,
+        whom: ExpectedPeer,
+        address: &str,
+        deadline: Duration,
+    ) -> Result<Wire, ConnectError> {
+        let connect = async {
+            match self {
+                Transport::Insecure => tcp(address).await.map(Wire::Plain),
+                Transport::Mutual(credentials) => credentials.connect(whom, address).await,
+            }
+        };
+        tokio::time::timeout(deadline, connect).await.unwrap_or(Err(ConnectError::Timeout(deadline)))
+    }
+
+    pub fn credentials(&self) -> Option<&Arc<Credentials>> {
+        match self {
+            Transport::Insecure => None,
+            Transport::Mutual(credentials) => Some(credentials),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A port that drops new connections: its queue is full, and nobody accepts.
+    async fn silent() -> (tokio::net::TcpListener, Vec<TcpStream>) {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = socket.listen(1).unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut waiting = Vec::new();
+        while let Ok(stream) = tokio::time::timeout(STAGGER, TcpStream::connect(address)).await {
+            waiting.push(stream.unwrap());
+        }
+        (listener, waiting)
+    }
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_next_one_of_the_same_name() {
+        let (silent, _waiting) = silent().await;
+        let open = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = [silent.local_addr().unwrap(), open.local_addr().unwrap()];
+        let within =
+            tokio::time::timeout(Duration::from_millis(500), first_to_connect(addresses.into_iter()));
+        assert_eq!(within.await.unwrap().unwrap().peer_addr().unwrap(), addresses[1]);
+    }
+
+    #[tokio::test]
+    async fn without_an_answer_the_error_is_an_attempts_own() {
+        let free = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let refused = first_to_connect([free].into_iter()).await.unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        assert!(first_to_connect(std::iter::empty()).await.is_err());
+    }
+}

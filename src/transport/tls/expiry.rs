@@ -1,0 +1,282 @@
+//! Warns before a certificate expires, and when a revocation list is overdue.
+//!
+//! ```text
+//!   30 days left --> Ends{30} --7--> Ends{7} --1--> Ends{1} --0--> Over      each is logged when it begins, and
+//!   before its begin: NotYet      a list past its next update: ListOverdue   then once a day while it lasts
+//! ```
+//!
+//! If a certificate is valid for less than 90 days, the thresholds are fractions of its lifetime. This keeps a newly
+//! issued one-day certificate from triggering a warning.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Credentials;
+use vipd_model::{Time, WallMs};
+use vipd_runtime::clock;
+
+/// The warning thresholds, as `(days, n)`. A warning is due once the time left is below both `days` and 1/n of the
+/// lifetime. The first threshold matches automatic renewal tools, which renew when a third of the lifetime is left
+/// (cert-manager, "renewBefore"; certbot, 30 of 90 days).
+const WARNINGS: [(i64, i64); 3] = [(30, 3), (7, 12), (1, 90)];
+
+/// How often expiry is checked. A warning can be delayed by up to this interval.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The minimum time before a warning is repeated, even if the wall clock or the revocation lists change in between.
+const WARNING_INTERVAL: Duration = Duration::from_secs(86_400);
+
+const STALE: &str = "tls.crl should have been renewed: what it names is refused as before, and what was revoked since \
+    is not known here; put the CA's new list there (vipctl certs revoke), reload";
+
+/// The time during which a certificate is valid.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Lifetime {
+    pub from: WallMs,
+    pub until: WallMs,
+}
+
+impl Lifetime {
+    /// Returns the length of the validity period, in seconds.
+    pub fn seconds(self) -> i64 {
+        seconds(self.from, self.until)
+    }
+
+    /// Seconds until the certificate expires. Negative if it has expired.
+    pub fn seconds_left(self, now: WallMs) -> i64 {
+        seconds(now, self.until)
+    }
+
+    /// Returns the most urgent warning threshold that the certificate has crossed, identified by its `days` value in
+    /// `WARNINGS` (30, 7 or 1). Returns `None` if no warning is due yet.
+    pub fn warning(self, now: WallMs) -> Option<i64> {
+        let (whole, left) = (self.seconds(), self.seconds_left(now));
+        let is_due = |(days, part): &(i64, i64)| left < (days * 86_400).min(whole / part);
+        WARNINGS.into_iter().rev().find(is_due).map(|(days, _)| days)
+    }
+
+    /// Returns the log message that advises renewing the certificate of member `name`.
+    pub fn renewal(self, name: &str, now: WallMs) -> String {
+        format!("the certificate of {name} {}: {}", self.ending(now), Self::how_to_renew(name))
+    }
+
+    pub fn how_to_renew(name: &str) -> String {
+        format!(
+            "issue a new one in the directory of the CA (vipctl certs issue member {name} --out NEW), put it in the place \
+             of the old one, then systemctl reload vipd"
+        )
+    }
+
+    /// Describes the time until expiry, for use in all messages: `ends in 24 days`, `ends in 5 hours` or `has expired`.
+    pub fn ending(self, now: WallMs) -> String {
+        let many = |n: i64, unit: &str| format!("ends in {n} {unit}{}", if n == 1 { "" } else { "s" });
+        match self.seconds_left(now) {
+            ..0 => "has expired".to_owned(),
+            s if s >= 2 * 86_400 => many(s / 86_400, "day"),
+            s if s >= 2 * 3600 => many(s / 3600, "hour"),
+            s => many(s / 60, "minute"),
+        }
+    }
+}
+
+fn seconds(from: WallMs, to: WallMs) -> i64 {
+    let ms = |wall: WallMs| i64::try_from(wall.0).unwrap_or(i64::MAX);
+    ms(to).saturating_sub(ms(from)).div_euclid(1000)
+}
+
+/// A reason to warn an operator.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Worry {
+    /// The certificate is not valid yet, or the local clock is behind.
+    NotYet,
+    /// The certificate expires soon. `days` identifies the warning threshold that it has crossed.
+    Ends {
+        days: i64,
+    },
+    Over,
+    /// The `nextUpdate` time of a revocation list has passed.
+    ListOverdue,
+}
+
+/// Returns the warnings that apply to a certificate and its revocation lists at time `now`.
+pub fn worries(lifetime: Lifetime, now: WallMs, list_overdue: bool) -> Vec<Worry> {
+    let of_certificate = match lifetime.warning(now) {
+        _ if now < lifetime.from => Some(Worry::NotYet),
+        Some(_) if lifetime.seconds_left(now) < 0 => Some(Worry::Over),
+        Some(days) => Some(Worry::Ends { days }),
+        None => None,
+    };
+    of_certificate.into_iter().chain(list_overdue.then_some(Worry::ListOverdue)).collect()
+}
+
+/// When each warning was last logged.
+#[derive(Debug, Default)]
+pub struct Told(BTreeMap<Worry, Time>);
+
+impl Told {
+    /// The warnings to log now: those that were not logged within the last day.
+    pub fn due(&mut self, worries: Vec<Worry>, now: Time) -> Vec<Worry> {
+        self.0.retain(|_, at| now.since(*at) < WARNING_INTERVAL);
+        let new: Vec<Worry> = worries.into_iter().filter(|worry| !self.0.contains_key(worry)).collect();
+        self.0.extend(new.iter().map(|worry| (*worry, now)));
+        new
+    }
+}
+
+impl Credentials {
+    pub fn lifetime(&self) -> Lifetime {
+        let (from, until) = self.validity();
+        Lifetime { from, until }
+    }
+
+    /// Logs each [`Worry`] when it is due, until the process exits.
+    pub async fn warn_as_it_ages(self: Arc<Self>) {
+        let mut told = Told::default();
+        loop {
+            for worry in told.due(self.worries(), clock::now()) {
+                match worry {
+                    Worry::Over => tracing::error!("{}", self.words(worry)),
+                    Worry::NotYet | Worry::Ends { .. } | Worry::ListOverdue => {
+                        tracing::warn!("{}", self.words(worry));
+                    }
+                }
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    fn worries(&self) -> Vec<Worry> {
+        let now = clock::wall();
+        worries(self.lifetime(), now, self.next_list().is_some_and(|at| now >= at))
+    }
+
+    /// Returns the messages of the current warnings about the certificate and the revocation lists.
+    pub fn warnings(&self) -> Vec<String> {
+        self.worries().into_iter().map(|worry| self.words(worry)).collect()
+    }
+
+    fn words(&self, worry: Worry) -> String {
+        let identity = self.identity();
+        match worry {
+            Worry::NotYet => format!(
+                "the certificate of {identity} is not valid yet, or this clock is behind: others refuse it until it is"
+            ),
+            Worry::Over | Worry::Ends { .. } => {
+                self.lifetime().renewal(identity.name.as_str(), clock::wall())
+            }
+            Worry::ListOverdue => STALE.to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3600;
+    const DAY: i64 = 24 * HOUR;
+    const MS: u64 = 1000;
+
+    fn at(hour: i64) -> Time {
+        Time::from_millis(u64::try_from(hour * HOUR * 1000).expect("not before the start"))
+    }
+
+    /// A certificate that is valid for `whole` seconds, of which `left` remain, and the present time.
+    fn valid(whole: i64, left: i64) -> (Lifetime, WallMs) {
+        let begin = 1_000_000_000;
+        let wall = |s: i64| WallMs(u64::try_from(s).expect("after 1970") * MS);
+        (Lifetime { from: wall(begin), until: wall(begin + whole) }, wall(begin + whole - left))
+    }
+
+    fn of(left: i64, list_overdue: bool) -> Vec<Worry> {
+        let (lifetime, now) = valid(90 * DAY, left);
+        worries(lifetime, now, list_overdue)
+    }
+
+    /// Goes hour by hour from `left` days before the end to two days after it. Returns the hours at which each warning
+    /// was logged.
+    fn told(left: i64) -> BTreeMap<Worry, Vec<i64>> {
+        let (mut told, mut all) = (Told::default(), BTreeMap::<Worry, Vec<i64>>::new());
+        for hour in 0..(left + 2) * 24 {
+            for worry in told.due(of(left * DAY - hour * HOUR, false), at(hour)) {
+                all.entry(worry).or_default().push(hour);
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn fault_63_each_time_is_told_when_it_begins_and_daily_from_then_on() {
+        let all = told(40);
+        let begin = |days: i64| (40 - days) * 24 + 1;
+        let daily = |from: i64, times: i64| (0..times).map(|day| from + day * 24).collect::<Vec<_>>();
+        let expected = [
+            (Worry::Ends { days: 30 }, daily(begin(30), 23)),
+            (Worry::Ends { days: 7 }, daily(begin(7), 6)),
+            (Worry::Ends { days: 1 }, daily(begin(1), 1)),
+            (Worry::Over, daily(begin(0), 2)),
+        ];
+        assert_eq!(all, expected.into());
+    }
+
+    #[test]
+    fn a_short_certificate_is_warned_of_by_the_share_that_is_left() {
+        let warned = |whole: i64, left: i64| {
+            let (lifetime, now) = valid(whole, left);
+            lifetime.warning(now)
+        };
+        for (whole, left, days) in [
+            // A certificate of one day: new, at the usual time of renewal, after a missed renewal, and about to expire.
+            (DAY, DAY, None),
+            (DAY, 8 * HOUR, None),
+            (DAY, 8 * HOUR - 1, Some(30)),
+            (DAY, 2 * HOUR - 1, Some(7)),
+            (DAY, 10 * 60, Some(1)),
+            (DAY, -1, Some(1)),
+            (30 * DAY, 11 * DAY, None),
+            (30 * DAY, 9 * DAY, Some(30)),
+            // For a certificate that lives long, only the days count.
+            (90 * DAY, 30 * DAY, None),
+            (90 * DAY, 30 * DAY - 1, Some(30)),
+            (3650 * DAY, 31 * DAY, None),
+            (3650 * DAY, 7 * DAY - 1, Some(7)),
+            (3650 * DAY, DAY - 1, Some(1)),
+        ] {
+            assert_eq!(warned(whole, left), days, "{left} s of {whole} s");
+        }
+    }
+
+    #[test]
+    fn the_end_is_named_in_the_unit_that_fits() {
+        let said = |left: i64| {
+            let (lifetime, now) = valid(90 * DAY, left);
+            lifetime.ending(now)
+        };
+        assert_eq!(said(25 * DAY - 1), "ends in 24 days");
+        assert_eq!(said(2 * DAY - 1), "ends in 47 hours");
+        assert_eq!(said(119), "ends in 1 minute");
+        assert_eq!(said(-1), "has expired");
+    }
+
+    #[test]
+    fn a_clock_that_steps_over_the_line_and_back_tells_each_once_a_day() {
+        let (mut told, mut count) = (Told::default(), 0);
+        for hour in 0..48 {
+            let left = if hour % 2 == 0 { 7 * DAY + 1 } else { 7 * DAY - 1 };
+            count += told.due(of(left, false), at(hour)).len();
+        }
+        assert_eq!(count, 4, "two lines, two days");
+    }
+
+    #[test]
+    fn a_list_is_told_of_beside_the_certificate() {
+        let mut told = Told::default();
+        assert_eq!(told.due(of(40 * DAY, true), at(1)), [Worry::ListOverdue]);
+        let both = of(6 * DAY, true);
+        assert_eq!(both, [Worry::Ends { days: 7 }, Worry::ListOverdue]);
+        assert_eq!(told.due(both, at(2)), [Worry::Ends { days: 7 }], "the list was told of an hour ago");
+        assert_eq!(of(90 * DAY + 5, false), [Worry::NotYet]);
+        assert_eq!(of(40 * DAY, false), []);
+    }
+}

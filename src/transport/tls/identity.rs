@@ -1,0 +1,153 @@
+//! Identities in certificates. Each certificate contains exactly one URI, of the form `spiffe://CLUSTER/ROLE/NAME`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::FromDer as _;
+
+use vipd_model::Name;
+
+/// The role that a certificate gives its holder.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Role {
+    /// Speaks Raft with the other members, on the peer port.
+    Member,
+    /// May use every command, on the operators' port.
+    Operator,
+    /// May run read-only commands on the operators' port.
+    Viewer,
+}
+
+impl Role {
+    pub const ALL: [Role; 3] = [Role::Member, Role::Operator, Role::Viewer];
+
+    pub fn label(self) -> &'static str {
+        match self {
+            Role::Member => "member",
+            Role::Operator => "operator",
+            Role::Viewer => "viewer",
+        }
+    }
+}
+
+/// The two ports that accept TLS connections. Each role is allowed on only one of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Port {
+    Peer,
+    Operators,
+}
+
+impl Port {
+    /// Whether a handshake on this port accepts certificates with this role.
+    pub fn takes(self, role: Role) -> bool {
+        match role {
+            Role::Member => self == Port::Peer,
+            Role::Operator | Role::Viewer => self == Port::Operators,
+        }
+    }
+
+    pub fn label(self) -> &'static str {
+        match self {
+            Port::Peer => "peer",
+            Port::Operators => "operators'",
+        }
+    }
+}
+
+/// The cluster, role and name of a certificate's holder.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Identity {
+    pub cluster: Name,
+    pub role: Role,
+    pub name: Name,
+}
+
+impl fmt::Display for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "spiffe://{}/{}/{}", self.cluster, self.role.label(), self.name)
+    }
+}
+
+/// Why a certificate has no identity.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum IdentityError {
+    #[error("the certificate cannot be read")]
+    Garbled,
+    #[error("the certificate has {0} URIs as alternative names, not one")]
+    NotOne(usize),
+    #[error("\"{0}\" is not spiffe://CLUSTER/ROLE/NAME with the role member, operator or viewer")]
+    NotAnIdentity(String),
+}
+
+impl FromStr for Identity {
+    type Err = IdentityError;
+
+    fn from_str(text: &str) -> Result<Self, IdentityError> {
+        let parse = || {
+            let mut parts = text.strip_prefix("spiffe://")?.split('/');
+            let cluster = parts.next()?.parse().ok()?;
+            let role = parts.next()?;
+            let role = Role::ALL.into_iter().find(|r| r.label() == role)?;
+            let name = parts.next()?.parse().ok()?;
+            parts.next().is_none().then_some(Identity { cluster, role, name })
+        };
+        parse().ok_or_else(|| IdentityError::NotAnIdentity(text.chars().take(200).collect()))
+    }
+}
+
+impl Identity {
+    /// Reads the identity from a DER-encoded certificate. Like an X.509-SVID, the certificate must have exactly one URI
+    /// (SPIFFE, X509-SVID section 2). With several URIs, different verifiers could disagree about the identity.
+    pub fn of_certificate(der: &[u8]) -> Result<Self, IdentityError> {
+        let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| IdentityError::Garbled)?;
+        if !rest.is_empty() {
+            return Err(IdentityError::Garbled);
+        }
+        let names = certificate.subject_alternative_name().map_err(|_| IdentityError::Garbled)?;
+        let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+        if names.iter().any(|name| matches!(name, GeneralName::Invalid(..))) {
+            return Err(IdentityError::Garbled);
+        }
+        let uris = names.iter().filter_map(|name| match name {
+            GeneralName::URI(uri) => Some(*uri),
+            _ => None,
+        });
+        match uris.collect::<Vec<_>>()[..] {
+            [uri] => uri.parse(),
+            ref uris => Err(IdentityError::NotOne(uris.len())),
+        }
+    }
+}
+
+/// The identity of the peer on a connection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Principal {
+    /// A peer authenticated by a certificate from the trusted CA.
+    Proven(Identity),
+    /// A local process on the unix socket, identified by the peer credentials that the kernel reports.
+    Local { role: Role, uid: u32 },
+    /// An unauthenticated peer. This occurs only with `tls.insecure`.
+    Unproven,
+}
+
+impl Principal {
+    /// Returns the peer's role, or `None` if the peer is unauthenticated.
+    pub fn role(&self) -> Option<Role> {
+        match self {
+            Principal::Proven(Identity { role, .. }) | Principal::Local { role, .. } => Some(*role),
+            Principal::Unproven => None,
+        }
+    }
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Principal::Proven(identity) => identity.fmt(f),
+            Principal::Local { role, uid } => write!(f, "uid {uid} ({})", role.label()),
+            Principal::Unproven => f.write_str("somebody (tls.insecure)"),
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Mutual TLS 1.3, using rustls. A peer is identified only by the URI in its certificate, never by its IP address or
+//! DNS name.
+//!
+//! ```text
+//!   ca, cert, key --Material::read: they fit, name this member, have not expired--> Credentials
+//!                                                         reload() replaces all of it, or nothing
+//!   Credentials --accept(Port)-----------> a stream and its Principal, whose role this port accepts
+//!               '-connect(ExpectedPeer)--> a stream to the expected member, or an error
+//! ```
+//!
+//! `conn/roles.rs` decides what a principal may do. Connections to EC2 do not use mutual TLS, and are configured in
+//! `public.rs`.
+
+mod chain;
+mod credentials;
+mod error;
+mod expiry;
+mod identity;
+mod material;
+mod pem;
+mod public;
+mod shown;
+mod verify;
+mod wire;
+
+pub use chain::Flaw;
+pub use credentials::{Credentials, Transport};
+pub use error::{ConnectError, LoadError, Refusal, refusal};
+pub use expiry::{Lifetime, Told, Worry, worries};
+pub use identity::{Identity, IdentityError, Port, Principal, Role};
+pub use material::{Files, Material};
+pub use pem::{Block, PemError, certificates, private_key};
+pub use public::{PublicClient, public_client};
+pub use shown::{
+    Described, DescribedList, Revoked, ShowError, describe, describe_lists, next_update, revoked,
+};
+pub use verify::ExpectedPeer;
+pub use wire::Wire;

@@ -1,0 +1,119 @@
+//! Parses certificates and revocation lists for display and for `vipctl certs`. This module does not verify them.
+
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::prelude::FromDer as _;
+use x509_parser::revocation_list::CertificateRevocationList;
+
+use super::material::wall;
+use super::pem::{self, PemError, Wanted};
+use vipd_model::WallMs;
+
+/// The fields of a certificate, for display. The certificate has not been verified.
+#[derive(Clone, Debug)]
+pub struct Described {
+    pub is_ca: bool,
+    /// The URIs among the subject alternative names. For a CA created by `vipctl certs init`, the URI has no path.
+    pub uris: Vec<String>,
+    pub subject: String,
+    pub issuer: String,
+    pub serial: String,
+    pub serial_bytes: Vec<u8>,
+    pub from: WallMs,
+    pub until: WallMs,
+}
+
+/// Why a file's certificates or lists cannot be shown.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ShowError {
+    #[error(transparent)]
+    Pem(#[from] PemError),
+    #[error("has a certificate or a revocation list that is damaged")]
+    Garbled,
+}
+
+/// Describes each certificate in a PEM file. Fails if there are none.
+pub fn describe(pem: &[u8]) -> Result<Vec<Described>, ShowError> {
+    let all: Vec<CertificateDer<'_>> = pem::read(pem, Wanted::Certificate)?;
+    all.iter().map(|der| of_one(der)).collect()
+}
+
+fn of_one(der: &[u8]) -> Result<Described, ShowError> {
+    use x509_parser::extensions::GeneralName;
+    let (_, certificate) = X509Certificate::from_der(der).map_err(|_| ShowError::Garbled)?;
+    let names = certificate.subject_alternative_name().ok().flatten();
+    let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
+    let uris = names.iter().filter_map(|name| match name {
+        GeneralName::URI(uri) => Some((*uri).to_owned()),
+        _ => None,
+    });
+    Ok(Described {
+        is_ca: certificate.is_ca(),
+        uris: uris.collect(),
+        subject: certificate.subject().to_string(),
+        issuer: certificate.issuer().to_string(),
+        serial: certificate.raw_serial_as_string(),
+        serial_bytes: certificate.raw_serial().to_vec(),
+        from: wall(certificate.validity().not_before.timestamp()),
+        until: wall(certificate.validity().not_after.timestamp()),
+    })
+}
+
+/// The fields of a revocation list, for display.
+#[derive(Clone, Debug)]
+pub struct DescribedList {
+    pub issuer: String,
+    /// The serial numbers of the revoked certificates.
+    pub serials: Vec<String>,
+    pub from: WallMs,
+    /// When the list is due to be replaced, according to its optional `nextUpdate` field.
+    pub until: Option<WallMs>,
+}
+
+/// Describes each revocation list in a PEM file. Fails if there are none.
+pub fn describe_lists(pem: &[u8]) -> Result<Vec<DescribedList>, ShowError> {
+    let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
+    let describe = |der: &CertificateRevocationListDer<'_>| {
+        let (_, list) = CertificateRevocationList::from_der(der).map_err(|_| ShowError::Garbled)?;
+        Ok(DescribedList {
+            issuer: list.issuer().to_string(),
+            serials: list.iter_revoked_certificates().map(|one| one.raw_serial_as_string()).collect(),
+            from: wall(list.last_update().timestamp()),
+            until: next_list(der),
+        })
+    };
+    lists.iter().map(describe).collect()
+}
+
+/// A revoked certificate.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Revoked {
+    pub serial: Vec<u8>,
+    pub at: WallMs,
+}
+
+/// Returns the time at which a revocation list is due to be replaced, or `None` if it has no `nextUpdate` field.
+pub(super) fn next_list(der: &[u8]) -> Option<WallMs> {
+    let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+    list.next_update().map(|at| wall(at.timestamp()))
+}
+
+/// Parses the revocation lists in a PEM file, and returns all of their entries.
+pub fn revoked(pem: &[u8]) -> Result<Vec<Revoked>, ShowError> {
+    let mut all = Vec::new();
+    let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
+    for der in &lists {
+        let (_, list) = CertificateRevocationList::from_der(der).map_err(|_| ShowError::Garbled)?;
+        all.extend(list.iter_revoked_certificates().map(|one| Revoked {
+            serial: one.raw_serial().to_vec(),
+            at: wall(one.revocation_date.timestamp()),
+        }));
+    }
+    Ok(all)
+}
+
+/// Returns the earliest `nextUpdate` time of the revocation lists in a PEM file, or `None` if no list has that field.
+pub fn next_update(pem: &[u8]) -> Result<Option<WallMs>, ShowError> {
+    let lists: Vec<CertificateRevocationListDer<'_>> = pem::read(pem, Wanted::List)?;
+    Ok(lists.iter().filter_map(|l| next_list(l)).min())
+}

@@ -1,0 +1,219 @@
+//! Checks certificates for rustls: whether a client may use this port, and whether a server is the member that was
+//! dialled.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
+    SignatureScheme,
+};
+
+use super::identity::{Identity, IdentityError, Port, Role};
+use vipd_model::Name;
+
+/// Returns the `ring` crypto provider. The process-wide default is not used, because the AWS SDK brings its own
+/// provider.
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+/// The identity that a client expects the server to have.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ExpectedPeer {
+    Member(Name),
+    /// Any member of the cluster. For an operator's request, it does not matter which member answers.
+    AnyMember,
+}
+
+impl fmt::Display for ExpectedPeer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ExpectedPeer::Member(name) => write!(f, "member/{name}"),
+            ExpectedPeer::AnyMember => f.write_str("a member"),
+        }
+    }
+}
+
+/// Why a certificate is refused although the CA issued it.
+#[derive(Debug, thiserror::Error)]
+enum Unwanted {
+    #[error(transparent)]
+    Nobody(#[from] IdentityError),
+    #[error("{0} is not of cluster {1}")]
+    Cluster(Identity, Name),
+    #[error("{0} has no business on the {1} port")]
+    Role(Identity, &'static str),
+    #[error("{0} answers, not {1}")]
+    Server(Identity, ExpectedPeer),
+}
+
+impl From<Unwanted> for Error {
+    fn from(why: Unwanted) -> Self {
+        Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(why))))
+    }
+}
+
+/// Verifies that a certificate was issued by a trusted CA and has not been revoked.
+#[derive(Clone, Debug)]
+pub(super) struct Issued {
+    roots: Arc<RootCertStore>,
+    clients: Arc<dyn ClientCertVerifier>,
+}
+
+impl Issued {
+    /// Creates a verifier that accepts certificates issued by `roots`, unless they are revoked in `lists`. Certificates
+    /// from a CA that has no revocation list are accepted, which matters during a CA rotation. A list stays in use
+    /// after its `nextUpdate` time. Otherwise, forgetting to renew the list would take the group down.
+    pub(super) fn new(
+        roots: RootCertStore,
+        lists: Vec<CertificateRevocationListDer<'static>>,
+    ) -> Result<Self, Error> {
+        let roots = Arc::new(roots);
+        let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
+        let clients = clients.with_crls(lists).allow_unknown_revocation_status().build();
+        Ok(Self { roots, clients: clients.map_err(|e| Error::General(e.to_string()))? })
+    }
+
+    /// Verifies that `chain` is valid for `role`. A member's certificate must be valid for both server and client use.
+    pub(super) fn check(&self, role: Role, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), Error> {
+        let (leaf, rest) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        self.clients.verify_client_cert(leaf, rest, at)?;
+        match role {
+            Role::Member => self.is_server(leaf, rest, at),
+            Role::Operator | Role::Viewer => Ok(()),
+        }
+    }
+
+    fn is_server(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        at: UnixTime,
+    ) -> Result<(), Error> {
+        let algorithms = provider().signature_verification_algorithms;
+        let leaf = ParsedCertificate::try_from(leaf)?;
+        verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, rest, at, algorithms.all)
+    }
+}
+
+/// Verifies client certificates. A certificate must be issued by the CA, belong to this cluster, and have a role that
+/// `port` accepts.
+#[derive(Debug)]
+pub(super) struct Clients {
+    pub(super) issued: Issued,
+    pub(super) cluster: Name,
+    pub(super) port: Port,
+}
+
+impl ClientCertVerifier for Clients {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.issued.clients.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        // Verify the chain first, so that we never parse the identity in an untrusted certificate.
+        let verified = self.issued.clients.verify_client_cert(leaf, rest, now)?;
+        let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;
+        if identity.cluster != self.cluster {
+            return Err(Unwanted::Cluster(identity, self.cluster.clone()).into());
+        }
+        if !self.port.takes(identity.role) {
+            return Err(Unwanted::Role(identity, self.port.label()).into());
+        }
+        Ok(verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.issued.clients.verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.issued.clients.verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.issued.clients.supported_verify_schemes()
+    }
+}
+
+/// Verifies server certificates. A certificate must be issued by the CA, and identify the expected member of this
+/// cluster.
+#[derive(Debug)]
+pub(super) struct Server {
+    pub(super) issued: Issued,
+    pub(super) cluster: Name,
+    pub(super) whom: ExpectedPeer,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl ServerCertVerifier for Server {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        // Run the client verifier too, because it is the one that checks the revocation lists. A member's certificate
+        // is also valid as a client certificate.
+        self.issued.clients.verify_client_cert(leaf, rest, now)?;
+        self.issued.is_server(leaf, rest, now)?;
+        let identity = Identity::of_certificate(leaf).map_err(Unwanted::from)?;
+        if identity.cluster != self.cluster {
+            return Err(Unwanted::Cluster(identity, self.cluster.clone()).into());
+        }
+        let meant = match &self.whom {
+            ExpectedPeer::Member(name) => identity.name == *name,
+            ExpectedPeer::AnyMember => true,
+        };
+        if identity.role != Role::Member || !meant {
+            return Err(Unwanted::Server(identity, self.whom.clone()).into());
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("TLS 1.2 is not spoken here".to_owned()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,189 @@
+//! The whole group in virtual time, deterministic from a seed: the shipped judgement, ledger, transport
+//! and fence; a modelled disk, network, kernel and EC2 (docs/SIMULATION.md).
+//!
+//! `./cluster/scripts/sim.sh` runs it.
+
+#![allow(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
+
+mod chaos;
+mod choice;
+mod clients;
+mod conditions;
+mod disk;
+mod ec2;
+mod elastic;
+mod faults;
+mod forwarding;
+mod gray;
+mod harm;
+mod holes;
+mod interface;
+mod invariants;
+mod judge;
+mod kernels;
+mod layout;
+mod lifelines;
+mod members;
+mod modes;
+mod moves;
+mod mutants;
+mod needless_moves;
+mod panics;
+mod ports;
+mod referee;
+mod runner;
+mod seat;
+mod stories;
+mod truth;
+mod upkeep;
+mod wires;
+mod world;
+mod zonal;
+
+use vipd_model::Routing;
+
+use crate::conditions::{ALL_KNOWN, Conditions, Setup};
+use crate::referee::Transcript;
+use crate::runner::{After, in_this_tier, many_by};
+use crate::stories::Death;
+use crate::world::{Plan, run};
+
+/// With glibc's allocator, a seed would spend a fifth of its time on allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// A number from the environment; `cluster/scripts/sim.sh` sets it.
+fn setting(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
+}
+
+/// The line after a printed transcript.
+const END: &str = "end of the transcript";
+
+/// The transcript that another process prints of this seed.
+fn replayed(seed: u64) -> Vec<String> {
+    let mut again = std::process::Command::new(std::env::current_exe().expect("this program"));
+    // With one thread, the test's name would share a line with the transcript.
+    again
+        .args(["replay", "--ignored", "--exact", "--nocapture", "--test-threads=2"])
+        .env("VIPD_SIM_SEED", seed.to_string())
+        .env("VIPD_SIM_WHOLE", "1");
+    let output = again.output().expect("it runs");
+    let text = String::from_utf8(output.stdout).expect("text");
+    let lines = text.lines().skip_while(|line| !line.contains(" Conditions { "));
+    lines.take_while(|line| *line != END).map(ToOwned::to_owned).collect()
+}
+
+fn assert_same(expected: &[String], found: &[String]) {
+    for (a, b) in expected.iter().zip(found) {
+        assert_eq!(a, b);
+    }
+    assert_eq!(expected.len(), found.len());
+}
+
+#[test]
+fn a_seed_replays_byte_for_byte() {
+    // With three members, with one more that comes and goes, and with five.
+    for seed in [7, 8, 9, 10, 12] {
+        let once = run(seed, &Plan::of_seed(seed), Transcript::Whole).transcript;
+        let messages = |what: &str| once.iter().filter(|line| line.contains(what)).count();
+        assert!(messages(" asks Append ") > 200 && messages(" answers ") > 200);
+        assert_same(&once, &replayed(seed));
+        assert!(once != run(seed + 100, &Plan::of_seed(seed), Transcript::Whole).transcript);
+    }
+}
+
+#[test]
+fn the_codec_changes_no_run() {
+    for seed in 0..10 {
+        let transcript =
+            |uses_codec| run(seed, &Plan { uses_codec, ..Plan::of_seed(seed) }, Transcript::Whole).transcript;
+        assert_same(&transcript(false), &transcript(true));
+    }
+}
+
+#[test]
+fn a_hundred_seeds_hold() {
+    let tally = many_by(0, 100, &Plan::of_seed, &[], After::GoOn);
+    assert!(tally.failed.is_empty() && tally.claims > tally.seeds, "{tally}");
+}
+
+#[test]
+#[ignore = "release: only a thousand seeds meet every kind of fault"]
+fn many_seeds_hold() {
+    let seeds = setting("VIPD_SIM_SEEDS").unwrap_or(1_000);
+    let tally = many_by(setting("VIPD_SIM_FROM").unwrap_or(0), seeds, &Plan::of_seed, &[], After::GoOn);
+    println!("{tally}");
+    assert_eq!(tally.seeds, seeds);
+    assert!(tally.failed.is_empty(), "{} seeds with a violation", tally.failed.len());
+    assert_eq!(tally.missing(), Vec::<&str>::new(), "faults that never happened");
+    let (replayed, taken_up) = tally.replayed;
+    assert!(replayed >= tally.claims, "{replayed} entries were replayed, of {} claims alone", tally.claims);
+    assert!(taken_up * 100 <= replayed, "the replay went on from a member's ledger {taken_up} times");
+    assert!(tally.failed_saves > 0, "no save failed");
+    assert!(tally.served.len() as u64 * 10 >= seeds, "{} runs with lasting trouble", tally.served.len());
+    let (all, one) =
+        (tally.elections.values().sum::<u64>(), tally.elections.get(&1).copied().unwrap_or_default());
+    assert!((all - one) * 20 <= all, "{} of {all} failovers took more than one election", all - one);
+    assert!(
+        Death::ALL.iter().all(|death| tally.failovers.contains_key(death)),
+        "B is timed for each of them"
+    );
+}
+
+/// The members need minutes to learn which tables EC2 denies to whom, so few of the many seeds wait for that.
+#[test]
+fn known_denials_hold() {
+    let plan = |seed: u64| {
+        let is_denied = |plan: &Plan| plan.conditions.as_ref().is_some_and(Conditions::has_unknown_denial);
+        let mut plan =
+            (seed * 1_000..).map(Plan::single_of_seed).find(is_denied).expect("a plan with a denial");
+        plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = ALL_KNOWN);
+        plan
+    };
+    let tally = many_by(0, setting("VIPD_SIM_SEEDS").unwrap_or(in_this_tier(40)), &plan, &[], After::GoOn);
+    assert!(tally.failed.is_empty(), "{tally}");
+}
+
+#[test]
+#[ignore = "by hand: searches those of the many seeds that have Elastic IPs"]
+fn elastic_seeds_hold() {
+    search(|setup| setup.elastic_ips > 0);
+}
+
+#[test]
+#[ignore = "by hand: searches those of the other seeds that have zonal routing"]
+fn zonal_seeds_hold() {
+    search(|setup| setup.elastic_ips == 0 && (setup.routing == Routing::Zonal || setup.changes_routing));
+}
+
+/// Runs only the seeds with a matching setup, on one core.
+fn search(matches: fn(Setup) -> bool) {
+    let is_wanted =
+        |seed: u64| Plan::of_seed(seed).conditions.is_some_and(|conditions| matches(conditions.setup));
+    let from = setting("VIPD_SIM_FROM").unwrap_or(0);
+    let seeds = (from..from + setting("VIPD_SIM_SEEDS").unwrap_or(2_000)).filter(|seed| is_wanted(*seed));
+    let mut failed = Vec::new();
+    for seed in seeds {
+        if let Some(v) = run(seed, &Plan::of_seed(seed), Transcript::None).violations.first() {
+            println!("seed {seed} at {:?}: {}: {}", v.at, v.property, v.words);
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "seeds with a violation: {failed:?}");
+}
+
+#[test]
+#[ignore = "prints one seed's transcript: ./cluster/scripts/sim.sh --seed N"]
+fn replay() {
+    let seed = setting("VIPD_SIM_SEED").expect("VIPD_SIM_SEED");
+    // Every message is in it where two transcripts are compared; people want the words alone.
+    let whole = setting("VIPD_SIM_WHOLE").is_some();
+    let kept = if whole { Transcript::Whole } else { Transcript::Lines };
+    let report = run(seed, &Plan::of_seed(seed), kept);
+    for line in &report.transcript {
+        println!("{line}");
+    }
+    println!("{END}");
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+}

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vipd_node::rpc::status::clients::Clients;
+use vipd_api::clients::Clients;
 use vipd_runtime::simulated::true_now;
 
 use crate::seat::seat_behind;

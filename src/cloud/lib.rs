@@ -1,9 +1,9 @@
 //! What a member asks of the cloud, without the SDK. The crate `vpc` implements it for AWS, and the simulation for its
 //! model of EC2.
 //!
-//! Invariant: the bytes of a swap leave only through a [`door::Door`], which checks the permit each time.
+//! Invariant: the bytes of a swap leave only through a [`fence::AttemptFence`], which checks the permit each time.
 
-pub mod door;
+pub mod fence;
 
 use std::future::Future;
 use std::sync::Arc;

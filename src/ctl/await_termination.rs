@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use vipd_api::notices::read_notice;
 use vipd_api::proto::{Member, Route, Status};
 use vipd_model::route::ASSOCIATION_LAG;
-use vipd_model::{NoticeKind, Outlook};
+use vipd_model::{NoticeKind, NoticeUrgency};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -80,7 +80,7 @@ fn is_terminating(member: &Member) -> bool {
 }
 
 fn stays(member: &Member) -> bool {
-    let is_leaving = read_notice(member).is_some_and(|notice| notice.outlook() == Outlook::Imminent);
+    let is_leaving = read_notice(member).is_some_and(|notice| notice.outlook() == NoticeUrgency::Imminent);
     member.reachable && !member.witness && !member.host_stopping && !is_leaving
 }
 

@@ -160,7 +160,7 @@ impl HttpCheck {
         };
         let mut is_held_served = false;
         let looked = {
-            let look = tokio::time::timeout(self.timeout, look(target, self.counts_each));
+            let look = tokio::time::timeout(self.timeout, get_with_retry(target, self.counts_each));
             let ask_held = async {
                 sleep(self.timeout / 2).await;
                 if let Some(held) = self.held.take_if(|held| matches!(held, Held::Kept { .. })) {
@@ -289,7 +289,7 @@ fn is_good(status: StatusCode) -> bool {
 /// Sends a GET. Unless `counts_each` is set, retries at once if the connection is refused or closes without a response.
 /// Neither error is conclusive the first time: a reload may close the port briefly, and a dying process may still
 /// accept a connection that it never answers.
-async fn look(target: &Target, counts_each: bool) -> Result<Answer, GetError> {
+async fn get_with_retry(target: &Target, counts_each: bool) -> Result<Answer, GetError> {
     let mut answer = get(target).await;
     for pause in AGAIN_AFTER {
         if counts_each || !answer.as_ref().is_err_and(GetError::may_be_gone) {

@@ -36,7 +36,7 @@ impl NoticeKind {
 /// How soon a host is expected to go down, ordered from best to worst. When a member receives a notice, its clients
 /// move only to a member with a strictly better outlook. This prevents flapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub enum Outlook {
+pub enum NoticeUrgency {
     #[default]
     Stays,
     /// The member keeps its current clients, but is the last choice as the target of a move.
@@ -47,7 +47,7 @@ pub enum Outlook {
     Imminent,
 }
 
-impl Outlook {
+impl NoticeUrgency {
     /// Returns true if the member should hand its clients over to another member.
     pub fn is_leaving(self) -> bool {
         self >= Self::Due
@@ -69,11 +69,11 @@ impl HostNotice {
         Self { kind, time, is_near: false }
     }
 
-    pub fn outlook(self) -> Outlook {
+    pub fn outlook(self) -> NoticeUrgency {
         match self.kind {
-            NoticeKind::ScheduledEvent if self.is_near => Outlook::Due,
-            NoticeKind::RebalanceRecommendation | NoticeKind::ScheduledEvent => Outlook::Warned,
-            NoticeKind::SpotInterruption | NoticeKind::Termination => Outlook::Imminent,
+            NoticeKind::ScheduledEvent if self.is_near => NoticeUrgency::Due,
+            NoticeKind::RebalanceRecommendation | NoticeKind::ScheduledEvent => NoticeUrgency::Warned,
+            NoticeKind::SpotInterruption | NoticeKind::Termination => NoticeUrgency::Imminent,
         }
     }
 }

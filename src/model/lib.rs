@@ -26,7 +26,7 @@ mod shared_text;
 
 pub use checkup::{Checkup, ProxiesDown, SERVER_SPREAD};
 pub use disk::{Disk, DiskProblem};
-pub use host_notice::{HostNotice, NoticeKind, Outlook};
+pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};
 pub use ineligible::Ineligible;
 pub use member::{Member, USUAL_PRIORITY};
 pub use move_kind::MoveKind;

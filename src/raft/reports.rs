@@ -72,7 +72,7 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
 /// Shrinks this member's report to fit the size limits. EC2 error messages are dropped first, starting with the last
 /// route table. They are dropped whole, because a truncated IAM policy line is useless. If the report is still too
 /// large, text fields are truncated, and finally list entries are dropped. Names, addresses and numbers are kept.
-fn fitting(mut mine: proto::Member) -> proto::Member {
+fn truncate_report(mut mine: proto::Member) -> proto::Member {
     for at in (1..mine.rights.len()).rev() {
         if check(&mine).is_ok() {
             return mine;
@@ -143,7 +143,7 @@ pub struct Reports {
 impl Reports {
     /// Replaces this member's report. The report is sent at once if the change affects other members' decisions.
     pub fn set(&self, mine: proto::Member) {
-        let mine = fitting(mine);
+        let mine = truncate_report(mine);
         let mut old = self.mine.lock().unwrap_or_else(PoisonError::into_inner);
         let urgent = is_news(&old, &mine);
         *old = mine;
@@ -413,7 +413,7 @@ mod tests {
             proto::Right { route_table: table, error, ..proto::Right::default() }
         };
         let rights: Vec<_> = (0..60).map(denied).collect();
-        let mine = fitting(proto::Member { name: "az-b".into(), rights, ..proto::Member::default() });
+        let mine = truncate_report(proto::Member { name: "az-b".into(), rights, ..proto::Member::default() });
         assert_eq!((check(&mine), mine.rights.len()), (Ok(()), 60));
         let (whole, left_out): (Vec<_>, Vec<_>) = mine.rights.iter().partition(|r| !r.error.is_empty());
         assert!(whole.len() > 20 && whole.iter().all(|r| r.error.ends_with("\"}")), "{:?}", whole.last());

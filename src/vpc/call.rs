@@ -17,8 +17,8 @@ use aws_smithy_types::body::SdkBody;
 use aws_smithy_types::date_time::Format;
 use http_body::Body;
 
-use super::door::Door;
 use super::errors;
+use super::fence::AttemptFence;
 use super::fenced_body::FencedBody;
 use vipd_runtime::clock;
 use vipd_runtime::fault;
@@ -27,12 +27,12 @@ use vipd_runtime::fault;
 const ROOT_WITHIN: usize = 512;
 
 /// The state of one request. It holds the EC2 action, the User-Agent suffix and, for a route change, the fence
-/// (`Door`).
+/// (`AttemptFence`).
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) action: &'static str,
     tail: String,
-    door: Option<Arc<Door>>,
+    fence: Option<Arc<AttemptFence>>,
     signed: Arc<AtomicBool>,
     signed_at: Arc<AtomicI64>,
     clock: Arc<ClockOffset>,
@@ -88,11 +88,11 @@ impl Call {
     pub(super) fn new(
         action: &'static str,
         tail: String,
-        door: Option<Arc<Door>>,
+        fence: Option<Arc<AttemptFence>>,
         clock: &Arc<ClockOffset>,
     ) -> Self {
         let signed_at = Arc::new(AtomicI64::new(UNKNOWN));
-        Self { action, tail, door, signed: Arc::default(), signed_at, clock: Arc::clone(clock) }
+        Self { action, tail, fence, signed: Arc::default(), signed_at, clock: Arc::clone(clock) }
     }
 
     /// Returns true if the request was signed, which proves that credentials were available.
@@ -107,7 +107,7 @@ impl Call {
 
     /// Ends the attempt. Returns true if it is certain that nothing was sent and nothing will be.
     pub(super) fn shut(&self) -> bool {
-        self.door.as_ref().is_some_and(|door| door.shut())
+        self.fence.as_ref().is_some_and(|fence| fence.shut())
     }
 
     fn append_tail(&self, request: &mut HttpRequest, header: &'static str) -> Result<(), BoxError> {
@@ -155,13 +155,13 @@ impl Intercept for Call {
         let signed_at = request.headers().get("x-amz-date").and_then(signature_time).unwrap_or(UNKNOWN);
         self.signed_at.store(signed_at, Ordering::Relaxed);
         self.append_tail(request, "user-agent")?;
-        if let Some(door) = &self.door {
+        if let Some(fence) = &self.fence {
             // If the body is empty, hyper sends the request without polling the body, which would bypass the fence.
             if request.body().is_end_stream() {
                 return Err(Stop::NoBody.into());
             }
             let inner = mem::replace(request.body_mut(), SdkBody::taken());
-            *request.body_mut() = SdkBody::from_body_1_x(FencedBody { inner, door: Arc::clone(door) });
+            *request.body_mut() = SdkBody::from_body_1_x(FencedBody { inner, fence: Arc::clone(fence) });
         }
         Ok(())
     }

@@ -25,8 +25,8 @@ use futures_util::future::{join_all, try_join_all};
 pub use self::addresses::InterfaceAddresses;
 use super::call::{Call, ClockOffset};
 use super::credentials::Fetched;
-use super::door::Door;
 use super::errors::{Attempt, Effect, Failure};
+use super::fence::AttemptFence;
 use super::http::{IDLE_MAX, Network};
 use super::imds::Cidr;
 use super::offload::Offload;
@@ -553,7 +553,7 @@ impl Ec2 {
         if call.action == Verb::ASSOCIATE { self.timeout.max(ASSOCIATION_TIMEOUT) } else { self.timeout }
     }
 
-    /// Runs one request to completion, shuts its `Door` so that no more bytes can leave, and calls `on_request`.
+    /// Runs one request to completion, shuts its `AttemptFence` so that no more bytes can leave, and calls `on_request`.
     async fn run<T, E>(
         &self,
         call: &Call,
@@ -615,8 +615,8 @@ impl Cloud for Ec2 {
         fault!(wait "vpc.swap.checked");
         let stamp = Stamp { term: permit.term(), epoch: permit.epoch() };
         let tail = user_agent::tail(&self.cluster, &self.member, stamp);
-        let door = Arc::new(Door::new(permit, gate));
-        let call = Call::new(swap.verb.action(), tail, Some(door), &self.clock);
+        let fence = Arc::new(AttemptFence::new(permit, gate));
+        let call = Call::new(swap.verb.action(), tail, Some(fence), &self.clock);
         match self.send(&swap, DryRun::No, call).await {
             Ok(request_id) => Outcome::Done { request_id },
             Err(Failure { error, effect, .. }) => match effect {
@@ -649,7 +649,7 @@ fn request_id(text: &str) -> Option<String> {
     (text.len() <= REQUEST_ID_MAX).then(|| text.to_owned())
 }
 
-/// Shuts a call's `Door` on drop, so that no more bytes are sent if the call is cancelled.
+/// Shuts a call's `AttemptFence` on drop, so that no more bytes are sent if the call is cancelled.
 struct ShutOnDrop<'a>(&'a Call);
 
 impl Drop for ShutOnDrop<'_> {

@@ -18,13 +18,13 @@ use aws_smithy_types::body::SdkBody;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-use super::door::Door;
+use super::fence::AttemptFence;
 use vipd_runtime::fault;
 
-/// A request body that checks the attempt's fence (`Door`) on each poll.
+/// A request body that checks the attempt's fence (`AttemptFence`) on each poll.
 pub(super) struct FencedBody {
     pub(super) inner: SdkBody,
-    pub(super) door: Arc<Door>,
+    pub(super) fence: Arc<AttemptFence>,
 }
 
 impl Body for FencedBody {
@@ -36,7 +36,7 @@ impl Body for FencedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         fault!("vpc.body.unchecked");
-        if let Err(barred) = self.door.pass() {
+        if let Err(barred) = self.fence.pass() {
             return Poll::Ready(Some(Err(barred)));
         }
         fault!("vpc.body.checked");
@@ -57,7 +57,7 @@ mod tests {
     use std::future::poll_fn;
     use std::time::Duration;
 
-    use super::super::door::Over;
+    use super::super::fence::Over;
     use super::*;
     use vipd_engine::decide::{Fenced, Gate, Permit};
     use vipd_model::{Epoch, Term};
@@ -75,9 +75,9 @@ mod tests {
         let permit = Permit::for_tests(Term(7), Epoch(93), deadline);
         let gate = Arc::new(Gate::new(Duration::from_millis(5)));
         gate.set(Some(permit));
-        let door = Arc::new(Door::new(permit, Arc::clone(&gate)));
+        let fence = Arc::new(AttemptFence::new(permit, Arc::clone(&gate)));
         let inner = SdkBody::from_body_1_x(Two(vec!["second", "first"]));
-        (gate, FencedBody { inner, door })
+        (gate, FencedBody { inner, fence })
     }
 
     struct Two(Vec<&'static str>);
@@ -102,7 +102,7 @@ mod tests {
             assert_eq!(frame.into_data().expect("data"), expected.as_bytes());
         }
         assert!(poll(&mut body).await.is_none());
-        assert!(!body.door.shut(), "something left");
+        assert!(!body.fence.shut(), "something left");
     }
 
     #[tokio::test]
@@ -112,15 +112,15 @@ mod tests {
         gate.set(None);
         let error = poll(&mut body).await.expect("a frame").expect_err("fenced");
         assert_eq!(error.downcast_ref::<Fenced>(), Some(&Fenced::Closed));
-        assert!(!body.door.shut(), "the first frame left");
+        assert!(!body.fence.shut(), "the first frame left");
     }
 
     #[tokio::test]
     async fn nothing_passes_after_the_attempt() {
         let (_gate, mut body) = body();
-        assert!(body.door.shut());
+        assert!(body.fence.shut());
         let error = poll(&mut body).await.expect("a frame").expect_err("over");
         assert!(error.is::<Over>());
-        assert!(body.door.shut(), "still nothing left");
+        assert!(body.fence.shut(), "still nothing left");
     }
 }

@@ -24,8 +24,8 @@ use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 
 use super::dns::Resolver;
-use super::door::Over;
 use super::errors::{chain, find};
+use super::fence::Over;
 use super::http::{IDLE_MAX, IDLE_TIMEOUT, provider};
 use vipd_engine::decide::Fenced;
 

@@ -2,7 +2,7 @@
 //! routes. Packets follow a route later than EC2 shows it.
 //!
 //! ```text
-//!   swap --connect--> door --bytes leave--> [network] --> execute, now or late --> answer, or none
+//!   swap --connect--> fence --bytes leave--> [network] --> execute, now or late --> answer, or none
 //!   look --------------------------------> [network] --> the routes as they were `lag` ago
 //! ```
 
@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use vipd_cloud::Cloud;
-use vipd_cloud::door::Door;
+use vipd_cloud::fence::AttemptFence;
 use vipd_engine::decide::{Gate, Permit};
 use vipd_model::route::{
     CloudError, Destination, Fenced, ObservedRoutes, Outcome, Stamp, SubnetZones, Swap, Verb,
@@ -585,9 +585,9 @@ const SLOW: Duration = Duration::from_millis(50);
 const SWAP: &str = "ReplaceRoute";
 const LOOK: &str = "DescribeRouteTables";
 
-/// As the shipped client does: however the attempt ends, its door is shut.
+/// As the shipped client does: however the attempt ends, its fence is shut.
 struct ShutOnDrop {
-    door: Arc<Door>,
+    fence: Arc<AttemptFence>,
     ec2: Ec2,
     caller: Host,
     number: u64,
@@ -596,7 +596,7 @@ struct ShutOnDrop {
 
 impl Drop for ShutOnDrop {
     fn drop(&mut self) {
-        let nothing_left = self.door.shut();
+        let nothing_left = self.fence.shut();
         self.ec2.referee.attempt_ends(self.number);
         if nothing_left && !self.ended && !self.caller.is_dead() {
             self.ec2.lock().faults.dropped += 1;
@@ -622,12 +622,12 @@ impl SimCloud {
         swap: &Swap,
         permit: Permit,
         gate: &Arc<Gate>,
-        door: &Door,
+        fence: &AttemptFence,
     ) -> Outcome {
         let began = clock::now();
         runtime::sleep(self.ec2.connect_time()).await;
         self.reached().await;
-        if let Err(error) = door.pass() {
+        if let Err(error) = fence.pass() {
             return match error.downcast::<Fenced>() {
                 Ok(why) => {
                     self.ec2.lock().faults.fenced += 1;
@@ -788,13 +788,13 @@ impl Cloud for SimCloud {
     }
 
     async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {
-        let door = Arc::new(Door::new(permit, Arc::clone(&gate)));
+        let fence = Arc::new(AttemptFence::new(permit, Arc::clone(&gate)));
         let caller = Host::current().expect("a member calls");
         let number = self.ec2.referee.attempt_begins(self.seat, permit, self.attempt_timeout);
         self.ec2.referee.see(&Seen::Attempts { swap: &swap, epoch: permit.epoch() });
         let ec2 = self.ec2.clone();
-        let mut shut = ShutOnDrop { door: Arc::clone(&door), ec2, caller, number, ended: false };
-        let attempt = self.attempt(number, &swap, permit, &gate, &door);
+        let mut shut = ShutOnDrop { fence: Arc::clone(&fence), ec2, caller, number, ended: false };
+        let attempt = self.attempt(number, &swap, permit, &gate, &fence);
         let outcome = runtime::timeout(self.attempt_timeout, attempt).await;
         shut.ended = true;
         if swap.route.is_elastic() && matches!(outcome, Ok(Outcome::Done { .. })) {
@@ -802,7 +802,7 @@ impl Cloud for SimCloud {
         }
         match outcome {
             Ok(outcome) => outcome,
-            Err(_) if door.shut() => Outcome::Refused(self.timed_out(SWAP)),
+            Err(_) if fence.shut() => Outcome::Refused(self.timed_out(SWAP)),
             Err(_) => Outcome::Unknown(self.timed_out(SWAP)),
         }
     }

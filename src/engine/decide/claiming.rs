@@ -2,7 +2,7 @@
 //! leadership to a better owner.
 
 use super::choice::elected::{Elected, Election};
-use super::marks::Marks;
+use super::move_times::MoveTimes;
 use super::owning::Owning;
 use super::proposal::Proposal;
 use super::{Effect, Engine, Notice, Now, RaftView, Stage};
@@ -12,7 +12,7 @@ use vipd_model::{Name, Time};
 
 #[derive(Debug)]
 pub(super) struct Claiming {
-    marks: Marks,
+    marks: MoveTimes,
     since: Time,
     /// The length of the log when this member was elected. Every entry committed before the election is at or below
     /// this index.
@@ -27,7 +27,7 @@ pub(super) struct Claiming {
 impl Claiming {
     pub(super) fn begin(now: Now, view: &RaftView) -> Self {
         Self {
-            marks: Marks::begin(view.heard, view.campaigned, now.time),
+            marks: MoveTimes::begin(view.heard, view.campaigned, now.time),
             since: now.time,
             log_end: view.last_index,
             claim: Proposal::new(now.time),

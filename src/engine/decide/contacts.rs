@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::choice::capability::Coverage;
-use super::choice::reachability::Closure;
+use super::choice::reachability::PortVerdict;
 use super::{Effect, Engine};
 use vipd_model::{Health, Member, Name, OnUnreachable, PortSet, Time};
 
@@ -220,14 +220,14 @@ impl Engine {
     }
 
     /// Returns the local service port that no other member can reach, if any, with the verdict on that port.
-    pub fn closed_port(&self) -> Option<(u16, Closure)> {
+    pub fn closed_port(&self) -> Option<(u16, PortVerdict)> {
         self.reachability.verdict()
     }
 
     /// Returns why clients cannot reach this member. Returns `None` unless the verdict is `Unreachable`, which moves
     /// the clients to another member.
     pub(super) fn why_unreachable(&self) -> Option<String> {
-        let (port, _) = self.closed_port().filter(|(_, closure)| *closure == Closure::Unreachable)?;
+        let (port, _) = self.closed_port().filter(|(_, closure)| *closure == PortVerdict::Unreachable)?;
         Some(format!("no other member can connect to its port {port}"))
     }
 }

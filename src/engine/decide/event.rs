@@ -9,7 +9,7 @@ use crate::decide::contacts::{Contact, ProbePlan, ProbeView};
 use crate::decide::membership::{Change, MemberChange};
 use crate::decide::relay_plan::{RelayPlan, RelayReport, RelayView};
 use crate::decide::stop::{Exit, Stop};
-use crate::decide::{Closure, Permit, Tunable};
+use crate::decide::{Permit, PortVerdict, Tunable};
 use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
 use vipd_model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
 use vipd_model::{
@@ -167,7 +167,7 @@ pub struct Peer {
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
     /// The verdict on the peer's service port, if no other member can connect to that port.
-    pub closure: Option<Closure>,
+    pub closure: Option<PortVerdict>,
     /// The most urgent AWS notice for the peer's host.
     pub notice: Option<HostNotice>,
 }
@@ -175,7 +175,7 @@ pub struct Peer {
 impl Peer {
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.closure == Some(Closure::Unreachable)
+        self.closure == Some(PortVerdict::Unreachable)
     }
 
     /// Returns true if the peer serves clients. VIPs that its kernel rejects are ignored.
@@ -705,7 +705,7 @@ pub enum Notice {
         vip: Vip,
     },
     /// The verdict on an unreachable local service port has changed. `None` means that no port has a verdict any more.
-    PortClosed(Option<(u16, super::Closure)>),
+    PortClosed(Option<(u16, super::PortVerdict)>),
     /// Another member has begun to report a release that is too old.
     TooOld(Name, Release),
     /// AWS's most urgent notice for this host has changed.

@@ -1,7 +1,7 @@
 //! Collects the engine state that the decisions in `choice/` need, and exposes their results to `status`.
 
 use super::choice::capability::{Access, Coverage};
-use super::choice::leaving::{Choice, Tenure, Waits};
+use super::choice::leaving::{Choice, OwnerState, Waits};
 use super::choice::members::{MemberState, Members, Report, is_healthy};
 use super::choice::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
@@ -131,8 +131,8 @@ impl Engine {
         self.ineligible_apart_from_drain().is_some() || (self.fitness().is_unhealthy() && !self.serves_some())
     }
 
-    pub(super) fn tenure<'a>(&self, owning: &'a Owning, routes: Vec<RouteState<'a>>) -> Tenure<'a> {
-        Tenure {
+    pub(super) fn tenure<'a>(&self, owning: &'a Owning, routes: Vec<RouteState<'a>>) -> OwnerState<'a> {
+        OwnerState {
             routes,
             stranded: owning.stranded(),
             failback: owning.failback_timer(),

@@ -298,7 +298,7 @@ impl Engine {
             out.push(h.owning.recall(now, at));
         }
         self.routes.read_again(now.time);
-        h.owning.stay_a_while(now);
+        h.owning.delay_next_handover(now);
         Stage::Owning(h.owning)
     }
 

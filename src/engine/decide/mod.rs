@@ -35,6 +35,7 @@ mod claiming;
 mod contacts;
 mod dispatch;
 mod doubts;
+mod ec2_access;
 mod elastic;
 mod elections;
 mod event;
@@ -44,14 +45,13 @@ mod handover;
 mod host_notices;
 mod in_service;
 mod leader_died;
-mod marks;
 mod membership;
+mod move_times;
 mod orders;
 mod owning;
 mod permissions;
 mod presence;
 mod proposal;
-mod reach;
 mod relay_plan;
 mod relay_status;
 mod routes;
@@ -71,7 +71,7 @@ use std::sync::Arc;
 
 pub use choice::leaving::Waits;
 pub use choice::members::Members;
-pub use choice::reachability::Closure;
+pub use choice::reachability::PortVerdict;
 pub use choice::verdict::Verdict;
 pub use contacts::{Contact, PortUse, Ports, ProbePlan, ProbeView};
 pub use elections::Elections;
@@ -97,6 +97,7 @@ use choice::reachability::Reachability;
 use choice::standing::Standings;
 use claiming::Claiming;
 use contacts::Contacts;
+use ec2_access::Ec2Access;
 use elastic::PrivateIps;
 use fence::lease::Lease;
 use handover::{HandingOver, Transfers};
@@ -106,7 +107,6 @@ use orders::Orders;
 use owning::Owning;
 use permissions::Permissions;
 use presence::PastLeaders;
-use reach::Reach;
 use relay_plan::Relay;
 use routes::Routes;
 use silence::Silence;
@@ -143,7 +143,7 @@ pub struct Engine {
     peers: BTreeMap<Name, Peer>,
     addresses: Addresses,
     routes: Routes,
-    reach: Reach,
+    reach: Ec2Access,
     permissions: Permissions,
     relay: Relay,
     lease: Lease,
@@ -203,7 +203,7 @@ impl Engine {
             peers: BTreeMap::new(),
             addresses: Addresses::default(),
             routes: Routes::new(now.time),
-            reach: Reach::default(),
+            reach: Ec2Access::default(),
             permissions: Permissions::new(now.time),
             relay: Relay::new(now.time),
             lease: Lease::default(),

@@ -9,7 +9,7 @@ use super::choice::capability::Coverage;
 use super::choice::failback::FailbackTimer;
 use super::choice::leaving::{Choice, HandoverPlan};
 use super::choice::turns::StrandedTimers;
-use super::marks::Marks;
+use super::move_times::MoveTimes;
 use super::proposal::Proposal;
 use super::swaps::Swaps;
 use super::swaps::plan::Fix;
@@ -31,7 +31,7 @@ pub(super) struct Owning {
     epoch: Epoch,
     term: Term,
     since: Time,
-    marks: Marks,
+    marks: MoveTimes,
     swaps: Swaps,
     assigner: Assigner,
     stranded: StrandedTimers,
@@ -55,7 +55,7 @@ pub(super) struct Owning {
 }
 
 impl Owning {
-    pub(super) fn begin(now: Now, claim: &Claim, mut marks: Marks, engine: &Engine) -> Self {
+    pub(super) fn begin(now: Now, claim: &Claim, mut marks: MoveTimes, engine: &Engine) -> Self {
         marks.claimed = now.time;
         Self {
             epoch: claim.epoch,
@@ -149,7 +149,7 @@ impl Owning {
     }
 
     /// Delays the next automatic handover after one has been cancelled.
-    pub(super) fn stay_a_while(&mut self, now: Now) {
+    pub(super) fn delay_next_handover(&mut self, now: Now) {
         self.call_offs = self.call_offs.saturating_add(1);
         self.leave_at = now.time + HANDOVER_RETRY.after(self.call_offs);
     }

@@ -168,7 +168,7 @@ pub fn refusal(error: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
 
 /// If `error` was caused by a rejected certificate, rewrites its message to include the reason. This is needed because
 /// h2 preserves only the text of an error.
-pub(super) fn worded(error: io::Error) -> io::Error {
+pub(super) fn explain_rejection(error: io::Error) -> io::Error {
     match refusal(&error) {
         Some(refusal) => io::Error::new(error.kind(), refusal),
         None => error,

@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use super::error::worded;
+use super::error::explain_rejection;
 
 /// A plain TCP or TLS connection. Callers can use both kinds in the same way.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl AsyncRead for Wire {
             Wire::Plain(tcp) => Pin::new(tcp).poll_read(cx, into),
             // With TLS 1.3, a client does not learn that its certificate was rejected until its first read after the
             // handshake (RFC 8446, section 4.4.2.4).
-            Wire::Tls(tls) => Pin::new(tls).poll_read(cx, into).map_err(worded),
+            Wire::Tls(tls) => Pin::new(tls).poll_read(cx, into).map_err(explain_rejection),
         }
     }
 }

@@ -8,7 +8,7 @@
 //!    ([`Standing::gives_way_to`]), AWS will take the server's host down sooner than the host of a suitable
 //!    replacement, or EC2 refuses to point the resource at the server.
 //! 2. A resource without a server goes to one of its *takers*, which are the members that rank best for it. The
-//!    criteria are, in order: the mildest [`Obstacle`], the best [`Standing`], no closed port, the best [`Outlook`],
+//!    criteria are, in order: the mildest [`Obstacle`], the best [`Standing`], no closed port, the best [`NoticeUrgency`],
 //!    and no recent failure. Among the takers, local members are preferred, and then the member with the least load.
 //! 3. A [`Pool`] is rebalanced if moving its resources costs nothing, or if an operator wants it. Rebalancing moves
 //!    resources to local takers that are *settled*, meaning that they have served for long enough. A resource moves if
@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 
 use super::standing::Standing;
-use vipd_model::{Name, Outlook, Resource};
+use vipd_model::{Name, NoticeUrgency, Resource};
 
 pub type Servers = BTreeMap<Resource, Name>;
 
@@ -29,7 +29,7 @@ pub struct PossibleServer {
     pub name: Name,
     pub standing: Standing,
     pub has_closed_port: bool,
-    pub outlook: Outlook,
+    pub outlook: NoticeUrgency,
     /// Whether the member has been serving for long enough to receive resources through rebalancing.
     pub is_settled: bool,
     /// True if the member has failed recently. Cleared once `is_settled` becomes true again.
@@ -44,7 +44,7 @@ struct ServerRank {
     obstacle: Obstacle,
     standing: Standing,
     has_closed_port: bool,
-    outlook: Outlook,
+    outlook: NoticeUrgency,
     has_just_failed: bool,
 }
 
@@ -63,7 +63,7 @@ impl PossibleServer {
         let is_no_worse = other.obstacle == Obstacle::None
             && other.standing <= self.standing.max(Standing::Unknown)
             && other.has_closed_port <= self.has_closed_port;
-        let may_move = !other.has_just_failed || self.outlook == Outlook::Imminent;
+        let may_move = !other.has_just_failed || self.outlook == NoticeUrgency::Imminent;
         other.outlook < self.outlook && is_no_worse && may_move
     }
 }
@@ -90,7 +90,7 @@ pub struct Pool {
 }
 
 /// The members among which resources are assigned.
-pub struct Field<'a> {
+pub struct Candidates<'a> {
     pub members: &'a [PossibleServer],
     pub obstacle: &'a dyn Fn(&Resource, &Name) -> Obstacle,
     pub owner: &'a Name,
@@ -98,7 +98,7 @@ pub struct Field<'a> {
 
 /// Computes the next assignment from the current assignment, `before`. Resources missing from `before` have no server
 /// yet.
-pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
+pub fn assign(pools: &[Pool], field: &Candidates<'_>, before: &Servers) -> Servers {
     let resources = || pools.iter().flat_map(|pool| &pool.resources);
     let known = resources().filter_map(|resource| before.get_key_value(resource));
     let kept = known.filter(|(resource, server)| field.keeps(resource, server));
@@ -106,7 +106,7 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
     // Assign resources to local members first. The second pass distributes the remaining resources by each member's
     // total load, so it needs the results of this pass.
     for pool in pools {
-        let mut shares = Shares::new(pool, field, &servers);
+        let mut shares = PoolState::new(pool, field, &servers);
         shares.place();
         if pool.is_balanced {
             shares.balance();
@@ -132,7 +132,7 @@ pub fn assign(pools: &[Pool], field: &Field<'_>, before: &Servers) -> Servers {
     servers
 }
 
-impl<'a> Field<'a> {
+impl<'a> Candidates<'a> {
     /// Like `able`, but skips members that would have to give `resource` up immediately because their host is going
     /// down.
     fn ranked(&self, resource: &Resource) -> impl Iterator<Item = (ServerRank, &'a PossibleServer)> {
@@ -181,15 +181,15 @@ fn count<'a>(servers: impl Iterator<Item = &'a Name>) -> BTreeMap<Name, usize> {
 
 /// The working state for assigning one pool. `servers` and `takers` are indexed like `pool.resources`, and `takers` has
 /// only local members. `loads` counts each member's resources in this pool.
-struct Shares<'a> {
+struct PoolState<'a> {
     pool: &'a Pool,
     servers: Vec<Option<Name>>,
     takers: Vec<Vec<&'a PossibleServer>>,
     loads: BTreeMap<Name, usize>,
 }
 
-impl<'a> Shares<'a> {
-    fn new(pool: &'a Pool, field: &Field<'a>, servers: &Servers) -> Self {
+impl<'a> PoolState<'a> {
+    fn new(pool: &'a Pool, field: &Candidates<'a>, servers: &Servers) -> Self {
         let servers: Vec<Option<Name>> =
             pool.resources.iter().map(|resource| servers.get(resource).cloned()).collect();
         let is_local = |taker: &&PossibleServer| pool.locals.contains(&taker.name);

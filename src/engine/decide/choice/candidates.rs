@@ -10,7 +10,7 @@ use super::Facts;
 use super::capability::{Access, Coverage, Grade, Tolerated};
 use super::members::MemberState;
 use crate::decide::{Peer, RaftView, Refusal};
-use vipd_model::{DiskProblem, Health, Name, Outlook};
+use vipd_model::{DiskProblem, Health, Name, NoticeUrgency};
 
 /// The maximum number of log entries by which a handover target may lag. Some lag is normal, because reports are up to
 /// a second old and a move writes a handful of entries.
@@ -45,7 +45,7 @@ struct OwnerRank<'a> {
     grade: Grade,
     is_too_old: bool,
     has_closed_port: bool,
-    outlook: Outlook,
+    outlook: NoticeUrgency,
     /// A disk problem makes the member a worse candidate, because it can delay the member's election. Disk problems are
     /// not part of `grade`, because they do not affect clients.
     has_sick_disk: bool,

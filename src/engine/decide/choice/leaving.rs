@@ -20,10 +20,10 @@ use super::stranded::RouteState;
 use super::turns::StrandedTimers;
 use crate::ledger::{Cause, Reason};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Health, Name, Outlook};
+use vipd_model::{Health, Name, NoticeUrgency};
 
 /// What the owner has observed since it claimed the VIP.
-pub struct Tenure<'a> {
+pub struct OwnerState<'a> {
     /// The state of each route. Empty in the steady state, where no route can be stranded.
     pub routes: Vec<RouteState<'a>>,
     pub stranded: &'a StrandedTimers,
@@ -57,7 +57,7 @@ pub struct HandoverPlan {
 }
 
 impl Facts<'_> {
-    pub fn as_owner(&self, tenure: &Tenure<'_>) -> Choice {
+    pub fn as_owner(&self, tenure: &OwnerState<'_>) -> Choice {
         if self.waits_for_other_checks() {
             return Choice::Keep;
         }
@@ -102,7 +102,7 @@ impl Facts<'_> {
                 && self.has_no_worse_ports(member)
                 && !self.is_denied_more(member);
             let is_recent = self.hold_left(member.name()).is_some();
-            let may_move = !is_recent || notice.outlook() == Outlook::Imminent;
+            let may_move = !is_recent || notice.outlook() == NoticeUrgency::Imminent;
             (member.outlook() < notice.outlook() && is_no_worse && may_move).then_some((
                 member.has_closed_port(),
                 member.outlook(),
@@ -124,7 +124,7 @@ impl Facts<'_> {
 
     /// Returns a filter that matches the members that would be better owners. Returns `None` if there is no reason to
     /// look for a better owner.
-    fn better_members(&self, tenure: &Tenure<'_>) -> Option<TargetFilter> {
+    fn better_members(&self, tenure: &OwnerState<'_>) -> Option<TargetFilter> {
         if self.local.ineligible.is_some() {
             return Some(TargetFilter::Fit);
         }
@@ -140,7 +140,7 @@ impl Facts<'_> {
 
     /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
     /// turn (`turns.rs`) only to make those EC2 calls, and a route that it may change is still unconfirmed.
-    fn is_calling_for_others(&self, tenure: &Tenure<'_>) -> bool {
+    fn is_calling_for_others(&self, tenure: &OwnerState<'_>) -> bool {
         let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
         let mut unconfirmed = self.ledger.assignment.unconfirmed.keys();
         let is_unfinished = unconfirmed.any(|resource| !self.local.permissions.is_denied(resource));

@@ -4,8 +4,8 @@
 use std::ops::Deref;
 
 use super::capability::{Access, Capability, Coverage};
-use crate::decide::{Closure, Contact, Peer};
-use vipd_model::{DiskProblem, HostNotice, Member, Name, Outlook, Time, Vip};
+use crate::decide::{Contact, Peer, PortVerdict};
+use vipd_model::{DiskProblem, HostNotice, Member, Name, NoticeUrgency, Time, Vip};
 
 /// What is known of one member now.
 pub struct MemberState<'a> {
@@ -112,14 +112,14 @@ impl<'a> MemberState<'a> {
     }
 
     pub fn has_closed_port(&self) -> bool {
-        self.last_report().is_some_and(|report| report.closure.is_some_and(Closure::is_risk))
+        self.last_report().is_some_and(|report| report.closure.is_some_and(PortVerdict::is_risk))
     }
 
     pub fn notice(&self) -> Option<HostNotice> {
         self.last_report()?.notice
     }
 
-    pub fn outlook(&self) -> Outlook {
+    pub fn outlook(&self) -> NoticeUrgency {
         self.notice().map(HostNotice::outlook).unwrap_or_default()
     }
 

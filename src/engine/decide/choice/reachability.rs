@@ -29,7 +29,7 @@ use vipd_model::{Name, OnUnreachable, PortSet, Time};
 /// The verdict on a service port that the other members can no longer reach. The variants are ordered from worst to
 /// best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Closure {
+pub enum PortVerdict {
     /// The member counts as unhealthy.
     Unreachable,
     /// The member would count as unhealthy, but `policy.on_unreachable` is `report`.
@@ -43,7 +43,7 @@ pub enum Closure {
     Vetoed,
 }
 
-impl Closure {
+impl PortVerdict {
     pub const ALL: [Self; 5] =
         [Self::Unreachable, Self::Reported, Self::FollowsClients, Self::Unconfirmed, Self::Vetoed];
 
@@ -73,7 +73,7 @@ struct Suspicion {
     since: Time,
     /// When the other members' probes confirmed the suspicion (condition 1 in the module comment).
     confirmed: Option<Time>,
-    closure: Option<Closure>,
+    closure: Option<PortVerdict>,
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ impl Reachability {
     }
 
     /// The worst verdict, and its port.
-    pub fn verdict(&self) -> Option<(u16, Closure)> {
+    pub fn verdict(&self) -> Option<(u16, PortVerdict)> {
         let verdicts =
             self.suspected.iter().filter_map(|(port, suspicion)| Some((*port, suspicion.closure?)));
         verdicts.min_by_key(|(_, closure)| *closure)
@@ -156,7 +156,7 @@ impl Reachability {
         }
         let suspicion = before.unwrap_or(Suspicion { since: facts.now, confirmed: None, closure: None });
         let has_observers =
-            suspicion.closure == Some(Closure::Unreachable) || facts.sound_observers(port) >= 2;
+            suspicion.closure == Some(PortVerdict::Unreachable) || facts.sound_observers(port) >= 2;
         let is_confirmed =
             (has_observers && facts.is_open_elsewhere(port)) || mutant::on(Mutant::SoundObservers);
         Some(Suspicion {
@@ -171,7 +171,7 @@ impl Reachability {
         (port, suspicion): (u16, Suspicion),
         used: PortUse,
         is_busy: bool,
-    ) -> Closure {
+    ) -> PortVerdict {
         let is_confirmed =
             suspicion.confirmed.is_some_and(|since| facts.now.since(since) >= UNREACHABLE_LIMIT);
         let is_unused = !used.with_clients.is_empty() && !used.with_clients.contains(port);
@@ -179,15 +179,15 @@ impl Reachability {
         let is_closed_on_purpose =
             is_unused && !used.with_handshakes.is_empty() && !facts.is_open_elsewhere(port);
         if has_handshakes || is_closed_on_purpose {
-            Closure::Vetoed
+            PortVerdict::Vetoed
         } else if !is_confirmed || is_busy || is_unused {
-            Closure::Unconfirmed
+            PortVerdict::Unconfirmed
         } else if facts.settings.tunable.on_unreachable != OnUnreachable::Move {
-            Closure::Reported
+            PortVerdict::Reported
         } else if self.has_followed(facts) {
-            Closure::FollowsClients
+            PortVerdict::FollowsClients
         } else {
-            Closure::Unreachable
+            PortVerdict::Unreachable
         }
     }
 

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Facts;
-use super::assignment::{Field, Obstacle, Pool, PossibleServer, Servers, assign};
+use super::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
 use super::capability::Coverage;
 use super::members::MemberState;
 use super::standing::{Standing, StandingRecord, Standings};
@@ -164,7 +164,11 @@ impl Facts<'_> {
                 if is_returning(table, state) { state.server.as_ref() } else { start(members, state) };
             Some((table.clone(), start?.clone()))
         });
-        assign(&resources.zones, &Field { members, obstacle: &obstacle, owner: self.me() }, &before.collect())
+        assign(
+            &resources.zones,
+            &Candidates { members, obstacle: &obstacle, owner: self.me() },
+            &before.collect(),
+        )
     }
 
     /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
@@ -231,7 +235,7 @@ impl Facts<'_> {
         };
         let all_settled: Vec<PossibleServer> = members.iter().map(settled).collect();
         let members = if resources.is_ordered { &all_settled } else { members };
-        let field = Field { members, obstacle: &obstacle, owner: self.me() };
+        let field = Candidates { members, obstacle: &obstacle, owner: self.me() };
         let pool = Pool {
             resources: states().map(|(address, _)| address.clone()).collect(),
             locals: members

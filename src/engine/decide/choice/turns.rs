@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::Facts;
 use super::candidates::TargetFilter;
 use super::capability::Coverage;
-use super::leaving::{HandoverPlan, Tenure};
+use super::leaving::{HandoverPlan, OwnerState};
 use super::members::MemberState;
 use super::stranded::{RouteState, Target};
 use crate::decide::presence::sync_allowance;
@@ -84,7 +84,7 @@ impl Facts<'_> {
     }
 
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
-    pub(super) fn next_turn(&self, tenure: &Tenure<'_>) -> Option<HandoverPlan> {
+    pub(super) fn next_turn(&self, tenure: &OwnerState<'_>) -> Option<HandoverPlan> {
         let mut outage = self.outage(&tenure.routes);
         // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {

@@ -5,7 +5,7 @@
 
 use super::capability::{Access, Coverage};
 use super::members::{MemberState, Members};
-use super::reachability::Closure;
+use super::reachability::PortVerdict;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Vip};
 
@@ -47,7 +47,7 @@ impl Members<'_> {
             return Verdict::Silent;
         };
         let closure = report.closure.filter(|_| !mutant::on(Mutant::JudgeByPorts));
-        if closure.is_some_and(|closure| closure < Closure::Unconfirmed) {
+        if closure.is_some_and(|closure| closure < PortVerdict::Unconfirmed) {
             return Verdict::PortClosed;
         }
         let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
@@ -60,7 +60,7 @@ impl Members<'_> {
         match member.serves(vip) {
             Coverage::Nothing if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
             Coverage::Nothing => Verdict::Ineligible,
-            _ if closure == Some(Closure::Unconfirmed) => Verdict::PortInDoubt,
+            _ if closure == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
             Coverage::Full | Coverage::Partial => Verdict::Served,
             Coverage::Absent => Verdict::NoSocket,
             Coverage::Unknown => Verdict::Unknown,

@@ -1,7 +1,7 @@
 //! The function that assigns resources to members.
 
 use super::world::*;
-use crate::decide::choice::assignment::{Field, Obstacle, Pool, PossibleServer, Servers, assign};
+use crate::decide::choice::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
 use crate::decide::choice::standing::Standing::{self, *};
 
 /// Members a, b, c and so on. Each pool is its number of tables and its local members, and `before` has the first letter
@@ -28,7 +28,7 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
     let resources = || pools.iter().flat_map(|pool| pool.resources.iter().cloned());
     let known = resources().zip(before.chars()).filter(|(_, letter)| *letter != '-');
     let before: Servers = known.map(|(resource, letter)| (resource, name(&letter.to_string()))).collect();
-    let field = Field { members: &members, obstacle: &|_, _| Obstacle::None, owner: &name("a") };
+    let field = Candidates { members: &members, obstacle: &|_, _| Obstacle::None, owner: &name("a") };
     let after = assign(&pools, &field, &before);
     assert_eq!(assign(&pools, &field, &after), after, "a second round moves nothing");
     resources().map(|resource| after.get(&resource).map_or("-".to_owned(), ToString::to_string)).collect()

@@ -283,7 +283,7 @@ fn the_leadership_returns_at_once_only_to_ports_that_answer() {
 #[test]
 fn the_verdict_on_a_doubtful_port_decides_whether_the_leadership_returns() {
     for (closure, returns) in
-        [(None, true), (Some(Closure::Vetoed), true), (Some(Closure::Unconfirmed), false)]
+        [(None, true), (Some(PortVerdict::Vetoed), true), (Some(PortVerdict::Unconfirmed), false)]
     {
         let mut w = after_restart_of_b(false, &[80, 443], &[443], &[80]);
         w.run(timing::UNREACHABLE_LIMIT);
@@ -296,7 +296,7 @@ fn the_verdict_on_a_doubtful_port_decides_whether_the_leadership_returns() {
 
 /// Port 9000 is closed on b, and port 443 on the owner, whose clients use the ports `with_clients`. Runs until the owner
 /// has judged its own port.
-fn with_two_closed_ports(failback: bool, verdict_of_b: Option<Closure>, with_clients: &[u16]) -> World {
+fn with_two_closed_ports(failback: bool, verdict_of_b: Option<PortVerdict>, with_clients: &[u16]) -> World {
     let all_but = |closed: u16| Ports {
         open: [80, 443, 9000].into_iter().filter(|port| *port != closed).collect(),
         closed: [closed].into_iter().collect(),
@@ -317,7 +317,7 @@ fn with_two_closed_ports(failback: bool, verdict_of_b: Option<Closure>, with_cli
 #[test]
 fn the_leadership_returns_to_a_closed_port_if_the_owner_has_one_too() {
     for with_clients in [&[][..], &[80], &[443]] {
-        let w = with_two_closed_ports(false, Some(Closure::Unconfirmed), with_clients);
+        let w = with_two_closed_ports(false, Some(PortVerdict::Unconfirmed), with_clients);
         assert_eq!((w.transfers().first(), w.cause()), (Some(&B), crate::ledger::Cause::Failback));
     }
 }
@@ -328,7 +328,7 @@ fn no_failback_takes_served_clients_to_a_closed_port() {
         assert_eq!(with_two_closed_ports(failback, None, &[80]).transfers().first(), Some(&B));
         let mut w = with_two_closed_ports(failback, None, &[80, 9000]);
         assert_eq!(w.transfers(), [], "b has no verdict yet");
-        b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
+        b_reports(&mut w, |peer| peer.closure = Some(PortVerdict::Unconfirmed));
         w.run(timing::PORT_VERDICT_WAIT * 2);
         assert_eq!(w.transfers(), []);
     }
@@ -336,7 +336,7 @@ fn no_failback_takes_served_clients_to_a_closed_port() {
 
 #[test]
 fn served_ports_are_remembered_while_sampling_restarts() {
-    let mut w = with_two_closed_ports(false, Some(Closure::Unconfirmed), &[80, 9000]);
+    let mut w = with_two_closed_ports(false, Some(PortVerdict::Unconfirmed), &[80, 9000]);
     w.event(Event::Probed(ProbeView { used: None, ..w.engine.contacts.view().clone() }));
     w.run(secs(1));
     assert_eq!(w.transfers(), []);
@@ -344,7 +344,7 @@ fn served_ports_are_remembered_while_sampling_restarts() {
 
 #[test]
 fn no_notice_takes_served_clients_to_a_closed_port() {
-    let mut w = with_two_closed_ports(false, Some(Closure::Unconfirmed), &[80, 9000]);
+    let mut w = with_two_closed_ports(false, Some(PortVerdict::Unconfirmed), &[80, 9000]);
     let contacts = w.engine.peers[&name("c")].contacts.clone();
     w.peer("c", |peer| (peer.quarantined, peer.contacts) = (true, contacts));
     w.gets_notice(HostNotice::new(NoticeKind::ScheduledEvent, Some(WallMs(0))));
@@ -431,7 +431,7 @@ const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
 /// The faults with which a member must not keep an Elastic IP of another member.
 const FAULTS: [fn(&mut Peer); 3] = [
     |peer| peer.health = Health::Unhealthy("down".into()),
-    |peer| peer.closure = Some(Closure::Unconfirmed),
+    |peer| peer.closure = Some(PortVerdict::Unconfirmed),
     |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
 ];
 
@@ -519,7 +519,7 @@ fn a_misplaced_elastic_ip_is_forgotten_once_a_read_shows_it_right() {
     w.associate(own(), "eni-a", SECONDARY);
     w.run(secs(2));
     let before = w.associations();
-    zonal_b_reports(&mut w, |peer| peer.closure = Some(Closure::Unconfirmed));
+    zonal_b_reports(&mut w, |peer| peer.closure = Some(PortVerdict::Unconfirmed));
     w.looks_fail(secs(15), &unreachable());
     assert_eq!(w.associations(), before);
 }

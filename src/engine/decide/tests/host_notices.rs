@@ -98,7 +98,7 @@ fn a_notice_moves_the_vip_to_no_member_with_a_closed_port() {
         [(due, true, Some(C)), (due, false, None), (notice(Termination), false, None)]
     {
         let mut w = World::steady();
-        w.peer("b", |peer| peer.closure = Some(Closure::Unconfirmed));
+        w.peer("b", |peer| peer.closure = Some(PortVerdict::Unconfirmed));
         w.peer("c", |peer| peer.reachable = has_other);
         w.gets_notice(own);
         assert_eq!(w.transfers().first().copied(), next, "{own:?}");

@@ -37,7 +37,7 @@ impl World {
         }));
     }
 
-    fn closure_after_the_limit(&mut self) -> Option<Closure> {
+    fn closure_after_the_limit(&mut self) -> Option<PortVerdict> {
         self.run(ms(2_600));
         self.engine.closed_port().map(|(_, closure)| closure)
     }
@@ -51,7 +51,7 @@ impl World {
 
 #[test]
 fn the_verdict_follows_from_the_probes_and_the_clients() {
-    use Closure::*;
+    use PortVerdict::*;
     // The ports that are closed here and on the other members, those with clients, and those with handshakes.
     let cases: [([&[u16]; 4], _); 10] = [
         ([&[], BOTH, &[], &[]], None),
@@ -79,7 +79,7 @@ fn a_member_with_an_open_port_still_serves_some_clients() {
     for (closed, serves_some) in [(&[443][..], true), (BOTH, false)] {
         let mut w = World::with_ports(|_| {});
         w.both_observe(closed, &[]);
-        assert_eq!(w.closure_after_the_limit(), Some(Closure::Unreachable));
+        assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
         assert_eq!(w.engine.serves_some(), serves_some);
     }
 }
@@ -87,7 +87,8 @@ fn a_member_with_an_open_port_still_serves_some_clients() {
 #[test]
 fn one_observer_moves_nothing() {
     // The other observer reaches the port, or sends no probes.
-    for (other, expected) in [(with_closed(&[]), None), (Contact::default(), Some(Closure::Unconfirmed))] {
+    for (other, expected) in [(with_closed(&[]), None), (Contact::default(), Some(PortVerdict::Unconfirmed))]
+    {
         let mut w = World::with_ports(|_| {});
         w.observes("b", with_closed(BOTH), with_closed(&[]));
         w.observes("c", other, other);
@@ -97,7 +98,7 @@ fn one_observer_moves_nothing() {
 
 #[test]
 fn a_witness_observes_but_its_own_port_proves_nothing() {
-    for (closed_at_b, expected) in [(&[][..], Closure::Unreachable), (BOTH, Closure::Unconfirmed)] {
+    for (closed_at_b, expected) in [(&[][..], PortVerdict::Unreachable), (BOTH, PortVerdict::Unconfirmed)] {
         let mut w = World::with_ports(|setup| setup.members[2].witness = true);
         let peer_port =
             Contact { ports: Ports { open: set(&[7400]), ..Ports::default() }, ..Contact::default() };
@@ -116,11 +117,11 @@ fn a_full_haproxy_and_the_policy_keep_the_clients() {
     let mut w = World::with_ports(|_| {});
     w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unconfirmed));
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unconfirmed));
 
     let mut w = World::with_ports(|setup| setup.tunable.on_unreachable = OnUnreachable::Report);
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.closure_after_the_limit(), Some(Closure::Reported));
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Reported));
     assert!(!w.engine.fitness().is_unhealthy());
 }
 
@@ -136,11 +137,11 @@ fn a_member_with_the_probes_off_neither_probes_nor_offers_a_port() {
 fn the_verdict_outlasts_a_restart_of_the_observers() {
     let mut w = World::with_ports(|_| {});
     w.both_observe(BOTH, &[]);
-    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unreachable));
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
     for observer in ["b", "c"] {
         w.observes(observer, Contact::default(), with_closed(&[]));
     }
-    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unreachable));
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
     w.observes("b", with_closed(&[]), with_closed(&[]));
     assert_eq!(w.engine.closed_port(), None);
 }
@@ -152,7 +153,7 @@ fn a_port_that_opens_host_by_host_moves_nothing() {
     w.run(secs(10));
     w.both_observe(BOTH, &[]);
     w.run(secs(2));
-    assert_eq!(w.engine.closed_port(), Some((80, Closure::Unconfirmed)));
+    assert_eq!(w.engine.closed_port(), Some((80, PortVerdict::Unconfirmed)));
 }
 
 #[test]
@@ -165,7 +166,7 @@ fn a_port_that_has_never_answered_elsewhere_is_not_open_there() {
             peer.service_ports = BOTH.iter().map(|port| ([10, 0, 2, 10], *port).into()).collect();
         });
     }
-    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unconfirmed));
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unconfirmed));
 }
 
 #[test]
@@ -174,5 +175,5 @@ fn a_port_that_answers_only_on_the_other_hosts_is_in_doubt() {
     for observer in ["b", "c"] {
         w.observes(observer, Contact::default(), with_closed(&[]));
     }
-    assert_eq!(w.closure_after_the_limit(), Some(Closure::Unconfirmed));
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unconfirmed));
 }

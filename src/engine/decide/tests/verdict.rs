@@ -10,9 +10,9 @@ fn a_verdict_follows_the_report() {
     type Change = fn(&mut Peer);
     let cases: [(Change, Verdict); 11] = [
         (|_| {}, Verdict::Served),
-        (|p| p.closure = Some(Closure::Vetoed), Verdict::Served),
-        (|p| p.closure = Some(Closure::Unconfirmed), Verdict::PortInDoubt),
-        (|p| p.closure = Some(Closure::Reported), Verdict::PortClosed),
+        (|p| p.closure = Some(PortVerdict::Vetoed), Verdict::Served),
+        (|p| p.closure = Some(PortVerdict::Unconfirmed), Verdict::PortInDoubt),
+        (|p| p.closure = Some(PortVerdict::Reported), Verdict::PortClosed),
         (|p| p.health = Health::Unhealthy("down".into()), Verdict::Unhealthy),
         (|p| p.health = Health::Absent("no socket".into()), Verdict::NoSocket),
         (|p| p.health = Health::Unknown("no access".into()), Verdict::Unknown),

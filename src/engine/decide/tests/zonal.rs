@@ -811,7 +811,7 @@ fn a_table_leaves_a_host_with_a_notice_for_a_member_of_unknown_health() {
 fn a_notice_moves_a_table_to_no_member_with_a_closed_port() {
     let mut w = World::in_zones();
     for name in ["b", "c"] {
-        w.reports(name, |peer| peer.closure = Some(Closure::Unconfirmed));
+        w.reports(name, |peer| peer.closure = Some(PortVerdict::Unconfirmed));
     }
     w.gets_notice(notice(NoticeKind::SpotInterruption));
     w.run(secs(1));
@@ -824,7 +824,7 @@ fn a_table_does_not_return_to_a_member_with_a_closed_port() {
     w.reports("b", dead);
     w.run(secs(1));
     let away = w.targets();
-    w.reports("b", |peer| peer.closure = Some(Closure::Unconfirmed));
+    w.reports("b", |peer| peer.closure = Some(PortVerdict::Unconfirmed));
     w.run(secs(15));
     assert!(w.targets() == away && !away.contains('b'), "{away}");
 }

@@ -2,13 +2,13 @@
 
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
-use vipd_engine::decide::Closure;
+use vipd_engine::decide::PortVerdict;
 
 const CHECK_FILTERS: &str =
     "check its firewall, its security group, and whether its connection tracking table is full";
 
-pub(super) fn closure(member: &proto::Member) -> Option<Closure> {
-    Closure::of_word(&member.closed_port_verdict)
+pub(super) fn closure(member: &proto::Member) -> Option<PortVerdict> {
+    PortVerdict::of_word(&member.closed_port_verdict)
 }
 
 pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem> {
@@ -19,15 +19,15 @@ pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem
             .with_remedy(CHECK_FILTERS)
     };
     Some(match closure(member)? {
-        Closure::Unreachable => closed(""),
-        Closure::Reported => closed(", and policy.on_unreachable is \"report\""),
-        Closure::FollowsClients => {
+        PortVerdict::Unreachable => closed(""),
+        PortVerdict::Reported => closed(", and policy.on_unreachable is \"report\""),
+        PortVerdict::FollowsClients => {
             closed(", and the fault came with the clients, so another move would not help")
         }
-        Closure::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
+        PortVerdict::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
             .because(&cause)
             .with_remedy(format!("connect from a client; if that fails, {CHECK_FILTERS}")),
-        Closure::Vetoed => {
+        PortVerdict::Vetoed => {
             Problem::new(Kind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
                 .because(&cause)
                 .with_remedy("allow the service ports between the members")

@@ -10,7 +10,7 @@ use vipd_api::report::read_disk;
 use vipd_api::words::HealthState;
 use vipd_api::{notices, relay, routes};
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::Closure;
+use vipd_engine::decide::PortVerdict;
 use vipd_model::{DiskProblem, WallMs, truncate};
 use vipd_runtime::clock;
 use vipd_transport::tls::Lifetime;
@@ -127,7 +127,9 @@ impl View<'_> {
             };
         }
         // If the service port is unreachable, `ports::closed_port` reports that, so do not also report bad health.
-        if m.health() != HealthState::Healthy && !m.witness && ports::closure(m) != Some(Closure::Unreachable)
+        if m.health() != HealthState::Healthy
+            && !m.witness
+            && ports::closure(m) != Some(PortVerdict::Unreachable)
         {
             return Some(not_healthy(m, who));
         }

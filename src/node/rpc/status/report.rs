@@ -9,7 +9,7 @@ use vipd_api::proto;
 use vipd_api::report::{health, read_disk, read_health};
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
-use vipd_engine::decide::{Closure, Contact, Peer, Permission, Ports, RelayReport, Role};
+use vipd_engine::decide::{Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role};
 use vipd_model::{EniId, Health, Incarnation, Member, Name, Release, Resource, RouteKey, Routing, Time};
 use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
@@ -254,7 +254,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .filter_map(|port| port.parse().ok())
             .take(ADDRESSES_MAX)
             .collect(),
-        closure: Closure::of_word(&member.closed_port_verdict),
+        closure: PortVerdict::of_word(&member.closed_port_verdict),
         notice: read_notice(member),
     }
 }

@@ -8,10 +8,10 @@ use vipd_runtime::clock;
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Checks the permit before each part of a request is sent, and records whether anything was sent. The door closes
+/// Checks the permit before each part of a request is sent, and records whether anything was sent. The fence closes
 /// permanently when the attempt ends, so that nothing is sent after the attempt's timeout (FENCING.md, F-b).
 #[derive(Debug)]
-pub struct Door {
+pub struct AttemptFence {
     permit: Permit,
     gate: Arc<Gate>,
     stage: Mutex<Stage>,
@@ -30,7 +30,7 @@ struct Stage {
 #[error("the attempt is over")]
 pub struct Over;
 
-impl Door {
+impl AttemptFence {
     pub fn new(permit: Permit, gate: Arc<Gate>) -> Self {
         Self { permit, gate, stage: Mutex::default() }
     }

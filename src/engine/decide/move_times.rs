@@ -4,7 +4,7 @@ use crate::ledger::{Kind, Phases};
 use vipd_model::Time;
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Marks {
+pub(super) struct MoveTimes {
     /// When we last heard from the previous leader.
     lost: Option<Time>,
     /// When this member began to campaign.
@@ -17,7 +17,7 @@ pub(super) struct Marks {
     pub(super) verified: Option<Time>,
 }
 
-impl Marks {
+impl MoveTimes {
     pub(super) fn begin(lost: Option<Time>, campaign: Option<Time>, led: Time) -> Self {
         // Ignore a campaign that belongs to another election. The winning campaign must have started between our last
         // contact with the previous leader and our election.

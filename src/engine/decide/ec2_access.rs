@@ -13,7 +13,7 @@ const FAILED_READS: u32 = 3;
 
 /// What this member's own EC2 calls have shown about its connectivity and its network interface.
 #[derive(Debug, Default)]
-pub(super) struct Reach {
+pub(super) struct Ec2Access {
     /// When a read from EC2 last succeeded.
     seen: Option<Time>,
     lost: Option<Lost>,
@@ -30,7 +30,7 @@ struct Lost {
     why: String,
 }
 
-impl Reach {
+impl Ec2Access {
     pub(super) fn answered(&mut self, now: Time) {
         self.seen = Some(now);
         self.lost = None;

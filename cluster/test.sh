@@ -57,15 +57,14 @@ step_programs() {
 }
 
 # The tests themselves limit how many labs run at a time (tests/e2e/machine.rs).
-step_e2e() {
-    step_programs
-    VIPD_IGNORED='' RUST_TEST_THREADS=$((2 * $(nproc))) run_lab_tests --test e2e
+run_e2e() {
+    step_programs || echo "a program is missing, so the tests that need it will fail" >&2
+    RUST_TEST_THREADS=$((2 * $(nproc))) run_lab_tests --test e2e
 }
 
-step_slow-e2e() {
-    step_programs
-    VIPD_IGNORED=--ignored RUST_TEST_THREADS=$((2 * $(nproc))) run_lab_tests --test e2e
-}
+step_e2e() { VIPD_IGNORED='' run_e2e; }
+
+step_slow-e2e() { VIPD_IGNORED=--ignored run_e2e; }
 
 step_benchmarks() { cargo build --workspace --benches; }
 

@@ -9,7 +9,7 @@ compile_error!(
 );
 
 pub mod doctor;
-#[cfg(any(test, fuzzing))]
+#[cfg(all(any(test, fuzzing), debug_assertions))]
 pub mod fuzz;
 
 pub use vipd_api::proto;

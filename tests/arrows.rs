@@ -42,7 +42,7 @@ fn is_test(source: &Source) -> bool {
     source.path.components().any(|c| c.as_os_str() == "tests" || c.as_os_str() == "tests.rs")
 }
 
-/// A fuzz target's way in: in no program, as `no_program_has_a_fuzz_target` sees to.
+/// A fuzz target's way in: in no released program, as `no_released_program_has_a_fuzz_target` sees to.
 fn is_fuzz(source: &Source) -> bool {
     source.path.file_name().is_some_and(|name| name == "fuzz.rs")
 }
@@ -75,6 +75,34 @@ fn the_manifests_keep_their_limits() {
     for (name, barred) in [("ctl", "vipd-engine"), ("ctl", "vipd-vpc"), ("node", "vipd-vpc")] {
         assert!(!all_of(name).contains(barred), "{name} depends on {barred}");
     }
+    let fuzzers = text_of(&Path::new(ROOT).join("tests/fuzz/Cargo.lock"));
+    for library in
+        sources().iter().filter(|source| source.path.ends_with(Path::new(&source.module).join("lib.rs")))
+    {
+        let name = library.module.as_str();
+        let has = |prefix: &str| all_of(name).iter().any(|one| one.starts_with(prefix));
+        assert!(name == "vpc" || !has("aws-"), "{name} depends on the SDK");
+        let manifest = text_of(&library.path.with_file_name("Cargo.toml"));
+        let names_raft =
+            manifest.lines().any(|line| line.starts_with("openraft") || line.starts_with("sled"));
+        assert_eq!(names_raft, name == "raft", "{name}");
+        assert!(fuzzers.contains(&format!("name = \"vipd-{name}\"")), "tests/fuzz/Cargo.lock lacks {name}");
+    }
+}
+
+/// cluster/scripts/run-tests.sh selects the release tier by the reason, so a test with another reason would never run.
+#[test]
+fn every_ignored_test_says_who_runs_it() {
+    let grep = ["grep", "-hE", r"^\s*#\[ignore", "--", "*.rs"];
+    let found = std::process::Command::new("git").args(grep).current_dir(ROOT).output().expect("git runs");
+    let lines = String::from_utf8(found.stdout).expect("text");
+    assert!(lines.lines().count() > 100, "{lines}");
+    for line in lines.lines() {
+        assert!(
+            ["\"release: ", "\"by hand: ", "\"run by "].iter().any(|reason| line.contains(reason)),
+            "{line}"
+        );
+    }
 }
 
 /// A crate that logs needs a row in `log/targets.rs`, or the users' filters would miss it.
@@ -90,7 +118,7 @@ fn every_crate_that_logs_has_a_name_for_users() {
 }
 
 #[test]
-fn no_program_has_a_fuzz_target() {
+fn no_released_program_has_a_fuzz_target() {
     let mut found = 0;
     for source in sources() {
         for (before, _) in source.code.match_indices("mod fuzz;").map(|(at, _)| source.code.split_at(at)) {

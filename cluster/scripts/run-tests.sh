@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Cargo's runner for the test programs of cluster/test.sh. It prints each test's time, and selects the tier.
 #
-# VIPD_IGNORED is --include-ignored or --ignored in the release tier. Of the ignored tests, only those marked
-# `#[ignore = "release: REASON"]` then run. The others are child processes of a test, or are started by hand.
+# VIPD_IGNORED is --include-ignored or --ignored in the release tier. Then the tests marked
+# `#[ignore = "release: REASON"]` run. Other ignored tests are child processes of a test, or are started by hand.
 set -euo pipefail
 # Times and reasons are unstable options of the test harness. Cargo must not see this variable, or it would build again.
 export RUSTC_BOOTSTRAP=1

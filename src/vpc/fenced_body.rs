@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_door_lets_all_pass() {
+    async fn an_open_fence_lets_all_pass() {
         let (_gate, mut body) = body();
         for expected in ["first", "second"] {
             let frame = poll(&mut body).await.expect("a frame").expect("no error");

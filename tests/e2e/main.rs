@@ -67,6 +67,7 @@ mod journal;
 mod late_calls;
 mod lifeline;
 mod load_balancer;
+mod log;
 mod membership;
 mod metrics;
 mod migration;

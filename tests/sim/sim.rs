@@ -174,7 +174,7 @@ fn search(matches: fn(Setup) -> bool) {
 }
 
 #[test]
-#[ignore = "prints one seed's transcript: ./cluster/scripts/sim.sh --seed N"]
+#[ignore = "by hand: prints one seed's transcript: ./cluster/scripts/sim.sh --seed N"]
 fn replay() {
     let seed = setting("VIPD_SIM_SEED").expect("VIPD_SIM_SEED");
     // Every message is in it where two transcripts are compared; people want the words alone.

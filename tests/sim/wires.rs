@@ -96,7 +96,7 @@ impl Traffic {
 }
 
 struct Net {
-    doors: BTreeMap<usize, Arc<AttemptFence>>,
+    doors: BTreeMap<usize, Arc<Door>>,
     traffic: BTreeMap<(usize, usize), Traffic>,
     /// From whom to whom nothing goes.
     cut: BTreeSet<(usize, usize)>,
@@ -112,7 +112,7 @@ struct Net {
     lines: Lines,
 }
 
-struct AttemptFence {
+struct Door {
     host: Host,
     port: Port,
     lifelines: Lifelines,
@@ -225,7 +225,7 @@ impl Wires {
     /// From now on `port` answers at `seat`, on `host`.
     pub fn serve(&self, seat: usize, host: Host, port: Port, lifelines: Lifelines) {
         self.lock().dark.remove(&seat);
-        self.lock().doors.insert(seat, Arc::new(AttemptFence { host, port, lifelines }));
+        self.lock().doors.insert(seat, Arc::new(Door { host, port, lifelines }));
     }
 
     /// The host that accepts lifelines at `seat`.

@@ -1,7 +1,7 @@
 //! The reasons for planned moves. The ledger stores each reason twice: as a [`Cause`] for decisions and metrics, and as
 //! a human-readable sentence.
 //!
-//! Do not reword the sentences: versions before 0.3 store only the sentence, and parse the cause from it.
+//! Do not reword the sentences: records from before 0.3 have only the sentence, so the cause is parsed from it.
 
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -40,6 +40,7 @@ pub fn seeds() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     let with = |family, len, ip: &str, valid| {
         let mut address = AddressMessage::default();
         (address.header.family, address.header.prefix_len, address.header.index) = (family, len, 1);
+        #[allow(clippy::expect_used, reason = "the seeds are literals")]
         let ip = ip.parse().expect("an address");
         let mut lifetime = CacheInfo::default();
         (lifetime.ifa_valid, lifetime.ifa_preferred) = (valid, valid);

@@ -33,7 +33,7 @@ const FORMAT_1: &[u8] = include_bytes!("format-1.tar.gz");
 
 const WRITTEN: [&[u8]; 1] = [FORMAT_1];
 
-/// Of the commits f5e3e67 and d339dee.
+/// The commits f5e3e67 and d339dee wrote these directories.
 const ZONAL: [(&str, &[u8]); 2] =
     [("0.3", include_bytes!("zonal-0.3.tar.gz")), ("0.4", include_bytes!("zonal-0.4.tar.gz"))];
 

@@ -1,0 +1,17 @@
+//! The log's filters and targets, as users write and read them.
+
+use crate::lab::Lab;
+
+#[test]
+fn filters_and_targets_have_the_paths_of_the_library() {
+    let lab = Lab::up_with("logtargets", &["--no-vipd"]);
+    let config = lab.dir.join("az-a/vipd.toml");
+    let vipd = [env!("CARGO_BIN_EXE_vipd"), "--log-format", "json", "--config", config.to_str().unwrap()];
+    let start = ["ns", "az-a", "--", "env", "VIPD_LOG=error,vipd::raft=debug", "timeout", "-s", "KILL", "3"];
+    let output = lab.run(&[&start[..], &vipd].concat());
+    let log = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let lines = log.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+    let found: Vec<String> = lines.map(|line| line["target"].as_str().unwrap().to_owned()).collect();
+    // A member that is alone warns that it has no group yet.
+    assert!(!found.is_empty() && found.iter().all(|target| target.starts_with("vipd::raft")), "{log}");
+}

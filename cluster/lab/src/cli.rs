@@ -64,6 +64,11 @@ pub enum Verb {
     },
     /// Freeze programs (SIGSTOP).
     Freeze(Whom),
+    /// Freeze vipd and HAProxy again and again, as on a host that swaps: 3 s still, 0.5 s running. `continue` ends it.
+    Stall {
+        /// az-a, or a.
+        member: String,
+    },
     /// Let frozen programs continue (SIGCONT).
     Continue(Whom),
     /// Drop a member's packets.

@@ -19,9 +19,10 @@ pub fn haproxy(spec: &Spec, zone: &Zone) -> String {
 defaults
     mode http
     timeout connect 1s
-    timeout client 10s
+    timeout client 1h
     timeout server 10s
     timeout http-request 5s
+    timeout http-keep-alive 1h
 
 frontend vip
     bind *:{VIP_PORT}{v6}

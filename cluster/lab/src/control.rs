@@ -71,7 +71,12 @@ pub enum Request {
     },
     /// Sends SIGSTOP, and waits until the kernel has stopped the process.
     Freeze(Target),
-    /// Sends SIGCONT.
+    /// Freezes both programs of a member again and again, until [`Continue`](Self::Continue).
+    Stall {
+        /// `az-a` or `a`.
+        member: String,
+    },
+    /// Ends a stall, and sends SIGCONT.
     Continue(Target),
     /// Drops packets of a member.
     Cut {

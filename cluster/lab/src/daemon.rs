@@ -174,8 +174,15 @@ impl Daemon {
                 }
                 Ok(json!({"frozen": target.member, "at_boot_ns": boot_ns()}))
             }
+            Request::Stall { member } => {
+                for running in self.running(&Target { member: member.clone(), only: None }).await? {
+                    self.supervisor.lock().await.stall(running).await?;
+                }
+                Ok(json!({"stalling": member, "at_boot_ns": boot_ns()}))
+            }
             Request::Continue(target) => {
                 for running in self.running(&target).await? {
+                    self.supervisor.lock().await.end_stall(&running).await;
                     running.signal(Signal::CONT)?;
                 }
                 Ok(json!({"continued": target.member, "at_boot_ns": boot_ns()}))

@@ -71,6 +71,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         Verb::ShutDown { member } => Request::ShutDown { member },
         Verb::Freeze(whom) => Request::Freeze(target(whom)),
+        Verb::Stall { member } => Request::Stall { member },
         Verb::Continue(whom) => Request::Continue(target(whom)),
         Verb::Cut { member, from, direction, loss } => {
             Request::Cut { member, parts: parts(from), ways: ways(direction), percent: loss }

@@ -11,6 +11,7 @@ use serde::Serialize;
 use std::os::unix::process::ExitStatusExt;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use crate::clock::boot_ns;
 use crate::control::Program;
@@ -20,6 +21,9 @@ use crate::tls;
 
 /// How long a killed process may take to disappear. After that it hangs in a system call.
 const GONE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// A program that stalls stands still for the first time, runs for the second, and so on.
+const STALL: (Duration, Duration) = (Duration::from_secs(3), Duration::from_millis(500));
 
 /// How a process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -44,6 +48,8 @@ pub struct Supervisor {
     processes: BTreeMap<(String, Program), Process>,
     /// The vipd of members that have another one than the lab's.
     installed: BTreeMap<String, PathBuf>,
+    /// The tasks that make programs stall.
+    stalls: BTreeMap<(String, Program), JoinHandle<anyhow::Result<()>>>,
 }
 
 /// The state of one program, as `status` shows it.
@@ -97,6 +103,32 @@ impl Supervisor {
     /// From its next start on, the member runs this vipd.
     pub fn install(&mut self, member: &str, vipd: PathBuf) {
         self.installed.insert(member.to_owned(), vipd);
+    }
+
+    /// Freezes the process now, and again and again until it exits or [`end_stall`](Self::end_stall) is called.
+    pub async fn stall(&mut self, mut running: Running) -> anyhow::Result<()> {
+        self.end_stall(&running).await;
+        running.freeze().await?;
+        let key = (running.member.clone(), running.program);
+        let repeat = async move {
+            for (pause, signal) in [(STALL.0, Signal::CONT), (STALL.1, Signal::STOP)].into_iter().cycle() {
+                if running.ended(pause).await.is_ok() {
+                    break;
+                }
+                running.signal(signal)?;
+            }
+            Ok(())
+        };
+        self.stalls.insert(key, tokio::spawn(repeat));
+        Ok(())
+    }
+
+    /// The process may be left frozen.
+    pub async fn end_stall(&mut self, running: &Running) {
+        if let Some(task) = self.stalls.remove(&(running.member.clone(), running.program)) {
+            task.abort();
+            let _ = task.await;
+        }
     }
 
     /// The process, if it has not ended.

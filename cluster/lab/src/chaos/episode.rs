@@ -23,6 +23,7 @@ pub enum Kind {
     HaproxyKilled,
     HaproxyFrozen,
     PortClosed,
+    HostStalls,
     HostCrashes,
     HostShutsDown,
     ZoneCutOff,
@@ -56,13 +57,14 @@ enum Part {
 }
 
 impl Kind {
-    const ALL: [Self; 20] = [
+    const ALL: [Self; 21] = [
         Self::VipdKilled,
         Self::VipdFrozen,
         Self::VipdStopped,
         Self::HaproxyKilled,
         Self::HaproxyFrozen,
         Self::PortClosed,
+        Self::HostStalls,
         Self::HostCrashes,
         Self::HostShutsDown,
         Self::ZoneCutOff,
@@ -93,6 +95,7 @@ impl Kind {
         match self {
             Self::VipdKilled | Self::VipdFrozen | Self::VipdStopped => &[Part::Vipd],
             Self::HaproxyKilled | Self::HaproxyFrozen | Self::PortClosed => &[Part::Haproxy],
+            Self::HostStalls => &[Part::Vipd, Part::Haproxy],
             Self::HostCrashes | Self::HostShutsDown => &[Part::Vipd, Part::Haproxy, Part::Link],
             Self::ZoneCutOff | Self::CutFromMembers | Self::CutFromEc2 => &[Part::Link],
             Self::SpotNotice | Self::Drain | Self::Transfer => &[Part::Orders],
@@ -228,15 +231,11 @@ impl Episode {
         if troubles.count() > 1 { RECOVERY_LIMIT } else { PLAIN_RECOVERY_LIMIT }
     }
 
-    pub fn closes_a_port(&self) -> bool {
-        self.faults.iter().any(|fault| fault.kind == Kind::PortClosed)
-    }
-
     pub fn keeps_a_port_closed(&self) -> bool {
         self.lasting().any(|fault| fault.kind == Kind::PortClosed)
     }
 
-    /// A closed port is noticed only by two observers that have reached it before (docs/HEALTH.md).
+    /// A closed port is noticed only by two observers that reach it on another member (docs/HEALTH.md).
     fn hides_a_closed_port(&self) -> bool {
         self.keeps_a_port_closed()
             && self.faults.iter().filter(|fault| fault.kind.spoils_a_target()).count() > 1

@@ -86,6 +86,9 @@ impl Injection<'_> {
                 let close = format!("table inet chaos {{ chain input {{ {chain} }}; }}\n");
                 (vec![Step::Firewall(close)], vec![Step::Firewall("delete table inet chaos\n".into())])
             }
+            Kind::HostStalls => {
+                lab(vec![Request::Stall { member: member() }], vec![Request::Continue(both())])
+            }
             Kind::HostCrashes => {
                 lab(vec![cut(&EVERYTHING), Request::Kill(both())], vec![heal(), Request::Start(both())])
             }

@@ -12,6 +12,7 @@ mod fence;
 mod inject;
 mod usage;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -32,8 +33,9 @@ use fence::Fence;
 use inject::Injection;
 use usage::Usage;
 
-/// For this long after one closed port, vipd takes another one for a fault that follows the clients (docs/HEALTH.md).
-const FOLLOWING_FAULT_PERIOD: Duration = Duration::from_secs(600);
+/// For about this long after a closed port, the same member backs off before it gives up its clients again
+/// (docs/HEALTH.md).
+const PORT_BACKOFF_PERIOD: Duration = Duration::from_secs(300);
 /// How long the group may take to be steady again. A member that has failed twice waits for its tables.
 const STEADY_LIMIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -78,7 +80,7 @@ struct Run<'a> {
     fence: Fence,
     /// EC2's calls before this time have been checked.
     checked_ns: u64,
-    port_closed_at: Option<Instant>,
+    port_closed_at: BTreeMap<String, Instant>,
     /// In how many episodes clients had to be served during the faults.
     judged: u64,
 }
@@ -93,7 +95,7 @@ impl<'a> Run<'a> {
             usage: Usage::default(),
             fence: Fence::default(),
             checked_ns: 0,
-            port_closed_at: None,
+            port_closed_at: BTreeMap::new(),
             judged: 0,
         }
     }
@@ -174,16 +176,18 @@ impl<'a> Run<'a> {
     fn play_episode(&mut self, episode: &Episode, owner: &str) -> anyhow::Result<String> {
         let clients = clients::start(self.spec)?;
         let spares_all_clients = episode.spares_the_owner() && self.owner_has_all_clients()?;
-        let may_follow = episode.keeps_a_port_closed()
-            && self.port_closed_at.is_some_and(|at| at.elapsed() < FOLLOWING_FAULT_PERIOD);
-        let is_service_due = spares_all_clients || (episode.allows_service() && !may_follow);
+        let closures = episode.faults.iter().filter(|fault| fault.kind == Kind::PortClosed);
+        let closed: Vec<String> =
+            closures.map(|fault| self.injection(fault, owner).member.to_owned()).collect();
+        let mut earlier = closed.iter().filter_map(|member| self.port_closed_at.get(member));
+        let may_back_off =
+            episode.keeps_a_port_closed() && earlier.any(|at| at.elapsed() < PORT_BACKOFF_PERIOD);
+        let is_service_due = spares_all_clients || (episode.allows_service() && !may_back_off);
         self.judged += u64::from(is_service_due);
         let served = self.disturb(episode, owner, &clients, is_service_due);
         // A stale call is reported first, because it may be the cause of an outage.
         self.check_calls().and(served)?;
-        if episode.closes_a_port() {
-            self.port_closed_at = Some(Instant::now());
-        }
+        self.port_closed_at.extend(closed.into_iter().map(|member| (member, Instant::now())));
         let next = retry(STEADY_LIMIT, || self.steady_owner())
             .context("the group is not steady after the faults")?;
         let outcomes = scope(|scope| {

@@ -1,4 +1,7 @@
 //! Clients that keep their connections open, as browsers and connection pools do, and what becomes of them.
+//!
+//! Every fourth client waits in silence after its first request, as a database's subscriber does. Only a reset tells it
+//! that its connection is gone.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,6 +53,9 @@ pub struct Seen {
     pub broken: BTreeMap<String, usize>,
     /// Connections whose last request got no answer.
     pub hung: usize,
+    /// Silent clients that learned of their connection's end only by the last request. They count as broken too.
+    #[serde(default)]
+    pub untold: usize,
     pub slowest: Duration,
     /// The members that gave the newest answers, and to how many clients.
     pub served_by: BTreeMap<String, usize>,
@@ -98,7 +104,7 @@ async fn hold(
         let first_rest = plan.every.mul_f64(n as f64 / plan.count as f64);
         let (slots, answered, stop) = (slots.clone(), answered.clone(), stop.clone());
         connections.spawn(async move {
-            let mut client = Client::default();
+            let mut client = Client { is_silent: n.is_multiple_of(4), ..Client::default() };
             let ended = client.live(plan, first_rest, &slots, answered, stop).await;
             (client, ended)
         });
@@ -115,6 +121,7 @@ async fn hold(
     let mut seen = Seen { opened: first, ..Seen::default() };
     while let Some(ended) = connections.join_next().await {
         let (client, ended) = ended?;
+        seen.untold += usize::from(client.is_silent && client.has_lasted && ended.is_err());
         match ended {
             Ok(()) => *seen.served_by.entry(client.served_by).or_default() += 1,
             Err(error) if error.kind() == io::ErrorKind::TimedOut => seen.hung += 1,
@@ -127,6 +134,9 @@ async fn hold(
 
 #[derive(Default)]
 struct Client {
+    is_silent: bool,
+    /// Whether the connection still seemed open at the end.
+    has_lasted: bool,
     served_by: String,
     slowest: Duration,
 }
@@ -150,7 +160,7 @@ impl Client {
             tokio::select! {
                 _ = stop.changed() => break,
                 ended = end_of(&stream) => return Err(ended),
-                () = tokio::time::sleep(rest) => rest = plan.every,
+                () = tokio::time::sleep(rest), if !self.is_silent => rest = plan.every,
             }
             let asked = Instant::now();
             let answer = self.ask(&mut stream);
@@ -160,6 +170,7 @@ impl Client {
                 _ = stop.changed() => return timeout(HUNG.saturating_sub(asked.elapsed()), answer).await?,
             }
         }
+        self.has_lasted = true;
         let _slot = slots.acquire().await;
         timeout(HUNG, self.ask(&mut stream)).await?
     }

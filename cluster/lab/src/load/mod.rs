@@ -7,6 +7,7 @@ mod spread;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -231,8 +232,8 @@ async fn drive(plan: &Plan, samples: &Samples, on: Option<&Path>, mut stop: watc
     let _ = timeout(LAST_ANSWERS, slots.acquire_many(all)).map(drop).await;
 }
 
-/// Makes one connection and one GET. With HTTP/1.0 HAProxy closes the connection, so the client keeps no port in
-/// TIME-WAIT.
+/// Makes one connection and one GET. Every fourth client closes first, as HTTP libraries do, which leaves no socket on the
+/// server. The others use HTTP/1.0 and let HAProxy close, so that they keep no port in TIME-WAIT.
 async fn request(target: SocketAddr) -> Result<String, Failure> {
     let mut stream = match timeout(CONNECT, TcpStream::connect(target)).await {
         Err(_) => return Err(Failure::ConnectTimeout),
@@ -240,9 +241,14 @@ async fn request(target: SocketAddr) -> Result<String, Failure> {
         Ok(Ok(stream)) => stream,
     };
     let talk = async {
-        stream.write_all(format!("GET / HTTP/1.0\r\nHost: {target}\r\n\r\n").as_bytes()).await?;
-        let mut answer = Vec::new();
-        (&mut stream).take(LONGEST_ANSWER).read_to_end(&mut answer).await?;
+        static CLIENTS: AtomicUsize = AtomicUsize::new(0);
+        let closes_first = CLIENTS.fetch_add(1, Ordering::Relaxed).is_multiple_of(4);
+        let version = if closes_first { "1.1" } else { "1.0" };
+        stream.write_all(format!("GET / HTTP/{version}\r\nHost: {target}\r\n\r\n").as_bytes()).await?;
+        let (mut answer, mut stream) = (Vec::new(), (&mut stream).take(LONGEST_ANSWER));
+        // The lab's HAProxy ends its answer with a line that has the member's name.
+        let is_complete = |answer: &[u8]| answer.ends_with(b"\n") && member(answer).is_some();
+        while !(closes_first && is_complete(&answer)) && stream.read_buf(&mut answer).await? > 0 {}
         Ok::<_, std::io::Error>(answer)
     };
     match timeout(ANSWER, talk).await {

@@ -123,6 +123,9 @@ pub fn health_settings(config: &Config) -> Vec<String> {
     }
     let ports = health.tcp.iter().filter_map(|address| address.rsplit(':').next());
     all.extend(ports.map(|port| format!("tcp = \"HOST:{port}\"")));
+    if !health.service_ports.is_empty() {
+        all.push(truncate(&format!("service_ports = {:?}", Vec::from_iter(&health.service_ports))));
+    }
     all.extend(health.checks.iter().map(|check| {
         format!(
             "checks.{} with {}",

@@ -23,13 +23,13 @@ pub fn problem(member: &proto::Member, who: &Names) -> Option<Problem> {
     let notice = read_notice(member).filter(|_| member.reachable)?;
     let consequence = if notice.outlook().is_leaving() {
         who.pick(
-            "its clients go to a member that stays longer",
-            "their clients go to a member that stays longer",
+            "so its clients go to a member that stays longer",
+            "so their clients go to a member that stays longer",
         )
     } else {
-        who.pick("it is the last choice", "they are the last choice")
+        "which moves no clients yet"
     };
-    let summary = format!("{who} {} a notice from AWS, so {consequence}", who.pick("has", "have"));
+    let summary = format!("{who} {} a notice from AWS, {consequence}", who.pick("has", "have"));
     Some(
         Problem::new(Kind::HostNotice, summary)
             .because(&notice.to_string())

@@ -70,6 +70,9 @@ pub struct Group {
     /// `None` means [`PEER_PORT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_port: Option<u16>,
+    /// `health.service_ports`, unless `settings` has that key.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub service_ports: Vec<u16>,
     /// Additional keys for every member's `vipd.toml`.
     #[serde(default, skip_serializing_if = "Document::is_empty")]
     pub settings: Document,
@@ -176,6 +179,9 @@ impl Group {
         }
         if let Some(path) = haproxy_socket {
             document.set("health.haproxy_socket", path);
+        }
+        if !self.service_ports.is_empty() && !host.is_some_and(|host| host.is_witness) {
+            document.set("health.service_ports", self.service_ports.clone());
         }
         if own.get("tls.insecure") != Some(&Value::Bool(true)) {
             for (key, file) in TLS_FILES {

@@ -10,7 +10,7 @@
 //!
 //! `docs/CONFIGURATION.md` has every key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -303,6 +303,8 @@ pub struct HealthConfig {
     pub http: Option<String>,
     /// The `HOST:PORT` addresses for TCP health checks. All of them must accept connections.
     pub tcp: Vec<String>,
+    /// The ports that the members probe on each other. If empty, vipd derives them from HAProxy's configuration.
+    pub service_ports: BTreeSet<u16>,
     pub interval: Duration,
     pub timeout: Duration,
     pub fall: u32,

@@ -109,6 +109,7 @@ pub(super) struct Health {
     pub haproxy_serving: Flag,
     pub http: Word,
     pub tcp: Option<Spanned<OneOrMany>>,
+    pub service_ports: Option<Spanned<Vec<Spanned<i64>>>>,
     pub interval_ms: Number,
     pub timeout_ms: Number,
     pub fall: Number,

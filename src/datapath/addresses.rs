@@ -9,7 +9,9 @@ use rtnetlink::Handle;
 use tokio::sync::watch;
 
 use super::{Interface, watcher};
+use crate::relay_datapath::sockets;
 use vipd_engine::decide::Permit;
+use vipd_engine::decide::timing::CLOSE_WAIT;
 use vipd_model::Vip;
 use vipd_net::request::{Lifetime, add, ask, find_interface, lifetimes, list, remove, set, valid_s};
 use vipd_net::{NetError, monitor};
@@ -68,8 +70,15 @@ impl Addresses {
     }
 
     /// Removes `vip` from `interface`, which may differ from the configured interface. Returns whether the address was
-    /// there.
-    pub async fn remove_from(interface: &str, vip: Vip) -> Result<bool, NetError> {
+    /// there. Its connections are reset first, unless the address `is_moving` to another interface.
+    pub async fn remove_from(interface: &str, vip: Vip, is_moving: bool) -> Result<bool, NetError> {
+        let is_there = ask(|handle| async move {
+            let index = find_interface(&handle, interface).await?;
+            Ok(!list(&handle, index, &[vip]).await?.is_empty())
+        });
+        if !is_moving && is_there.await.unwrap_or(false) {
+            close_connections(vip).await;
+        }
         ask(|handle| async move {
             let index = match find_interface(&handle, interface).await {
                 Err(NetError::NoInterface(_)) => return Ok(false),
@@ -197,9 +206,10 @@ impl Interface for Addresses {
         .await
     }
 
-    /// Removes the address regardless of its prefix length, even if the interface was renamed. Makes a single attempt,
-    /// with a one-second timeout.
+    /// Resets the address's connections, and then removes it regardless of its prefix length, even if the interface was
+    /// renamed. Makes a single attempt, with a one-second timeout.
     async fn remove(&self, vip: Vip) -> Result<(), NetError> {
+        close_connections(vip).await;
         ask(|handle| async move {
             let Some(index) = self.locate(&handle).await? else {
                 return Ok(());
@@ -214,4 +224,17 @@ impl Interface for Addresses {
         })
         .await
     }
+}
+
+/// Resets every connection of `vip`, whichever program has it. Without the address the kernel could send no reset, and a
+/// client that waits in silence would wait for hours. A failure does not stop the removal.
+async fn close_connections(vip: Vip) {
+    let close = tokio::task::spawn_blocking(move || sockets::list(&[vip]).and_then(sockets::close));
+    let why = match tokio::time::timeout(CLOSE_WAIT, close).await {
+        Ok(Ok(Ok(()))) => return,
+        Ok(Ok(Err(error))) => error.to_string(),
+        Ok(Err(error)) => error.to_string(),
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!(%vip, why, "not all connections were reset before the address was removed, so their clients may wait");
 }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!   driver --ProbePlan--> task --half a handshake--> the other members' kernels
-//!          <--ProbeView--      --lists sockets-----> this host's kernel
+//!          <--ProbeView--      --a connection------> the HAProxy of a member whose vipd is silent
+//!                              --lists sockets-----> this host's kernel
 //! ```
 
 use std::collections::BTreeMap;
@@ -10,18 +11,23 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 
-use vipd_engine::decide::timing::{PORT_PROBE_INTERVAL, PORT_PROBE_MISSES, PORT_PROBE_TIMEOUT};
-use vipd_engine::decide::{PortUse, Ports, ProbePlan, ProbeView};
+use vipd_engine::decide::timing::{
+    ANSWER_TIMEOUT, PORT_PROBE_INTERVAL, PORT_PROBE_MISSES, PORT_PROBE_TIMEOUT,
+};
+use vipd_engine::decide::{Ports, ProbePlan, ProbeView, Stalls};
 use vipd_model::{Name, PortSet, Time};
 use vipd_net::ports::{Clients, Prober};
+use vipd_net::service::Wanted;
 use vipd_runtime::clock;
 use vipd_runtime::{self as runtime, until};
 
-/// The probe interval for a port that has never answered. It is long because a firewall may log each attempt.
-const BLIND_INTERVAL: Duration = Duration::from_secs(10);
+/// The probe interval for an address that has never answered and is not expected to. It is far longer than the time over
+/// which a jail for port scans counts.
+const GIVEN_UP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// How often this member's own ports are listed. The interval is shorter at first, because HAProxy may still be
 /// starting.
@@ -64,11 +70,13 @@ impl Port {
     }
 
     /// When the next probe is due; `None` while one is in flight.
-    fn due(&self, is_urgent: bool) -> Option<Time> {
-        let pause = match (self.is_closed(), self.has_answered) {
-            (true, false) => BLIND_INTERVAL,
-            (false, _) if is_urgent || self.misses > 0 => PORT_PROBE_TIMEOUT,
-            _ => PORT_PROBE_INTERVAL,
+    fn due(&self, is_urgent: bool, is_expected: bool) -> Option<Time> {
+        let pause = if !self.has_answered && !is_expected {
+            GIVEN_UP_INTERVAL
+        } else if !self.is_closed() && (is_urgent || self.misses > 0) {
+            PORT_PROBE_TIMEOUT
+        } else {
+            PORT_PROBE_INTERVAL
         };
         (!self.is_in_flight).then(|| self.asked.map_or(Time::default(), |asked| asked + pause))
     }
@@ -77,7 +85,12 @@ impl Port {
 impl<P: Prober> Task<P> {
     /// Runs until the process exits.
     pub async fn run(self) {
-        tokio::join!(self.list_own_ports(), self.probe_others(), self.sample_while_suspected());
+        tokio::join!(
+            self.list_own_ports(),
+            self.probe_others(),
+            self.ask_haproxys(),
+            self.sample_while_suspected()
+        );
     }
 
     /// Lists this member's service ports periodically. The last list is kept while HAProxy is down, so that the other
@@ -85,12 +98,14 @@ impl<P: Prober> Task<P> {
     async fn list_own_ports(&self) {
         let (mut plans, mut pause) = (self.plan.clone(), FIRST_LIST_INTERVAL);
         let relevant = |plan: &ProbePlan| {
-            (plan.lists_ports, plan.private_ips.clone(), plan.is_healthy, plan.suspected_ports)
+            let (named, is_healthy) = (plan.named_ports, plan.is_healthy);
+            let wanted = Wanted { named, private_ips: plan.private_ips.clone(), is_healthy };
+            (plan.lists_ports, wanted, plan.suspected_ports)
         };
         loop {
             let listed = relevant(&plans.borrow_and_update());
-            if listed.0 {
-                let ports = self.prober.own_ports(listed.1.clone()).await;
+            if let (true, wanted, _) = listed.clone() {
+                let ports = self.prober.own_ports(wanted).await;
                 if !ports.is_empty() {
                     pause = LIST_INTERVAL;
                 } else if !self.view.borrow().own_ports.is_empty() {
@@ -108,7 +123,8 @@ impl<P: Prober> Task<P> {
         let mut ports: BTreeMap<(Name, SocketAddr), Port> = BTreeMap::new();
         let mut probes = FuturesUnordered::new();
         loop {
-            let (targets, now) = (plans.borrow_and_update().targets.clone(), clock::now());
+            let ProbePlan { targets, expected_ports, .. } = plans.borrow_and_update().clone();
+            let now = clock::now();
             let is_listed = |(name, address): &(Name, SocketAddr)| {
                 targets.get(name).is_some_and(|(all, _)| all.contains(address))
             };
@@ -116,25 +132,32 @@ impl<P: Prober> Task<P> {
                 is_listed(key)
                     || port.asked.is_some_and(|at| port.has_answered && now.since(at) < UNLISTED_MEMORY)
             });
+            let found = summary(ports.iter().filter(|(key, _)| is_listed(key)), expected_ports);
             let mut next = None;
             for (name, (addresses, is_urgent)) in &targets {
+                let open = found.get(name).map(|ports| ports.open).unwrap_or_default();
                 for address in addresses {
+                    // One answering address is enough. A firewall may admit the members for one IP version only.
+                    let is_expected =
+                        expected_ports.contains(address.port()) && !open.contains(address.port());
                     let port = ports.entry((name.clone(), *address)).or_default();
-                    if port.due(*is_urgent).is_some_and(|due| due <= now) {
+                    if port.due(*is_urgent, is_expected).is_some_and(|due| due <= now) {
                         (port.asked, port.is_in_flight) = (Some(now), true);
                         probes.push(self.probe(name.clone(), *address));
                     }
-                    next = next.into_iter().chain(port.due(*is_urgent)).min();
+                    next = next.into_iter().chain(port.due(*is_urgent, is_expected)).min();
                 }
             }
-            self.change_view(|view| view.ports = summary(ports.iter().filter(|(key, _)| is_listed(key))));
+            self.change_view(|view| view.ports = found);
+            let is_outdated =
+                |plan: &ProbePlan| plan.targets != targets || plan.expected_ports != expected_ports;
             tokio::select! {
                 biased;
                 Some((key, is_open)) = probes.next() => if let Some(port) = ports.get_mut(&key) {
                     port.misses = if is_open { 0 } else { port.misses.saturating_add(1) };
                     (port.has_answered, port.is_in_flight) = (port.has_answered || is_open, false);
                 },
-                () = until(&mut plans, next.map(|due| due.since(now)), |plan| plan.targets != targets) => {}
+                () = until(&mut plans, next.map(|due| due.since(now)), is_outdated) => {}
             }
         }
     }
@@ -146,12 +169,51 @@ impl<P: Prober> Task<P> {
         )
     }
 
+    /// Asks the HAProxy of each unattended member once a second, and again at once after its first stall.
+    async fn ask_haproxys(&self) {
+        let mut plans = self.plan.clone();
+        let mut stalls = Stalls::default();
+        loop {
+            let (unattended, began) = (plans.borrow_and_update().unattended.clone(), clock::now());
+            self.change_view(|view| view.haproxy_answers.retain(|name, _| unattended.contains(name)));
+            let answers = join_all(unattended.iter().map(|name| self.ask(name))).await;
+            let (mut judged, mut is_urgent) = (BTreeMap::new(), false);
+            for (name, answer) in unattended.iter().zip(answers) {
+                let verdict = stalls.judge(name, answer, clock::now());
+                is_urgent |= answer == Some(false) && verdict.is_none();
+                judged.extend(verdict.map(|verdict| (name.clone(), verdict)));
+            }
+            self.change_view(|view| view.haproxy_answers = judged);
+            if !is_urgent {
+                let pause = PORT_PROBE_INTERVAL.saturating_sub(clock::now().since(began));
+                let pause = (!unattended.is_empty()).then_some(pause);
+                until(&mut plans, pause, |plan| plan.unattended != unattended).await;
+            }
+        }
+    }
+
+    /// Returns whether the HAProxy of `name` answers on any of its open ports, or `None` if no port took a connection.
+    async fn ask(&self, name: &Name) -> Option<bool> {
+        let open = self.view.borrow().ports.get(name)?.open;
+        let (addresses, _) = self.plan.borrow().targets.get(name)?.clone();
+        let addresses = addresses.into_iter().filter(|address| open.contains(address.port()));
+        let mut answers: FuturesUnordered<_> =
+            addresses.map(|address| self.prober.is_answered(address, ANSWER_TIMEOUT)).collect();
+        let mut best = None;
+        while best != Some(true)
+            && let Some(answer) = answers.next().await
+        {
+            best = best.max(answer);
+        }
+        best
+    }
+
     /// Checks whether clients can still connect to the local ports that the other members cannot reach.
     async fn sample_while_suspected(&self) {
         let mut plans = self.plan.clone();
         loop {
             let suspected = plans.borrow_and_update().suspected_ports;
-            self.change_view(|view| view.used = None);
+            self.change_view(|view| view.handshakes = None);
             let sample = async {
                 if !suspected.is_empty() {
                     self.sample().await;
@@ -170,21 +232,18 @@ impl<P: Prober> Task<P> {
     /// port must still be completing handshakes.
     async fn sample(&self) {
         let (mut known, mut pause): (Option<Clients>, _) = (None, FIRST_SAMPLE_INTERVAL);
-        let (mut with_clients, mut handshakes) = (PortSet::default(), BTreeMap::new());
+        let mut handshakes = BTreeMap::new();
         loop {
             let (began, private_ips) = (clock::now(), self.plan.borrow().private_ips.clone());
             if let Some(mut found) = self.prober.clients(private_ips).await {
                 found.retain(|port, _| self.view.borrow().own_ports.iter().any(|own| own.port() == *port));
-                with_clients = with_clients.iter().chain(found.keys().copied()).collect();
                 if let Some(known) = &known {
                     let is_new = |port| {
                         known.get(port).zip(found.get(port)).is_none_or(|(old, all)| !all.is_subset(old))
                     };
                     handshakes.extend(found.keys().filter(|port| is_new(*port)).map(|port| (*port, began)));
                     handshakes.retain(|_, at| began.since(*at) < HANDSHAKE_MEMORY);
-                    let used =
-                        PortUse { with_clients, with_handshakes: handshakes.keys().copied().collect() };
-                    self.change_view(|view| view.used = Some(used));
+                    self.change_view(|view| view.handshakes = Some(handshakes.keys().copied().collect()));
                 }
                 known = Some(found);
             }
@@ -202,17 +261,33 @@ impl<P: Prober> Task<P> {
     }
 }
 
-/// Summarizes the probes by member. A port counts as closed if it has stopped answering at one of its addresses.
-fn summary<'a>(probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a Port)>) -> BTreeMap<Name, Ports> {
-    let mut members: BTreeMap<&Name, BTreeMap<u16, bool>> = BTreeMap::new();
-    for ((name, address), port) in probed.filter(|(_, port)| port.has_answered) {
-        *members.entry(name).or_default().entry(address.port()).or_default() |= port.is_closed();
+/// Summarizes the probes by member. A port counts as closed if it has stopped answering at one of its addresses, and as
+/// unanswered if it is `expected` and has never answered at any.
+fn summary<'a>(
+    probed: impl Iterator<Item = (&'a (Name, SocketAddr), &'a Port)>,
+    expected: PortSet,
+) -> BTreeMap<Name, Ports> {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    enum State {
+        Unanswered,
+        Open,
+        Closed,
     }
-    let ports = |all: &BTreeMap<u16, bool>| {
-        let those = |wanted| {
-            all.iter().filter(|(_, is_closed)| **is_closed == wanted).map(|(port, _)| *port).collect()
+    let mut members: BTreeMap<&Name, BTreeMap<u16, State>> = BTreeMap::new();
+    for ((name, address), port) in probed {
+        let state = match (port.has_answered, port.is_closed()) {
+            (true, false) => State::Open,
+            (true, true) => State::Closed,
+            (false, true) if expected.contains(address.port()) => State::Unanswered,
+            (false, _) => continue,
         };
-        Ports { open: those(false), closed: those(true) }
+        let known = members.entry(name).or_default().entry(address.port()).or_insert(state);
+        *known = state.max(*known);
+    }
+    let ports = |all: &BTreeMap<u16, State>| {
+        let those =
+            |wanted| all.iter().filter(|(_, state)| **state == wanted).map(|(port, _)| *port).collect();
+        Ports { open: those(State::Open), closed: those(State::Closed), unanswered: those(State::Unanswered) }
     };
     members.into_iter().map(|(name, all)| (name.clone(), ports(&all))).collect()
 }

@@ -9,6 +9,7 @@
 
 mod config;
 mod launch;
+mod purpose;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,6 +22,7 @@ use super::finding::{Finding, Level};
 use super::host::{Root, binds_foreign_addresses, family};
 use vipd_api::proto;
 use vipd_model::Vip;
+use vipd_net::service;
 use vipd_net::survey::{Listener, Network};
 
 const CHECK: &str = "haproxy-bind";
@@ -47,17 +49,20 @@ pub fn service_ports(root: &Root, network: &Network, vips: &[Vip]) -> Vec<proto:
 
 /// Returns the ports in HAProxy's `bind` lines, or `None` if they cannot all be determined from the configuration.
 pub fn ports(root: &Root) -> Option<Vec<RangeInclusive<u16>>> {
-    bound_ports(root).collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
+    let ports = config::binds(root).into_iter().filter(is_public).map(|bind| bind.ports);
+    ports.collect::<Option<Vec<_>>>().filter(|ports| !ports.is_empty())
 }
 
-/// Like `ports`, but skips the `bind` lines whose ports are unknown.
-pub fn known_ports(root: &Root) -> Vec<RangeInclusive<u16>> {
-    bound_ports(root).flatten().collect()
+/// Returns the `bind` lines that may be meant for clients, without those whose ports are unknown.
+pub fn client_binds(root: &Root) -> Vec<service::Bind> {
+    let known = |bind: Bind| {
+        Some(service::Bind { ip: bind.ip.filter(|ip| !ip.is_unspecified()), ports: bind.ports? })
+    };
+    config::service_binds(root).into_iter().filter(is_public).filter_map(known).collect()
 }
 
-fn bound_ports(root: &Root) -> impl Iterator<Item = Option<RangeInclusive<u16>>> {
-    let binds = config::binds(root).into_iter().filter(|bind| !bind.ip.is_some_and(|ip| ip.is_loopback()));
-    binds.map(|bind| bind.ports)
+fn is_public(bind: &Bind) -> bool {
+    !bind.ip.is_some_and(|ip| ip.is_loopback())
 }
 
 /// Warns that the list of sockets could not be read from the kernel.

@@ -11,7 +11,9 @@ use super::finding::{Finding, Level};
 use super::haproxy;
 use super::host::Root;
 use vipd_api::proto;
-use vipd_model::Vip;
+use vipd_config::Config;
+use vipd_model::{PORTS_MAX, Vip};
+use vipd_net::service::Service;
 use vipd_net::survey::Network;
 
 const CHECK: &str = "service-ports";
@@ -30,7 +32,21 @@ pub fn list(root: &Root, network: &Network, vips: &[Vip]) -> proto::ServicePorts
         ports,
         omitted,
         addresses: addresses.into_iter().flatten().map(IpAddr::to_string).collect(),
+        ..proto::ServicePorts::default()
     }
+}
+
+/// Like [`list`], and adds the ports that the other members should probe.
+pub fn describe(root: &Root, network: &Network, config: &Config) -> proto::ServicePorts {
+    let (vips, named) = (&config.vip.addresses, &config.health.service_ports);
+    let ports = if named.is_empty() {
+        let has_elastic_ips = !config.vip.elastic_ips.is_empty();
+        Service { vips, has_elastic_ips, binds: &haproxy::client_binds(root) }.derived_ports()
+    } else {
+        named.clone()
+    };
+    let to_probe = ports.into_iter().take(LISTED_MAX).map(u32::from).collect();
+    proto::ServicePorts { to_probe, derived: named.is_empty(), ..list(root, network, vips) }
 }
 
 /// Returns the findings about the service ports of `member`. `examined` holds the results that each member has
@@ -43,11 +59,12 @@ pub fn judge(
     let Some(own) = examined.get(&member.name).filter(|_| !member.witness) else { return vec![] };
     let Some(listed) = &own.service_ports else { return vec![too_old(&member.version)] };
     // A member that listens on no port is already reported by the check `haproxy-bind`.
-    if listed.ports.is_empty() {
+    if listed.ports.is_empty() && member.service_ports.is_empty() {
         return vec![];
     }
     let mut by_verdict: BTreeMap<Verdict, Evidence<'_>> = BTreeMap::new();
-    for address in member.service_ports.iter().filter_map(|text| text.parse::<SocketAddr>().ok()) {
+    let offered = || member.service_ports.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
+    for address in offered() {
         let (verdict, by) = verdict(&member.name, address.port(), status);
         let evidence = by_verdict.entry(verdict).or_default();
         evidence.addresses.insert(address.to_string());
@@ -58,13 +75,48 @@ pub fn judge(
     let mut all = Vec::from_iter(owners_ports.and_then(|(owner, served)| missing(listed, owner, served)));
     if by_verdict.is_empty() {
         all.push(not_probed(listed));
+    } else {
+        all.extend(partly_probed(listed, &offered().map(|address| address.port().into()).collect()));
     }
     // Omit the `ok` for the open ports if there is any other finding.
     if by_verdict.len() > 1 || !all.is_empty() {
         by_verdict.remove(&Verdict::Open);
     }
     all.extend(by_verdict.iter().map(|(verdict, evidence)| finding(*verdict, evidence)));
+    if let Some(last) = all.last_mut() {
+        last.finding += &origin(listed);
+    }
     all
+}
+
+/// Names the service ports and their source. Empty if the member does not list them.
+fn origin(listed: &proto::ServicePorts) -> String {
+    let ports = numbers(listed.to_probe.iter());
+    match (listed.to_probe.is_empty(), listed.derived) {
+        (true, _) => String::new(),
+        (false, true) => format!(" (service ports: {ports}, derived from haproxy.cfg)"),
+        (false, false) => format!(" (service ports: {ports}, from health.service_ports)"),
+    }
+}
+
+fn numbers<'a>(ports: impl Iterator<Item = &'a u32>) -> String {
+    ports.map(u32::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Reports the service ports that are not among the `offered` ones.
+fn partly_probed(listed: &proto::ServicePorts, offered: &BTreeSet<u32>) -> Option<Finding> {
+    let ports = numbers(listed.to_probe.iter().filter(|port| !offered.contains(port)));
+    (!ports.is_empty()).then(|| {
+        Finding::new(
+            Level::Warn,
+            CHECK,
+            format!("port {ports} cannot be probed"),
+            "vipd cannot notice that a host firewall or a security group closes such a port",
+            format!(
+                "bind *:PORT, or this member's own address too; name at most {PORTS_MAX} ports in health.service_ports"
+            ),
+        )
+    })
 }
 
 /// What the probes show about one port.
@@ -113,7 +165,10 @@ fn finding(verdict: Verdict, evidence: &Evidence<'_>) -> Finding {
         Verdict::ClosedEverywhere => (
             "no member accepts such a connection at its own address. A host firewall or a security group may admit \
              only clients, only the VIP, or nobody, so vipd cannot notice that this member shuts its clients out",
-            format!("admit the members to the port in {filters}"),
+            format!(
+                "admit the members to the port in {filters}. Unless health.service_ports names it, vipd tries it \
+                 only once an hour"
+            ),
         ),
     };
     Finding::new(Level::Warn, CHECK, format!("no other member can connect to {addresses}"), why, remedy)
@@ -125,7 +180,7 @@ fn not_probed(listed: &proto::ServicePorts) -> Finding {
     } else {
         (
             "this member offers no port to the probes",
-            "it needs a haproxy.cfg that vipd can read, and a policy.on_unreachable other than \"off\"",
+            "set health.service_ports, and a policy.on_unreachable other than \"off\"",
         )
     };
     let why = "vipd cannot notice that a host firewall or a security group shuts this member's clients out";

@@ -442,7 +442,7 @@ impl Examiner for Doctor {
             let (root, config) = (self.root.clone(), self.config());
             // Ignore an error here, because this member's examination already reports it.
             let network = network(&config).await.unwrap_or_default();
-            let list = move || service_ports::list(&root, &network, &config.vip.addresses);
+            let list = move || service_ports::describe(&root, &network, &config);
             tokio::task::spawn_blocking(list).await.unwrap_or_default()
         })
     }

@@ -1,15 +1,17 @@
-//! The TCP check. Each probe opens a connection and closes it without sending data.
+//! The TCP check. Each probe is half a handshake, so HAProxy sees no connection, and opens none to a server that might
+//! count it as an error.
 //!
 //! This check proves only that a port is open, because the kernel accepts connections even for a frozen process.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use tokio::net::TcpStream;
+use tokio::net::lookup_host;
 use tokio::time::{sleep, timeout};
 
 use super::AGAIN_AFTER;
 use super::judge::Probe;
+use vipd_net::ports::half_handshake;
 
 pub(super) struct TcpCheck {
     /// `HOST:PORT`
@@ -28,7 +30,7 @@ impl TcpCheck {
     pub(super) async fn probe(&self) -> Probe {
         let reason = |what: String| format!("tcp check {}: {what}", self.address);
         match timeout(self.timeout, self.connect()).await {
-            Ok(Ok(_closed_at_once)) => Probe::Passed,
+            Ok(Ok(())) => Probe::Passed,
             Ok(Err(error)) if self.proves_death(&error) => {
                 Probe::Refused(reason(format!("connecting failed: {error}")))
             }
@@ -40,17 +42,47 @@ impl TcpCheck {
     }
 
     /// Retries at once if the connection is refused, because a reload of HAProxy may close the port for a moment.
-    async fn connect(&self) -> io::Result<TcpStream> {
+    async fn connect(&self) -> io::Result<()> {
         for pause in AGAIN_AFTER {
-            match TcpStream::connect(&self.address).await {
+            match self.knock().await {
                 Err(error) if self.proves_death(&error) => sleep(pause).await,
                 connected => return connected,
             }
         }
-        TcpStream::connect(&self.address).await
+        self.knock().await
+    }
+
+    /// Tries each address of the host in turn, and returns the last error if none accepts.
+    async fn knock(&self) -> io::Result<()> {
+        let mut outcome = Err(io::Error::new(ErrorKind::NotFound, "the name has no address"));
+        for address in lookup_host(&self.address).await? {
+            outcome = half_handshake(address).await;
+            if outcome.is_ok() {
+                break;
+            }
+        }
+        outcome
     }
 
     fn proves_death(&self, error: &io::Error) -> bool {
         error.kind() == ErrorKind::ConnectionRefused && !self.counts_each
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_listening_program_sees_no_connection() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let check = TcpCheck::new(&format!("localhost:{}", address.port()), Duration::from_secs(5), false);
+        assert!(matches!(check.probe().await, Probe::Passed));
+        // A connection of the check would be ahead of this one in the queue.
+        let client = std::net::TcpStream::connect(address).unwrap();
+        assert_eq!(listener.accept().unwrap().1, client.local_addr().unwrap());
+        drop(listener);
+        assert!(matches!(check.probe().await, Probe::Refused(_)));
     }
 }

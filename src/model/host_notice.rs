@@ -37,10 +37,9 @@ impl NoticeKind {
 /// move only to a member with a strictly better outlook. This prevents flapping.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum NoticeUrgency {
+    /// There is no notice, or only a distant one.
     #[default]
     Stays,
-    /// The member keeps its current clients, but is the last choice as the target of a move.
-    Warned,
     /// A scheduled event is about to begin.
     Due,
     /// The host will go down within a few minutes.
@@ -72,7 +71,7 @@ impl HostNotice {
     pub fn outlook(self) -> NoticeUrgency {
         match self.kind {
             NoticeKind::ScheduledEvent if self.is_near => NoticeUrgency::Due,
-            NoticeKind::RebalanceRecommendation | NoticeKind::ScheduledEvent => NoticeUrgency::Warned,
+            NoticeKind::RebalanceRecommendation | NoticeKind::ScheduledEvent => NoticeUrgency::Stays,
             NoticeKind::SpotInterruption | NoticeKind::Termination => NoticeUrgency::Imminent,
         }
     }

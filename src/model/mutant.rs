@@ -188,12 +188,14 @@ pub enum Mutant {
     CancelMove,
     /// Every read that contradicts an accepted association is taken for lag.
     LateAssociation,
-    /// A single observer can declare a member unreachable, and so can observers that reach nobody.
+    /// A single observer can declare a member unreachable, also if the port is reached nowhere.
     SoundObservers,
     /// A member is unreachable although clients complete their handshakes.
     HandshakeVeto,
-    /// Clients are moved again although the fault came with them from their previous member.
+    /// A member that becomes unreachable again and again gives up its clients as fast as the first time.
     FollowingFault,
+    /// A kernel that accepts connections keeps the Elastic IPs, even if its HAProxy does not answer.
+    AskHaproxy,
 }
 
 impl Mutant {
@@ -290,6 +292,7 @@ impl Mutant {
         Mutant::SoundObservers,
         Mutant::HandshakeVeto,
         Mutant::FollowingFault,
+        Mutant::AskHaproxy,
     ];
 }
 

@@ -9,6 +9,7 @@ pub mod loops;
 pub mod monitor;
 pub mod ports;
 pub mod request;
+pub mod service;
 pub mod sock_diag;
 pub mod survey;
 

@@ -1,15 +1,17 @@
-//! Probes TCP ports without the listening programs noticing, and lists this host's own service ports.
+//! Probes the TCP ports of other hosts, and lists the clients of this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use netlink_packet_sock_diag::inet::{SocketId, StateFlags};
 use rustix::net::sockopt;
-use tokio::net::TcpSocket;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::{Instant, timeout_at};
 
+use super::service::{Bind, Service, Wanted};
 use super::{sock_diag, survey};
 use vipd_model::{PORTS_MAX, Vip};
 
@@ -21,12 +23,19 @@ const EC2_SERVICES: [u16; 2] = [0xfd00, 0xec2];
 
 /// The interface to the kernel. [`KernelProber`] implements it.
 pub trait Prober: Send + Sync + 'static {
-    /// Returns the socket addresses at which other members can probe this member. Empty if no service port is open on
-    /// any of the host's own addresses (a VIP does not count).
-    fn own_ports(&self, private_ips: Vec<IpAddr>) -> impl Future<Output = Vec<SocketAddr>> + Send;
+    /// Returns the socket addresses at which other members can probe this member. A VIP does not count.
+    fn own_ports(&self, wanted: Wanted) -> impl Future<Output = Vec<SocketAddr>> + Send;
 
     /// Returns true if the port accepts a SYN. The caller must apply a timeout.
     fn is_open(&self, address: SocketAddr) -> impl Future<Output = bool> + Send;
+
+    /// Connects, closes the own direction, and waits for the listening program to send or close. Only a running process
+    /// does that. Returns whether it did so within `patience`, or `None` if there was no connection.
+    fn is_answered(
+        &self,
+        address: SocketAddr,
+        patience: Duration,
+    ) -> impl Future<Output = Option<bool>> + Send;
 
     /// Returns the clients that are connected to the VIPs or to `private_ips`, or `None` if the sockets cannot be
     /// listed.
@@ -39,45 +48,27 @@ pub type Clients = BTreeMap<u16, BTreeSet<SocketAddr>>;
 
 pub struct KernelProber {
     pub vips: Vec<Vip>,
+    pub has_elastic_ips: bool,
     /// The address of this member's peer port.
     pub peer: SocketAddr,
-    /// Reads the ports in HAProxy's `bind` lines. `None` on a witness, which is probed on its peer port instead. By
-    /// reaching the witness, a member proves that its own outgoing connections work.
-    pub haproxy_ports: Option<fn() -> Vec<RangeInclusive<u16>>>,
+    /// Reads HAProxy's `bind` lines for clients.
+    pub binds: fn() -> Vec<Bind>,
 }
 
 impl Prober for KernelProber {
-    async fn own_ports(&self, private_ips: Vec<IpAddr>) -> Vec<SocketAddr> {
-        let configured = match self.haproxy_ports {
-            Some(read) => tokio::task::spawn_blocking(read).await.unwrap_or_default(),
-            None => vec![self.peer.port()..=self.peer.port()],
-        };
+    async fn own_ports(&self, wanted: Wanted) -> Vec<SocketAddr> {
+        let binds = tokio::task::spawn_blocking(self.binds).await.unwrap_or_default();
         let Ok(network) = survey::network().await else { return Vec::new() };
-        let mut served: Vec<IpAddr> =
-            self.vips.iter().map(|vip| vip.ip()).chain(private_ips.clone()).collect();
-        if self.haproxy_ports.is_none() {
-            served = vec![self.peer.ip()];
-        }
-        // Prefer the addresses in `private_ips`, because traffic for an Elastic IP arrives at these secondary
-        // addresses.
-        let addresses =
-            private_ips.into_iter().chain([self.peer.ip()]).chain(network.addresses.iter().copied());
-        let own: Vec<IpAddr> =
-            addresses.filter(|ip| is_of_a_host(ip) && self.vips.iter().all(|vip| vip.ip() != *ip)).collect();
-        let versions: BTreeSet<bool> = served.iter().map(IpAddr::is_ipv6).collect();
-        let listening = |port: u16| {
-            let listeners = || network.listeners.iter().filter(|socket| socket.address.port() == port);
-            let is_covered = |ip: &&IpAddr| listeners().any(|socket| socket.covers(**ip));
-            let first = |is_ipv6: &bool| own.iter().filter(is_covered).find(|ip| ip.is_ipv6() == *is_ipv6);
-            versions.iter().filter_map(first).map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>()
-        };
-        let ports: BTreeSet<u16> = configured.iter().map(|range| *range.start()).collect();
-        let found = ports.into_iter().map(listening).filter(|addresses| !addresses.is_empty());
-        found.take(PORTS_MAX).flatten().collect()
+        let service = Service { vips: &self.vips, has_elastic_ips: self.has_elastic_ips, binds: &binds };
+        service.addresses(&wanted, self.peer.ip(), &network)
     }
 
     async fn is_open(&self, address: SocketAddr) -> bool {
         is_of_a_host(&address.ip()) && half_handshake(address).await.is_ok()
+    }
+
+    async fn is_answered(&self, address: SocketAddr, patience: Duration) -> Option<bool> {
+        if is_of_a_host(&address.ip()) { ask(address, patience).await } else { None }
     }
 
     async fn clients(&self, mut served: Vec<IpAddr>) -> Option<Clients> {
@@ -88,11 +79,19 @@ impl Prober for KernelProber {
 
 /// Probes `address` with half a TCP handshake: sends a SYN, and answers the SYN-ACK with a reset instead of an ACK.
 /// HAProxy never sees the connection, so it creates no session, logs nothing and contacts no backend.
-async fn half_handshake(address: SocketAddr) -> io::Result<()> {
+pub async fn half_handshake(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     sockopt::set_tcp_quickack(&socket, false)?;
     sockopt::set_socket_linger(&socket, Some(Duration::ZERO))?;
     socket.connect(address).await.map(drop)
+}
+
+async fn ask(address: SocketAddr, patience: Duration) -> Option<bool> {
+    let deadline = Instant::now() + patience;
+    let mut stream = timeout_at(deadline, TcpStream::connect(address)).await.ok()?.ok()?;
+    stream.shutdown().await.ok()?;
+    // A reset is an answer too. If HAProxy has died, the other probes find its port closed.
+    Some(timeout_at(deadline, stream.read(&mut [0])).await.is_ok())
 }
 
 fn clients(served: &[IpAddr]) -> io::Result<Clients> {
@@ -111,7 +110,7 @@ fn clients(served: &[IpAddr]) -> io::Result<Clients> {
 }
 
 /// Returns true if `ip` is an ordinary unicast address that could belong to another host in a VPC.
-fn is_of_a_host(ip: &IpAddr) -> bool {
+pub(super) fn is_of_a_host(ip: &IpAddr) -> bool {
     let is_special = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
         IpAddr::V6(ip) => {
@@ -141,5 +140,25 @@ mod tests {
         ];
         assert!(special.iter().all(|ip| !is_of_a_host(&ip.parse().unwrap())));
         assert!(["10.0.2.10", "2001:db8::10"].iter().all(|ip| is_of_a_host(&ip.parse().unwrap())));
+    }
+
+    #[tokio::test]
+    async fn only_a_running_program_answers() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        assert_eq!(
+            ask(address, Duration::from_millis(300)).await,
+            Some(false),
+            "only the kernel has accepted"
+        );
+        let accept = async {
+            // The first connection is that of the unanswered probe.
+            for _ in 0..2 {
+                drop(listener.accept().await.unwrap());
+            }
+        };
+        assert_eq!(tokio::join!(ask(address, Duration::from_secs(10)), accept).0, Some(true));
+        drop(listener);
+        assert_eq!(ask(address, Duration::from_secs(10)).await, None);
     }
 }

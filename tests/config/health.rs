@@ -1,4 +1,4 @@
-//! `health.tcp`, `health.haproxy_serving` and `[health.checks.NAME]`.
+//! `health.tcp`, `health.service_ports`, `health.haproxy_serving` and `[health.checks.NAME]`.
 
 use std::time::Duration;
 
@@ -14,6 +14,13 @@ fn health(table: &str) -> HealthConfig {
 fn tcp_takes_one_address_or_several() {
     assert_eq!(health("[health]\ntcp = \"127.0.0.1:443\"").tcp, ["127.0.0.1:443"]);
     assert_eq!(health("[health]\ntcp = [\"[::1]:80\", \"localhost:25\"]").tcp, ["[::1]:80", "localhost:25"]);
+}
+
+#[test]
+fn service_ports_are_a_set_and_no_check() {
+    let named = health("[health]\nservice_ports = [443, 80, 443]");
+    assert!(named.service_ports == [80, 443].into() && !named.has_check(), "{named:?}");
+    assert!(health("").service_ports.is_empty());
 }
 
 #[test]
@@ -58,6 +65,9 @@ fn a_wrong_check_is_refused_at_its_place() {
     for (table, marked, words) in [
         ("[health]\ntcp = \"443\"", "\"443", "127.0.0.1:443"),
         ("[health]\ntcp = 443", "443", "HOST:PORT"),
+        ("[health]\nservice_ports = []", "[]", "health.service_ports is empty"),
+        ("[health]\nservice_ports = [80, 65536]", "65536", "outside 1 to 65535"),
+        ("[health]\nservice_ports = [\"http\"]", "\"http", "number"),
         ("[health]\ntcp = []", "[]", "health.tcp is empty"),
         ("[health]\ntcp = [\"127.0.0.1:80\", \"0.0.0.0:81\"]", "\"0.0.0.0", "use 127.0.0.1"),
         ("[health]\ntcp = [\"localhost:80\", \"LOCALHOST:80\"]", "\"LOCAL", "twice"),

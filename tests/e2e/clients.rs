@@ -33,6 +33,7 @@ const SLOWEST: Duration = Duration::from_secs(2);
 pub trait Expect {
     fn assert_none_broke(&self, what: &str);
     fn assert_all_were_told(&self, what: &str);
+    fn assert_those_that_send_were_told(&self, what: &str);
 }
 
 impl Expect for Seen {
@@ -47,6 +48,12 @@ impl Expect for Seen {
 
     /// The member that had the connections is gone: each client gets a reset or an end, and none waits.
     fn assert_all_were_told(&self, what: &str) {
+        self.assert_those_that_send_were_told(what);
+        assert_eq!(self.untold, 0, "{what}: {self:?}");
+    }
+
+    /// Nobody could send a reset unasked, so each client gets one in answer to its next packet.
+    fn assert_those_that_send_were_told(&self, what: &str) {
         assert!(self.broken.values().sum::<usize>() == self.opened && self.hung == 0, "{what}: {self:?}");
     }
 }

@@ -88,6 +88,7 @@ mod restart;
 mod restored;
 mod rolling;
 mod secrets;
+mod sick_host;
 mod status_screen;
 mod switchover;
 mod tls;

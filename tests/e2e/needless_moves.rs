@@ -9,8 +9,8 @@ use crate::probes::contacts;
 use crate::relay::end_later;
 use crate::status::others;
 
-/// The wait after one failed failback: twice the default of `policy.min_hold_s`.
-const FAILBACK_BACKOFF: Duration = Duration::from_secs(20);
+/// The default of `policy.min_hold_s`. The wait after one failed failback is twice as long.
+const MIN_HOLD: Duration = Duration::from_secs(10);
 
 fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
     let options =
@@ -40,14 +40,14 @@ fn restarts_keep_the_elastic_ips(name: &str, routing: &str) {
         });
     };
     restart(&owner, "kill");
-    leadership_returns(BOUND);
+    leadership_returns(MIN_HOLD + BOUND);
     // A crash so soon after the return counts as a failed failback, so the next return waits.
     restart(&owner, "kill");
-    leadership_returns(FAILBACK_BACKOFF + BOUND);
+    leadership_returns(2 * MIN_HOLD + BOUND);
     for member in MEMBERS {
         restart(member, "stop");
     }
-    leadership_returns(BOUND);
+    leadership_returns(2 * MIN_HOLD + BOUND);
     for clients in held {
         clients.end().unwrap().assert_none_broke("restarts of every vipd");
     }
@@ -65,39 +65,13 @@ fn restarts_of_vipd_move_no_elastic_ip_with_zonal_routing() {
     restarts_keep_the_elastic_ips("keepzonal", "zonal");
 }
 
+/// The Elastic IP's server restarts vipd with the overlay clients' port closed.
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
 fn the_leadership_does_not_return_to_a_closed_port() {
-    leadership_avoids_a_closed_port("backclosed", |_, _| {});
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn an_owner_with_a_closed_unused_port_keeps_its_clients() {
-    leadership_avoids_a_closed_port("bothclosed", |lab, owner| {
-        lab.drop_arriving(owner, "tcp dport 8082");
-        lab.says(owner, "the owner has judged its port", |s| s.has("probes-fail", owner));
-    });
-}
-
-/// The Elastic IP's server restarts vipd with the overlay clients' port closed. `afflict_owner` runs while it is away.
-fn leadership_avoids_a_closed_port(name: &str, afflict_owner: fn(&Lab, &str)) {
-    let lab = Lab::up_with(name, &[&["--elastic-ips", "1", "--no-vipd"], &PATIENT_CHECK[..]].concat());
-    for member in MEMBERS {
-        let path = lab.dir.join(member).join("haproxy.cfg");
-        let config = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(path, config.replace("frontend vip\n", "frontend vip\n    bind :8081,:8082\n"))
-            .unwrap();
-        lab.ok(&["kill", member, "--only", "haproxy"]);
-        lab.ok(&["start", member, "--only", "haproxy"]);
-        lab.ok(&["start", member, "--only", "vipd"]);
-    }
+    let lab = Lab::up_with("backclosed", &[&["--elastic-ips", "1"], &PATIENT_CHECK[..]].concat());
     let first = lab.says("az-a", "steady", |s| s.state == "steady").owner.unwrap();
     lab.all_probes_answer();
-    // The Elastic IP's clients use only the port that stays open, so they need no move.
-    let target = format!("{}:8081", PUBLIC[0]);
-    until("the Elastic IP has arrived", BOUND, || lab.get("internet", &target, "/"));
-    let public = lab.clients_from("internet", &target, 5);
 
     lab.ok(&["stop", &first, "--only", "vipd"]);
     lab.drop_arriving(&first, "tcp dport 8080");
@@ -110,19 +84,14 @@ fn leadership_avoids_a_closed_port(name: &str, afflict_owner: fn(&Lab, &str)) {
         })
     });
     let private = lab.clients_from("client", &overlay, 5);
-    afflict_owner(&lab, second.trim());
     lab.ok(&["start", &first, "--only", "vipd"]);
     until("the restarted member has judged its port", BOUND, || {
         assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
         let status = lab.status(&first)?;
-        holds(status.has("probes-fail", &first), || format!("{status:?}"))
+        holds(status.has("port-closed", &first), || format!("{status:?}"))
     });
     assert_eq!(lab.get("client", &overlay, "/").unwrap().1, second);
     private.end().unwrap().assert_none_broke("the VIP stays");
-
-    lab.inside(&first, &["nft", "delete table inet host"]);
-    lab.client_reaches(&first);
-    public.end().unwrap().assert_none_broke("another port is closed");
 }
 
 /// Makes `host` drop every packet from the zone of `member`, whether that member or a client has sent it.

@@ -42,6 +42,24 @@ impl Lab {
         });
     }
 
+    /// Starts a lab that has not started vipd, with `lines` at the end of each `haproxy.cfg`. `before` runs for each member.
+    pub fn start_with_frontends(&self, lines: &str, before: impl Fn(&str)) {
+        for member in MEMBERS {
+            let path = self.dir.join(member).join("haproxy.cfg");
+            std::fs::write(&path, std::fs::read_to_string(&path).unwrap() + lines).unwrap();
+            self.ok(&["kill", member, "--only", "haproxy"]);
+            self.ok(&["start", member, "--only", "haproxy"]);
+            before(member);
+        }
+        MEMBERS.iter().for_each(|member| drop(self.ok(&["start", member, "--only", "vipd"])));
+    }
+
+    /// How many packets the rule of [`drop_arriving`](Self::drop_arriving) has dropped.
+    fn dropped_by(&self, member: &str) -> u64 {
+        let rules = self.inside(member, &["nft", "list table inet host"]);
+        rules.split_once("counter packets ").unwrap().1.split(' ').next().unwrap().parse().unwrap()
+    }
+
     /// How many sessions the frontend for clients has had.
     fn sessions(&self, member: &str) -> u64 {
         let mut socket = UnixStream::connect(self.dir.join(member).join("haproxy.sock")).unwrap();
@@ -71,14 +89,15 @@ fn a_member_whose_firewall_closes_the_port_loses_its_clients() {
     let second = moved.owner.unwrap();
     load.end(&lab, &second).print_outage("a closed service port", &second);
     lab.says(&second, "the cause", |s| s.has("port-closed", &first));
+    lab.gauge_is(&first, "vipd_service_port_closed", Some("1"));
 
+    // The same mistake on the next host is no reason to stay.
     lab.inside(&first, &["nft", "delete table inet host"]);
     lab.says(&second, "the member is back", |s| s.state == "steady");
     lab.drop_arriving(&second, "tcp dport 8080");
-    lab.closed_port_verdict_is(&second, "follows-clients");
-    let status = lab.status(&second).unwrap();
-    assert_eq!((status.owner.as_ref(), status.clients.as_str()), (Some(&second), "not-served"));
-    lab.gauge_is(&second, "vipd_service_port_closed", Some("1"));
+    let moved =
+        lab.says(&first, "the next handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != second));
+    lab.client_reaches(&moved.owner.unwrap());
 }
 
 #[test]
@@ -141,4 +160,41 @@ fn members_with_closed_ports_get_no_clients_by_a_notice_or_by_advice() {
     lab.ok(&["kill", &owner, "--only", "haproxy"]);
     let status = lab.says(&owner, "nobody serves", |s| s.clients == "not-served");
     assert!(status.problems.iter().all(|problem| !problem.contains("could serve")), "{status:?}");
+}
+
+/// A second service, and a page for statistics.
+const FRONTENDS: &str = "frontend second\n bind *:8443\n http-request return status 200\n\
+                         listen stats\n bind *:9101\n stats enable\n";
+
+#[test]
+fn only_the_named_ports_are_probed_and_each_of_them_counts() {
+    let options = [&["--no-vipd", "--set", "health.service_ports=[8080,8443]"], &PATIENT_CHECK[..]].concat();
+    let lab = Lab::up_with("namedports", &options);
+    let other = "frontend other\n bind *:8444\n http-request return status 200\n";
+    lab.start_with_frontends(&format!("{FRONTENDS}{other}"), |member| {
+        lab.drop_arriving(member, "tcp dport { 8444, 9101 }");
+    });
+    let first = lab.relay_is_ready();
+    lab.all_probes_answer();
+    assert_eq!(MEMBERS.map(|member| lab.dropped_by(member)), [0; 3]);
+    // Only the first port has clients, so nothing shows that the second one matters.
+    let load = lab.load(&first);
+    lab.drop_arriving(&first, "tcp dport 8443");
+    let moved =
+        lab.says(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
+    let second = moved.owner.unwrap();
+    load.end(&lab, &second).assert_none_failed("the second port is closed", &second);
+    until("the second port is served", BOUND, || lab.get("client", &format!("{VIP}:8443"), "/"));
+}
+
+#[test]
+#[ignore = "release: it watches for a while that nothing happens"]
+fn a_derived_port_that_never_answers_is_tried_once_and_statistics_never() {
+    let lab = Lab::up_with("derived", &[&["--no-vipd"], &PATIENT_CHECK[..]].concat());
+    lab.start_with_frontends(FRONTENDS, |member| lab.drop_arriving(member, "tcp dport { 8443, 9101 }"));
+    let owner = lab.relay_is_ready();
+    lab.all_probes_answer();
+    std::thread::sleep(12 * PORT_PROBE_INTERVAL);
+    assert_eq!(MEMBERS.map(|member| lab.dropped_by(member)), [2; 3], "one packet of each other member");
+    assert_eq!(lab.status(&owner).unwrap().state, "steady");
 }

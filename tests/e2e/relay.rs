@@ -249,7 +249,7 @@ fn a_former_owner_that_dies_leaves_nobody_waiting() {
     lab.still_serves(&first, to, CLIENTS);
     lab.ok(&["cut", to, "--from", "all"]);
     std::thread::sleep(Duration::from_secs(12));
-    clients.end().unwrap().assert_all_were_told("the zone is cut off");
+    clients.end().unwrap().assert_those_that_send_were_told("the zone is cut off");
     lab.ok(&["heal", "all"]);
 }
 
@@ -307,7 +307,7 @@ fn a_closed_udp_port_is_named_and_leaves_nobody_waiting() {
         lab.inside(&first, &["nft", rule]);
     }
     std::thread::sleep(TOLD_WITHIN);
-    clients.end().unwrap().assert_all_were_told("UDP is closed after the move");
+    clients.end().unwrap().assert_those_that_send_were_told("UDP is closed after the move");
     lab.address_goes(&first);
 
     let why = format!(
@@ -339,7 +339,7 @@ fn connections_are_reset_when_the_address_of_a_stopped_former_owner_expires() {
     lab.still_serves(&second, &first, CLIENTS);
     lab.address_goes(&first);
     std::thread::sleep(TOLD_WITHIN);
-    clients.end().unwrap().assert_all_were_told("the address has expired");
+    clients.end().unwrap().assert_those_that_send_were_told("the address has expired");
 }
 
 #[test]
@@ -358,6 +358,17 @@ fn connections_that_outlive_the_limit_are_reset_and_drain_says_so() {
     assert!(!lab.has_address(&first));
 }
 
+#[test]
+#[ignore = "release: a variant of a case in the default tier"]
+fn programs_on_the_former_owners_own_host_are_reset_too() {
+    let lab = Lab::up_with("localreset", &["--set", "relay.limit_s=2"]);
+    let first = lab.relay_is_ready();
+    let clients = lab.clients_from(first.trim_start_matches("az-"), &format!("{}:8080", crate::lab::VIP), 8);
+    assert!(lab.vipctl(&first, &["drain", &first, "--until-idle"]).status.success());
+    lab.address_goes(&first);
+    end_later(clients).assert_all_were_told("their source address has gone");
+}
+
 /// As the package does when it is removed.
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
@@ -372,7 +383,7 @@ fn connections_are_reset_when_the_relay_of_a_former_owner_is_removed() {
     assert_eq!(lab.inside(&first, &["ip", "-br", "link", "show", "type", "vxlan"]), "");
     assert!(!lab.inside(&first, &["nft", "list", "tables"]).contains("vipd"));
     std::thread::sleep(TOLD_WITHIN);
-    clients.end().unwrap().assert_all_were_told("the relay is removed");
+    clients.end().unwrap().assert_those_that_send_were_told("the relay is removed");
 }
 
 #[test]

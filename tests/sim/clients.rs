@@ -176,6 +176,12 @@ impl Clients {
         }
     }
 
+    pub fn close_sockets_of(&self, seat: usize, vip: Vip) {
+        for connection in self.lock().connections.iter_mut().filter(|one| one.at == seat && one.vip == vip) {
+            connection.closed.get_or_insert(true_now());
+        }
+    }
+
     /// How long the next list of a host's sockets takes.
     pub fn listing_time(&self) -> Duration {
         let rng = &mut self.lock().rng;

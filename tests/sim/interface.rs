@@ -14,6 +14,7 @@ use vipd_net::NetError;
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::{Simulation, true_now};
 
+use crate::clients::Clients;
 use crate::invariants::Lost;
 use crate::referee::Referee;
 
@@ -33,6 +34,8 @@ struct Kernel {
     ipv6_off: bool,
     /// No program listens for the clients.
     is_deaf: bool,
+    /// The listening program stands still, and the kernel goes on.
+    is_stalled: bool,
     /// The living daemon's view, made anew for each life.
     shown: Option<watch::Sender<BTreeSet<Vip>>>,
     /// When an address was last added.
@@ -54,12 +57,13 @@ pub struct SimInterface {
     seat: usize,
     kernel: Arc<Mutex<Kernel>>,
     referee: Referee,
+    clients: Clients,
 }
 
 impl SimInterface {
-    pub fn new(seat: usize, referee: Referee, lifetime: Option<Duration>) -> Self {
+    pub fn new(seat: usize, referee: Referee, clients: Clients, lifetime: Option<Duration>) -> Self {
         let kernel = Arc::new(Mutex::new(Kernel { lifetime, ..Kernel::default() }));
-        Self { seat, kernel, referee }
+        Self { seat, kernel, referee, clients }
     }
 
     fn lock(&self) -> MutexGuard<'_, Kernel> {
@@ -111,6 +115,14 @@ impl SimInterface {
 
     pub fn has_listener(&self) -> bool {
         !self.lock().is_deaf
+    }
+
+    pub fn set_stalled(&self, is_stalled: bool) {
+        self.lock().is_stalled = is_stalled;
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.lock().is_stalled
     }
 
     pub fn refuses(&self, vip: Vip) -> bool {
@@ -209,6 +221,7 @@ impl Interface for SimInterface {
 
     async fn remove(&self, vip: Vip) -> Result<(), NetError> {
         runtime::sleep(TAKES).await;
+        self.clients.close_sockets_of(self.seat, vip);
         if self.change(|present| present.remove(&vip).is_some()) {
             self.referee.address_lost(self.seat, vip, Lost::Removed);
         }

@@ -174,8 +174,11 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::LateAssociation
         | Mutant::SoundObservers
         | Mutant::HandshakeVeto
+        | Mutant::AskHaproxy
         | Mutant::FollowingFault => unreachable!("{mutant:?} has a plan in `harm_case`"),
-        Mutant::OwnerKeepsLimit => (stories::none, &["an owner's address has no limit"]),
+        Mutant::OwnerKeepsLimit => {
+            (stories::none, &["an owner's address has no limit", "a working owner keeps its address"])
+        }
         Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),
         Mutant::DirectOthers | Mutant::HandOverWithoutEc2 => (stories::none, &[forwarding::NO_WAIT]),
         Mutant::DirectWithoutLease => (chaos::everything, &[LEASED_DIRECTIONS]),
@@ -240,6 +243,7 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::SoundObservers => (Story::PortIsClosedEverywhere, &[BUDGET]),
         Mutant::HandshakeVeto => (Story::PortIsClosedToMembers, &[NO_HARM, BUDGET]),
         Mutant::FollowingFault => (Story::ClosureFollowsClients, &[BUDGET]),
+        Mutant::AskHaproxy => (Story::HostStalls, &[SERVED]),
         _ => return None,
     };
     Some((needless_moves::plan(story, Routing::Zonal), caught_by))
@@ -421,6 +425,8 @@ fn caught(plan: &Plan, out: &[Mutant], by: &'static [&'static str]) -> (Option<&
     let mut tally = many(if is_from_0 { 0 } else { known_seed(out[0]) }, 1, plan, out, After::GoOn);
     if tally.failed.iter().find_map(of_seed).is_none() {
         let within = if out == [Mutant::VoteShutsGate] { WITHIN_RARE } else { WITHIN };
+        // The default tier searches only briefly. A mutant that needs more gets a `known_seed`.
+        let within = if is_from_0 || crate::runner::is_release_tier() { within } else { 20 };
         tally = many(0, crate::setting("VIPD_SIM_WITHIN").unwrap_or(within), plan, out, After::StopAt(by));
     }
     for v in tally.failed.values().flat_map(|r| &r.violations).take(3) {

@@ -18,7 +18,7 @@ use crate::elastic::{self, ELASTIC_IPS, OWNER_HAS_READ};
 use crate::harm::NO_HARM;
 use crate::judge::{SERVED, SERVED_WITHIN};
 use crate::moves::ROUTE_LAG;
-use crate::ports::Source;
+use crate::ports::{SECOND_PORT, Source};
 use crate::runner::{After, hold_all, in_this_tier, many_by};
 use crate::seat::{KILLED, REJECTS, eni, seat_behind};
 use crate::setting;
@@ -54,7 +54,10 @@ pub enum Story {
     AssociationIsLate,
     HaproxysRestart,
     HaproxysStartLate,
+    HostStalls,
     PortIsClosed,
+    SecondPortIsClosed,
+    SecondPortIsClosedEverywhere,
     PortIsClosedEverywhere,
     PortIsClosedToOneObserver,
     PortIsClosedToMembers,
@@ -69,7 +72,7 @@ pub enum Story {
 }
 
 impl Story {
-    const ALL: [Self; 29] = [
+    const ALL: [Self; 32] = [
         Self::LinkIsCut,
         Self::LinkIsPoor,
         Self::OwnersLinksAreLossy,
@@ -87,7 +90,10 @@ impl Story {
         Self::AssociationIsLate,
         Self::HaproxysRestart,
         Self::HaproxysStartLate,
+        Self::HostStalls,
         Self::PortIsClosed,
+        Self::SecondPortIsClosed,
+        Self::SecondPortIsClosedEverywhere,
         Self::PortIsClosedEverywhere,
         Self::PortIsClosedToOneObserver,
         Self::PortIsClosedToMembers,
@@ -314,6 +320,30 @@ impl World {
                 self.is_served_after(ASSOCIATION_LAG).await?;
                 Ok((1, 1))
             }
+            Story::HostStalls => self.host_stalls(victim).await,
+            Story::SecondPortIsClosed => {
+                self.add_second_port().await;
+                firewalls.close_port(
+                    victim,
+                    SECOND_PORT,
+                    members(victim).into_iter().chain([Source::Clients]),
+                );
+                self.has_lost_its_routes_after(victim, secs(5)).await?;
+                self.is_served_after(ASSOCIATION_LAG).await?;
+                Ok((1, 1))
+            }
+            // That holds back neither a failover nor the return.
+            Story::SecondPortIsClosedEverywhere => {
+                self.add_second_port().await;
+                (0..3).for_each(|seat| firewalls.close_port(seat, SECOND_PORT, members(seat)));
+                self.wait(10).await;
+                self.act(Act::Sick { seat: victim });
+                self.has_lost_its_routes_after(victim, secs(2)).await?;
+                self.act(Act::Well { seat: victim });
+                self.wait(12).await;
+                self.until_home().await?;
+                Ok((2, 1))
+            }
             Story::PortIsClosedEverywhere => {
                 for seat in 0..3 {
                     firewalls.close(seat, members(seat).into_iter().chain([Source::Clients]));
@@ -333,7 +363,7 @@ impl World {
             }
             Story::ClosureFollowsClients => {
                 let route = self.elastic_ip_of(victim);
-                for _ in 0..4 {
+                for _ in 0..8 {
                     let server = seat_behind(&self.around.ec2.routes()[&route]).expect("a member");
                     firewalls.close(server, members(server).into_iter().chain([Source::Clients]));
                     self.wait(8).await;
@@ -341,7 +371,8 @@ impl World {
                     firewalls.open_all();
                     self.wait(3).await;
                 }
-                Ok((2, 1))
+                // Each member gives up its clients once, and then waits longer than the fault lasts. A table may return.
+                Ok((6, 3))
             }
             Story::HostShutsDown => self.host_shuts_down(victim).await,
             // The member that restarts has no report of the victim, and may be elected.
@@ -390,6 +421,28 @@ impl World {
             }
             Story::ControlPlaneFails => self.control_plane_fails().await,
         }
+    }
+
+    /// Waits until the members have listed the new port, and have probed it.
+    async fn add_second_port(&mut self) {
+        self.around.firewalls.add_second_port();
+        self.wait(35).await;
+    }
+
+    /// vipd and HAProxy stand still again and again, as on a host that swaps. The kernel goes on.
+    async fn host_stalls(&mut self, seat: usize) -> Result<Budget, Broken> {
+        for _ in 0..8 {
+            self.seats[seat].interface.set_stalled(true);
+            self.act(Act::Freeze { seat });
+            self.has_lost_its_routes_after(seat, secs(2)).await?;
+            self.wait_up_to(secs(3)).await;
+            self.seats[seat].interface.set_stalled(false);
+            self.act(Act::Thaw { seat });
+            let runs = self.rng.random_range(Duration::from_millis(100)..secs(3));
+            self.has_lost_its_routes_after(seat, runs).await?;
+        }
+        // The table returns to its zone in the end.
+        Ok((2, 1))
     }
 
     /// A member's vipd dies for good, and its zone reaches only one other member. In half of the runs, that member's
@@ -629,6 +682,17 @@ fn no_hold_keeps_clients_on_a_dead_haproxy() {
 #[test]
 fn a_member_that_nobody_reaches_loses_its_clients() {
     holds(Story::PortIsClosed);
+    holds(Story::SecondPortIsClosed);
+}
+
+#[test]
+fn a_host_that_stalls_again_and_again_loses_its_clients_for_good() {
+    holds(Story::HostStalls);
+}
+
+#[test]
+fn a_port_that_is_reached_nowhere_holds_back_no_move() {
+    holds(Story::SecondPortIsClosedEverywhere);
 }
 
 #[test]
@@ -647,7 +711,7 @@ fn completed_handshakes_veto_the_probes() {
 }
 
 #[test]
-fn a_fault_that_follows_the_clients_moves_them_once() {
+fn the_backoff_bounds_the_moves_if_a_fault_follows_the_clients() {
     holds(Story::ClosureFollowsClients);
 }
 

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use vipd_net::ports::{Clients, Prober};
+use vipd_net::service::Wanted;
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
 
@@ -13,6 +15,7 @@ use crate::interface::SimInterface;
 use crate::wires::Wires;
 
 const SERVICE_PORT: u16 = 443;
+pub const SECOND_PORT: u16 = 8443;
 
 /// Whose connections a firewall drops.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -21,25 +24,50 @@ pub enum Source {
     Member(usize),
 }
 
-/// The hosts' firewalls for the service port. Cheap to clone.
+#[derive(Default)]
+struct Rules {
+    /// The seat, the port, and whose connections are dropped.
+    closed: BTreeSet<(usize, u16, Source)>,
+    has_second_port: bool,
+}
+
+/// The hosts' service ports and their firewalls. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Firewalls(Arc<Mutex<BTreeSet<(usize, Source)>>>);
+pub struct Firewalls(Arc<Mutex<Rules>>);
 
 impl Firewalls {
-    fn rules(&self) -> MutexGuard<'_, BTreeSet<(usize, Source)>> {
+    fn rules(&self) -> MutexGuard<'_, Rules> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Every HAProxy gets [`SECOND_PORT`] as well, and clients use it.
+    pub fn add_second_port(&self) {
+        self.rules().has_second_port = true;
+    }
+
+    fn ports(&self) -> impl Iterator<Item = u16> + use<> {
+        [SERVICE_PORT].into_iter().chain(self.rules().has_second_port.then_some(SECOND_PORT))
+    }
+
     pub fn close(&self, seat: usize, to: impl IntoIterator<Item = Source>) {
-        self.rules().extend(to.into_iter().map(|source| (seat, source)));
+        self.close_port(seat, SERVICE_PORT, to);
+    }
+
+    pub fn close_port(&self, seat: usize, port: u16, to: impl IntoIterator<Item = Source>) {
+        self.rules().closed.extend(to.into_iter().map(|source| (seat, port, source)));
     }
 
     pub fn open_all(&self) {
-        self.rules().clear();
+        self.rules().closed.clear();
     }
 
+    /// Whether `source` reaches every port.
     pub fn admits(&self, seat: usize, source: Source) -> bool {
-        !self.rules().contains(&(seat, source))
+        self.ports().all(|port| self.admits_to(seat, port, source))
+    }
+
+    fn admits_to(&self, seat: usize, port: u16, source: Source) -> bool {
+        !self.rules().closed.contains(&(seat, port, source))
     }
 }
 
@@ -50,23 +78,24 @@ pub struct SimProber {
     pub interfaces: Arc<[SimInterface]>,
 }
 
-fn service_address(seat: usize) -> SocketAddr {
-    SocketAddr::from(([10, 0, seat as u8, 10], SERVICE_PORT))
+/// Each member has a subnet of its own, and its HAProxy listens on all addresses.
+fn seat_at(address: SocketAddr) -> Option<usize> {
+    let IpAddr::V4(ip) = address.ip() else { return None };
+    Some(ip.octets()[2].into())
 }
 
 impl Prober for SimProber {
-    async fn own_ports(&self, _: Vec<IpAddr>) -> Vec<SocketAddr> {
-        self.interfaces[self.seat].has_listener().then(|| service_address(self.seat)).into_iter().collect()
+    async fn own_ports(&self, _: Wanted) -> Vec<SocketAddr> {
+        let ports = self.firewalls.ports().filter(|_| self.interfaces[self.seat].has_listener());
+        ports.map(|port| SocketAddr::from(([10, 0, self.seat as u8, 10], port))).collect()
     }
 
     async fn is_open(&self, address: SocketAddr) -> bool {
-        // Each member has a subnet of its own, and its HAProxy listens on all addresses.
-        let IpAddr::V4(ip) = address.ip() else { return false };
-        let to = usize::from(ip.octets()[2]);
+        let Some(to) = seat_at(address) else { return false };
         let there = self
             .wires
             .datagram(self.seat, to)
-            .filter(|_| self.firewalls.admits(to, Source::Member(self.seat)));
+            .filter(|_| self.firewalls.admits_to(to, address.port(), Source::Member(self.seat)));
         let Some((there, back)) = there.zip(self.wires.datagram(to, self.seat)) else {
             return pending().await;
         };
@@ -74,11 +103,26 @@ impl Prober for SimProber {
         self.interfaces[to].has_listener()
     }
 
-    /// Clients open connections all the time, on a host that has the address and admits them.
+    async fn is_answered(&self, address: SocketAddr, patience: Duration) -> Option<bool> {
+        let mut is_connected = false;
+        let ask = async {
+            is_connected = self.is_open(address).await;
+            while is_connected && self.interfaces[seat_at(address)?].is_stalled() {
+                runtime::sleep(patience / 10).await;
+            }
+            // The answer needs another round trip.
+            Some(is_connected && self.is_open(address).await)
+        };
+        let is_in_time = runtime::timeout(patience, ask).await.is_ok();
+        is_connected.then_some(is_in_time)
+    }
+
+    /// Clients open connections all the time, on a host that has the address and admits them. They close first, so a
+    /// closed port has no socket left.
     async fn clients(&self, _: Vec<IpAddr>) -> Option<Clients> {
         let has_clients = !self.interfaces[self.seat].present().is_empty();
-        let is_admitted = self.firewalls.admits(self.seat, Source::Clients);
+        let is_used = |port: &u16| has_clients && self.firewalls.admits_to(self.seat, *port, Source::Clients);
         let newest = SocketAddr::from(([192, 0, 2, 1], true_now().as_millis() as u16));
-        Some((has_clients && is_admitted).then(|| (SERVICE_PORT, [newest].into())).into_iter().collect())
+        Some(self.firewalls.ports().filter(is_used).map(|port| (port, [newest].into())).collect())
     }
 }

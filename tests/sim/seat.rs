@@ -308,7 +308,9 @@ impl Seat {
 
     /// Whether its host runs, and its HAProxy answers.
     pub fn serves(&self) -> bool {
-        self.has_power && !matches!(self.health, Health::Unhealthy(_) | Health::Absent(_))
+        self.has_power
+            && !self.interface.is_stalled()
+            && !matches!(self.health, Health::Unhealthy(_) | Health::Absent(_))
     }
 
     /// The repairs of routes that its running daemon has counted.

@@ -255,6 +255,7 @@ impl World {
         let profile = plan.profile.unwrap_or(Profile::ALL[rng.random_range(0..3)]);
         let ppm = RATES_APART_PPM / 2;
         let extreme = plan.clocks == Clocks::Extreme;
+        let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
         let seats: Vec<Seat> = (0..names.len())
             .map(|index| {
                 let base = Duration::from_secs(rng.random_range(100..1_000_000));
@@ -264,11 +265,10 @@ impl World {
                     drawn if extreme => drawn.signum().max(0) * 2 * ppm - ppm,
                     drawn => drawn,
                 };
-                let interface = SimInterface::new(index, referee.clone(), setup.lifetime());
+                let interface = SimInterface::new(index, referee.clone(), clients.clone(), setup.lifetime());
                 Seat::new(index, rng.random(), profile, fast_ppm, base, interface, setup.routing)
             })
             .collect();
-        let (clients, relay_limit) = (Clients::new(seed ^ 0x636c_6965), plan.relay_limit);
         let interfaces = seats.iter().map(|seat| seat.interface.clone()).collect();
         let kernels = Kernels::new(&names, interfaces, wires.clone(), referee.clone());
         let (exits_tx, founders, uses_codec) = (exits_tx, plan.seats, plan.uses_codec);

@@ -22,7 +22,7 @@ pub async fn remove(config: &Config) {
         config.vip.addresses.iter().map(|vip| (*vip, config.vip.interface.as_str())).collect();
     let left: Vec<_> = before.lines().filter_map(entry).filter(|entry| !managed.contains(entry)).collect();
     for (vip, interface) in left {
-        match Addresses::remove_from(interface, vip).await {
+        match Addresses::remove_from(interface, vip, config.vip.addresses.contains(&vip)).await {
             Ok(true) => tracing::info!(%vip, interface, "address removed: it has left the configuration"),
             Ok(false) => {}
             Err(error) => {

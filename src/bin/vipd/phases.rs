@@ -461,11 +461,11 @@ async fn start_over(signals: &mut StopSignals, log_queue: &log::Queue) -> anyhow
 fn start_probes(config: &Config) -> anyhow::Result<(watch::Sender<ProbePlan>, watch::Receiver<ProbeView>)> {
     let ((planned, plan), (view, found)) =
         (watch::channel(ProbePlan::default()), watch::channel(ProbeView::default()));
-    let haproxy_ports: fn() -> _ = || haproxy::known_ports(&Root::new("/"));
     let prober = KernelProber {
         vips: config.vip.addresses.clone(),
         peer: config.peer_listen,
-        haproxy_ports: (!config.is_witness()).then_some(haproxy_ports),
+        has_elastic_ips: !config.vip.elastic_ips.is_empty(),
+        binds: || haproxy::client_binds(&Root::new("/")),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the probes")?;

@@ -1,5 +1,6 @@
 //! Checks `[health]` and `[health.checks.NAME]`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use toml::Spanned;
@@ -48,6 +49,7 @@ pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: 
             })
         }),
         tcp: health.map(|h| tcp(c, h)).unwrap_or_default(),
+        service_ports: health.map(|h| service_ports(c, h)).unwrap_or_default(),
         interval: Duration::from_millis(interval),
         timeout: Duration::from_millis(timeout),
         fall: count(c, "health.fall", given_fall),
@@ -79,6 +81,17 @@ fn tcp(c: &mut Checker, health: &raw::Health) -> Vec<String> {
         }
     }
     addresses
+}
+
+fn service_ports(c: &mut Checker, health: &raw::Health) -> BTreeSet<u16> {
+    const KEY: &str = "health.service_ports";
+    let Some(given) = &health.service_ports else { return BTreeSet::new() };
+    if given.get_ref().is_empty() {
+        c.refuse(Reason::Empty { key: KEY }, vec![(given.span(), "empty")]);
+    }
+    let port =
+        |value: &Spanned<i64>| c.number(KEY, &Some(value.clone()), 1, 1..=u16::MAX.into()).try_into().ok();
+    given.get_ref().iter().filter_map(port).collect()
 }
 
 fn external_checks(c: &mut Checker, health: &raw::Health, has_socket: bool) -> Vec<ExternalCheck> {

@@ -21,7 +21,7 @@ const HEADER: &str = "\
 #
 # It takes the keys of vipd.toml, such as health.http: /usr/share/doc/vipd/docs/CONFIGURATION.md
 # A key for one host goes into its [[members]] entry: only.aws.eni = \"eni-0a\"
-# [setup] is for aws.sh: ports, clients, operators, vpc, region, profile
+# [setup] is for aws.sh: ports, clients, operators, vpc, region, profile. ports also sets health.service_ports.
 ";
 
 pub struct Description {
@@ -138,6 +138,7 @@ fn parse(mut rest: Document, known: &Setup) -> Result<Setup, String> {
     setup.clients = take(&mut rest, "setup.clients")?;
     setup.operators = take(&mut rest, "setup.operators")?;
     setup.group.has_admin_port = !setup.operators.is_empty();
+    setup.group.service_ports.clone_from(&setup.ports);
     setup.vpc = checked(&mut rest, "setup.vpc", super::vpc)?;
     setup.region = checked(&mut rest, "setup.region", crate::iam_policy::region)?;
     setup.profile = take(&mut rest, "setup.profile")?;

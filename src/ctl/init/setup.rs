@@ -153,6 +153,7 @@ impl Setup {
             elastic_ips: vec![],
             is_zonal: false,
             peer_port: None,
+            service_ports: vec![],
             settings: Document::default(),
         };
         Self {
@@ -177,6 +178,7 @@ impl Setup {
         add(&mut self.clients, &arguments.clients);
         add(&mut self.operators, &arguments.operators);
         self.group.has_admin_port = !self.operators.is_empty();
+        self.group.service_ports.clone_from(&self.ports);
         self.vpc = arguments.vpc.clone().or(self.vpc.take());
         self.region = arguments.region.clone().or(self.region.take());
         self.profile = arguments.profile.clone().or(self.profile.take());

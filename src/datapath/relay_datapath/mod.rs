@@ -31,7 +31,7 @@ mod netfilter;
 mod nft;
 mod rules;
 mod sets;
-mod sockets;
+pub(crate) mod sockets;
 mod upkeep;
 
 pub use error::RelayError;

@@ -9,7 +9,7 @@ use vipd_model::Vip;
 use vipd_net::sock_diag;
 
 /// Lists the connections to `vips`, including half-open and half-closed ones, but not those in TIME-WAIT.
-pub(super) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
+pub(crate) fn list(vips: &[Vip]) -> Result<Vec<SocketId>, RelayError> {
     let states = || StateFlags::all() - StateFlags::LISTEN - StateFlags::TIME_WAIT - StateFlags::CLOSE;
     let is_of_vip = |id: &SocketId| vips.iter().any(|vip| vip.ip() == id.source_address.to_canonical());
     let mut found = Vec::new();
@@ -35,6 +35,6 @@ pub(super) fn is_haproxys(socket: &SocketId, ports: Option<&[RangeInclusive<u16>
 }
 
 /// Aborts the connections, as `ss --kill` does.
-pub(super) fn close(sockets: Vec<SocketId>) -> Result<(), RelayError> {
+pub(crate) fn close(sockets: Vec<SocketId>) -> Result<(), RelayError> {
     sock_diag::destroy(sockets).map_err(|source| RelayError::Io { what: "closing dead connections", source })
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use super::launch::{self, Launch, Variables};
+use super::purpose::Purposes;
 use crate::host::Root;
 
 /// The prefixes that may precede the `@` in a TCP address (HAProxy's manual, "Address formats").
@@ -30,6 +31,8 @@ pub(super) struct Bind {
     pub transparent: bool,
     /// True if a `.if` condition determines whether HAProxy uses the line.
     pub is_conditional: bool,
+    /// The number of the line's section in [`Purposes`].
+    section: usize,
 }
 
 impl Bind {
@@ -41,6 +44,13 @@ impl Bind {
 /// The TCP addresses of all frontends that are not disabled.
 pub(super) fn binds(root: &Root) -> Vec<Bind> {
     parse(root).finished
+}
+
+/// Like [`binds`], without the frontends that only show statistics or health.
+pub(super) fn service_binds(root: &Root) -> Vec<Bind> {
+    let Parser { mut finished, purposes, .. } = parse(root);
+    finished.retain(|bind| !purposes.only_shows_status(bind.section));
+    finished
 }
 
 /// The paths of the runtime sockets.
@@ -78,6 +88,7 @@ struct Parser {
     named_defaults: BTreeMap<String, State>,
     finished: Vec<Bind>,
     sockets: Vec<String>,
+    purposes: Purposes,
 }
 
 #[derive(Default)]
@@ -99,6 +110,7 @@ enum State {
 
 impl Parser {
     fn line(&mut self, words: &[&str], place: impl Fn() -> String) {
+        self.purposes.line(words);
         match words {
             [".if", ..] => self.depth += 1,
             [".endif", ..] => self.depth = self.depth.saturating_sub(1),
@@ -145,6 +157,7 @@ impl Parser {
                         ports,
                         transparent: options.contains(&"transparent"),
                         is_conditional: self.depth > 0,
+                        section: self.purposes.current(),
                     });
                 }
             }

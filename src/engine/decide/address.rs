@@ -10,7 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::timing::{
-    ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, QUORUM_WAIT, READ_LAG, REFUSAL_PENALTY, ROUTE_LAG_MAX,
+    ADDRESS_LINGER, ADDRESS_RETRY, ADDRESS_TIMEOUT, CLOSE_WAIT, QUORUM_WAIT, READ_LAG, REFUSAL_PENALTY,
+    ROUTE_LAG_MAX,
 };
 use super::{Effect, Engine, Notice, Now, Permit, Settings, Stage};
 use vipd_model::mutant::{self, Mutant};
@@ -167,7 +168,8 @@ impl Addresses {
     fn begin(&mut self, now: Now, vip: Vip, attempt: Attempt) {
         let before = self.attempts.get(&vip).filter(|trying| trying.attempt == attempt);
         let refusals = before.map_or(0, |trying| trying.refusals);
-        self.attempts.insert(vip, Trying { again: now.time + ADDRESS_TIMEOUT, attempt, refusals });
+        let closing = if attempt == Attempt::Remove { CLOSE_WAIT } else { Duration::ZERO };
+        self.attempts.insert(vip, Trying { again: now.time + closing + ADDRESS_TIMEOUT, attempt, refusals });
     }
 
     /// Handles an update from the kernel. `present` is the set of VIPs that are now on the interface.
@@ -305,7 +307,8 @@ impl Addresses {
         for vip in self.present.clone() {
             if self.life.get(&vip) != Some(&Life::Limited) && self.may_try(now, vip) {
                 self.begin(now, vip, Attempt::Limit);
-                out.push(Effect::LimitAddress(vip, until.since(now.time)));
+                // The expiry is for a vipd that has stopped. A running vipd closes the connections first.
+                out.push(Effect::LimitAddress(vip, until.since(now.time) + CLOSE_WAIT));
             }
         }
     }
@@ -492,10 +495,7 @@ impl Engine {
                 (is_routed || self.serves_late_clients()) && !mutant::on(Mutant::AddressWhileRouted);
             // A newly elected leader keeps its address, because it is about to claim the VIP.
             let is_claiming = matches!(self.stage, Stage::Claiming(_)) && self.raft.removed.is_none();
-            let keeps = is_needed
-                || self.relay.is_closing_connections(now.time)
-                || is_claiming
-                || mutant::on(Mutant::ReleaseAddress);
+            let keeps = is_needed || is_claiming || mutant::on(Mutant::ReleaseAddress);
             if keeps {
                 return AddressGoal::Keep;
             }

@@ -5,12 +5,15 @@
 //!   member.
 //! - Every member probes the service ports of the others. The probed host's kernel responds even if vipd is not running
 //!   there.
+//! - A kernel also responds for a frozen HAProxy. So while nobody hears the vipd of a member with an Elastic IP, the
+//!   others *ask* its HAProxy: they connect, close their direction, and wait for an answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::choice::capability::Coverage;
 use super::choice::reachability::PortVerdict;
+use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine};
 use vipd_model::{Health, Member, Name, OnUnreachable, PortSet, Time};
 
@@ -26,17 +29,26 @@ pub struct Contact {
     /// Whether the report used for `serves` shows a failure of the member's HAProxy or service port.
     pub has_failed: bool,
     pub ports: Ports,
+    /// Whether the other member's HAProxy answers on the connections that its kernel accepts. `None` if it is not being
+    /// asked, or if the result is not clear yet.
+    pub haproxy_answers: Option<bool>,
 }
 
-/// The results of probing one member's service ports. A port that has never accepted a probe is in neither set.
+/// The results of probing one member's service ports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ports {
     pub open: PortSet,
     /// The ports that used to accept probes, but no longer do.
     pub closed: PortSet,
+    /// The ports that have never accepted a probe, although they are [expected](ProbePlan::expected_ports) to.
+    pub unanswered: PortSet,
 }
 
 impl Ports {
+    pub fn misses(self, port: u16) -> bool {
+        self.closed.contains(port) || self.unanswered.contains(port)
+    }
+
     pub fn is_any_open(self) -> bool {
         !self.open.is_empty()
     }
@@ -45,10 +57,6 @@ impl Ports {
     pub fn are_all_closed(self) -> bool {
         !self.is_any_open() && !self.closed.is_empty()
     }
-
-    pub fn are_all_open(self) -> bool {
-        self.is_any_open() && self.closed.is_empty()
-    }
 }
 
 /// The instructions for the probe task.
@@ -56,7 +64,15 @@ impl Ports {
 pub struct ProbePlan {
     /// The service ports to probe on each other member. The flag is true if the result is needed urgently.
     pub targets: BTreeMap<Name, (Vec<SocketAddr>, bool)>,
-    /// Whether the probe task should look up the local HAProxy's listening ports. False while HAProxy is unhealthy.
+    /// The ports that should answer: those that the operator has named, and those that are reached on some member. Any
+    /// other port may be closed on purpose, so the task gives it up after one attempt.
+    pub expected_ports: PortSet,
+    /// The members whose HAProxy has to be asked, because no vipd checks it.
+    pub unattended: BTreeSet<Name>,
+    /// `health.service_ports`. If it is empty, the local ports are derived from HAProxy's configuration.
+    pub named_ports: PortSet,
+    /// Whether the probe task should look up the local HAProxy's listening ports. False while HAProxy is unhealthy,
+    /// and on a witness.
     pub lists_ports: bool,
     /// Whether HAProxy passes its checks. When this changes, the probe task looks up the listening ports again, because
     /// HAProxy may have just started.
@@ -73,16 +89,11 @@ pub struct ProbeView {
     /// Where the others can probe this member.
     pub own_ports: Vec<SocketAddr>,
     pub ports: BTreeMap<Name, Ports>,
-    pub used: Option<PortUse>,
-}
-
-/// The client activity seen on this host's sockets since the set of suspected ports last changed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct PortUse {
-    /// The ports with an open or recently closed connection to a VIP or an Elastic IP.
-    pub with_clients: PortSet,
-    /// The ports on which a client has lately completed a handshake.
-    pub with_handshakes: PortSet,
+    /// For the unattended members: whether HAProxy answers.
+    pub haproxy_answers: BTreeMap<Name, bool>,
+    /// The local ports on which a client has lately completed a handshake. `None` until the sockets have been sampled
+    /// for the current suspected ports.
+    pub handshakes: Option<PortSet>,
 }
 
 #[derive(Debug, Default)]
@@ -161,6 +172,7 @@ impl Engine {
             serves: answer.map(|report| Coverage::of(report) < Coverage::Absent || is_in_doubt),
             has_failed: answer.is_some_and(|report| self.shows_failure(report)),
             ports: self.contacts.view.ports.get(name).copied().unwrap_or_default(),
+            haproxy_answers: self.contacts.view.haproxy_answers.get(name).copied(),
         }
     }
 
@@ -177,31 +189,52 @@ impl Engine {
             return ProbePlan::default();
         }
         let others = self.raft.members().filter(|(_, member)| member.name != self.settings.me);
+        let named_ports = self.settings.tunable.service_ports;
         let targets = others.filter_map(|(_, member)| {
             let (name, report) = (&member.name, self.peers.get(&member.name));
-            let ports =
+            let mut ports =
                 report.map(|report| report.service_ports.clone()).or_else(|| self.presumed_ports(member))?;
+            ports.retain(|address| named_ports.is_empty() || named_ports.contains(address.port()));
             let is_stopping = report.is_some_and(|report| report.is_stopping);
             Some((name.clone(), (ports, is_stopping || self.contacts.asked_about(name).is_some())))
         });
         let private_ips =
             self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));
+        let targets: BTreeMap<_, _> = targets.collect();
         ProbePlan {
-            targets: targets.collect(),
-            lists_ports: !self.health().is_unhealthy(),
-            is_healthy: *self.health() == Health::Healthy,
+            expected_ports: if named_ports.is_empty() { self.reached_ports() } else { named_ports },
+            unattended: targets.keys().filter(|name| self.is_unattended(name)).cloned().collect(),
+            targets,
+            named_ports,
+            lists_ports: !self.health().is_unhealthy() && !self.is_witness(&self.settings.me),
+            is_healthy: matches!(self.health(), Health::Healthy | Health::NotChecked),
             private_ips: private_ips.map(IpAddr::V4).collect(),
             suspected_ports: self.reachability.suspected_ports(),
         }
+    }
+
+    /// The ports that some member reaches on some host.
+    fn reached_ports(&self) -> PortSet {
+        let reports = self.peers.values().filter(|report| report.reachable);
+        let theirs = reports.flat_map(|report| report.contacts.values()).map(|contact| &contact.ports);
+        theirs.chain(self.contacts.view.ports.values()).flat_map(|ports| ports.open.iter()).collect()
+    }
+
+    /// Returns true if `name` may have an Elastic IP, and no member hears its vipd. That ends some time after the address
+    /// should have moved, because asking costs HAProxy's servers a connection each time.
+    fn is_unattended(&self, name: &Name) -> bool {
+        self.contacts
+            .asked_about(name)
+            .is_some_and(|since| self.now.since(since) < UNATTENDED_LIMIT + STALL_MEMORY)
+            && self.ledger.assignment.may_have_elastic_ip(name)
+            && !self.facts().members.is_still_heard(name)
     }
 
     /// Guesses where to probe `member` if it serves Elastic IPs but has not sent us a report yet. We assume that its
     /// HAProxy uses the same ports as ours. This matters after a restart of the whole group: without probes, the last
     /// member to come back would lose its Elastic IPs.
     fn presumed_ports(&self, member: &Member) -> Option<Vec<SocketAddr>> {
-        // If we are a witness, we have no HAProxy ports to base the guess on. Our `service_ports` holds the peer port
-        // instead.
-        if self.is_witness(&self.settings.me) || !self.ledger.assignment.may_have_elastic_ip(&member.name) {
+        if !self.ledger.assignment.may_have_elastic_ip(&member.name) {
             return None;
         }
         let peer = member.peer.parse().ok().map(|peer: SocketAddr| peer.ip());
@@ -227,7 +260,7 @@ impl Engine {
     /// Returns why clients cannot reach this member. Returns `None` unless the verdict is `Unreachable`, which moves
     /// the clients to another member.
     pub(super) fn why_unreachable(&self) -> Option<String> {
-        let (port, _) = self.closed_port().filter(|(_, closure)| *closure == PortVerdict::Unreachable)?;
+        let (port, _) = self.closed_port().filter(|(_, verdict)| *verdict == PortVerdict::Unreachable)?;
         Some(format!("no other member can connect to its port {port}"))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use super::choice::members::MemberState;
-use super::choice::standing::Standing;
+use super::choice::standing::{Standing, StandingRecord};
 use super::owning::Owning;
 use super::swaps::plan::is_free;
 use super::timing::READ_LAG;
@@ -92,10 +92,12 @@ impl Engine {
 
     /// Returns true if `name` is fit to keep an Elastic IP that is assigned to another member.
     pub(super) fn may_keep_elastic_ip(&self, name: &Name) -> bool {
-        let has_no_risk =
-            |member: &MemberState<'_>| !member.has_closed_port() && !member.outlook().is_leaving();
-        self.standings.of(name) == Standing::Serving
-            && self.facts().members.get(name).is_some_and(has_no_risk)
+        let stays = |member: &MemberState<'_>| !member.outlook().is_leaving();
+        let is_steady = |record: &StandingRecord| {
+            record.standing == Standing::Serving
+                && !record.has_stalled(self.now, self.settings.tunable.min_hold)
+        };
+        self.standings.get(name).is_some_and(is_steady) && self.facts().members.get(name).is_some_and(stays)
     }
 
     /// Returns the member to which this owner is about to assign the Elastic IP `route`, because it is already there.

@@ -22,7 +22,6 @@ impl Engine {
             may_share_failure: self.may_share_failure(),
             address_problem: self.address_problem(),
             has_routes: (self.ledger.owner() == Some(me) && is_routed) || self.would_get_packets(me),
-            served_ports: self.reachability.served_ports(),
             ec2_lost_at: self.reach.lost_at(),
             do_reads_fail: self.cut_off().is_some() || self.reach.is_uncertain(),
             permissions: &self.permissions,

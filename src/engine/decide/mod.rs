@@ -58,6 +58,7 @@ mod routes;
 mod settings;
 mod shared_failure;
 mod silence;
+mod stalls;
 mod step;
 mod stop;
 mod swaps;
@@ -73,7 +74,7 @@ pub use choice::leaving::Waits;
 pub use choice::members::Members;
 pub use choice::reachability::PortVerdict;
 pub use choice::verdict::Verdict;
-pub use contacts::{Contact, PortUse, Ports, ProbePlan, ProbeView};
+pub use contacts::{Contact, Ports, ProbePlan, ProbeView};
 pub use elections::Elections;
 pub use event::{
     Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
@@ -87,6 +88,7 @@ pub use presence::absent_after;
 pub use relay_plan::{Directions, HostState, Probed, RelayPlan, RelayReport, RelayView, Sockets};
 pub use relay_status::RelayStatus;
 pub use settings::{Settings, Tunable};
+pub use stalls::Stalls;
 pub use stop::{Exit, Stop};
 pub use vipd_model::route::Fenced;
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use vipd_model::{
-    AllocationId, EniId, Incarnation, Member, Name, OnQuorumLoss, OnUnreachable, RouteTableId, Routing, Vip,
+    AllocationId, EniId, Incarnation, Member, Name, OnQuorumLoss, OnUnreachable, PortSet, RouteTableId,
+    Routing, Vip,
 };
 
 #[derive(Clone, Debug)]
@@ -46,5 +47,7 @@ pub struct Tunable {
     pub failback: bool,
     pub min_hold: Duration,
     pub on_unreachable: OnUnreachable,
+    /// `health.service_ports`. Empty if the file does not name them.
+    pub service_ports: PortSet,
     pub shutdown_wait: Duration,
 }

@@ -199,8 +199,8 @@ const _: () = {
 
 // Elastic IPs
 
-/// How long a member keeps an Elastic IP if its vipd is silent but its service port still responds. There is a limit
-/// because nothing checks the member's HAProxy meanwhile. The limit is long enough for a restart that takes 30 s.
+/// How long a member keeps an Elastic IP if its vipd is silent but its HAProxy still answers. There is a limit
+/// because no health check runs meanwhile. The limit is long enough for a restart that takes 30 s.
 pub(super) const UNATTENDED_LIMIT: Duration = Duration::from_secs(35);
 
 /// How long a member in bad standing keeps an Elastic IP if its health checks have not failed and the probes are
@@ -229,15 +229,17 @@ pub const PORT_PROBE_MISSES: u32 = 3;
 /// A member's port counts as unreachable only after the members that probe it have found it closed for this long.
 pub(super) const UNREACHABLE_LIMIT: Duration = Duration::from_millis(2_500);
 
-/// How long a failback waits for a member to judge a service port that the probes do not reach. The member first has to
-/// list its ports, and afterwards to report the verdict.
-pub(super) const PORT_VERDICT_WAIT: Duration = UNREACHABLE_LIMIT.saturating_mul(2);
+/// How long an HAProxy that is asked may take to answer. The default health check allows the same time.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_millis(350);
 
-/// A member may take over the clients of an unreachable member, and then become unreachable itself. If that happens
-/// within this time and the first member has recovered, we assume that the fault follows the clients from host to host.
-pub(super) const FOLLOWING_FAULT_PERIOD: Duration = Duration::from_secs(600);
+/// An HAProxy counts as silent if it has failed to answer twice within this time, so stalls that repeat add up.
+pub(super) const STALL_MEMORY: Duration = Duration::from_secs(10);
 
 const _: () = {
+    assert!(
+        ms(ANSWER_TIMEOUT) * 2 < 1_000,
+        "asking delays the move from a frozen host by less than a second"
+    );
     assert!(
         ms(PORT_PROBE_TIMEOUT) * 3 < 500,
         "the probes delay the move from a lost host by less than half a second"
@@ -403,8 +405,9 @@ pub(super) const FAILOVER_PROBE_WAIT: Duration = Duration::from_millis(250);
 /// which cannot be undone.
 pub(super) const STALL_GRACE: Duration = Duration::from_millis(1_500);
 
-/// After [`STALL_GRACE`] has expired, the address is kept for up to this long while the connections are being closed.
-pub(super) const CLOSE_WAIT: Duration = Duration::from_secs(3);
+/// How long the removal of an address waits for its connections to be closed. The kernel needs the address to send the
+/// resets.
+pub const CLOSE_WAIT: Duration = Duration::from_secs(3);
 
 /// How long a former owner keeps its connections while the owner's host does not answer probes.
 pub(super) const CUT_OFF_GRACE: Duration = Duration::from_secs(15);

@@ -2,6 +2,7 @@
 //! `aws.table_zones` overrides it. The result is stored in the ledger for the next owner.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::timing::{ZONE_READ_INTERVAL, ZONE_RETRY_PAUSE};
 use super::{Effect, Engine, Stage};
@@ -169,6 +170,7 @@ impl Engine {
         self.standings.why_not_serving(&self.facts(), name).unwrap_or_else(|| {
             match record.wait_left(self.now, self.settings.tunable.min_hold) {
                 _ if self.ledger.paused.is_some() => "the group is paused".to_owned(),
+                Some(Duration::ZERO) => format!("{name} serves, but has not been given the table"),
                 Some(left) => format!("it returns to {name} in {} s", left.as_millis().div_ceil(1000)),
                 None => format!("{name} does not serve yet"),
             }

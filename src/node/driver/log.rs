@@ -231,7 +231,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(
                     port,
                     verdict = closure.word(),
-                    "no other member can connect to a service port of this host any more"
+                    "no other member can connect to a service port of this host"
                 );
             }
             Notice::TooOld(member, release) => {
@@ -246,7 +246,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 tracing::warn!(%notice, "this host leaves soon, so its clients go to a member that stays longer");
             }
             Notice::Host(Some(notice)) => {
-                tracing::warn!(%notice, "AWS has a notice for this host, so it is the last choice")
+                tracing::warn!(%notice, "AWS has a notice for this host, which moves no clients yet")
             }
             Notice::Host(None) => tracing::info!("AWS has no notice for this host any more"),
             Notice::StopWaits { to } => tracing::info!(%to, "a move is under way: waiting for its end"),

@@ -150,8 +150,11 @@ async fn aws_gains_first_and_loses_last() {
 
     let page =
         machine.after_edit("[vip]", "[setup]\nports = [80, 443]\nclients = ['10.0.0.0/16']\n[vip]").await;
-    assert_eq!(short(&page["next"]), ["aws.sh"]);
-    assert_eq!(short(&machine.after_edit("80, ", "").await["next"]), ["aws.sh --prune"]);
+    assert_eq!(short(&page["next"]), [&["aws.sh"][..], &INSTALLS].concat());
+    let page = machine.after_edit("80, ", "").await;
+    assert_eq!(short(&page["next"]), [&INSTALLS[..], &["aws.sh --prune"]].concat());
+    let bundle = vipd::config::bundle::Bundle::read(machine.read("edge/az-a.bundle").as_bytes()).unwrap();
+    assert_eq!(bundle.group.check(&bundle.member).unwrap().health.service_ports, [443].into());
 }
 
 #[tokio::test]
@@ -232,9 +235,10 @@ async fn unfinished_steps_are_remembered_until_the_last_one_has_run() {
 #[tokio::test]
 async fn a_second_run_still_applies_an_edit() {
     let machine = Machine::with_group().await;
+    machine.after_edit("[vip]", "[setup]\nports = [80]\nclients = ['10.0.0.0/16']\n[vip]").await;
     machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
     assert_eq!(short(&machine.plan("", "").await["next"]), INSTALLS);
-    let page = machine.plan("[vip]", "[setup]\nports = [80]\nclients = ['10.0.0.0/16']\n[vip]").await;
+    let page = machine.plan("10.0.0.0/16", "10.1.0.0/16").await;
     assert_eq!(short(&page["if_unfinished"]), INSTALLS);
 }
 

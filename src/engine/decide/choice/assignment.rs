@@ -8,8 +8,8 @@
 //!    ([`Standing::gives_way_to`]), AWS will take the server's host down sooner than the host of a suitable
 //!    replacement, or EC2 refuses to point the resource at the server.
 //! 2. A resource without a server goes to one of its *takers*, which are the members that rank best for it. The
-//!    criteria are, in order: the mildest [`Obstacle`], the best [`Standing`], no closed port, the best [`NoticeUrgency`],
-//!    and no recent failure. Among the takers, local members are preferred, and then the member with the least load.
+//!    criteria are, in order: the mildest [`Obstacle`], the best [`Standing`], the best [`NoticeUrgency`], and no recent
+//!    failure. Among the takers, local members are preferred, and then the member with the least load.
 //! 3. A [`Pool`] is rebalanced if moving its resources costs nothing, or if an operator wants it. Rebalancing moves
 //!    resources to local takers that are *settled*, meaning that they have served for long enough. A resource moves if
 //!    its server is not local, or if its server has at least two more of the pool's resources than the taker.
@@ -28,12 +28,13 @@ pub type Servers = BTreeMap<Resource, Name>;
 pub struct PossibleServer {
     pub name: Name,
     pub standing: Standing,
-    pub has_closed_port: bool,
     pub outlook: NoticeUrgency,
     /// Whether the member has been serving for long enough to receive resources through rebalancing.
     pub is_settled: bool,
     /// True if the member has failed recently. Cleared once `is_settled` becomes true again.
     pub has_just_failed: bool,
+    /// True if both its vipd and its HAProxy have been silent within `policy.min_hold_s`.
+    pub has_stalled: bool,
     /// If true, the member keeps its resources even if another member has a better `standing`.
     pub is_pinned: bool,
 }
@@ -43,7 +44,6 @@ pub struct PossibleServer {
 struct ServerRank {
     obstacle: Obstacle,
     standing: Standing,
-    has_closed_port: bool,
     outlook: NoticeUrgency,
     has_just_failed: bool,
 }
@@ -60,9 +60,8 @@ impl PossibleServer {
     /// down. `other` is the other member's rank. If the other member has failed recently, the move waits until that
     /// member is stable again (`is_settled`). The wait is skipped if this host will go down within minutes.
     fn leaves_before(&self, other: ServerRank) -> bool {
-        let is_no_worse = other.obstacle == Obstacle::None
-            && other.standing <= self.standing.max(Standing::Unknown)
-            && other.has_closed_port <= self.has_closed_port;
+        let is_no_worse =
+            other.obstacle == Obstacle::None && other.standing <= self.standing.max(Standing::Unknown);
         let may_move = !other.has_just_failed || self.outlook == NoticeUrgency::Imminent;
         other.outlook < self.outlook && is_no_worse && may_move
     }
@@ -148,7 +147,6 @@ impl<'a> Candidates<'a> {
         let rank = |member: &PossibleServer| ServerRank {
             obstacle: (self.obstacle)(resource, &member.name).max(member.own_obstacle()),
             standing: member.standing,
-            has_closed_port: member.has_closed_port,
             outlook: member.outlook,
             has_just_failed: member.has_just_failed,
         };

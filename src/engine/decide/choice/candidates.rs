@@ -44,7 +44,6 @@ pub enum TargetFilter {
 struct OwnerRank<'a> {
     grade: Grade,
     is_too_old: bool,
-    has_closed_port: bool,
     outlook: NoticeUrgency,
     /// A disk problem makes the member a worse candidate, because it can delay the member's election. Disk problems are
     /// not part of `grade`, because they do not affect clients.
@@ -63,9 +62,12 @@ pub fn too_far_behind(raft: &RaftView, peer: &Peer) -> Option<u64> {
 
 /// Methods that choose the next owner.
 impl Facts<'_> {
-    /// Returns the best-ranked member that passes `filter`.
+    /// Returns the best-ranked member that passes `filter`. The member with the Elastic IPs comes before others that serve
+    /// equally well, because the addresses would have to follow the VIP to any other member.
     pub fn best(&self, filter: &TargetFilter) -> Option<Name> {
-        self.best_where(filter, |_| true)
+        self.best_by(filter, |member| {
+            Some((member.capability().grade(), !self.has_elastic_ips(member.name())))
+        })
     }
 
     /// Returns the best-ranked member that passes both `filter` and the predicate `wanted`.
@@ -150,7 +152,6 @@ fn election_rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     OwnerRank {
         grade: member.capability().grade(),
         is_too_old: false,
-        has_closed_port: member.has_closed_port(),
         outlook: member.outlook(),
         has_sick_disk: member.disk().is_some(),
         is_quarantined: false,

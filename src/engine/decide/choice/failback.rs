@@ -9,7 +9,7 @@ use super::capability::Coverage;
 use super::leaving::{Choice, HandoverPlan, Waits};
 use super::members::MemberState;
 use crate::decide::backoff::Backoff;
-use crate::decide::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST, PORT_VERDICT_WAIT};
+use crate::decide::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST};
 use crate::ledger::{Cause, Reason};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time};
@@ -48,16 +48,7 @@ impl Facts<'_> {
     pub(super) fn failback(&self, timer: &FailbackTimer) -> Choice {
         let Some((to, reason)) = self.preferred_owner() else { return Choice::Keep };
         let Some(since) = timer.started_for(&to) else { return Choice::Keep };
-        let failures = self.past_owners.failed_failbacks(&to);
-        // With single routing, only one HAProxy should be active. So if the target already serves the Elastic IPs, make
-        // the first attempt without waiting.
-        let is_urgent = failures == 0 && self.has_elastic_ips(&to);
-        let wait =
-            if is_urgent { Duration::ZERO } else { return_wait(self.settings.tunable.min_hold, failures) };
-        // A restarted member reports no closed port until it has had the time to judge its ports. Wait for that
-        // verdict, unless some of our clients may be failing and the target would serve the others.
-        let needs_verdict = self.has_doubtful_port(&to) && !self.has_nothing_to_lose(&to);
-        let wait = if needs_verdict { wait.max(PORT_VERDICT_WAIT) } else { wait };
+        let wait = return_wait(self.settings.tunable.min_hold, self.past_owners.failed_failbacks(&to));
         match wait.saturating_sub(self.now.since(since)) {
             Duration::ZERO => Choice::Give(HandoverPlan { to, filter: TargetFilter::Fit, reason }),
             left => Choice::Wait(Waits { to, left, reason: reason.text }),
@@ -82,9 +73,7 @@ impl Facts<'_> {
             return None;
         }
         let to = self.best_where(&TargetFilter::Fit, |member| {
-            self.has_elastic_ips(member.name())
-                && self.has_no_worse_ports(member)
-                && self.would_keep_the_vip(member)
+            self.has_elastic_ips(member.name()) && self.would_keep_the_vip(member)
         })?;
         let reason = Cause::Failback.reason(self.me(), &format!("{to} serves the Elastic IPs"));
         Some((to, reason))
@@ -95,9 +84,7 @@ impl Facts<'_> {
         if !self.settings.tunable.failback {
             return None;
         }
-        let to = self.best_where(&TargetFilter::Fit, |member| {
-            member.notice().is_none() && !member.has_closed_port() && self.would_keep_the_vip(member)
-        })?;
+        let to = self.best_where(&TargetFilter::Fit, |member| self.would_keep_the_vip(member))?;
         let me = self.me();
         let (ours, theirs) = (self.members.local.agreed.priority, self.members.get(&to)?.agreed.priority);
         (theirs > ours).then(|| {

@@ -99,15 +99,11 @@ impl Facts<'_> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
         let to = self.best_by(&TargetFilter::Fit, |member| {
             let is_no_worse = member.coverage() <= self.members.local.coverage().max(Coverage::Unknown)
-                && self.has_no_worse_ports(member)
                 && !self.is_denied_more(member);
             let is_recent = self.hold_left(member.name()).is_some();
             let may_move = !is_recent || notice.outlook() == NoticeUrgency::Imminent;
-            (member.outlook() < notice.outlook() && is_no_worse && may_move).then_some((
-                member.has_closed_port(),
-                member.outlook(),
-                is_recent,
-            ))
+            (member.outlook() < notice.outlook() && is_no_worse && may_move)
+                .then_some((member.outlook(), is_recent))
         })?;
         let reason = Cause::Notice.reason(self.me(), &notice.to_string());
         Some(HandoverPlan { to, filter: TargetFilter::Fit, reason })

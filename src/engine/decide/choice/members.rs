@@ -4,7 +4,8 @@
 use std::ops::Deref;
 
 use super::capability::{Access, Capability, Coverage};
-use crate::decide::{Contact, Peer, PortVerdict};
+use crate::decide::{Contact, Peer};
+use vipd_model::mutant::{self, Mutant};
 use vipd_model::{DiskProblem, HostNotice, Member, Name, NoticeUrgency, Time, Vip};
 
 /// What is known of one member now.
@@ -111,10 +112,6 @@ impl<'a> MemberState<'a> {
         self.last_report()?.disk
     }
 
-    pub fn has_closed_port(&self) -> bool {
-        self.last_report().is_some_and(|report| report.closure.is_some_and(PortVerdict::is_risk))
-    }
-
     pub fn notice(&self) -> Option<HostNotice> {
         self.last_report()?.notice
     }
@@ -184,6 +181,12 @@ impl<'a> Members<'a> {
     /// Whether any member reaches a service port of `name`.
     pub fn answers_probes(&self, name: &Name) -> bool {
         self.contacts_with(name).any(|contact| contact.ports.is_any_open())
+    }
+
+    /// Returns true if some member has asked the HAProxy of `name` in vain, and none gets answers from it.
+    pub fn has_silent_haproxy(&self, name: &Name) -> bool {
+        let best = self.contacts_with(name).filter_map(|contact| contact.haproxy_answers).max();
+        best == Some(false) && !mutant::on(Mutant::AskHaproxy)
     }
 
     /// Returns the other members that are sending reports, are healthy, and are eligible to own the VIP.

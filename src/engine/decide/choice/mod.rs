@@ -41,7 +41,7 @@ use super::permissions::Permissions;
 use super::{RaftView, Settings};
 use crate::ledger::Ledger;
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{Health, Ineligible, Name, PortSet, Time};
+use vipd_model::{Health, Ineligible, Name, Time};
 
 /// All inputs to the decisions in this module.
 pub struct Facts<'a> {
@@ -67,8 +67,6 @@ pub struct Local<'a> {
     pub address_problem: Option<String>,
     /// Whether clients' packets already reach the local member, without any route change.
     pub has_routes: bool,
-    /// While the local member has a closed port: the other ports, on which it still serves clients.
-    pub served_ports: PortSet,
     /// When the local member lost access to EC2.
     pub ec2_lost_at: Option<Time>,
     /// Whether the latest attempt to read the routes got no response.

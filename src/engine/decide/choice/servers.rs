@@ -3,7 +3,7 @@
 //! | | route table with a zone | Elastic IP |
 //! |---|---|---|
 //! | a move costs | nothing: open connections are forwarded | seconds, and every open connection |
-//! | it leaves a member whose vipd is silent or stops | at once | when the member's service port closes, or after [`UNATTENDED_LIMIT`] |
+//! | it leaves a member whose vipd is silent or stops | at once | when its HAProxy stops answering, or after [`UNATTENDED_LIMIT`] |
 //! | it returns by itself | yes | only with `policy.failback`, to balance the load (rule 3) |
 //! | it may go to | any member | any member. With single routing, it goes to the owner if the owner can receive it |
 //!
@@ -69,10 +69,10 @@ impl Facts<'_> {
             let server = PossibleServer {
                 name: name.clone(),
                 standing: record.standing,
-                has_closed_port: self.members.get(name).is_some_and(MemberState::has_closed_port),
                 outlook: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
                 is_settled: is_settled && !self.is_paused(),
                 has_just_failed: record.has_failed() && !is_settled && !mutant::on(Mutant::SettledFirst),
+                has_stalled: record.has_stalled(self.now, self.settings.tunable.min_hold),
                 is_pinned: self.is_paused() && record.stays_in_pause(),
             };
             let is_pinned = server.is_pinned || self.keeps_elastic_ips(name, record);
@@ -88,8 +88,8 @@ impl Facts<'_> {
     }
 
     /// Returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them while it is
-    /// probably still serving their clients. The only immediate evidence of an outage is a failed health check or a
-    /// closed service port.
+    /// probably still serving their clients. The only immediate evidence of an outage is a failed health check, a
+    /// closed service port, or an HAProxy that does not answer while its vipd is silent.
     pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
         let Some(member) = self.members.get(name) else { return false };
         if self.is_known_to_fail(member) || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
@@ -97,7 +97,9 @@ impl Facts<'_> {
         }
         let answers = self.members.answers_probes(name);
         match record.lost_since {
-            Some(since) => answers && self.now.since(since) < UNATTENDED_LIMIT,
+            Some(since) => {
+                answers && !self.members.has_silent_haproxy(name) && self.now.since(since) < UNATTENDED_LIMIT
+            }
             None if member.is_stopping() => answers,
             None => {
                 let is_known_to_serve =
@@ -272,10 +274,11 @@ impl Facts<'_> {
 
 /// Returns the member that `assign` should treat as the resource's current server. This is normally the assigned
 /// server. If the former server recovers before EC2 accepts the move, returns the former server instead. This cancels
-/// the move.
+/// the move. A host that has just stalled has not recovered yet.
 fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a Name> {
-    let recovered =
-        state.still_at.as_ref().filter(|at| serves(members, at) && !mutant::on(Mutant::CancelMove));
+    let has_stalled = |name: &Name| members.iter().any(|member| member.name == *name && member.has_stalled);
+    let has_recovered = |at: &&Name| serves(members, at) && !has_stalled(at);
+    let recovered = state.still_at.as_ref().filter(has_recovered).filter(|_| !mutant::on(Mutant::CancelMove));
     recovered.or(state.server.as_ref())
 }
 

@@ -89,6 +89,8 @@ pub struct StandingRecord {
     failing: Option<(bool, Time)>,
     /// When the member was declared lost because its vipd was silent.
     pub lost_since: Option<Time>,
+    /// When its vipd and its HAProxy were last silent together.
+    stalled_at: Option<Time>,
     /// Whether the member is drained or stopping, whatever its health.
     is_told_to_leave: bool,
     /// The start of the member's current period of uninterrupted service. A drain does not reset it.
@@ -106,6 +108,7 @@ impl StandingRecord {
         may_share_failure: false,
         failing: None,
         lost_since: None,
+        stalled_at: None,
         is_told_to_leave: false,
         serving_since: None,
         relapses: None,
@@ -115,6 +118,10 @@ impl StandingRecord {
     /// routing, a silent, drained or stopping member loses them despite the pause.
     pub fn stays_in_pause(&self) -> bool {
         self.lost_since.is_none() && !self.is_told_to_leave
+    }
+
+    pub fn has_stalled(&self, now: Time, min_hold: Duration) -> bool {
+        self.stalled_at.is_some_and(|at| now.since(at) < min_hold)
     }
 
     pub fn has_failed(&self) -> bool {
@@ -237,6 +244,9 @@ impl Facts<'_> {
         };
         let is_back = record.lost_since.is_some() && presence != Presence::Lost;
         record.lost_since = (presence == Presence::Lost).then(|| record.lost_since.unwrap_or(self.now));
+        if record.lost_since.is_some() && self.members.has_silent_haproxy(member.name()) {
+            record.stalled_at = Some(self.now);
+        }
         let standing = match presence {
             Presence::Present => self.reported_standing(&record, member),
             Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,

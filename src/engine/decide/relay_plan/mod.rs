@@ -22,7 +22,7 @@ use self::predecessors::Predecessors;
 pub use self::view::{HostState, Probed, RelayReport, RelayView};
 use super::choice::standing::Standings;
 use super::timing::{
-    ADDRESS_LINGER, CLOSE_WAIT, FAILOVER_PROBE_WAIT, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT,
+    ADDRESS_LINGER, FAILOVER_PROBE_WAIT, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT,
     ROUTE_LAG_MAX, STALL_GRACE,
 };
 use super::{Effect, Notice, Now, Peer, RaftView, Role};
@@ -446,13 +446,5 @@ impl Relay {
 
     pub(super) fn route_lag(&self) -> Option<Duration> {
         self.route_lag.map(|(_, lag)| lag)
-    }
-
-    /// Whether the connections of a failed HAProxy are being closed. The VIP must stay on the interface until that is
-    /// done, because the kernel needs it to send the resets. Without a reset, a client that waits for a response would
-    /// hang.
-    pub(super) fn is_closing_connections(&self, now: Time) -> bool {
-        let is_recent = |since| now.since(since) < STALL_GRACE + CLOSE_WAIT;
-        self.plan.sockets == Sockets::Close && self.haproxy_lost.is_some_and(is_recent)
     }
 }

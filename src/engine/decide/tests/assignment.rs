@@ -11,9 +11,9 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
     let candidate = |(name, standing): (vipd_model::Name, &Standing)| PossibleServer {
         is_settled: settled.contains(name.as_str()),
         has_just_failed: settled.contains(&name.as_str().to_uppercase()),
+        has_stalled: false,
         is_pinned: false,
         standing: *standing,
-        has_closed_port: false,
         outlook: Default::default(),
         name,
     };

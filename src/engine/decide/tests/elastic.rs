@@ -179,7 +179,8 @@ fn b_reports(w: &mut World, change: impl Fn(&mut Peer)) {
 
 fn b_answers(w: &mut World, is_open: bool) {
     let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
-    let ports = [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open) })].into();
+    let ports =
+        [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open), ..Ports::default() })].into();
     w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
 }
 
@@ -193,6 +194,69 @@ fn an_elastic_ip_leaves_a_silent_member_when_its_port_closes_or_after_the_limit(
         w.run(if closes { ms(50) } else { secs(2) });
         assert_eq!(w.associations(), 1, "closes: {closes}");
     }
+}
+
+#[test]
+fn an_elastic_ip_leaves_a_silent_member_whose_haproxy_does_not_answer() {
+    let mut w = served_by_b(|peer| peer.reachable = false);
+    w.run(secs(1));
+    assert_eq!((w.associations(), w.engine.probe_plan().unattended), (0, [name("b")].into()));
+    w.event(Event::Probed(ProbeView {
+        haproxy_answers: [(name("b"), false)].into(),
+        ..w.engine.contacts.view().clone()
+    }));
+    w.run(ms(50));
+    assert_eq!(w.associations(), 1);
+    w.run(secs(1));
+    assert_eq!(w.engine.probe_plan().unattended, [].into(), "b has no Elastic IP any more");
+}
+
+fn b_stalls(w: &mut World) {
+    b_reports(w, |peer| peer.reachable = false);
+    let haproxy_answers = [(name("b"), false)].into();
+    w.event(Event::Probed(ProbeView { haproxy_answers, ..w.engine.contacts.view().clone() }));
+}
+
+#[test]
+fn one_observers_answer_outweighs_the_silence_of_another() {
+    let mut w = served_by_b(|peer| peer.reachable = false);
+    let answered = Contact { haproxy_answers: Some(true), ..Contact::default() };
+    w.peer("c", |peer| peer.contacts = [(name("b"), answered)].into());
+    b_stalls(&mut w);
+    w.run(secs(5));
+    assert_eq!(w.associations(), 0);
+}
+
+#[test]
+fn a_host_that_wakes_before_ec2_has_answered_does_not_get_its_elastic_ip_back() {
+    let mut w = served_by_b(|peer| peer.quarantined = true);
+    w.hands.swap = false;
+    b_stalls(&mut w);
+    w.until(|w| !w.air.is_empty());
+    b_answers(&mut w, true);
+    b_reports(&mut w, |peer| peer.quarantined = true);
+    w.finish(&Outcome::Unknown(unreachable()));
+    w.until(|w| !w.air.is_empty());
+    assert_eq!(w.air[0].0.eni, eni("eni-a"));
+}
+
+#[test]
+fn a_drained_owner_hands_over_to_the_member_with_the_elastic_ip() {
+    let mut w = served_by_b(|_| {});
+    w.raft(|view| view.nodes.get_mut(&C).expect("a member").priority = 1_000);
+    assert_eq!(w.engine.facts().best(&crate::decide::choice::candidates::TargetFilter::Fit), Some(name("b")));
+}
+
+#[test]
+fn a_haproxy_is_not_asked_while_some_member_hears_its_vipd() {
+    let mut w = served_by_b(|_| {});
+    assert_eq!(w.engine.probe_plan().unattended, [].into());
+    w.peer("c", |peer| {
+        peer.contacts = [(name("b"), Contact { serves: Some(true), ..Contact::default() })].into()
+    });
+    b_reports(&mut w, |peer| peer.reachable = false);
+    w.run(secs(1));
+    assert_eq!(w.engine.probe_plan().unattended, [].into());
 }
 
 #[test]
@@ -239,117 +303,15 @@ fn refusals_move_no_elastic_ip_from_the_member_that_still_serves_it() {
 }
 
 #[test]
-fn the_leadership_returns_to_the_member_that_serves_the_elastic_ip() {
-    let w = served_by_b(|_| {});
+fn the_leadership_returns_to_the_member_that_serves_the_elastic_ip_once_it_is_steady() {
+    let mut w = served_by_b(|peer| peer.closure = Some(PortVerdict::Unconfirmed));
+    w.run(w.engine.settings.tunable.min_hold - secs(1));
+    assert_eq!(w.transfers(), []);
+    w.run(secs(2));
     assert_eq!(
         (w.associations(), w.transfers().first(), w.cause()),
         (0, Some(&B), crate::ledger::Cause::Failback)
     );
-}
-
-/// The probes reach the owner on the ports 80 and 443. b has been fit for a second, lists the ports `listed`, and has no
-/// verdict on them yet. With `failback`, b also has the highest priority.
-fn after_restart_of_b(failback: bool, listed: &[u16], open: &[u16], closed: &[u16]) -> World {
-    let set = |ports: &[u16]| ports.iter().copied().collect();
-    let mut w = served_by_b(|peer| peer.quarantined = true);
-    w.event(Event::Configured(Tunable { failback, ..super::reload::as_it_is(&w) }));
-    w.raft(|view| view.nodes.get_mut(&B).expect("a member").priority = 200);
-    let of_owner = Contact { ports: Ports { open: set(&[80, 443]), closed: set(&[]) }, ..Contact::default() };
-    w.peer("c", |peer| peer.contacts = [(name("a"), of_owner)].into());
-    let ports = [(name("b"), Ports { open: set(open), closed: set(closed) })].into();
-    w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
-    b_reports(&mut w, |peer| {
-        peer.service_ports = listed.iter().map(|port| (SECONDARY_OF_B, *port).into()).collect();
-    });
-    w.run(secs(1));
-    assert_eq!(w.associations(), 0);
-    w
-}
-
-#[test]
-fn the_leadership_returns_at_once_only_to_ports_that_answer() {
-    for failback in [false, true] {
-        let returns = |listed: &[u16], open: &[u16], closed: &[u16]| {
-            after_restart_of_b(failback, listed, open, closed).transfers().contains(&B)
-        };
-        assert!(returns(&[80, 443], &[80, 443], &[]));
-        assert!(returns(&[443], &[443], &[]), "only the owner uses port 80");
-        assert!(!returns(&[443, 9000], &[443], &[9000]), "port 9000 has closed");
-        assert!(!returns(&[80, 443], &[443], &[]), "port 80 has never answered");
-        assert!(!returns(&[], &[], &[]), "b has not listed its ports yet");
-    }
-}
-
-#[test]
-fn the_verdict_on_a_doubtful_port_decides_whether_the_leadership_returns() {
-    for (closure, returns) in
-        [(None, true), (Some(PortVerdict::Vetoed), true), (Some(PortVerdict::Unconfirmed), false)]
-    {
-        let mut w = after_restart_of_b(false, &[80, 443], &[443], &[80]);
-        w.run(timing::UNREACHABLE_LIMIT);
-        assert_eq!(w.transfers(), []);
-        b_reports(&mut w, |peer| peer.closure = closure);
-        w.run(timing::UNREACHABLE_LIMIT);
-        assert_eq!(w.transfers().contains(&B), returns, "{closure:?}");
-    }
-}
-
-/// Port 9000 is closed on b, and port 443 on the owner, whose clients use the ports `with_clients`. Runs until the owner
-/// has judged its own port.
-fn with_two_closed_ports(failback: bool, verdict_of_b: Option<PortVerdict>, with_clients: &[u16]) -> World {
-    let all_but = |closed: u16| Ports {
-        open: [80, 443, 9000].into_iter().filter(|port| *port != closed).collect(),
-        closed: [closed].into_iter().collect(),
-    };
-    let mut w = after_restart_of_b(failback, &[80, 443, 9000], &[80, 443], &[9000]);
-    b_reports(&mut w, |peer| peer.closure = verdict_of_b);
-    w.event(Event::Probed(ProbeView {
-        own_ports: [80, 443, 9000].map(|port| (SECONDARY, port).into()).into(),
-        ports: [(name("b"), all_but(9000))].into(),
-        used: Some(PortUse { with_clients: with_clients.iter().copied().collect(), ..PortUse::default() }),
-    }));
-    let of_owner = Contact { ports: all_but(443), ..Contact::default() };
-    w.peer("c", |peer| peer.contacts = [(name("a"), of_owner)].into());
-    w.run(timing::UNREACHABLE_LIMIT + ms(200));
-    w
-}
-
-#[test]
-fn the_leadership_returns_to_a_closed_port_if_the_owner_has_one_too() {
-    for with_clients in [&[][..], &[80], &[443]] {
-        let w = with_two_closed_ports(false, Some(PortVerdict::Unconfirmed), with_clients);
-        assert_eq!((w.transfers().first(), w.cause()), (Some(&B), crate::ledger::Cause::Failback));
-    }
-}
-
-#[test]
-fn no_failback_takes_served_clients_to_a_closed_port() {
-    for failback in [false, true] {
-        assert_eq!(with_two_closed_ports(failback, None, &[80]).transfers().first(), Some(&B));
-        let mut w = with_two_closed_ports(failback, None, &[80, 9000]);
-        assert_eq!(w.transfers(), [], "b has no verdict yet");
-        b_reports(&mut w, |peer| peer.closure = Some(PortVerdict::Unconfirmed));
-        w.run(timing::PORT_VERDICT_WAIT * 2);
-        assert_eq!(w.transfers(), []);
-    }
-}
-
-#[test]
-fn served_ports_are_remembered_while_sampling_restarts() {
-    let mut w = with_two_closed_ports(false, Some(PortVerdict::Unconfirmed), &[80, 9000]);
-    w.event(Event::Probed(ProbeView { used: None, ..w.engine.contacts.view().clone() }));
-    w.run(secs(1));
-    assert_eq!(w.transfers(), []);
-}
-
-#[test]
-fn no_notice_takes_served_clients_to_a_closed_port() {
-    let mut w = with_two_closed_ports(false, Some(PortVerdict::Unconfirmed), &[80, 9000]);
-    let contacts = w.engine.peers[&name("c")].contacts.clone();
-    w.peer("c", |peer| (peer.quarantined, peer.contacts) = (true, contacts));
-    w.gets_notice(HostNotice::new(NoticeKind::ScheduledEvent, Some(WallMs(0))));
-    w.run(secs(12));
-    assert_eq!(w.transfers(), []);
 }
 
 #[test]
@@ -392,7 +354,8 @@ fn an_elastic_ip_leaves_a_drained_member_that_still_serves_it() {
 #[test]
 fn an_elastic_ip_leaves_a_host_only_for_a_notice_that_is_near() {
     for (kind, associations) in [(NoticeKind::ScheduledEvent, 0), (NoticeKind::SpotInterruption, 1)] {
-        let w = served_by_b(|peer| peer.notice = Some(HostNotice::new(kind, None)));
+        let mut w = served_by_b(|peer| peer.notice = Some(HostNotice::new(kind, None)));
+        w.run(w.engine.settings.tunable.min_hold);
         assert_eq!(
             (w.associations(), w.transfers().is_empty()),
             (associations, associations == 1),
@@ -429,9 +392,8 @@ fn reads_that_keep_contradicting_a_swap_stop_counting_as_lag() {
 const SECONDARY_OF_B: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 11);
 
 /// The faults with which a member must not keep an Elastic IP of another member.
-const FAULTS: [fn(&mut Peer); 3] = [
+const FAULTS: [fn(&mut Peer); 2] = [
     |peer| peer.health = Health::Unhealthy("down".into()),
-    |peer| peer.closure = Some(PortVerdict::Unconfirmed),
     |peer| peer.notice = Some(HostNotice::new(NoticeKind::SpotInterruption, None)),
 ];
 
@@ -519,7 +481,7 @@ fn a_misplaced_elastic_ip_is_forgotten_once_a_read_shows_it_right() {
     w.associate(own(), "eni-a", SECONDARY);
     w.run(secs(2));
     let before = w.associations();
-    zonal_b_reports(&mut w, |peer| peer.closure = Some(PortVerdict::Unconfirmed));
+    zonal_b_reports(&mut w, |peer| peer.health = Health::Unknown("no answer".into()));
     w.looks_fail(secs(15), &unreachable());
     assert_eq!(w.associations(), before);
 }

@@ -155,7 +155,7 @@ fn a_former_owner_keeps_its_address_until_its_connections_have_ended() {
     let mut w = World::former();
     assert_eq!(w.plan().sockets, Sockets::Count);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
-    assert!(limit <= LIMIT && limit > LIMIT - secs(2), "{limit:?}");
+    assert!(limit <= LIMIT + timing::CLOSE_WAIT && limit > LIMIT, "vipd comes before the kernel: {limit:?}");
     w.run_by(secs(300), ms(100));
     assert_eq!(w.reports_open(), Some(5));
     w.counts(0);
@@ -223,13 +223,10 @@ fn a_frozen_haproxys_connections_are_closed_while_routes_still_lead_here() {
 }
 
 #[test]
-fn the_address_stays_until_a_frozen_haproxys_connections_are_closed() {
+fn a_former_owner_with_a_frozen_haproxy_gives_up_the_address_and_its_connections() {
     let mut w = World::former();
     w.unhealthy();
     w.run(secs(2));
-    assert_eq!((w.plan().sockets, w.present.len()), (Sockets::Close, 1));
-    w.counts(0);
-    w.run(ms(10));
     assert!(w.present.is_empty());
 }
 
@@ -456,7 +453,7 @@ fn a_former_owner_that_has_restarted_serves_for_the_rest_of_the_time() {
     w.run_by(secs(190), ms(100));
     assert_eq!(w.present.len(), 1);
     let [limit] = limits(&w)[..] else { panic!("one limit: {:?}", limits(&w)) };
-    assert!(limit <= secs(200), "{limit:?}");
+    assert!(limit <= secs(200) + timing::CLOSE_WAIT, "{limit:?}");
     w.run_by(secs(15), ms(100));
     assert!(w.present.is_empty());
 }

@@ -23,7 +23,7 @@ fn an_owner_hands_over_only_to_a_member_that_stays_longer() {
     // The notices of the owner, of b and of c, and the next owner. b has the higher priority.
     for (own, of_b, of_c, next) in [
         (SpotInterruption, None, None, Some(B)),
-        (Termination, Some(notice(RebalanceRecommendation)), None, Some(C)),
+        (Termination, Some(notice(RebalanceRecommendation)), None, Some(B)),
         (Termination, Some(notice(Termination)), Some(due), Some(C)),
         (SpotInterruption, Some(notice(Termination)), Some(notice(SpotInterruption)), None),
         (RebalanceRecommendation, None, None, None),
@@ -81,26 +81,22 @@ fn a_member_with_a_notice_stays_eligible() {
 }
 
 #[test]
-fn the_vip_does_not_fail_back_to_a_member_with_a_notice() {
+fn the_vip_does_not_fail_back_to_a_member_with_a_near_notice() {
     let mut w = World::steady_with(|setup| setup.tunable.failback = true).without_others();
     w.raft(|view| view.nodes.get_mut(&B).expect("b").priority = 1_000);
-    w.peer("b", |peer| peer.notice = Some(notice(RebalanceRecommendation)));
+    w.peer("b", |peer| peer.notice = Some(notice(SpotInterruption)));
     w.run(secs(15));
     assert_eq!(w.transfers(), []);
-    w.peer("b", |_| {});
+    w.peer("b", |peer| peer.notice = Some(notice(RebalanceRecommendation)));
     w.until(|w| w.transfers() == [B]);
 }
 
 #[test]
-fn a_notice_moves_the_vip_to_no_member_with_a_closed_port() {
-    let due = HostNotice::new(ScheduledEvent, Some(WallMs(0)));
-    for (own, has_other, next) in
-        [(due, true, Some(C)), (due, false, None), (notice(Termination), false, None)]
-    {
-        let mut w = World::steady();
-        w.peer("b", |peer| peer.closure = Some(PortVerdict::Unconfirmed));
-        w.peer("c", |peer| peer.reachable = has_other);
-        w.gets_notice(own);
-        assert_eq!(w.transfers().first().copied(), next, "{own:?}");
+fn a_port_that_is_reached_nowhere_holds_back_no_notice() {
+    let mut w = World::steady();
+    for member in ["b", "c"] {
+        w.peer(member, |peer| peer.closure = Some(PortVerdict::Unconfirmed));
     }
+    w.gets_notice(notice(Termination));
+    assert_eq!(w.transfers(), [B]);
 }

@@ -13,7 +13,7 @@ fn set(ports: &[u16]) -> PortSet {
 /// A member's ports, of which these are closed.
 fn with_closed(closed: &[u16]) -> Contact {
     let open = BOTH.iter().copied().filter(|port| !closed.contains(port)).collect();
-    Contact { ports: Ports { open, closed: set(closed) }, ..Contact::default() }
+    Contact { ports: Ports { open, closed: set(closed), ..Ports::default() }, ..Contact::default() }
 }
 
 impl World {
@@ -29,10 +29,10 @@ impl World {
         }
     }
 
-    fn sockets_show(&mut self, clients: &[u16], handshakes: &[u16]) {
+    fn sockets_show(&mut self, handshakes: &[u16]) {
         self.event(Event::Probed(ProbeView {
             own_ports: BOTH.iter().map(|port| ([10, 0, 1, 10], *port).into()).collect(),
-            used: Some(PortUse { with_clients: set(clients), with_handshakes: set(handshakes) }),
+            handshakes: Some(set(handshakes)),
             ..ProbeView::default()
         }));
     }
@@ -44,7 +44,7 @@ impl World {
 
     fn with_ports(change: impl FnOnce(&mut Setup)) -> Self {
         let mut w = Self::with(change);
-        w.sockets_show(&[], &[]);
+        w.sockets_show(&[]);
         w
     }
 }
@@ -52,22 +52,20 @@ impl World {
 #[test]
 fn the_verdict_follows_from_the_probes_and_the_clients() {
     use PortVerdict::*;
-    // The ports that are closed here and on the other members, those with clients, and those with handshakes.
-    let cases: [([&[u16]; 4], _); 10] = [
-        ([&[], BOTH, &[], &[]], None),
-        ([BOTH, &[], &[], &[]], Some(Unreachable)),
-        ([BOTH, &[], &[443], &[]], Some(Unreachable)),
-        ([&[443], &[], BOTH, &[80]], Some(Unreachable)),
-        ([&[443], &[80], &[], &[]], Some(Unreachable)),
-        ([&[443], &[], &[80], &[80]], Some(Unconfirmed)),
-        ([BOTH, BOTH, BOTH, &[]], Some(Unconfirmed)),
-        ([&[443], &[], &[443], &[443]], Some(Vetoed)),
-        ([&[80], &[80], &[443], &[443]], Some(Vetoed)),
-        ([&[80], &[80], &[443], &[]], Some(Unconfirmed)),
+    // The ports that are closed here and on the other members, and those with handshakes.
+    let cases: [([&[u16]; 3], _); 8] = [
+        ([&[], BOTH, &[]], None),
+        ([BOTH, &[], &[]], Some(Unreachable)),
+        ([&[443], &[], &[80]], Some(Unreachable)),
+        ([&[443], &[80], &[]], Some(Unreachable)),
+        ([BOTH, BOTH, &[]], Some(Unconfirmed)),
+        ([&[443], &[], &[443]], Some(Vetoed)),
+        ([&[80], &[80], &[80]], Some(Vetoed)),
+        ([&[80], &[80], &[443]], Some(Unconfirmed)),
     ];
-    for (case @ [here, there, clients, handshakes], expected) in cases {
+    for (case @ [here, there, handshakes], expected) in cases {
         let mut w = World::with_ports(|_| {});
-        w.sockets_show(clients, handshakes);
+        w.sockets_show(handshakes);
         w.both_observe(here, there);
         assert_eq!(w.closure_after_the_limit(), expected, "{case:?}");
         assert_eq!(w.engine.fitness().is_unhealthy(), expected == Some(Unreachable), "{case:?}");
@@ -93,22 +91,6 @@ fn one_observer_moves_nothing() {
         w.observes("b", with_closed(BOTH), with_closed(&[]));
         w.observes("c", other, other);
         assert_eq!(w.closure_after_the_limit(), expected);
-    }
-}
-
-#[test]
-fn a_witness_observes_but_its_own_port_proves_nothing() {
-    for (closed_at_b, expected) in [(&[][..], PortVerdict::Unreachable), (BOTH, PortVerdict::Unconfirmed)] {
-        let mut w = World::with_ports(|setup| setup.members[2].witness = true);
-        let peer_port =
-            Contact { ports: Ports { open: set(&[7400]), ..Ports::default() }, ..Contact::default() };
-        w.observes("b", with_closed(BOTH), peer_port);
-        w.peer("c", |peer| {
-            peer.contacts = [("a", with_closed(BOTH)), ("b", with_closed(closed_at_b)), ("c", peer_port)]
-                .map(|(who, contact)| (name(who), contact))
-                .into();
-        });
-        assert_eq!(w.closure_after_the_limit(), Some(expected));
     }
 }
 
@@ -170,10 +152,96 @@ fn a_port_that_has_never_answered_elsewhere_is_not_open_there() {
 }
 
 #[test]
-fn a_port_that_answers_only_on_the_other_hosts_is_in_doubt() {
-    let mut w = World::with_ports(|_| {});
-    for observer in ["b", "c"] {
-        w.observes(observer, Contact::default(), with_closed(&[]));
+fn a_witness_is_the_second_observer() {
+    for (closed_at_b, expected) in [(&[][..], PortVerdict::Unreachable), (BOTH, PortVerdict::Unconfirmed)] {
+        let mut w = World::with_ports(|setup| setup.members[2].witness = true);
+        w.observes("b", with_closed(BOTH), Contact::default());
+        w.observes("c", with_closed(BOTH), with_closed(closed_at_b));
+        assert_eq!(w.closure_after_the_limit(), Some(expected));
     }
+}
+
+#[test]
+fn a_port_that_has_never_answered_here_is_missed_too() {
+    let mut w = World::with_ports(|_| {});
+    let never = Contact { ports: Ports { unanswered: set(BOTH), ..Ports::default() }, ..Contact::default() };
+    for observer in ["b", "c"] {
+        w.observes(observer, never, with_closed(&[]));
+    }
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+}
+
+#[test]
+fn observers_that_reach_nobody_prove_nothing() {
+    let mut w = World::with_ports(|_| {});
+    let ports = ["b", "c"].map(|other| (name(other), with_closed(&[]).ports)).into();
+    w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
+    w.both_observe(BOTH, BOTH);
     assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unconfirmed));
+}
+
+#[test]
+fn only_the_named_ports_are_probed() {
+    let mut w = World::with_ports(|setup| setup.tunable.service_ports = set(&[443]));
+    let at_b = |port: u16| ([10, 0, 2, 10], port).into();
+    w.peer("b", |peer| peer.service_ports = vec![at_b(443), at_b(9000)]);
+    let plan = w.engine.probe_plan();
+    assert_eq!((&plan.targets[&name("b")].0, plan.expected_ports), (&vec![at_b(443)], set(&[443])));
+}
+
+#[test]
+fn a_derived_port_is_expected_once_it_is_reached_somewhere() {
+    let mut w = World::with_ports(|_| {});
+    assert_eq!(w.engine.probe_plan().expected_ports, set(&[]));
+    w.observes("b", Contact::default(), with_closed(&[80]));
+    assert_eq!(w.engine.probe_plan().expected_ports, set(&[443]));
+}
+
+#[test]
+fn the_verdict_outlasts_the_loss_of_an_observer() {
+    let mut w = World::with_ports(|_| {});
+    let ports = [(name("b"), with_closed(&[]).ports)].into();
+    w.event(Event::Probed(ProbeView { ports, ..w.engine.contacts.view().clone() }));
+    w.both_observe(BOTH, &[]);
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+    w.observes("b", with_closed(BOTH), with_closed(BOTH));
+    w.peer("c", |peer| peer.reachable = false);
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable));
+}
+
+#[test]
+fn a_port_that_has_never_answered_anywhere_is_only_a_warning() {
+    let mut w = World::with_ports(|_| {});
+    let ports = Ports { open: set(&[443]), unanswered: set(&[80]), ..Ports::default() };
+    for observer in ["b", "c"] {
+        let contact = Contact { ports, ..Contact::default() };
+        w.observes(observer, contact, contact);
+    }
+    assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unanswered));
+    assert!(w.engine.probe_plan().suspected_ports.is_empty(), "no sockets are listed for it");
+}
+
+#[test]
+fn a_member_that_fails_again_with_its_clients_backs_off_until_it_has_been_steady() {
+    let mut w = World::steady().without_others();
+    w.sockets_show(&[]);
+    // No other member can take over, so this one keeps its clients.
+    let observe = |w: &mut World, closed: &[u16]| {
+        for (observer, third) in [("b", "c"), ("c", "b")] {
+            w.peer(observer, |peer| {
+                peer.contacts = [(name("a"), with_closed(closed)), (name(third), with_closed(&[]))].into();
+                peer.health = Health::Unhealthy("down".into());
+            });
+        }
+    };
+    for (steady_for, backs_off) in [(secs(1), false), (secs(1), true), (secs(200), false)] {
+        observe(&mut w, &[]);
+        w.run_by(steady_for, ms(100));
+        observe(&mut w, BOTH);
+        if backs_off {
+            assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::BackingOff));
+            w.run_by(secs(15), ms(100));
+        }
+        assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
+    }
 }

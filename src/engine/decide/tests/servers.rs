@@ -169,23 +169,21 @@ fn with_single_routing_a_follower_takes_what_the_owner_cannot_receive() {
 }
 
 #[test]
-fn a_server_without_a_report_is_probed_at_the_local_ports_except_by_a_witness() {
-    for is_witness in [false, true] {
-        let known = group();
-        let mut w = World::restarted_without(&["b"], |setup| {
-            zonal(setup);
-            (setup.elastic_ips, setup.members[0].witness) = (allocations().into(), is_witness);
-        });
-        (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
-        w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
-        w.event(Event::Probed(ProbeView {
-            own_ports: vec![([10, 0, 0, 1], 443).into()],
-            ..ProbeView::default()
-        }));
-        w.run_by(secs(31), ms(500));
-        let first = w.engine.probe_plan().targets.get(&name("b")).map(|(ports, _)| ports[0]);
-        assert_eq!(first, (!is_witness).then(|| (private_ips("b")[0], 443).into()));
-    }
+fn a_server_without_a_report_is_probed_at_the_local_ports() {
+    let known = group();
+    let mut w = World::restarted_without(&["b"], |setup| {
+        zonal(setup);
+        setup.elastic_ips = allocations().into();
+    });
+    (w.cloud, w.ledger, w.index) = (known.cloud, known.ledger, known.index);
+    w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
+    w.event(Event::Probed(ProbeView {
+        own_ports: vec![([10, 0, 0, 1], 443).into()],
+        ..ProbeView::default()
+    }));
+    w.run_by(secs(31), ms(500));
+    let first = w.engine.probe_plan().targets.get(&name("b")).map(|(ports, _)| ports[0]);
+    assert_eq!(first, Some((private_ips("b")[0], 443).into()));
 }
 
 #[test]
@@ -242,7 +240,9 @@ fn an_unreported_server_starts_a_turn_only_if_another_member_hears_it() {
         w.apply(Term(1), &crate::ledger::Command::AllUpgraded);
         w.event(Event::PrivateIps(Ok(private_ips("a").into())));
         let only_if = |is_so: bool| is_so.then_some(443).into_iter().collect();
-        let ports = [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open) })].into();
+        let ports =
+            [(name("b"), Ports { open: only_if(is_open), closed: only_if(!is_open), ..Ports::default() })]
+                .into();
         w.event(Event::Probed(ProbeView { ports, ..ProbeView::default() }));
         w.run(secs(1));
         let contact = Contact { serves: is_heard.then_some(true), ..Contact::default() };

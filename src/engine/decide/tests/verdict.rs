@@ -8,9 +8,11 @@ use vipd_model::*;
 #[test]
 fn a_verdict_follows_the_report() {
     type Change = fn(&mut Peer);
-    let cases: [(Change, Verdict); 11] = [
+    let cases: [(Change, Verdict); 13] = [
         (|_| {}, Verdict::Served),
         (|p| p.closure = Some(PortVerdict::Vetoed), Verdict::Served),
+        (|p| p.closure = Some(PortVerdict::Unanswered), Verdict::Served),
+        (|p| p.closure = Some(PortVerdict::BackingOff), Verdict::PortClosed),
         (|p| p.closure = Some(PortVerdict::Unconfirmed), Verdict::PortInDoubt),
         (|p| p.closure = Some(PortVerdict::Reported), Verdict::PortClosed),
         (|p| p.health = Health::Unhealthy("down".into()), Verdict::Unhealthy),

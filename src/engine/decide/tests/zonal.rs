@@ -788,7 +788,7 @@ fn tables_leave_a_host_with_a_notice_even_in_a_pause_and_return_when_it_ends() {
     w.apply(w.view.term, &Command::Pause { at: WallMs(0) });
     w.reports("c", |peer| peer.notice = Some(notice(NoticeKind::SpotInterruption)));
     w.run(secs(1));
-    assert_eq!(w.targets(), "aba", "b is the last choice");
+    assert_eq!(w.targets(), "aba");
     w.apply(w.view.term, &Command::Resume);
     w.run(secs(15));
     assert_eq!(w.targets(), "aba");
@@ -808,25 +808,31 @@ fn a_table_leaves_a_host_with_a_notice_for_a_member_of_unknown_health() {
 }
 
 #[test]
-fn a_notice_moves_a_table_to_no_member_with_a_closed_port() {
-    let mut w = World::in_zones();
-    for name in ["b", "c"] {
-        w.reports(name, |peer| peer.closure = Some(PortVerdict::Unconfirmed));
-    }
-    w.gets_notice(notice(NoticeKind::SpotInterruption));
-    w.run(secs(1));
-    assert_eq!(w.targets(), "abc");
-}
-
-#[test]
-fn a_table_does_not_return_to_a_member_with_a_closed_port() {
+fn no_return_is_promised_once_the_wait_is_over() {
     let mut w = World::in_zones();
     w.reports("b", dead);
     w.run(secs(1));
-    let away = w.targets();
-    w.reports("b", |peer| peer.closure = Some(PortVerdict::Unconfirmed));
+    // The new leader never assigns anything.
+    w.follow(2, Some(C));
+    w.reports("b", |_| {});
+    w.run(secs(1));
+    assert_eq!(w.engine.why_crossing(&table("rtb-2")).unwrap(), "it returns to b in 9 s");
+    w.run(secs(10));
+    assert_eq!(w.engine.why_crossing(&table("rtb-2")).unwrap(), "b serves, but has not been given the table");
+}
+
+#[test]
+fn a_table_returns_despite_a_distant_notice_and_a_port_that_is_reached_nowhere() {
+    let mut w = World::in_zones();
+    w.reports("b", dead);
+    w.run(secs(1));
+    assert!(!w.targets().contains('b'));
+    w.reports("b", |peer| {
+        (peer.closure, peer.notice) =
+            (Some(PortVerdict::Unconfirmed), Some(notice(NoticeKind::ScheduledEvent)));
+    });
     w.run(secs(15));
-    assert!(w.targets() == away && !away.contains('b'), "{away}");
+    assert_eq!(w.targets(), "abc");
 }
 
 /// The link to the owner b is cut just as b begins zonal routing, and the operator then takes the change back.

@@ -4,8 +4,8 @@ use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
 use vipd_engine::decide::PortVerdict;
 
-const CHECK_FILTERS: &str =
-    "check its firewall, its security group, and whether its connection tracking table is full";
+const CHECK_FILTERS: &str = "check its firewall, its security group, rate limits that count the members' probes, and \
+     whether its connection tracking table is full";
 
 pub(super) fn closure(member: &proto::Member) -> Option<PortVerdict> {
     PortVerdict::of_word(&member.closed_port_verdict)
@@ -21,16 +21,24 @@ pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem
     Some(match closure(member)? {
         PortVerdict::Unreachable => closed(""),
         PortVerdict::Reported => closed(", and policy.on_unreachable is \"report\""),
-        PortVerdict::FollowsClients => {
-            closed(", and the fault came with the clients, so another move would not help")
+        PortVerdict::BackingOff => {
+            closed(", and it failed in the same way lately, so its clients move only after a backoff")
         }
+        PortVerdict::Unanswered => Problem::new(Kind::ProbesFail, format!("{who} cannot be probed on a service port"))
+            .because(&format!("{cause}, and no member has reached that port on any host"))
+            .with_remedy(
+                "allow the port between the members, and exempt the members from rate limits. If HAProxy does not \
+                 use it, take it out of health.service_ports",
+            ),
         PortVerdict::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
             .because(&cause)
             .with_remedy(format!("connect from a client; if that fails, {CHECK_FILTERS}")),
         PortVerdict::Vetoed => {
             Problem::new(Kind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
                 .because(&cause)
-                .with_remedy("allow the service ports between the members")
+                .with_remedy(
+                    "allow the service ports between the members, and exempt the members from rate limits",
+                )
         }
     })
 }

@@ -172,6 +172,8 @@ fn contact((member, contact): (Name, Contact)) -> proto::Contact {
         failed: contact.has_failed,
         open_ports: contact.ports.open.iter().map(u32::from).collect(),
         closed_ports: contact.ports.closed.iter().map(u32::from).collect(),
+        unanswered_ports: contact.ports.unanswered.iter().map(u32::from).collect(),
+        haproxy_answers: contact.haproxy_answers,
     }
 }
 
@@ -266,9 +268,18 @@ fn rights(member: &proto::Member) -> impl Iterator<Item = (Resource, &proto::Rig
 
 fn read_contact(contact: &proto::Contact) -> Option<(Name, Contact)> {
     let read = |ports: &[u32]| ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
-    let ports = Ports { open: read(&contact.open_ports), closed: read(&contact.closed_ports) };
-    let read =
-        Contact { is_missed: contact.missed, serves: contact.serves, has_failed: contact.failed, ports };
+    let ports = Ports {
+        open: read(&contact.open_ports),
+        closed: read(&contact.closed_ports),
+        unanswered: read(&contact.unanswered_ports),
+    };
+    let read = Contact {
+        is_missed: contact.missed,
+        serves: contact.serves,
+        has_failed: contact.failed,
+        ports,
+        haproxy_answers: contact.haproxy_answers,
+    };
     Some((contact.member.parse().ok()?, read))
 }
 

@@ -1,0 +1,141 @@
+//! Decides which ports are this member's service ports, and at which addresses the other members can probe them.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+
+use super::ports::is_of_a_host;
+use super::survey::Network;
+use vipd_model::{PORTS_MAX, PortSet, Vip};
+
+/// An address in one of HAProxy's `bind` lines.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Bind {
+    /// `None` for a wildcard, a host name, or a variable whose value is unknown.
+    pub ip: Option<IpAddr>,
+    pub ports: RangeInclusive<u16>,
+}
+
+/// What the running member knows about the ports that it should offer.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Wanted {
+    /// `health.service_ports`
+    pub named: PortSet,
+    /// The secondary addresses on which the Elastic IPs arrive.
+    pub private_ips: Vec<IpAddr>,
+    /// Whether HAProxy passes its checks, and so should listen on every named port.
+    pub is_healthy: bool,
+}
+
+/// What clients connect to.
+pub struct Service<'a> {
+    pub vips: &'a [Vip],
+    pub has_elastic_ips: bool,
+    /// Empty if HAProxy's configuration cannot be read.
+    pub binds: &'a [Bind],
+}
+
+impl Service<'_> {
+    /// The service ports of a file without `health.service_ports`: the first port of each `bind` line that clients can
+    /// reach.
+    pub fn derived_ports(&self) -> BTreeSet<u16> {
+        let is_for_clients = |bind: &&Bind| self.has_elastic_ips || bind.ip.is_none_or(|ip| self.is_vip(ip));
+        self.binds.iter().filter(is_for_clients).map(|bind| *bind.ports.start()).collect()
+    }
+
+    /// Where to probe the lowest [`PORTS_MAX`] service ports: at one own address for each IP version that clients use.
+    pub(super) fn addresses(&self, wanted: &Wanted, peer: IpAddr, network: &Network) -> Vec<SocketAddr> {
+        // The secondary addresses come first, because the clients of an Elastic IP arrive there.
+        let all = wanted.private_ips.iter().chain([&peer]).chain(&network.addresses).copied();
+        let own: Vec<IpAddr> = all.filter(|ip| is_of_a_host(ip) && !self.is_vip(*ip)).collect();
+        let served = self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
+        let versions: BTreeSet<bool> = served.map(|ip| ip.is_ipv6()).collect();
+        let addresses_of = |port: u16| {
+            let listeners = || network.listeners.iter().filter(|socket| socket.address.port() == port);
+            let is_haproxys =
+                |ip: IpAddr| listeners().any(|socket| socket.covers(ip)) && self.may_bind(ip, port);
+            // A named port on which nothing listens for the clients is offered too, so that the others miss it.
+            let is_lacking = wanted.is_healthy
+                && wanted.named.contains(port)
+                && !listeners().any(|socket| self.is_vip(socket.address.ip()))
+                && !own.iter().any(|ip| listeners().any(|socket| socket.covers(*ip)));
+            let first = |is_ipv6: &bool| {
+                own.iter().find(|ip| ip.is_ipv6() == *is_ipv6 && (is_lacking || is_haproxys(**ip)))
+            };
+            versions.iter().filter_map(first).map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>()
+        };
+        let ports =
+            if wanted.named.is_empty() { self.derived_ports() } else { wanted.named.iter().collect() };
+        let found = ports.into_iter().map(addresses_of).filter(|addresses| !addresses.is_empty());
+        found.take(PORTS_MAX).flatten().collect()
+    }
+
+    fn is_vip(&self, ip: IpAddr) -> bool {
+        self.vips.iter().any(|vip| vip.ip() == ip)
+    }
+
+    /// Returns false if HAProxy binds `port` only on other addresses. A socket at `ip` then belongs to another program.
+    fn may_bind(&self, ip: IpAddr, port: u16) -> bool {
+        let binds = || self.binds.iter().filter(|bind| bind.ports.contains(&port));
+        binds().next().is_none() || binds().any(|bind| bind.ip.is_none_or(|bound| bound == ip))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::survey::Listener;
+
+    const VIP: &str = "192.168.77.10";
+    const OWN: &str = "10.0.1.10";
+
+    /// `binds` and `sockets` are written as `IP:PORT`. Returns the ports that are offered at the own address.
+    fn offered(named: &[u16], is_healthy: bool, binds: &[&str], sockets: &[&str]) -> Vec<u16> {
+        let parse = |text: &&str| {
+            let text = text.replace("VIP", VIP).replace("OWN", OWN).replace('*', "0.0.0.0");
+            text.parse::<SocketAddr>().unwrap()
+        };
+        let bind = |at: SocketAddr| Bind {
+            ip: Some(at.ip()).filter(|ip| !ip.is_unspecified()),
+            ports: at.port()..=at.port(),
+        };
+        let binds: Vec<Bind> = binds.iter().map(parse).map(bind).collect();
+        let listener = |address| Listener { address, v6only: false, interface: None };
+        let network =
+            Network { listeners: sockets.iter().map(parse).map(listener).collect(), ..Network::default() };
+        let vips = [format!("{VIP}/32").parse().unwrap()];
+        let service = Service { vips: &vips, has_elastic_ips: false, binds: &binds };
+        let wanted = Wanted { named: named.iter().copied().collect(), private_ips: vec![], is_healthy };
+        let addresses = service.addresses(&wanted, OWN.parse().unwrap(), &network);
+        assert!(addresses.iter().all(|address| address.ip().to_string() == OWN), "{addresses:?}");
+        addresses.iter().map(SocketAddr::port).collect()
+    }
+
+    #[test]
+    fn only_the_named_ports_are_offered_and_they_need_no_configuration() {
+        let sockets = ["*:22", "*:80", "*:443"];
+        assert_eq!(offered(&[443], true, &["*:80", "*:443"], &sockets), [443]);
+        assert_eq!(offered(&[80, 443], true, &[], &sockets), [80, 443]);
+    }
+
+    #[test]
+    fn a_named_port_without_a_socket_is_offered_once_haproxy_is_up() {
+        assert_eq!(offered(&[80, 443], true, &[], &["*:80"]), [80, 443]);
+        assert_eq!(offered(&[80, 443], false, &[], &["*:80"]), [80]);
+    }
+
+    #[test]
+    fn a_port_that_haproxy_binds_only_on_the_vip_is_not_offered() {
+        for named in [&[][..], &[5432]] {
+            assert!(offered(named, true, &["VIP:5432"], &["VIP:5432"]).is_empty());
+            let with_database = ["VIP:5432", "OWN:5432"];
+            assert!(offered(named, true, &["VIP:5432"], &with_database).is_empty());
+            assert_eq!(offered(named, true, &with_database, &with_database), [5432]);
+        }
+    }
+
+    #[test]
+    fn a_derived_port_listens_for_the_clients() {
+        assert_eq!(offered(&[], true, &["*:80", "*:81", "OWN:82"], &["*:22", "*:80", "OWN:82"]), [80]);
+    }
+}

@@ -96,6 +96,18 @@ resource "aws_vpc_security_group_ingress_rule" "relay" {
   tags                         = var.tags
 }
 
+# The members probe each other's service ports. The peer port has its rule already, and EC2 refuses the same rule twice.
+resource "aws_vpc_security_group_ingress_rule" "probes" {
+  for_each                     = toset([for port in var.service_ports : tostring(port) if port != 7400])
+  security_group_id            = aws_security_group.vipd.id
+  description                  = "Probes of the service ports"
+  referenced_security_group_id = aws_security_group.vipd.id
+  ip_protocol                  = "tcp"
+  from_port                    = each.value
+  to_port                      = each.value
+  tags                         = var.tags
+}
+
 # admin.listen: vipctl from elsewhere than the members, by certificate.
 resource "aws_vpc_security_group_ingress_rule" "operators" {
   for_each          = toset(var.operator_cidrs)

@@ -145,7 +145,7 @@ variable "accept_connection_tracking" {
 }
 
 variable "service_ports" {
-  description = "What HAProxy listens on."
+  description = "The ports on which HAProxy serves clients. The members probe them on each other (health.service_ports)."
   type        = list(number)
   default     = [80, 443]
 }

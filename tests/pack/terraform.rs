@@ -56,6 +56,7 @@ fn values(all: bool) -> Vec<(&'static str, &'static str)> {
         ("jsonencode(cluster)", "\"edge\""),
         ("jsonencode(vips)", "[\"192.168.77.10/32\",\"fd00:77::10/128\"]"),
         ("jsonencode(elastic_ips)", "[\"eipalloc-0a1b2c3d\"]"),
+        ("jsonencode(service_ports)", "[80,443]"),
         ("jsonencode(routing)", "\"zonal\""),
         ("table_zones", "\"rtb-0a1b2c3d\" = \"eu-west-1a\", \"rtb-0a1b2c3e\" = \"none\""),
         ("jsonencode(route_tables)", tables),
@@ -90,7 +91,7 @@ fn vipd_toml(all: bool) -> String {
             }
             Some("if routing != \"single\"" | "if table_zones != \"\"") => is_in = all,
             Some("if length(elastic_ips) > 0") => is_in = all,
-            Some("if overlay" | "endif") => is_in = true,
+            Some("if overlay" | "if length(service_ports) > 0" | "endif") => is_in = true,
             Some(other) => panic!("this test does not know the directive {other}"),
             None if is_in => *members.as_mut().unwrap_or(&mut text) += &format!("{line}\n"),
             None => {}

@@ -151,9 +151,12 @@ fn only_a_notice_that_is_near_moves_an_elastic_ip_even_in_a_pause() {
     assert!(lab.swaps_since(since).is_empty());
 
     lab.ok(&["vipctl", &owner, "--", "pause"]);
+    // That leaves the member with the distant notice as the only target.
+    lab.ok(&["notice", third, "spot"]);
+    lab.says(&owner, "the third member's notice", |s| s.has("host-notice", third));
     lab.ok(&["notice", &owner, "scheduled", "--in", "240"]);
-    lab.says(third, "a handover", |s| s.owner.as_deref() == Some(third));
-    lab.reaches("internet", PUBLIC[0], third);
+    lab.says(third, "a handover", |s| s.owner.as_deref() == Some(second));
+    lab.reaches("internet", PUBLIC[0], second);
 }
 
 #[test]

@@ -24,12 +24,17 @@ fn the_swaps_of_a_failover_find_their_connections_open() {
     });
     // Without a delay, the first swap could end before the third begins, and both could use one connection.
     lab.ok(&["ec2", "delay", "400", "--action", "ReplaceRoute"]);
+    // The pool may have opened a connection that no call has used yet, so only the kernel knows all of them.
+    let sockets = MEMBERS.map(|member| (member, lab.inside(member, &["ss", "-Htn", "state", "established"])));
     let killed_ns = lab.json(&["kill", &first])[0]["at_boot_ns"].as_u64().unwrap();
     let second = lab.taken_over_from(&first);
     let mut before = lab.calls();
     before.retain(|c| c.received_boot_ns < killed_ns);
     // Any call of before opened or used it: the interface is read over the same pool.
-    let open: BTreeSet<u16> = before.iter().filter(|c| c.is_of(&second)).map(|c| c.port).collect();
+    let mut open: BTreeSet<u16> = before.iter().filter(|c| c.is_of(&second)).map(|c| c.port).collect();
+    let (_, sockets) = sockets.iter().find(|(member, _)| *member == second).unwrap();
+    let local_port = |line: &str| line.split_whitespace().nth(2)?.rsplit(':').next()?.parse::<u16>().ok();
+    open.extend(sockets.lines().map(|line| local_port(line).unwrap()));
     let swaps = lab.swaps_since(killed_ns);
     assert!(swaps.len() >= 3 && swaps.iter().all(|c| c.is_of(&second)), "{swaps:?}");
     assert!(swaps.iter().all(|c| open.contains(&c.port)), "{open:?}: {swaps:?}");

@@ -206,7 +206,8 @@ fn docs_doctor_names_every_check() {
         };
         let named = quoted("let check = \"");
         for made in source.code.split("Finding::").skip(1) {
-            let level_and_rest = || made.strip_prefix("new(")?.split_once(',');
+            let level_and_rest =
+                || made.strip_prefix("new(").or(made.strip_prefix("from_problem("))?.split_once(',');
             let rest = made.strip_prefix("ok(").or_else(|| level_and_rest().map(|(_, rest)| rest));
             let Some(rest) = rest else { continue };
             let word = rest.split(',').next().expect("a word").trim();

@@ -451,9 +451,11 @@ async fn endpoints_that_cannot_be_reached_are_all_named() {
         assert_eq!(code(output.status), 5, "{verb:?}");
         let words = text(&output.stderr);
         for expected in [
-            format!("{closed}: tcp connect error: Connection refused"),
+            format!(
+                "{closed}: vipd is not running, or listens elsewhere: tcp connect error: Connection refused"
+            ),
             format!("{hangs}: no answer within 100 ms"),
-            format!("{socket}: No such file or directory"),
+            format!("{socket}: vipd is not running, or listens elsewhere: No such file or directory"),
             "\nnext: check that vipd runs there".into(),
         ] {
             assert!(words.contains(&expected), "{expected:?} in {words}");
@@ -603,7 +605,7 @@ async fn every_verb_has_an_example_and_says_what_its_arguments_are() {
     // None is left out: the list is what vipctl itself says of its verbs.
     let output = vipctl(&[], &["--help"]).await;
     let help = text(&output.stdout);
-    let listed = help.split_once("Commands:\n").unwrap().1.split_once("\n\n").unwrap().0;
+    let listed = help.split_once("Usage:").unwrap().1.split_once("Options:").unwrap().0;
     let listed: std::collections::BTreeSet<_> = listed
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())

@@ -12,6 +12,10 @@ pub const NO_QUORUM: &str = "no quorum: the routes stay as they are, and the VIP
 pub const PROXIES_MAY_DIFFER: &str =
     "if the members' proxies differ on purpose, set health.haproxy_serving = false on every member";
 
+/// The note below the advice of `status` and `doctor` in a group that `vipctl init` has set up.
+pub const CHANGES_GO_THROUGH_INIT: &str =
+    "change settings and members in group.toml, and run vipctl init; do not edit vipd.toml on the hosts";
+
 /// Returns the remedy for a slow, full or stalled disk.
 pub fn disk_remedy(problem: DiskProblem) -> &'static str {
     match problem {

@@ -67,8 +67,11 @@ impl fmt::Display for Difference {
 
 impl Difference {
     /// What an operator must do to remove the difference.
-    pub fn remedy(&self) -> &'static str {
+    pub fn remedy(&self, is_set_up_by_init: bool) -> &'static str {
         match self.what {
+            _ if is_set_up_by_init => {
+                "write the wanted value into group.toml, then run vipctl init and all of its steps"
+            }
             Setting::Tables | Setting::Routing | Setting::Policy | Setting::Health => {
                 "make it the same in every vipd.toml, then systemctl reload vipd there"
             }

@@ -9,6 +9,7 @@ pub mod notices;
 pub mod problem;
 pub mod relay;
 pub mod report;
+pub mod rescue;
 pub mod routes;
 pub mod unpack;
 pub mod words;

@@ -60,6 +60,7 @@ words! {
         TunnelBroken = "tunnel-broken",
         ProbesFail = "probes-fail",
         NoMetrics = "no-metrics",
+        NoticesUnread = "notices-unread",
         _ => Other = "other"
     }
 }
@@ -91,7 +92,8 @@ impl Kind {
             | Self::MoveResets
             | Self::TunnelBroken
             | Self::ProbesFail
-            | Self::NoMetrics => Severity::Warning,
+            | Self::NoMetrics
+            | Self::NoticesUnread => Severity::Warning,
             _ => Severity::Error,
         }
     }
@@ -127,6 +129,17 @@ impl Problem {
 
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: remedy.into(), ..self }
+    }
+
+    /// Puts `step` before the rest of the remedy.
+    pub fn first(self, step: &str) -> Self {
+        Self { remedy: joined(step, "; ", &self.remedy), ..self }
+    }
+
+    /// Appends `step` to the remedy.
+    pub fn then(self, step: &str) -> Self {
+        let remedy = if self.remedy.is_empty() { step.to_owned() } else { joined(&self.remedy, "; ", step) };
+        Self { remedy, ..self }
     }
 
     pub fn of_members(self, members: impl IntoIterator<Item = impl ToString>) -> Self {
@@ -177,7 +190,7 @@ impl Problem {
         }
         let is_same_denial = later.kind() == Kind::PermissionDenied
             && !later.remedy.is_empty()
-            && self.without_resource(&self.remedy).starts_with(&later.without_resource(&later.remedy));
+            && self.without_resource(&self.remedy).contains(&later.without_resource(&later.remedy));
         is_same_denial || self.without_resource(&self.reason) == later.without_resource(&later.reason)
     }
 

@@ -29,7 +29,11 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
                 .with_remedy(how_to_create(status, vip, route)),
             _ => Problem::new(Kind::RouteWrong, summary),
         };
-        if route.error.is_empty() { problem } else { problem.because_of_ec2(&route.error) }
+        let problem = if route.error.is_empty() { problem } else { problem.because_of_ec2(&route.error) };
+        if problem.kind() == Kind::RouteMissing && status.set_up_by_init {
+            return problem.first(CREATE_BY_SCRIPT);
+        }
+        problem
     };
     let of_vip = |vip: &proto::VipRoutes| {
         let wrong = vip.routes.iter().filter(|route| !route.in_sync);
@@ -37,6 +41,10 @@ pub fn out_of_sync(status: &proto::Status) -> Vec<Problem> {
     };
     status.vips.iter().flat_map(of_vip).collect()
 }
+
+/// The advice for a missing route in a group that `vipctl init` has set up.
+pub const CREATE_BY_SCRIPT: &str =
+    "run aws.sh in the directory of vipctl init, which creates the routes of all listed tables";
 
 /// The reason shown for a missing route if the owner has reported no error for it.
 const MISSING: &str = "the route is missing";

@@ -24,6 +24,9 @@ pub const PEER_PORT: u16 = 7400;
 pub const ADMIN_PORT: u16 = 7401;
 const METRICS_PORT: u16 = 9407;
 
+/// The words with which [`HEADER`] begins in every release.
+pub(crate) const SIGNATURE: &str = "# Written by vipctl install.";
+
 /// The comment at the top of every `vipd.toml` that is generated from a bundle.
 pub const HEADER: &str = "\
 # Written by vipctl install. To change it, edit group.toml in the directory of vipctl init.
@@ -45,6 +48,10 @@ pub struct Bundle {
     /// last installation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier: Option<Group>,
+    /// The revisions of `group` that the directory of `vipctl init` knows, the current one last. `vipctl install` refuses
+    /// to undo a revision that is missing here. Empty before version 0.5.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revisions: Vec<u32>,
     /// The TLS files, in PEM.
     pub ca: String,
     pub crl: String,

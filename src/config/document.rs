@@ -90,7 +90,23 @@ impl Document {
     pub fn edits_lost(&self, edited: &Self, replacement: &Self) -> Vec<KeyChange> {
         let values = replacement.values();
         let mut edits = self.changes_to(edited);
-        edits.retain(|edit| !edit.is_part_of(values.get(&edit.key)));
+        // The group itself knows its members, so nothing is lost if the file lists one of them again.
+        let removes_member = |edit: &KeyChange| edit.key.starts_with("members.") && edit.new.is_none();
+        let is_listed = |edit: &KeyChange| edited.values().contains_key(&peer_key(&edit.key));
+        edits.retain(|edit| {
+            !edit.is_part_of(values.get(&edit.key)) && (!removes_member(edit) || is_listed(edit))
+        });
+        // If the original array is unknown, name only the elements that the replacement lacks.
+        for edit in edits.iter_mut().filter(|edit| edit.old.is_none()) {
+            let (new, kept) = (strings(edit.new.as_ref()), strings(values.get(&edit.key)));
+            let common: Vec<Value> = new
+                .unwrap_or_default()
+                .iter()
+                .filter(|one| kept.unwrap_or_default().contains(one))
+                .cloned()
+                .collect();
+            edit.old = (!common.is_empty()).then(|| common.into());
+        }
         edits
     }
 
@@ -99,6 +115,11 @@ impl Document {
         flatten(&[], &self.0, &mut values);
         values
     }
+}
+
+/// Returns `members.NAME.peer` for any key of that member.
+fn peer_key(key: &str) -> String {
+    format!("{}.peer", key.rsplit_once('.').map_or(key, |(member, _)| member))
 }
 
 fn merge(table: &mut Map<String, Value>, other: &Map<String, Value>) {
@@ -170,10 +191,13 @@ impl fmt::Display for KeyChange {
             let parts: Vec<String> = parts.map(|(verb, all)| format!("{verb} {}", joined(all))).collect();
             return write!(f, "{key}: {}", parts.join(", "));
         }
-        match (self.old.as_ref().map(toml_value), self.new.as_ref().map(toml_value)) {
-            (Some(old), Some(new)) => write!(f, "{key}: {old} -> {new}"),
-            (None, new) => write!(f, "{key}: set to {}", new.unwrap_or_default()),
-            (Some(old), None) => write!(f, "{key}: removed {old}"),
+        let member = key.strip_prefix("members.").and_then(|rest| rest.strip_suffix(".peer"));
+        match (self.old.as_ref().map(toml_value), self.new.as_ref().map(toml_value), member) {
+            (Some(old), Some(new), _) => write!(f, "{key}: {old} -> {new}"),
+            (None, Some(new), Some(member)) => write!(f, "members: added {member} at {new}"),
+            (Some(old), None, Some(member)) => write!(f, "members: removed {member} at {old}"),
+            (None, new, _) => write!(f, "{key}: set to {}", new.unwrap_or_default()),
+            (Some(old), None, _) => write!(f, "{key}: removed {old}"),
         }
     }
 }
@@ -259,6 +283,14 @@ mod tests {
             ("t = ['a', 'b']", "t = ['a']", "t = ['a', 'b', 'c']", "t: removed \"b\""),
             ("t = ['a', 'b']", "t = ['b', 'a']", "t = ['a', 'b']", "t: [\"a\", \"b\"] -> [\"b\", \"a\"]"),
             ("t = ['a', 'b']", "t = ['a', 'b']", "", ""),
+            ("", "t = ['a', 'b', 'c']", "t = ['a', 'b']", "t: added \"c\""),
+            (
+                "[[members]]\nname = 'a'\npeer = 'x'\npriority = 5",
+                "",
+                "[[members]]\nname = 'a'\npeer = 'y'",
+                "",
+            ),
+            ("", "[[members]]\nname = 'a'\npeer = 'x'", "", "members: added a at \"x\""),
             ("k = 1", "k = 2", "k = 3", "k: 1 -> 2"),
             ("k = 1", "k = 2", "k = 2", ""),
             ("k = 1", "", "k = 1", "k: removed 1"),

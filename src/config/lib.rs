@@ -25,6 +25,7 @@ mod check;
 mod document;
 mod filter;
 pub mod iam;
+mod keys;
 mod raw;
 mod reason;
 mod reload;
@@ -35,6 +36,7 @@ mod warnings;
 pub use check::{check_socket_beside, key_exposure, reachable_address, region_of_zone};
 pub use document::{Document, KeyChange, toml_value};
 pub use filter::{FilterError, log_filter};
+pub use keys::Source;
 pub use reason::Reason;
 pub use reload::InForce;
 pub use report::{ConfigError, Mistake};
@@ -119,6 +121,8 @@ pub struct Config {
     pub metrics_listen: Option<SocketAddr>,
     /// The log's filter. `VIPD_LOG` takes precedence over it.
     pub log: Option<String>,
+    /// True if `vipctl install` has written the file. It refuses to overwrite edits, so changes belong in `group.toml`.
+    pub is_set_up_by_init: bool,
 }
 
 impl Config {
@@ -172,7 +176,10 @@ impl Config {
             .take(MAX_FILE_BYTES + 1)
             .read_to_end(&mut text)
             .map_err(unreadable)?;
-        Self::parse_for(&text, &path.display().to_string(), Environment::read(), host)
+        let mut config = Self::parse_for(&text, &path.display().to_string(), Environment::read(), host)?;
+        // An adopted host keeps its own file, so only the record of `vipctl install` shows that it gets bundles.
+        config.is_set_up_by_init |= path.with_extension("toml.installed").exists();
+        Ok(config)
     }
 
     /// Parses and validates the contents of a configuration file. `origin` is the file name to show in errors.

@@ -60,6 +60,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
         tls: Tls { ca, cert, key, crl, insecure },
         metrics_listen,
         log,
+        is_set_up_by_init,
     } = newer;
     kept("cluster", cluster == old.cluster);
     kept("member", member == old.member);
@@ -93,6 +94,7 @@ fn merge(old: &Config, newer: Config) -> (Config, Vec<&'static str>) {
         health,
         policy,
         log,
+        is_set_up_by_init,
         ..old.clone()
     };
     (config, restart)

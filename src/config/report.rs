@@ -68,6 +68,8 @@ pub struct Mistake {
     reason: Box<Reason>,
     line: usize,
     column: usize,
+    /// The place of the mistake in the text, in bytes.
+    offset: Option<u32>,
     #[source_code]
     text: Text,
     #[label(collection)]
@@ -86,6 +88,11 @@ impl Mistake {
         (self.line, self.column)
     }
 
+    /// Returns the key at which the mistake is, such as `members.1.peer`.
+    pub fn key(&self) -> Option<String> {
+        super::keys::key_at(self.text.as_str(), usize::try_from(self.offset?).ok()?)
+    }
+
     /// Returns advice on how to correct the mistake.
     pub fn next_step(&self) -> &str {
         &self.help
@@ -96,6 +103,7 @@ impl Mistake {
     pub(super) fn new(text: &Text, reason: Reason, places: Vec<Place>) -> Self {
         let help = reason.help().map(|h| h.to_string()).unwrap_or_default();
         let (line, column) = places.first().map_or((1, 1), |(span, _)| text.position(span.start));
+        let offset = places.first().and_then(|(span, _)| span.start.try_into().ok());
         let shown = places.iter().all(|(span, _)| text.fits_a_screen(span));
         let labels = places.into_iter().filter(|_| shown).enumerate().map(|(i, (span, word))| {
             let span = text.clamp(span);
@@ -105,7 +113,15 @@ impl Mistake {
                 LabeledSpan::new_with_span(Some(word.to_owned()), span)
             }
         });
-        Self { line, column, text: text.clone(), labels: labels.collect(), help, reason: Box::new(reason) }
+        Self {
+            line,
+            column,
+            offset,
+            text: text.clone(),
+            labels: labels.collect(),
+            help,
+            reason: Box::new(reason),
+        }
     }
 }
 
@@ -126,7 +142,7 @@ impl Text {
     }
 
     /// Converts a byte `offset` to a 1-based line and column. Columns are counted in characters.
-    fn position(&self, offset: usize) -> (usize, usize) {
+    pub(super) fn position(&self, offset: usize) -> (usize, usize) {
         let before = self.before(offset);
         let line_start = before.rfind('\n').map_or(0, |i| i + 1);
         let column = before.get(line_start..).unwrap_or("").chars().count() + 1;

@@ -7,6 +7,7 @@
 //! the chosen member.
 
 use std::error::Error as _;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use vipd_api::proto::{
 use vipd_runtime::dns::{self, Unresolved};
 use vipd_transport::tls::{Credentials, ExpectedPeer, Files};
 
-use crate::Global;
 use crate::error::{Error, Kind};
+use crate::{DEFAULT_ENDPOINT, Global};
 
 // The maximum time to wait for one endpoint before trying the next. Even a member on another continent returns its
 // local status within a second, including the TLS handshake.
@@ -145,8 +146,8 @@ impl Client {
         if self.targets.iter().all(|target| target.dns_failure().is_some()) {
             "check the name and this host's DNS with getent hosts NAME, or give the member's IP address"
         } else if all("unix:") {
-            "on a member's host see systemctl status vipd, and run as a user who may open the \
-             socket; elsewhere name a member: --endpoint https://HOST:7401"
+            "on a member's host run vipctl doctor as root, and see systemctl status vipd; elsewhere name a \
+             member: --endpoint https://HOST:7401"
         } else if all("https:") {
             "check that vipd runs there, that its [admin] listen is this address and port, and \
              that --ca, --cert and --key are the ones for operators"
@@ -380,7 +381,18 @@ async fn channel(target: &Target) -> Result<Channel, String> {
             target.endpoint.connect_with_connector(connect).await
         }
     };
-    connected.map_err(|error| in_full(&error))
+    connected.map_err(|error| match io_kind(&error) {
+        Some(ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {
+            let doubt = if target.name == DEFAULT_ENDPOINT { "" } else { ", or listens elsewhere" };
+            format!("vipd is not running{doubt}: {}", in_full(&error))
+        }
+        Some(_) | None => in_full(&error),
+    })
+}
+
+/// Returns the kind of the first IO error among `error` and its sources.
+fn io_kind(error: &(dyn std::error::Error + 'static)) -> Option<ErrorKind> {
+    error.downcast_ref::<std::io::Error>().map(std::io::Error::kind).or_else(|| io_kind(error.source()?))
 }
 
 // Describes a broken connection using the source chain of `status`. Formatting `status` directly would print that chain

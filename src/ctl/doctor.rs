@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use vipd_api::advice::CHANGES_GO_THROUGH_INIT;
 use vipd_api::proto::{Diagnosis, Finding};
 use vipd_diagnosis::finding::Level;
 use vipd_diagnosis::stopped;
@@ -24,7 +25,7 @@ const DEFAULT_CONFIG: &str = "/etc/vipd/vipd.toml";
 /// connects to the others' service ports, to detect a host firewall. The group as a whole is checked too.
 ///
 /// Each finding has a level. ok: all is well. warn: something is wrong or could not be verified. fail: the next
-/// failover would fail, at least if that member is its target. The exit code is 1 if any finding has the level fail.
+/// failover would fail, at least if that member is its target, or clients are not served now. The exit code is 1 if any finding has the level fail.
 ///
 /// DryRuns are limited, because they use up EC2 request capacity that failovers need. Each member checks at most four
 /// tables every 15 seconds, and none close to a move. Older results are shown with their age.
@@ -81,7 +82,7 @@ pub async fn run(global: &Global, arguments: &Arguments) -> Result<ExitCode, Err
         }
         Output::Json => {
             let (verdict, error) = (verdict(&diagnosis), error.as_ref());
-            let Diagnosis { cluster, findings } = &diagnosis;
+            let Diagnosis { cluster, findings, .. } = &diagnosis;
             render::print(&render::json(&Page { cluster, verdict, findings, error })?)?;
         }
     }
@@ -141,6 +142,10 @@ fn in_words(diagnosis: &Diagnosis, lists_passed: bool) -> String {
                 text.push_str(&width.paragraph(&format!("      {} ", tone(Tone::Dim, label)), &clean(words)));
             }
         }
+    }
+    if diagnosis.set_up_by_init && fail + warn > 0 {
+        text.push('\n');
+        text.push_str(&width.paragraph(&format!("{} ", tone(Tone::Dim, "note:")), CHANGES_GO_THROUGH_INIT));
     }
     if ok > 0 && lists_passed {
         text.push('\n');

@@ -8,6 +8,7 @@ use vipd_api::proto::OrderRequest;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::member::{is_present, nothing_to_do};
 use crate::order::{self, Order};
 use crate::{Output, duration, idle, render};
 
@@ -38,10 +39,16 @@ pub struct Arguments {
     /// following the old routes to the member.
     #[arg(long)]
     until_idle: bool,
+    /// Succeed without a change if the group has no such member
+    #[arg(long)]
+    if_present: bool,
 }
 
 pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Result<ExitCode, Error> {
-    let Arguments { member, wait, force, until_idle } = arguments;
+    let Arguments { member, wait, force, until_idle, if_present } = arguments;
+    if if_present && !is_present(client, &member).await? {
+        return nothing_to_do(client, output, &member).await;
+    }
     let words = format!("{member} is drained: it owns nothing until vipctl undrain {member}");
     let order = Order::Drain.into();
     let request = OrderRequest { order, member: member.clone(), force, ..OrderRequest::default() };

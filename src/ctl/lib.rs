@@ -72,7 +72,7 @@ Example:
   vipctl --endpoint https://10.0.1.10:7401 --endpoint https://10.0.2.10:7401 \\
          --ca ca.pem --cert me.pem --key me.key status";
 
-/// Ask a vipd group how it is, and move its VIP
+/// Inspect and operate a vipd group, which keeps a VIP on a healthy HAProxy
 #[derive(Parser)]
 #[command(name = "vipctl", version, long_version = vipd_api::LONG_VERSION, after_help = EXIT_CODES)]
 pub struct Cli {

@@ -75,6 +75,9 @@ Examples:
         /// The member, as vipctl member list names it
         #[arg(value_name = "NAME")]
         member: String,
+        /// Succeed without a change if the group has no such member
+        #[arg(long)]
+        if_present: bool,
         /// Hand over even if the group is paused
         #[arg(long)]
         force: bool,
@@ -102,6 +105,9 @@ Examples:
         new: Option<String>,
         #[command(flatten)]
         newcomer: New,
+        /// If the group has no member OLD, add the new member and promote it
+        #[arg(long)]
+        or_add: bool,
         /// Hand over even if the group is paused
         #[arg(long)]
         force: bool,
@@ -143,6 +149,17 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     };
     let (request, wait, words) = match arguments.verb {
         Verb::List => return list(client, output).await,
+        Verb::Remove { member, if_present: true, .. } if !is_present(client, &member).await? => {
+            return nothing_to_do(client, output, &member).await;
+        }
+        Verb::Replace { old, new, newcomer, or_add: true, wait, .. } if !is_present(client, &old).await? => {
+            let name = new.unwrap_or(old);
+            if !is_present(client, &name).await? {
+                let newcomer = Some(newcomer.named(name.clone()));
+                change(client, MembersRequest { newcomer, ..ask(Change::Add, String::new()) }, wait).await?;
+            }
+            (ask(Change::Promote, name.clone()), wait, format!("{name} is added, and votes"))
+        }
         Verb::Add { member, newcomer, wait } => {
             let words = format!(
                 "{member} gets the log, as a learner: vipctl member promote {member} makes it a voter"
@@ -154,11 +171,11 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
             let words = format!("{member} votes");
             (ask(Change::Promote, member), wait, words)
         }
-        Verb::Remove { member, force, wait } => {
+        Verb::Remove { member, force, wait, .. } => {
             let words = format!("{member} is out of the group: stop its vipd");
             (MembersRequest { force, ..ask(Change::Remove, member) }, wait, words)
         }
-        Verb::Replace { old, new, newcomer, force, wait } => {
+        Verb::Replace { old, new, newcomer, force, wait, .. } => {
             let words = match &new {
                 Some(new) if *new != old => format!("{new} is in the place of {old}: stop the vipd of {old}"),
                 Some(_) | None => format!("{old} is at {}", newcomer.peer),
@@ -167,6 +184,20 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
             (MembersRequest { newcomer, force, ..ask(Change::Replace, old) }, wait, words)
         }
     };
+    let members = change(client, request, wait).await?;
+    match output {
+        Output::Table => {
+            let moved = members.last_move.as_ref().map(render::whole_move);
+            let warnings = warnings(&members);
+            render::print(&format!("{}{}\n{warnings}", moved.unwrap_or_default(), tone(Tone::Good, &words)))?;
+        }
+        Output::Json => render::print(&render::json(&members)?)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Makes one change, and warns if it has reset connections.
+async fn change(client: &Client, request: MembersRequest, wait: Duration) -> Result<Members, Error> {
     let mut session = client.connect(client.deadline()).await?;
     let is_removal = match request.change() {
         Change::Remove => true,
@@ -181,14 +212,24 @@ pub async fn run(client: &Client, output: Output, arguments: Arguments) -> Resul
     if let Some(warning) = reset {
         render::complain(&format!("warning: {}\n", render::clean(&warning)));
     }
-    match output {
-        Output::Table => {
-            let moved = members.last_move.as_ref().map(render::whole_move);
-            let warnings = warnings(&members);
-            render::print(&format!("{}{}\n{warnings}", moved.unwrap_or_default(), tone(Tone::Good, &words)))?;
-        }
-        Output::Json => render::print(&render::json(&members)?)?,
+    Ok(members)
+}
+
+/// Returns true if the group has a member `name`.
+pub async fn is_present(client: &Client, name: &str) -> Result<bool, Error> {
+    let deadline = client.deadline();
+    let status = client.connect(deadline).await?.status(deadline).await?;
+    // Without a quorum the list may be old. The change itself then reports the missing quorum.
+    Ok(!status.has_quorum()
+        || status.members.iter().any(|m| m.name == name && m.role() != MemberRole::Removed))
+}
+
+/// Ends a command with `--if-present` for a member that is absent. JSON output is the list of the members.
+pub async fn nothing_to_do(client: &Client, output: Output, name: &str) -> Result<ExitCode, Error> {
+    if output == Output::Json {
+        return list(client, output).await;
     }
+    render::print(&format!("{} is not a member, so nothing was changed\n", render::clean(name)))?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use vipd_api::proto::{Member, Route, Status, VipRoutes};
+use vipd_api::rescue;
 use vipd_api::words::{HealthState, RouteState};
 use vipd_config::region_of_zone;
 
@@ -13,12 +14,16 @@ use crate::error::{Error, Kind};
 use crate::import::command::in_shell;
 use crate::{Output, render};
 
-/// Print the commands that let this member serve while the group has no majority
+/// Print the commands that change the routes while the group cannot
 ///
-/// Run it on the last healthy host. It changes nothing: you run the script, on a machine with the AWS CLI and ssh. The
-/// script points every route and Elastic IP at this member, and adds the VIPs there. vipd keeps them while a route leads
-/// there, and the group takes over when the majority is back. vipctl rescue refuses to run (exit 4) while the
-/// group has a majority.
+/// It changes nothing: you run the script, on a machine that has the AWS CLI and may change the routes.
+///
+/// Without a majority, run it on the last healthy host. The script points every route and Elastic IP at this member, and
+/// adds the VIPs there through ssh. vipd keeps them while a route leads there, and the group takes over when the majority
+/// is back.
+///
+/// If the group has a majority, but no path to EC2 or no permission, run it on any member. The script makes the changes
+/// that the owner cannot make. vipctl rescue refuses to run (exit 4) while the group can change the routes itself.
 #[derive(Args)]
 #[command(after_help = "\
 Example:
@@ -32,14 +37,85 @@ struct Page<'a> {
     aws: Vec<String>,
     /// The commands to run afterwards, as root on the member's host.
     host: Vec<String>,
+    /// Where the other members reach the member, as `HOST:PORT`.
+    #[serde(skip)]
+    peer: &'a str,
+}
+
+impl<'a> Page<'a> {
+    fn new(member: &'a Member) -> Self {
+        Self { member: &member.name, aws: Vec::new(), host: Vec::new(), peer: &member.peer }
+    }
 }
 
 pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
     let deadline = client.deadline();
-    // `connect` prefers a member that has a quorum. If it finds such a member, no rescue is needed.
-    let status = client.connect(deadline).await?.own_status(deadline).await?;
-    let me = survivor(&status)?;
-    let mut page = Page { member: &me.name, aws: Vec::new(), host: Vec::new() };
+    // `connect` prefers a member that has a quorum, because the group's plan counts for more than one member's.
+    let mut session = client.connect(deadline).await?;
+    let mut status = session.own_status(deadline).await?;
+    if status.has_quorum() {
+        status = session.status(deadline).await?;
+    }
+    let page = if status.has_quorum() { for_the_owner(&status)? } else { for_the_survivor(&status)? };
+    render::print(&if output == Output::Json { render::json(&page)? } else { script(&page) })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Plans the calls that the owner would make. The members add the addresses themselves, because they have a majority.
+fn for_the_owner(status: &Status) -> Result<Page<'_>, Error> {
+    let Some(owner) = status.members.iter().find(|m| Some(&m.name) == status.owner.as_ref()) else {
+        let cause = "the group has a majority, but has not chosen an owner yet";
+        return Err(Error::new(Kind::Refused, cause, "vipctl status says why"));
+    };
+    if !rescue::is_owner_blocked(status) {
+        let cause =
+            "the group has a majority and no trouble with EC2, so it would undo a change of the routes";
+        return Err(Error::new(
+            Kind::Refused,
+            cause,
+            "see vipctl status. To move the VIP: vipctl transfer-leader",
+        ));
+    }
+    let mut page = Page::new(owner);
+    for vip in &status.vips {
+        for route in vip.routes.iter().filter(|route| !route.is_absent) {
+            let server = || server_of(status, vip, route, &owner.name);
+            match &vip.allocation {
+                // AWS may charge for an association, and it may reset connections.
+                Some(_) if route.in_sync => {}
+                Some(allocation) => page.aws.push(associate(server()?, allocation)?),
+                None => page.aws.push(point(server()?, vip, route)),
+            }
+        }
+    }
+    Ok(page)
+}
+
+/// Returns the member that the group has chosen for `route`. If that one cannot serve, any other one will do, except for
+/// a route that follows the owner: only the owner has its address.
+fn server_of<'a>(
+    status: &'a Status,
+    vip: &VipRoutes,
+    route: &Route,
+    owner: &str,
+) -> Result<&'a Member, Error> {
+    let chosen = route.member.as_deref().unwrap_or(owner);
+    let follows_owner = route.zone.is_none() && vip.allocation.is_none();
+    let fit = status.members.iter().filter(|m| m.reachable && rescue::can_serve(m) && !follows_owner);
+    fit.min_by_key(|m| m.name != chosen).map_or_else(|| fit_member(status, chosen), Ok)
+}
+
+/// Plans the commands that give all clients to the member that has reported `status`.
+fn for_the_survivor(status: &Status) -> Result<Page<'_>, Error> {
+    let me = fit_member(status, &status.seen_by)?;
+    if me.on_quorum_loss == "release" && status.owner.as_ref() == Some(&me.name) {
+        let cause = format!(
+            "{} would remove the address again, because policy.on_quorum_loss is \"release\"",
+            me.name
+        );
+        return Err(Error::new(Kind::Refused, cause, rescue::keep_the_address(status.set_up_by_init)));
+    }
+    let mut page = Page::new(me);
     for vip in &status.vips {
         match &vip.allocation {
             Some(allocation) => page.aws.push(associate(me, allocation)?),
@@ -49,58 +125,46 @@ pub async fn run(client: &Client, output: Output) -> Result<ExitCode, Error> {
             }
         }
     }
-    render::print(&if output == Output::Json { render::json(&page)? } else { script(me, &page) })?;
-    Ok(ExitCode::SUCCESS)
+    Ok(page)
 }
 
-/// Returns the member that reported `status`. Fails if no rescue is needed, or if that member cannot serve the VIP.
-fn survivor(status: &Status) -> Result<&Member, Error> {
-    let name = &status.seen_by;
-    let refused = |cause: String, next: &str| Err(Error::new(Kind::Refused, cause, next));
-    if status.has_quorum() {
-        let next = format!("see vipctl status. To move the VIP here: vipctl transfer-leader --to {name}");
-        return refused("the group has a majority, and would undo a change of the routes".to_owned(), &next);
-    }
-    let Some(me) = status.members.iter().find(|m| m.name == *name && !m.witness && !m.eni.is_empty()) else {
-        return refused(
+/// Returns the member `name`. Fails if it could not serve the clients.
+fn fit_member<'a>(status: &'a Status, name: &str) -> Result<&'a Member, Error> {
+    let (cause, next) = match status.members.iter().find(|m| m.name == name) {
+        Some(member) if rescue::can_serve(member) => return Ok(member),
+        Some(member) if member.health() == HealthState::Unhealthy => (
+            format!("{name} is unhealthy: {}", member.health_reason),
+            "repair that, or run this on another host",
+        ),
+        Some(_) | None => (
             format!("{name} is a witness, or does not know its network interface"),
             "run this on a host with HAProxy",
-        );
+        ),
     };
-    if me.health() == HealthState::Unhealthy {
-        return refused(
-            format!("{name} is unhealthy: {}", me.health_reason),
-            "repair that, or run this on another host",
-        );
-    }
-    if me.on_quorum_loss == "release" && status.owner.as_ref() == Some(name) {
-        let cause =
-            format!("{name} would remove the address again, because policy.on_quorum_loss is \"release\"");
-        return refused(cause, "set it to \"hold\" in /etc/vipd/vipd.toml, and run systemctl reload vipd");
-    }
-    Ok(me)
+    Err(Error::new(Kind::Refused, cause, next))
 }
 
-fn ec2(me: &Member, arguments: &[&str]) -> String {
-    let region = region_of_zone(&me.zone).map(|region| vec!["--region", region]).unwrap_or_default();
-    in_shell(&[&["aws", "ec2"], arguments, &["--network-interface-id", &me.eni], &region].concat())
+fn ec2(server: &Member, arguments: &[&str]) -> String {
+    let region = region_of_zone(&server.zone).map(|region| vec!["--region", region]).unwrap_or_default();
+    in_shell(&[&["aws", "ec2"], arguments, &["--network-interface-id", &server.eni], &region].concat())
 }
 
-fn point(me: &Member, vip: &VipRoutes, route: &Route) -> String {
+fn point(server: &Member, vip: &VipRoutes, route: &Route) -> String {
     let call = if route.state() == RouteState::Missing { "create-route" } else { "replace-route" };
     let option =
         if vip.address.contains(':') { "--destination-ipv6-cidr-block" } else { "--destination-cidr-block" };
-    ec2(me, &[call, "--route-table-id", &route.route_table, option, &vip.address])
+    ec2(server, &[call, "--route-table-id", &route.route_table, option, &vip.address])
 }
 
-fn associate(me: &Member, allocation: &str) -> Result<String, Error> {
-    let pair = me.configured_elastic_ips.iter().zip(&me.private_ips).find(|(id, _)| *id == allocation);
+fn associate(server: &Member, allocation: &str) -> Result<String, Error> {
+    let pair =
+        server.configured_elastic_ips.iter().zip(&server.private_ips).find(|(id, _)| *id == allocation);
     let (_, address) = pair.ok_or_else(|| {
-        let cause = format!("{} has no secondary address for {allocation}", me.name);
+        let cause = format!("{} has no secondary address for {allocation}", server.name);
         Error::new(Kind::Refused, cause, "vipctl doctor says how to give it one")
     })?;
     Ok(ec2(
-        me,
+        server,
         &[
             "associate-address",
             "--allow-reassociation",
@@ -122,13 +186,13 @@ fn add_address(me: &Member, vip: &VipRoutes) -> String {
 
 /// Builds the rescue script. The script continues after an error, so that one failing route table does not block the
 /// others. It exits with a non-zero status if any command failed.
-fn script(me: &Member, page: &Page<'_>) -> String {
-    let host = me.peer.rsplit_once(':').map_or(me.peer.as_str(), |(host, _)| host.trim_matches(['[', ']']));
+fn script(page: &Page<'_>) -> String {
+    let host = page.peer.rsplit_once(':').map_or(page.peer, |(host, _)| host.trim_matches(['[', ']']));
     let over_ssh = page.host.iter().map(|command| format!("ssh {} sudo {command}", in_shell(&[host])));
     let commands = page.aws.iter().cloned().chain(over_ssh).map(|command| format!("{command} || failed=1"));
     let head = [
         "#!/bin/sh".to_owned(),
-        format!("# Lets {} serve all clients while the group has no majority.", me.name),
+        format!("# Changes the routes for {}, because the group cannot change them.", page.member),
         "export AWS_PAGER=''".to_owned(),
         "failed=0".to_owned(),
     ];

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use vipd_api::advice::CHANGES_GO_THROUGH_INIT;
 use vipd_api::clients::Clients;
 use vipd_api::problem::{self, Names, Severity, per_resource};
 use vipd_api::proto::{Member, Move, Problem, Route, Status};
@@ -17,12 +18,27 @@ use crate::error::{Error, Kind};
 use crate::render::{self, Column, Tone, Width, clean, dash, tone};
 use crate::{Output, watch};
 
-/// Show the members, the owner, the routes and the last move
+/// Show whether clients are served, what is wrong, and what to do
 ///
-/// States: no-quorum, moving, paused, degraded, steady. Without a quorum, the command prints the contacted member's own
-/// view and exits with 3. With -o json, no error message follows that view.
+/// Each line that begins with ! is one problem, the most urgent first, and next: says what to do about it. The members,
+/// the routes and the last move follow. Without a quorum, the command prints the contacted member's own view and exits
+/// with 3. With -o json, no error message follows that view.
 #[derive(Args)]
 #[command(after_help = "\
+The state of the group, the first that applies:
+  no-quorum  this member has no contact with a majority, so the VIP cannot move
+  moving     a move is under way
+  paused     an operator keeps the VIP where it is, until vipctl resume
+  degraded   something is wrong, although clients may still be served
+  steady     every route is right, and every member is healthy
+
+What the clients get:
+  served               every route leads to a member that serves
+  partly-served        some routes lead to no member that serves
+  not-served           no route leads to a member that serves
+  probably-not-served  a route leads to a member that is silent or not reached (in JSON: unknown, and outage_suspected)
+  unknown              vipd cannot tell, so try the VIP from a client
+
 Examples:
   vipctl status
   vipctl status --watch
@@ -87,7 +103,8 @@ impl View {
         let no_quorum = || {
             let cause = format!("{} has no quorum", self.status.cluster);
             let next = "run vipctl status on the other members: if a group works there, only this one is cut off; otherwise \
-                        bring members back until a majority runs; vipd keeps the routes as they are";
+                        bring members back until a majority runs. vipd keeps the routes as they are: if clients get no answer, \
+                        run vipctl rescue";
             Error::new(Kind::NoQuorum, cause, next)
         };
         let lacking = match &self.short {
@@ -112,6 +129,9 @@ pub fn page(status: &Status) -> String {
     let (width, problems) = (Width::of_stdout(), status.all_problems());
     let mut page = width.paragraph("", &headline(status, width));
     page.push_str(&problem_lines(&problems, width));
+    if status.set_up_by_init && problems.iter().any(|problem| !problem.remedy.is_empty()) {
+        page.push_str(&width.paragraph(&format!("  {} ", tone(Tone::Dim, "note:")), CHANGES_GO_THROUGH_INIT));
+    }
     page.push('\n');
     page.push_str(&member_table(status, &problems, width));
     page.push_str(&policy(status));
@@ -187,12 +207,13 @@ fn headline(status: &Status, width: Width) -> String {
     parts.extend_from_slice(&details);
     // `clients` is empty if the member runs version 0.2, which does not report whether clients are served.
     if !status.clients.is_empty() {
-        let colour = match Clients::of(status).are_served() {
-            Some(true) => Tone::Good,
-            Some(false) => Tone::Bad,
-            None => Tone::Warn,
+        let clients = match Clients::of(status).are_served() {
+            Some(true) => tone(Tone::Good, &status.clients),
+            Some(false) => tone(Tone::Bad, &status.clients),
+            None if status.outage_suspected => tone(Tone::Bad, "probably-not-served"),
+            None => tone(Tone::Warn, &status.clients),
         };
-        parts.insert(1, format!("{} {}", tone(Tone::Dim, "clients"), tone(colour, &status.clients)));
+        parts.insert(1, format!("{} {clients}", tone(Tone::Dim, "clients")));
     }
     if is_zonal(status) {
         parts.push(named("routing", Some(&status.routing)));

@@ -210,6 +210,8 @@ mod tests {
             clients: "served".to_owned(),
             problems: vec![format!("the VIP waits {tick} s on az-a: vipctl transfer-leader")],
             problem_details: Vec::new(),
+            outage_suspected: false,
+            set_up_by_init: false,
             warnings: Vec::new(),
             changing: false,
             members: vec![member(tick, health)],

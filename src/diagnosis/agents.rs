@@ -13,7 +13,7 @@ const CHECK: &str = "network-agent";
 const WHY: &str = "it may take away an address that it did not set: the VIP would come and go";
 
 const MOVE_TO_LO: &str =
-    "set vip.interface = \"lo\" in vipd.toml of each member, and restart vipd there, the owner last";
+    "set vip.interface = \"lo\" for every member, and restart vipd there, the owner last";
 
 /// Returns true if `unit` is enabled for any systemd target.
 fn enabled(root: &Root, unit: &str) -> bool {

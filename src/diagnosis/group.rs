@@ -36,6 +36,7 @@ pub fn judge(status: &proto::Status, answered: &BTreeSet<String>) -> Vec<Finding
 fn finding(check: &'static str, problem: &Problem) -> Finding {
     let (level, why) = match problem.kind() {
         Kind::NotServed => (Level::Fail, "those clients get no answer"),
+        Kind::MaybeNotServed => (Level::Warn, "those clients may get no answer"),
         Kind::NoQuorum => (Level::Fail, "no member can take over if the owner fails"),
         Kind::NoRoutes => (Level::Fail, "the VIP cannot move"),
         Kind::RouteMissing => {
@@ -100,7 +101,7 @@ fn relay(status: &proto::Status) -> Option<Finding> {
         format!("planned moves reset the open connections, to {}", lost.join("; to ")),
         "clients have to connect again after a switchover, and wait until EC2 has changed the routes",
         "do what is named for each member, and open the peer port for UDP between the members; an outbound firewall also has \
-         to allow the interface vipdPORT; relay.limit_s = 0 in every file switches this off",
+         to allow the interface vipdPORT; relay.limit_s = 0 for every member switches this off",
     ))
 }
 
@@ -155,7 +156,9 @@ fn majority(status: &proto::Status) -> Finding {
     if reached > need {
         return Finding::ok(check, format!("{reached} of {n} members answer; {need} are a majority"));
     }
-    let mend = if n < 3 && reached == n {
+    let mend = if n < 3 && reached == n && status.set_up_by_init {
+        "add members until there are three, a witness will do: vipctl init ADDRESS, and the steps that it prints"
+    } else if n < 3 && reached == n {
         "add a third member, a witness will do: start vipd there, then vipctl member add NAME --peer HOST:PORT and vipctl \
          member promote NAME"
     } else {
@@ -297,6 +300,11 @@ fn state_of_group(status: &proto::Status) -> Vec<Finding> {
     if Clients::of(status).are_served() == Some(false) {
         all.push(reported(Kind::NotServed, "a route of the VIP leads to nobody who serves"));
     }
+    if let Some(doubt) = status.problem_details.iter().find(|problem| problem.kind() == Kind::MaybeNotServed)
+    {
+        let found = finding(check, doubt);
+        all.push(if status.outage_suspected { Finding { level: Level::Fail, ..found } } else { found });
+    }
     if !status.has_quorum() {
         all.push(reported(Kind::NoQuorum, NO_QUORUM));
     }
@@ -356,7 +364,7 @@ fn agree(status: &proto::Status) -> Vec<Finding> {
                 }
                 Setting::Policy => (Level::Warn, "the owner's counts: a move changes what the group does"),
             };
-            Finding::new(level, "configuration", d.to_string(), why, d.remedy())
+            Finding::new(level, "configuration", d.to_string(), why, d.remedy(status.set_up_by_init))
         })
         .collect();
     let versions: BTreeSet<&str> =

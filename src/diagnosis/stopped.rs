@@ -28,7 +28,11 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
         }
         Err(error) => {
             let findings = vec![refused(path, &error).of(THIS_HOST)];
-            return Some(proto::Diagnosis { cluster: path.display().to_string(), findings });
+            return Some(proto::Diagnosis {
+                cluster: path.display().to_string(),
+                findings,
+                set_up_by_init: false,
+            });
         }
     };
     let (root, mut network) = (Root::new("/"), survey::network().await);
@@ -37,7 +41,7 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
     all.push(Finding::new(
         Level::Fail,
         CHECK,
-        "vipd does not answer on this host, so EC2 and the group were not checked",
+        "vipd is not running on this host, or does not answer, so EC2 and the group were not checked",
         "this member neither votes nor takes over",
         "systemctl status vipd; journalctl -u vipd -n 50",
     ));
@@ -50,7 +54,11 @@ pub async fn examine(path: &Path) -> Option<proto::Diagnosis> {
         all.extend(host_prerequisites(&root, &network, &config, &[]));
     }
     let findings = all.into_iter().map(|finding| finding.of(config.member.as_str())).collect();
-    Some(proto::Diagnosis { cluster: config.cluster.to_string(), findings })
+    Some(proto::Diagnosis {
+        cluster: config.cluster.to_string(),
+        findings,
+        set_up_by_init: config.is_set_up_by_init,
+    })
 }
 
 /// Shown in place of the member's name, which is unknown if the configuration was refused.

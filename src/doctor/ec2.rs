@@ -157,7 +157,7 @@ fn elsewhere(config: &Config, seen: &Seen) -> Vec<Finding> {
             TABLES,
             format!("{table} has a route for {destination} to {target}, and vipd does not manage the table"),
             "the route stays when the VIP moves: clients in the subnets of that table reach no owner then",
-            unmanaged::remedy(&[route], &members, &config.aws),
+            unmanaged::remedy(&[route], &members, config),
         )
     };
     match &seen.unmanaged {
@@ -248,9 +248,7 @@ fn ways(config: &Config, seen: &Seen) -> Vec<Finding> {
                 "{host} is asked directly, since the proxy {proxy} of the environment does not lead there: {why}"
             ),
             "after each start the proxy is tried first, which delays the first answer",
-            format!(
-                "aws.use_proxy = false in vipd.toml, or add {host} to NO_PROXY; then systemctl restart vipd"
-            ),
+            format!("set aws.use_proxy = false, or add {host} to NO_PROXY; then systemctl restart vipd"),
         ),
     };
     seen.reached.iter().map(one).collect()
@@ -276,7 +274,7 @@ fn vip_outside(config: &Config, tables: &[TableFacts]) -> Vec<Finding> {
             check,
             format!("{vip} lies inside the VPC's CIDR {cidr}"),
             "EC2 delivers that by itself, and no route can change it",
-            "choose an address outside of every CIDR of the VPC, in vip.addresses of every member",
+            "choose an address outside of every CIDR of the VPC, in vip.addresses",
         ),
         None => {
             let known: BTreeSet<_> = local().map(ToString::to_string).collect();

@@ -84,6 +84,8 @@ pub struct Doctor {
     pub loop_rules: watch::Receiver<Vec<(Vip, String)>>,
     /// Why vipd does not listen on its metrics port.
     pub metrics_problem: watch::Receiver<Option<String>>,
+    /// Why AWS's notices for this host cannot be read.
+    pub notices_problem: watch::Sender<Option<String>>,
 }
 
 /// The EC2 client for this member's region, and the member's network interface.
@@ -111,6 +113,13 @@ impl Doctor {
 
     fn stamp(&self) -> Stamp {
         *self.stamp.borrow()
+    }
+
+    fn unread_notices(&self) -> Option<proto::Problem> {
+        let (me, why) = (&self.config().member, self.notices_problem.borrow().clone()?);
+        let problem = proto::Problem::new(Kind::NoticesUnread, format!("{me} cannot read AWS's notices"));
+        let remedy = "let vipd reach the instance metadata service, or set aws.read_notices = false";
+        Some(problem.because(&why).of_members([me]).with_remedy(remedy))
     }
 
     async fn policies(&self, status: proto::Status) -> Policies {
@@ -286,6 +295,11 @@ impl Doctor {
                 of_the_host(self.root.clone(), network, Arc::clone(&config), witness, rules, private_ips)
                     .await;
             all.extend(self.metrics_problem.borrow().clone().map(own_ports::metrics));
+            let why = "vipd would not move the clients before AWS stops this host";
+            all.extend(
+                self.unread_notices()
+                    .map(|unread| Finding::from_problem(Level::Warn, "notices", &unread, why)),
+            );
             all
         };
         let of_disk = disk::judge(&me);
@@ -433,7 +447,8 @@ impl Examiner for Doctor {
             let cluster = status.cluster.clone();
             let mine = self.examine(status).await;
             let group = group::none(&self.waits()).of("");
-            proto::Diagnosis { cluster, findings: std::iter::once(group).chain(mine).collect() }
+            let findings = std::iter::once(group).chain(mine).collect();
+            proto::Diagnosis { cluster, findings, set_up_by_init: self.config().is_set_up_by_init }
         })
     }
 
@@ -460,15 +475,16 @@ impl Examiner for Doctor {
             let of_ports = service_ports::judge(member, status, &examined);
             findings.extend(of_ports.into_iter().map(|finding| finding.of(name)));
         }
-        proto::Diagnosis { cluster: status.cluster.clone(), findings }
+        proto::Diagnosis { cluster: status.cluster.clone(), findings, set_up_by_init: status.set_up_by_init }
     }
 
-    fn local_warning(&self) -> Option<proto::Problem> {
-        let (me, why) = (&self.config().member, self.metrics_problem.borrow().clone()?);
-        Some(
+    fn local_warnings(&self) -> Vec<proto::Problem> {
+        let me = &self.config().member;
+        let no_metrics = self.metrics_problem.borrow().as_deref().map(|why| {
             proto::Problem::new(Kind::NoMetrics, format!("{me} serves no metrics"))
-                .because(&why)
-                .of_members([me]),
-        )
+                .because(why)
+                .of_members([me])
+        });
+        no_metrics.into_iter().chain(self.unread_notices()).collect()
     }
 }

@@ -33,6 +33,8 @@ pub(super) struct RuntimeSocket {
     path: PathBuf,
     timeout: Duration,
     held: Option<Held>,
+    /// Whether a connection to `path` has ever succeeded, which proves that the path is right.
+    has_connected: bool,
 }
 
 struct Held {
@@ -71,7 +73,7 @@ enum Answer {
 
 impl RuntimeSocket {
     pub(super) fn new(path: PathBuf, timeout: Duration) -> Self {
-        Self { path, timeout, held: None }
+        Self { path, timeout, held: None, has_connected: false }
     }
 
     /// Returns the PID of the connected HAProxy. Returns `None` if it has not answered the latest probe or is stopping.
@@ -137,6 +139,7 @@ impl RuntimeSocket {
             Ok(stream) => stream,
             Err(error) => return self.unreachable(&error, was_held),
         };
+        self.has_connected = true;
         if stream.write_all(GREETING).await.is_err() {
             return Probe::Failed(self.says("closes each connection at once"));
         }
@@ -163,7 +166,10 @@ impl RuntimeSocket {
         let what = if was_held { "closed, and connecting again failed" } else { "connecting failed" };
         let why = self.says(&format!("{what}: {error}"));
         match error.kind() {
-            ErrorKind::NotFound | ErrorKind::ConnectionRefused => Probe::Absent(why),
+            ErrorKind::NotFound | ErrorKind::ConnectionRefused => {
+                let doubt = if self.has_connected { "" } else { ", or has another socket" };
+                Probe::Absent(format!("HAProxy is not running{doubt}: {why}"))
+            }
             // connect(2) on a Unix socket returns EAGAIN while the backlog is full.
             ErrorKind::WouldBlock => self.full("takes no connection"),
             _ => Probe::Mute(why),

@@ -12,6 +12,7 @@
 //! Each task makes one call with a deadline. If the engine needs the result, the task sends it as an event. `step`
 //! keeps the number of tasks small. A panic anywhere terminates the process (`bin/vipd/phases.rs`).
 
+mod failures;
 pub mod gauges;
 mod inputs;
 mod lease_low;
@@ -20,12 +21,13 @@ mod publish;
 mod reports;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::failures::Failures;
 pub use self::inputs::Inputs;
 use self::inputs::Update;
 use self::lease_low::LeaseLow;
@@ -54,6 +56,7 @@ use vipd_runtime as runtime;
 use vipd_runtime::clock;
 use vipd_runtime::dns;
 use vipd_runtime::fault;
+use vipd_runtime::lasting_fault::LastingFault;
 use vipd_transport::tls::Credentials;
 
 /// The capacity of the event queue. It holds two seconds of acknowledgements from six members at the fastest timing
@@ -113,6 +116,9 @@ pub struct Driver<C, N> {
     without_majority: Lasting,
     /// The members that do not answer, by name.
     silent: BTreeMap<String, Lasting>,
+    failures: Failures,
+    /// Shared with the tasks that renew an address, because they send no event.
+    renewals: Arc<Mutex<BTreeMap<Vip, LastingFault>>>,
     lease_low: LeaseLow,
     /// The epoch of the last move to this member. Cleared once the move's phase durations have been recorded in the
     /// metrics.
@@ -200,6 +206,8 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             waits_for: None,
             without_majority: Lasting::default(),
             silent: BTreeMap::new(),
+            failures: Failures::default(),
+            renewals: Arc::default(),
             unmeasured: None,
             lease_low: LeaseLow::default(),
         }
@@ -268,6 +276,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         // Discard any exit that an earlier step requested. `handle` may run several steps, and a later step may find a
         // reason to keep running.
         self.exit = None;
+        self.failures.observe(&event);
         let effects = self.engine.step(now, event);
         let has_effects = effects
             .iter()
@@ -370,34 +379,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Effect::Swap(swap, permit) => self.swap(swap, permit),
             Effect::DryRun(swap) => self.dry_run(swap),
             Effect::AddAddress(vip, permit) => {
-                self.change_address(vip, "the address could not be added", move |net| async move {
-                    net.add(vip, &permit).await
-                });
+                self.change_address(vip, move |net| async move { net.add(vip, &permit).await });
             }
             Effect::RestoreAddress(vip) => {
-                self.change_address(vip, "the address could not be restored", move |net| async move {
-                    net.restore(vip).await
-                })
+                self.change_address(vip, move |net| async move { net.restore(vip).await })
             }
             Effect::RemoveAddress(vip) => {
-                self.change_address(vip, "the address could not be removed", move |net| async move {
-                    net.remove(vip).await
-                })
+                self.change_address(vip, move |net| async move { net.remove(vip).await })
             }
-            Effect::RenewAddress(vip) => {
-                let net = self.adapters.addresses.clone();
-                runtime::spawn(async move {
-                    if let Err(error) = net.renew(vip).await {
-                        tracing::warn!(%vip, %error, "the address's lifetime could not be renewed");
-                    }
-                });
-            }
+            Effect::RenewAddress(vip) => self.renew_address(vip),
             Effect::LimitAddress(vip, lifetime) => {
-                self.change_address(
-                    vip,
-                    "the address's lifetime could not be limited",
-                    move |net| async move { net.limit(vip, lifetime).await },
-                );
+                self.change_address(vip, move |net| async move { net.limit(vip, lifetime).await });
             }
             Effect::Relay(plan) => drop(self.adapters.relay.send_replace(plan)),
             Effect::Probe(plan) => drop(self.adapters.probes.send_replace(plan)),
@@ -423,17 +415,29 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
     }
 
-    fn change_address<Attempt>(&self, vip: Vip, failure: &'static str, change: impl FnOnce(N) -> Attempt)
+    fn change_address<Attempt>(&self, vip: Vip, change: impl FnOnce(N) -> Attempt)
     where
         Attempt: Future<Output = Result<(), NetError>> + Send + 'static,
     {
         let (change, events) = (change(self.adapters.addresses.clone()), self.adapters.events.clone());
         runtime::spawn(async move {
-            let result = change.await;
-            if let Err(error) = &result {
-                tracing::error!(%vip, %error, "{failure}");
+            let _ = events.send(address_event(vip, change.await)).await;
+        });
+    }
+
+    fn renew_address(&self, vip: Vip) {
+        let (net, renewals) = (self.adapters.addresses.clone(), Arc::clone(&self.renewals));
+        runtime::spawn(async move {
+            let result = net.renew(vip).await;
+            let mut faults = renewals.lock().unwrap_or_else(PoisonError::into_inner);
+            let fault = faults.entry(vip).or_default();
+            match result {
+                Err(error) if fault.failed("refused") => {
+                    tracing::warn!(%vip, %error, "the address's lifetime could not be renewed");
+                }
+                Ok(()) if fault.ended() => tracing::info!(%vip, "the address's lifetime is renewed again"),
+                Ok(()) | Err(_) => {}
             }
-            let _ = events.send(address_event(vip, result)).await;
         });
     }
 
@@ -464,9 +468,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             fault!(wait "loop.look");
             let result = cloud.read_routes(&interfaces, stamp).await;
             fault!(wait "loop.looked");
-            if let Err(error) = &result {
-                tracing::warn!(%error, "the route tables could not be read");
-            }
             let _ = events.send(Event::RoutesRead { asked: asked_of, result }).await;
         });
     }
@@ -476,9 +477,6 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             (Arc::clone(&self.adapters.cloud), self.adapters.events.clone(), self.stamp());
         runtime::spawn(async move {
             let result = cloud.read_zones(stamp).await;
-            if let Err(error) = &result {
-                tracing::warn!(%error, "the zones of the route tables could not be read");
-            }
             let _ = events.send(Event::ZonesRead(result)).await;
         });
     }

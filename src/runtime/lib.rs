@@ -6,6 +6,7 @@
 pub mod clock;
 pub mod dns;
 pub mod fault;
+pub mod lasting_fault;
 pub mod log_limit;
 #[cfg(not(vipd_sim))]
 mod real;

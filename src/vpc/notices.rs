@@ -15,29 +15,43 @@ use super::imds::Reader;
 use vipd_config::InForce;
 use vipd_engine::decide::Event;
 use vipd_model::{HostNotice, NoticeKind, WallMs};
+use vipd_runtime::lasting_fault::LastingFault;
 
 /// AWS recommends polling at this interval for Spot interruptions, which are announced two minutes in advance.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Polls the notices until the process exits. If a notice cannot be read or parsed, its previous value is kept.
-pub async fn watch(mut config: watch::Receiver<InForce>, events: mpsc::Sender<Event>) {
-    let Ok(reader) = Reader::new() else { return };
-    let mut known = [None; NoticeKind::ALL.len()];
+/// The newest notice of each kind.
+type Known = [Option<HostNotice>; NoticeKind::ALL.len()];
+
+/// Polls the notices until the process exits. Keeps `problem` set while they cannot be read.
+pub async fn watch(
+    mut config: watch::Receiver<InForce>,
+    events: mpsc::Sender<Event>,
+    problem: watch::Sender<Option<String>>,
+) {
+    let (mut reader, mut known, mut fault) = (None, Known::default(), LastingFault::default());
     loop {
         let before = known;
-        if config.borrow_and_update().config.aws.read_notices {
-            let responses = join_all(NoticeKind::ALL.map(|kind| read(&reader, kind))).await;
-            for (notice, response) in known.iter_mut().zip(responses) {
-                match response {
-                    Ok(found) => *notice = found,
-                    Err(error) => {
-                        tracing::debug!(%error, "a notice could not be read from the instance metadata")
-                    }
-                }
+        let result = if config.borrow_and_update().config.aws.read_notices {
+            let had_token = reader.is_some();
+            match read_all(&mut reader, &mut known).await {
+                // IMDS may have forgotten the token. Try a new one at once, unless that would delay a notice.
+                Err(_) if had_token && known == before => read_all(&mut reader, &mut known).await,
+                result => result,
             }
         } else {
             known.fill(None);
+            Ok(())
+        };
+        let error = result.err().map(|error| error.to_string());
+        match &error {
+            Some(error) if fault.failed(error) => {
+                tracing::warn!(%error, "AWS's notices cannot be read, so vipd would not move the clients before this host stops");
+            }
+            None if fault.ended() => tracing::info!("reading AWS's notices no longer fails"),
+            Some(_) | None => {}
         }
+        problem.send_replace(error);
         if known != before
             && events.send(Event::HostNotices(known.into_iter().flatten().collect())).await.is_err()
         {
@@ -45,6 +59,19 @@ pub async fn watch(mut config: watch::Receiver<InForce>, events: mpsc::Sender<Ev
         }
         let _ = tokio::time::timeout(READ_INTERVAL, config.changed()).await;
     }
+}
+
+/// Updates `known`. If a notice cannot be read or parsed, its previous value is kept, and `reader` is dropped with its
+/// session token.
+async fn read_all(reader: &mut Option<Reader>, known: &mut Known) -> anyhow::Result<()> {
+    let current = reader.take().map_or_else(Reader::new, Ok)?;
+    let responses = join_all(NoticeKind::ALL.map(|kind| read(&current, kind))).await;
+    let mut result = Ok(());
+    for (notice, response) in known.iter_mut().zip(responses) {
+        result = result.and(response.map(|found| *notice = found));
+    }
+    *reader = result.is_ok().then_some(current);
+    result
 }
 
 async fn read(reader: &Reader, kind: NoticeKind) -> anyhow::Result<Option<HostNotice>> {

@@ -98,13 +98,16 @@ def close() -> None:
 
 
 def prepare() -> None:
-    """Does a part of the script's work beforehand: a rule for the clients, and az-a's source/dest check."""
+    """Does a part of the script's work beforehand: a rule for the clients, az-a's source/dest check, and one route."""
     (group,) = ec2.describe_security_groups(Filters=[{"Name": "group-name", "Values": ["x"]}])["SecurityGroups"]
     rule = {"IpProtocol": "tcp", "FromPort": 80, "ToPort": 80, "IpRanges": [{"CidrIp": "10.0.0.0/16"}]}
     ec2.authorize_security_group_ingress(GroupId=group["GroupId"], IpPermissions=[rule])
     own = [{"Name": "private-ip-address", "Values": ["10.0.1.10"]}]
     eni = ec2.describe_network_interfaces(Filters=own)["NetworkInterfaces"][0]["NetworkInterfaceId"]
     ec2.modify_network_interface_attribute(NetworkInterfaceId=eni, SourceDestCheck={"Value": False})
+    tables = ec2.describe_route_tables()["RouteTables"]
+    (used,) = (table["RouteTableId"] for table in tables if any(one.get("SubnetId") for one in table["Associations"]))
+    ec2.create_route(RouteTableId=used, DestinationCidrBlock="192.168.77.10/32", NetworkInterfaceId=eni)
 
 
 verbs = {"make": make, "show": show, "targets": targets, "allocate": allocate, "close": close, "prepare": prepare}

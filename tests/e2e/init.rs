@@ -78,7 +78,7 @@ fn pruning_and_undoing_remove_only_what_the_script_has_added() {
     );
 
     operate(&lab, &["sed", "-i", "s/80, 443/443/", "edge/group.toml"]);
-    assert!(operate(&lab, &INIT).ends_with(":\n  sh edge/aws.sh --prune\n"));
+    assert!(operate(&lab, &INIT).ends_with("\n  sh edge/aws.sh --prune\n"));
     operate(&lab, &["sh", "edge/aws.sh", "--prune"]);
     let mut expected = prepared;
     for (name, rules) in expected["rules"].as_object_mut().unwrap() {
@@ -88,7 +88,7 @@ fn pruning_and_undoing_remove_only_what_the_script_has_added() {
     assert!(operate(&lab, &["sh", "edge/aws-undo.sh", "--dry-run"]).contains("would remove route rtb-"));
     assert_eq!(moto.script("init.py", &["show"]), expected);
 
-    operate(&lab, &["sh", "edge/aws-undo.sh"]);
+    operate(&lab, &["sh", "edge/aws-undo.sh", "--yes"]);
     assert_eq!(moto.script("init.py", &["show"]), before);
     assert_eq!(operate(&lab, &["sh", "edge/aws-undo.sh"]), "removals: 0\n");
 }

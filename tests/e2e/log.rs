@@ -1,6 +1,6 @@
 //! The log's filters and targets, as users write and read them.
 
-use crate::lab::Lab;
+use crate::lab::{BOUND, Lab, holds, until};
 
 #[test]
 fn filters_and_targets_have_the_paths_of_the_library() {
@@ -14,4 +14,20 @@ fn filters_and_targets_have_the_paths_of_the_library() {
     let found: Vec<String> = lines.map(|line| line["target"].as_str().unwrap().to_owned()).collect();
     // A member that is alone warns that it has no group yet.
     assert!(!found.is_empty() && found.iter().all(|target| target.starts_with("vipd::raft")), "{log}");
+}
+
+#[test]
+fn a_lasting_fault_is_logged_when_it_begins_and_ends() {
+    let lab = Lab::up_with("loglasts", &["--set", "aws.reconcile_s=1"]);
+    let owner = lab.steady();
+    let is_failed_read =
+        |call: &&crate::calls::Call| call.outcome == "InternalError" && call.member.as_ref() == Some(&owner);
+    lab.ok(&["ec2", "error", "InternalError", "--action", "DescribeRouteTables"]);
+    until("five reads have failed", BOUND * 2, || {
+        holds(lab.calls().iter().filter(is_failed_read).count() >= 5, String::new)
+    });
+    lab.ok(&["ec2", "clear"]);
+    lab.logs(&owner, "the route tables can be read again");
+    let log = lab.vipd_log(&owner);
+    assert_eq!(log.matches("the route tables could not be read").count(), 1, "{log}");
 }

@@ -36,6 +36,7 @@ mod address;
 mod admin;
 mod aws_accounts;
 mod bad_input;
+mod bad_night;
 mod chaos;
 mod clones;
 mod compare;

@@ -164,6 +164,18 @@ fn a_dead_haproxy_raises_an_alert_whether_the_vip_moves_or_is_held() {
 
 #[test]
 #[ignore = "release: it waits for Prometheus to raise alerts"]
+fn a_lost_owner_raises_an_alert_if_nobody_reaches_ec2() {
+    let monitor = Monitor::up("monnat", false);
+    let owner = monitor.lab.steady();
+    for member in crate::status::others(&owner) {
+        monitor.lab.ok(&["cut", member, "--from", "ec2"]);
+    }
+    monitor.lab.ok(&["cut", &owner]);
+    monitor.shows_outage("VipdClientsProbablyNotServed");
+}
+
+#[test]
+#[ignore = "release: it waits for Prometheus to raise alerts"]
 fn the_probe_sees_an_owner_that_only_clients_cannot_reach() {
     let monitor = Monitor::up("monprobe", true);
     let rule = "table inet cut { chain in { type filter hook input priority 0; ip daddr 192.168.77.10 tcp dport 8080 drop; }; }";

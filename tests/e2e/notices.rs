@@ -190,3 +190,21 @@ fn a_shutdown_waits_for_open_connections_only_until_its_limit() {
     let ended = lab.json(&["shut-down", &owner]);
     assert!((12_000..30_000).contains(&ended[0]["ms"].as_u64().unwrap()), "{ended}");
 }
+
+#[test]
+fn a_member_says_that_it_cannot_read_notices_and_replaces_a_refused_token() {
+    let lab = Lab::up_with("noticetoken", &PATIENT_CHECK);
+    let owner = lab.steady();
+    lab.ok(&["notice", &owner, "malformed"]);
+    lab.says(&owner, "the notices are unread", |s| s.has("notices-unread", &owner));
+    lab.logs(&owner, "AWS's notices cannot be read");
+    lab.ok(&["notice", &owner, "none"]);
+    lab.says(&owner, "the notices are read", |s| !s.has("notices-unread", &owner));
+
+    // The lab's metadata service keeps only the newest 1024 tokens.
+    let put =
+        ["curl", "-fsS", "--noproxy", "*", "-X", "PUT", "-H", "x-aws-ec2-metadata-token-ttl-seconds: 60"];
+    lab.inside(&owner, &[&put[..], &["http://169.254.169.254/latest/api/token?[1-1030]"]].concat());
+    lab.ok(&["notice", &owner, "spot"]);
+    lab.taken_over_from(&owner);
+}

@@ -8,7 +8,14 @@ use crate::status::others;
 const PAGE: &str = include_str!("../../docs/RECOVERY.md");
 
 /// Runs the page's lines on a client. `ssh` leads to the survivor, whichever host it names.
-fn follow_the_page(lab: &Lab, survivor: &str) {
+pub fn follow_the_page(lab: &Lab, survivor: &str) {
+    let block = PAGE.split_once("```console\n").unwrap().1.split_once("```").unwrap().0;
+    assert!(block.lines().count() <= 4, "{block}");
+    as_operator(lab, survivor, &block.replace("$ ", ""));
+}
+
+/// Runs `commands` on a machine with the AWS CLI, whose ssh leads to `survivor`.
+pub fn as_operator(lab: &Lab, survivor: &str, commands: &str) {
     let (namespace, dir) = (lab.namespace(survivor), lab.dir.display());
     let ssh = format!(
         "#!/bin/sh\nshift 2\nexport PATH={}:/usr/sbin:/usr/bin VIPCTL_ENDPOINTS=unix:{dir}/{survivor}/admin.sock\n\
@@ -17,9 +24,7 @@ fn follow_the_page(lab: &Lab, survivor: &str) {
     );
     std::fs::write(lab.dir.join("ssh"), ssh).unwrap();
     std::fs::set_permissions(lab.dir.join("ssh"), std::fs::Permissions::from_mode(0o755)).unwrap();
-    let block = PAGE.split_once("```console\n").unwrap().1.split_once("```").unwrap().0;
-    assert!(block.lines().count() <= 4, "{block}");
-    let script = format!("cd {dir}; PATH={dir}:$PATH\n{}", block.replace("$ ", ""));
+    let script = format!("cd {dir}; PATH={dir}:$PATH\n{commands}");
     let mut inside = lab.command(&["ns", "client", "--", "env", "-i"]);
     let output = inside.args(crate::pilot::environment(lab)).args(["sh", "-ec", &script]).output().unwrap();
     assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));

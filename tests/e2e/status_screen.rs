@@ -120,7 +120,7 @@ fn faults_of_ec2_fit_one_screen() {
     lab.ok(&["cut", &owner]);
     let ask = MEMBERS.into_iter().find(|member| *member != owner).unwrap();
     let cause = [&format!("every route leads to {owner}, which is silent"), "(UnauthorizedOperation)"];
-    let screen = lab.shows(ask, "clients unknown", &cause);
+    let screen = lab.shows(ask, "clients probably-not-served", &cause);
     assert_eq!(screen.matches("no line in a role's policy").count(), 1, "{screen}");
 }
 

@@ -39,6 +39,15 @@ fn no_alert_goes_untested() {
     }
 }
 
+/// tests/arrows.rs checks that each section exists.
+#[test]
+fn every_alert_links_the_runbook() {
+    for alert in read("cluster/deploy/prometheus/vipd-alerts.yml").split("- alert: ").skip(1) {
+        let link = alert.lines().find(|line| line.trim_start().starts_with("runbook_url: "));
+        assert!(link.is_some_and(|link| link.contains("/RUNBOOK.md#")), "{alert}");
+    }
+}
+
 /// On the dashboard's panels in no way: who owns leads as well, and what the end of a lifeline does is a move.
 const LEFT_OUT: [&str; 2] = ["vipd_is_leader", "vipd_lifelines"];
 

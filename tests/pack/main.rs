@@ -15,6 +15,7 @@
 //!   walk      three such hosts in the lab's VPC, by the steps of docs/INSTALL.md alone
 //!   setup     the same by the README's lines: vipctl init and vipctl install
 //!   year      the tasks after that, under load: changes of group.toml, members, revocation and removal
+//!   recovery  from the survivor of such a group back to three members
 //!   boot      another in the place of a lost one, by the script that Auto Scaling's hosts boot with
 //! ```
 //!
@@ -36,6 +37,7 @@ mod notify;
 mod others;
 mod package;
 mod programs;
+mod recovery;
 mod setup;
 mod stall;
 mod terraform;

@@ -136,6 +136,20 @@ fn unfit_hosts_and_bundles_change_nothing(operator: &Operator<'_>, host: &Booted
     host.ok(&["rm", failing]);
 }
 
+fn an_outdated_copy_undoes_nothing_unasked(operator: &Operator<'_>, host: &Booted) {
+    let install =
+        |options: &str, dir: &str| format!("{INSTALL} --replace-all {options} - < {dir}/az-a.bundle");
+    let refusal = "does not know this host's last change";
+    operator.is_refused(host, &install("", "outdated"), refusal);
+    operator
+        .ok("printf '[health]\\nfall = 7\\n' >>outdated/group.toml; vipctl init --dir outdated --offline");
+    operator.is_refused(host, &install("--discard-edits", "outdated"), refusal);
+    assert!(operator.ok(&install("--roll-back", "outdated")).contains("policy.min_hold_s: removed 7"));
+    operator.is_refused(host, &install("", "edge"), refusal);
+    operator.ok(&install("--roll-back", "edge"));
+    assert!(host.ok(&["vipctl", "-o", "json", "status"]).contains("\"set_up_by_init\": true"));
+}
+
 fn the_same_commands_renew(operator: &Operator<'_>, host: &Booted) {
     let (pid, old) = (host.show("vipd", "MainPID"), host.ok(&["cat", "/etc/vipd/member.pem"]));
     host.ok(&["sh", "-c", "echo '# ours' >>/etc/vipd/vipd.toml"]);
@@ -226,8 +240,11 @@ fn the_readmes_lines_lead_to_a_vip_that_answers() {
             let doctor = hosts[1].run(&["vipctl", "doctor"]);
             holds(doctor.status.success(), || text(&doctor.stdout))
         });
+        operator.ok("cp -r edge outdated");
         let said = after_edit(&operator, "$a [policy]\\nmin_hold_s = 7");
         assert_eq!(said.matches("policy.min_hold_s").count(), hosts.len(), "{said}");
+        assert!(!said.contains("When all members are installed"), "{said}");
+        an_outdated_copy_undoes_nothing_unasked(&operator, &hosts[0]);
         the_same_commands_renew(&operator, &hosts[0]);
     });
     the_group_is_removed(&vpc, &operator, &hosts);

@@ -21,20 +21,21 @@ const PUBLIC: &str = "203.0.113.10";
 const PUBLIC_REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Four booted hosts share this machine's processors.
-const PATIENCE: &str = "[raft]\nheartbeat_ms = 100\nelection_ms = [600, 1200]\n[health]\ntimeout_ms = 5000\n";
+pub const PATIENCE: &str =
+    "[raft]\nheartbeat_ms = 100\nelection_ms = [600, 1200]\n[health]\ntimeout_ms = 5000\n";
 
-fn boot(vpc: &Vpc, zone: &str) -> Booted {
+pub fn boot(vpc: &Vpc, zone: &str) -> Booted {
     let host = with_package(vpc.host(zone));
     install_haproxy(&host);
     host
 }
 
 /// Runs `init` with these arguments, and then its steps. Returns what the steps have printed.
-fn carry_out(operator: &Operator<'_>, arguments: &str) -> String {
+pub fn carry_out(operator: &Operator<'_>, arguments: &str) -> String {
     let page: Value =
         serde_json::from_str(&operator.ok(&format!("vipctl init -o json {arguments}"))).unwrap();
     let steps = page["next"].as_array().unwrap();
-    assert!(steps.len() < 7, "a task has at most seven lines, with init: {page}");
+    assert!(steps.len() < 8, "a task has at most eight lines, with init: {page}");
     steps.iter().map(|step| operator.ok(step.as_str().unwrap())).collect()
 }
 
@@ -44,17 +45,17 @@ pub fn after_edit(operator: &Operator<'_>, script: &str) -> String {
 }
 
 /// The line of a page that begins with these words.
-fn documented(page: &str, start: &str) -> String {
+pub fn documented(page: &str, start: &str) -> String {
     let page = read(page);
     page.lines()
-        .filter_map(|line| line.strip_prefix("$ "))
+        .filter_map(|line| line.trim_start().strip_prefix("$ "))
         .find(|line| line.starts_with(start))
         .unwrap()
         .to_owned()
 }
 
 /// Waits until the group is steady with these members.
-fn settles(host: &Booted, members: &[&str]) {
+pub fn settles(host: &Booted, members: &[&str]) {
     until("the group is steady", BOUND * 3, || {
         let output = host.run(&["vipctl", "-o", "json", "status"]);
         let status: Value = serde_json::from_slice(&output.stdout).map_err(|_| text(&output.stderr))?;
@@ -108,7 +109,7 @@ fn request(vpc: &Vpc, from: &str, address: &str) -> Result<(), String> {
     holds(output.status.success(), || text(&output.stderr))
 }
 
-fn answers(vpc: &Vpc, from: &str, address: &str) {
+pub fn answers(vpc: &Vpc, from: &str, address: &str) {
     until(&format!("{address} answers"), BOUND * 2, || request(vpc, from, address));
 }
 
@@ -224,7 +225,7 @@ pub fn the_group_is_removed(vpc: &Vpc, operator: &Operator<'_>, hosts: &[Booted]
         let kernel = host.ok(&["sh", "-ec", "ip address; ip rule; ip -6 rule; nft list ruleset"]);
         assert!(!kernel.contains("192.168.77.") && !kernel.contains("vipd"), "{kernel}");
     }
-    operator.ok(&documented("docs/UPGRADE.md", "sh edge/aws-undo.sh"));
+    operator.ok(&format!("echo yes | {}", documented("docs/UPGRADE.md", "sh edge/aws-undo.sh")));
     let routes = vpc.json(&["routes"]);
     assert!(routes.as_array().unwrap().iter().all(|route| !route["target"].is_string()), "{routes}");
 }

@@ -22,7 +22,7 @@ fn finding(member: &str, level: &str, words: &str) -> Finding {
 fn diagnosis(levels: &[&str]) -> Diagnosis {
     let findings =
         levels.iter().map(|level| finding("az-a", level, &format!("it is {level}\x1b[2J"))).collect();
-    Diagnosis { cluster: "edge".into(), findings }
+    Diagnosis { cluster: "edge".into(), findings, set_up_by_init: false }
 }
 
 #[tokio::test]
@@ -90,7 +90,9 @@ async fn a_terminal_gets_wrapped_text_and_the_passed_checks_on_request() {
     let fake = Fake::new();
     let findings =
         ["ok", "warn"].map(|level| finding("az-a", level, &format!("{}{level}!", "long ".repeat(30))));
-    fake.script(|s| s.diagnosis = Diagnosis { cluster: "edge".into(), findings: findings.to_vec() });
+    fake.script(|s| {
+        s.diagnosis = Diagnosis { cluster: "edge".into(), findings: findings.to_vec(), set_up_by_init: false }
+    });
     let doctor = format!("--endpoint {} doctor", fake.on_tcp().await);
     let brief = on_a_terminal(&doctor).await;
     assert!(brief.starts_with("edge  0 fail, 1 warn, 1 ok (--all lists them)\n"), "{brief}");

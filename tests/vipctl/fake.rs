@@ -83,7 +83,7 @@ impl Fake {
             changes: vec![],
             orders: vec![],
             history: Answer::Is(History { moves: vec![switchover, failover()] }),
-            diagnosis: Diagnosis { cluster: "edge".into(), findings: vec![] },
+            diagnosis: Diagnosis { cluster: "edge".into(), findings: vec![], set_up_by_init: false },
             policies: IamPolicies { instance: "{}".into(), routes: None },
             transfers: vec![],
             history_limit: None,
@@ -246,6 +246,8 @@ pub fn steady() -> Status {
         problems: vec![],
         warnings: vec![],
         problem_details: vec![],
+        outage_suspected: false,
+        set_up_by_init: false,
         changing: false,
         members: vec![member('a', "follower"), member('b', "leader"), member('c', "follower")],
         vips: vec![VipRoutes {

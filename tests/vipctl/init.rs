@@ -12,6 +12,10 @@ use super::*;
 
 #[path = "init/changes.rs"]
 mod changes;
+#[path = "init/directory.rs"]
+mod directory;
+#[path = "init/undo.rs"]
+mod undo;
 
 const HOSTS: [&str; 3] = ["10.0.1.10", "10.0.2.10", "10.0.3.10"];
 const OFFLINE: [&str; 5] = ["--offline", "--vip", "192.168.77.10", "--route-table", "rtb-0a"];
@@ -162,13 +166,13 @@ async fn another_run_renews_the_certificates_or_adds_a_member() {
 
     let (_, page) = machine.init(&[&["lb-4=10.0.4.10", "--offline"]]).await;
     assert!(
-        page["next"][1].to_string().contains("vipctl member add lb-4 --peer 10.0.4.10:7400 && "),
+        page["next"][2].to_string().contains("vipctl member add lb-4 --peer 10.0.4.10:7400 && "),
         "{page}"
     );
     assert_eq!(machine.bundle("lb-4").group.hosts.len(), 4);
     assert_eq!(std::fs::read_dir(machine.0.path().join("edge/issued")).unwrap().count(), 3 + 3 + 4);
     let (_, page) = machine.init(&[&["--operators", "10.0.9.0/24"]]).await;
-    assert_eq!(page["next"][1], install);
+    assert_eq!(page["next"][2], install);
     assert_eq!(machine.init(&[&["lb-5=10.0.4.10", "--offline"]]).await.0, 4);
     assert_eq!(machine.init(&[&["--cluster", "other", "--dir", "edge"]]).await.0, 4);
 }
@@ -184,6 +188,12 @@ async fn a_group_that_was_installed_by_hand_only_gets_new_certificates() {
     assert_eq!(page["group"]["cluster"], "old");
 }
 
+/// Leaves out the warning that the owner is unknown, which a VPC without a route to the VIP causes.
+fn warnings_about_aws(page: &Value) -> Vec<&str> {
+    let warnings = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str);
+    warnings.filter(|warning| !warning.contains("Install the owner last")).collect()
+}
+
 #[tokio::test]
 async fn zonal_routing_names_the_tables_that_cross_zones() {
     let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "0.0.0.0/0");
@@ -191,9 +201,11 @@ async fn zonal_routing_names_the_tables_that_cross_zones() {
     assert!(machine.refusal(&[&HOSTS, &["--routing", "local"]]).await.contains("single or zonal"));
     let (code, page) = machine.init(&[&HOSTS, zonal]).await;
     assert!(code == 0 && page["warnings"].to_string().contains("zones are not known"), "{page}");
-    for (zones, words) in
-        [("ab", "are in eu-west-1a and eu-west-1b"), ("d", "no member in eu-west-1d"), ("b", "[]")]
-    {
+    for (zones, words) in [
+        ("ab", "are in eu-west-1a and eu-west-1b"),
+        ("d", "no member in eu-west-1d"),
+        ("b", "[\"Install the owner last"),
+    ] {
         let subnet = |zone| json!({"SubnetId": format!("subnet-{zone}"), "AvailabilityZone": format!("eu-west-1{zone}")});
         machine.answers("describe-subnets", &zones.chars().map(subnet).collect());
         let (_, page) = machine.init(&[zonal]).await;
@@ -308,7 +320,7 @@ async fn init_judges_tracking_and_forwarding_by_all_groups_of_a_host() {
             code == 0 && review["tracks_clients"] == is_tracked && review["allows_forwarding"] == is_allowed,
             "{words}: {page}"
         );
-        let last = page["warnings"].as_array().unwrap().last().map_or("", |last| last.as_str().unwrap());
+        let last = warnings_about_aws(&page).pop().unwrap_or_default();
         assert!(last.contains(words) && last.is_empty() == words.is_empty(), "{words}: {page}");
         assert_eq!(review["offer"].is_object(), is_tracked, "{page}");
         assert!(machine.script().contains("\nclients=10.0.0.0/16\n"));
@@ -349,7 +361,7 @@ async fn init_promises_nothing_about_rules_that_it_has_not_read() {
         assert!(warning.contains(why) && warning.contains("probably track"), "{page}");
     }
     let (_, renewal) = machine.init(&[]).await;
-    assert!(renewal["security_groups"].is_null() && renewal["warnings"] == json!([]), "{renewal}");
+    assert!(renewal["security_groups"].is_null() && warnings_about_aws(&renewal).is_empty(), "{renewal}");
 }
 
 #[tokio::test]

@@ -181,3 +181,24 @@ async fn fault_69_a_change_told_to_a_dead_group_ends_within_its_time() {
     assert!(text(&output.stderr).contains("the outcome is unknown"));
     assert_eq!(fake.script(|s| s.changes.len()), 1, "it was told once");
 }
+
+#[tokio::test]
+async fn an_absent_member_fails_no_step_of_init() {
+    use vipd::proto::members_request::Change::{Add, Promote, Remove, Replace};
+    for (line, expected) in [
+        ("member remove az-x --if-present", &[][..]),
+        ("member remove az-c --if-present", &[Remove]),
+        ("drain az-x --until-idle --if-present", &[]),
+        ("member replace az-x --peer 10.0.4.10:7400 --or-add", &[Add, Promote]),
+        ("member replace az-x az-c --peer 10.0.4.10:7400 --or-add", &[Promote]),
+        ("member replace az-c --peer 10.0.4.10:7400 --or-add", &[Replace]),
+    ] {
+        let fake = Fake::new();
+        let output = vipctl(&[&fake.on_tcp().await], &line.split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(code(output.status), 0, "{line}: {}", text(&output.stderr));
+        fake.script(|s| {
+            let changes: Vec<_> = s.changes.iter().map(|request| request.change()).collect();
+            assert!(changes == expected && s.orders.is_empty(), "{line}: {changes:?}");
+        });
+    }
+}

@@ -33,7 +33,7 @@ fn survivor() -> Status {
 
 async fn rescue(status: Status) -> (i32, Value) {
     let fake = Fake::new();
-    fake.script(|s| s.local = status);
+    fake.script(|s| (s.local, s.group) = (status.clone(), Answer::Is(status)));
     let output = vipctl(&[&fake.on_tcp().await], &["rescue", "-o", "json"]).await;
     (code(output.status), json(&output))
 }
@@ -73,4 +73,54 @@ async fn rescue_is_refused_where_it_would_not_help() {
         let (code, page) = rescue(status).await;
         assert!(code == 4 && page["error"]["cause"].to_string().contains(words), "{words}: {page}");
     }
+}
+
+#[tokio::test]
+async fn rescue_makes_the_calls_that_the_owner_cannot_make() {
+    type Change = fn(&mut Status);
+    let obstacles: [Change; 3] = [
+        |s| s.members[0].cloud_error = "no answer".into(),
+        |s| s.members[0].rights.push(vipd::proto::Right::default()),
+        |s| s.vips[0].routes[0].error = "InternalError".into(),
+    ];
+    for obstacle in obstacles {
+        let mut status = Status {
+            state: "degraded".into(),
+            owner: Some("az-c".into()),
+            seen_by: "az-b".into(),
+            ..survivor()
+        };
+        status.members.push(Member { name: "az-b".into(), eni: "eni-0b".into(), ..Member::default() });
+        status.vips[0].routes[1].member = Some("az-b".into());
+        status.vips[1].routes.push(Route { in_sync: true, ..Route::default() });
+        assert_eq!(rescue(status.clone()).await.0, 4);
+        obstacle(&mut status);
+        let (code, page) = rescue(status).await;
+        let calls = page["aws"].as_array().unwrap();
+        assert!(code == 0 && calls.len() == 2 && page["host"] == serde_json::json!([]), "{page}");
+        assert!(calls[0].to_string().contains("eni-0c") && calls[1].to_string().contains("eni-0b"), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn a_zones_table_goes_to_another_member_if_its_own_is_silent() {
+    let mut status = Status { state: "degraded".into(), owner: Some("az-c".into()), ..survivor() };
+    status.members[0].reachable = true;
+    status.members.push(Member { name: "az-b".into(), eni: "eni-0b".into(), ..Member::default() });
+    let [absent, zonal] = &mut status.vips[0].routes[..] else { panic!("two routes") };
+    (absent.is_absent, absent.error) = (true, "the route table does not exist".into());
+    (zonal.member, zonal.zone) = (Some("az-b".into()), Some("eu-west-1b".into()));
+    assert_eq!(rescue(status.clone()).await.0, 4, "no command helps a table that does not exist");
+    status.members[0].cloud_error = "no answer".into();
+    let (code, page) = rescue(status).await;
+    let calls = page["aws"].as_array().unwrap();
+    assert!(code == 0 && calls.len() == 1 && calls[0].to_string().contains("eni-0c"), "{page}");
+}
+
+#[tokio::test]
+async fn a_missing_socket_means_that_vipd_is_not_running() {
+    let output = vipctl(&["unix:/nonexistent/admin.sock"], &["status"]).await;
+    let said = text(&output.stderr);
+    let (before_errno, _) = said.split_once("os error").unwrap();
+    assert!(before_errno.contains("vipd is not running") && said.contains("vipctl doctor"), "{said}");
 }

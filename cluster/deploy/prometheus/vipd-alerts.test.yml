@@ -101,7 +101,8 @@ tests:
           - exp_labels: {job: 'vipd-edge', severity: 'critical'}
             exp_annotations:
               summary: 'vipd-edge has no leader'
-              description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md).'
+              description: 'No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md).'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
       - {eval_time: 2m, alertname: VipdNoOwner}
       - eval_time: 3m
         alertname: VipdMemberWithoutLeader
@@ -110,14 +111,17 @@ tests:
             exp_annotations:
               summary: 'az-a hears no leader'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'warning'}
             exp_annotations:
               summary: 'az-b hears no leader'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
           - exp_labels: {job: 'vipd-edge', instance: 'az-c', severity: 'warning'}
             exp_annotations:
               summary: 'az-c hears no leader'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
   - name: 'every vipd of one group is down, one of another; a third job is none of ours'
     interval: 10s
     input_series:
@@ -138,6 +142,7 @@ tests:
             exp_annotations:
               summary: 'No vipd of vipd-edge answers'
               description: 'If no vipd runs, routes and Elastic IPs stay where they are and cannot fail over. Otherwise Prometheus reaches none of the members.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping'
       # The reason for it: these see nothing.
       - {eval_time: 10m, alertname: VipdNoLeader}
       - {eval_time: 10m, alertname: VipdNoOwner}
@@ -156,6 +161,7 @@ tests:
             exp_annotations:
               summary: 'az-c hears no leader'
               description: 'It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
       - {eval_time: 3m, alertname: VipdNoLeader}
   - name: 'nobody may own'
     interval: 10s
@@ -176,6 +182,7 @@ tests:
             exp_annotations:
               summary: 'vipd-edge has a leader, but nobody owns the VIP'
               description: 'No member may own, or the claim does not come through. vipctl status says why of each member.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
   - name: 'the owner cannot be scraped'
     interval: 10s
     input_series:
@@ -201,6 +208,7 @@ tests:
             exp_annotations:
               summary: '2 members of vipd-core say that they own the VIP'
               description: 'For a moment two scrapes straddle a move; for a minute the job holds two groups, or the fence is broken. Compare vipd_term.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum'
   - name: 'a route out of sync counts where the owner sees it'
     interval: 10s
     input_series:
@@ -217,7 +225,8 @@ tests:
           - exp_labels: {job: 'vipd-edge', instance: 'az-a', vip: '192.168.77.10/32', route_table: 'rtb-0b', severity: 'critical'}
             exp_annotations:
               summary: '192.168.77.10/32 in rtb-0b does not point at the member to which it is assigned'
-              description: 'Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error.'
+              description: 'Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the group cannot reach EC2 or lacks the permission, run vipctl rescue.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
   - name: 'HAProxy is down on one, then everywhere'
     interval: 10s
     input_series:
@@ -236,6 +245,7 @@ tests:
             exp_annotations:
               summary: 'HAProxy on az-a is unhealthy'
               description: 'This member is the last choice of a failover. With zonal routing, other members serve its clients. vipctl status shows the reason.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 3m, alertname: VipdHaproxyDownEverywhere}
       - eval_time: 5m
         alertname: VipdHaproxyDownEverywhere
@@ -244,6 +254,7 @@ tests:
             exp_annotations:
               summary: 'HAProxy is unhealthy on every member of vipd-edge'
               description: 'The VIP stays where it is. Repair HAProxy, or what its health frontend depends on.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
   - name: 'a member is down; another job''s is none of ours'
     interval: 10s
     input_series:
@@ -259,6 +270,7 @@ tests:
             exp_annotations:
               summary: 'vipd on az-a does not answer'
               description: 'One member fewer. After a crash loop systemd has given up: systemctl status vipd, then systemctl reset-failed vipd.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping'
   - name: 'a member lags'
     interval: 10s
     input_series:
@@ -273,6 +285,7 @@ tests:
             exp_annotations:
               summary: 'az-c is 500 log entries behind, as az-a sees it'
               description: 'It is not a target of a move until it has caught up. Look at its disk and its connection to the leader.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
   - name: 'EC2 refuses'
     interval: 10s
     input_series:
@@ -287,6 +300,7 @@ tests:
             exp_annotations:
               summary: 'EC2 refuses ReplaceRoute of az-a: unauthorized'
               description: 'This member could not make the call, and may be unable to move the VIP. unauthorized: a policy denies the call, and the end of the message in vipctl status says what to do; credentials: there are none, or they have expired; clock: set it; not-found: a route table, route, Elastic IP or network interface is gone.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
       - {eval_time: 10m, alertname: VipdEc2Unreachable}
   - name: 'EC2 does not answer one member'
     interval: 10s
@@ -303,6 +317,7 @@ tests:
             exp_annotations:
               summary: 'az-a gets no answer from EC2'
               description: 'Each of its requests for five minutes has failed. It could not move a route or an Elastic IP.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
   - name: 'EC2 throttles'
     interval: 10s
     input_series:
@@ -316,6 +331,7 @@ tests:
             exp_annotations:
               summary: 'EC2 throttles az-a'
               description: 'Something in this account and region uses up EC2''s budget for a call: 50 at once and then 5 a second for changes of routes, 100 at once and then 20 a second for reads. A failover with many route tables would be slow.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
   - name: 'somebody fights for the route of one group; another is put right now and then'
     interval: 10s
     input_series:
@@ -331,6 +347,7 @@ tests:
             exp_annotations:
               summary: 'Somebody else keeps changing vipd-edge''s routes or Elastic IPs'
               description: 'vipd repaired them 60 times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/...'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-route-points-elsewhere'
   - name: 'the VIP of one group flaps; another is moved by hand all the time'
     interval: 10s
     input_series:
@@ -346,6 +363,7 @@ tests:
             exp_annotations:
               summary: 'The VIP of vipd-edge moved 360 times within an hour'
               description: 'vipctl history shows why each time.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
   - name: 'it fails over'
     interval: 10s
     input_series:
@@ -360,6 +378,7 @@ tests:
             exp_annotations:
               summary: 'The VIP of vipd-edge failed over to az-b: leader-lost'
               description: 'vipctl history shows the move and its phases.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
       - {eval_time: 30m, alertname: VipdFailedOver}
   - name: 'the fence stops a call'
     interval: 10s
@@ -374,6 +393,7 @@ tests:
             exp_annotations:
               summary: 'The fence stopped a call of az-b: lease-over'
               description: 'As it should where a lease ends while a call is on its way. Often: the member is starved of CPU, or the timings are too short for the network.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
   - name: 'an upgrade that stopped half way'
     interval: 10s
     input_series:
@@ -388,6 +408,7 @@ tests:
             exp_annotations:
               summary: 'vipd-edge runs 2 versions'
               description: 'A rolling upgrade has stopped half way.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#work-was-left-unfinished'
   - name: 'a certificate that ends'
     interval: 1m
     input_series:
@@ -407,6 +428,7 @@ tests:
             exp_annotations:
               summary: 'The certificate of az-a ends in 29d 23h 45m 0s'
               description: 'Then the other members refuse it within the hour. Renew it.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
       - {eval_time: 25m, alertname: VipdCertificateEndsSoon}
   - name: 'certificates that end soon, or have ended'
     interval: 1m
@@ -423,10 +445,12 @@ tests:
             exp_annotations:
               summary: 'The certificate of az-a ends in 1h 45m 0s'
               description: 'With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
           - exp_labels: {job: 'vipd-edge', instance: 'az-b', severity: 'critical'}
             exp_annotations:
               summary: 'The certificate of az-b has expired'
               description: 'With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
   - name: 'a CA that ends'
     interval: 1m
     input_series:
@@ -442,6 +466,7 @@ tests:
             exp_annotations:
               summary: 'The CA of vipd-edge ends in 29d 23h 45m 0s'
               description: 'The members'' certificates end with it. Plan to replace the CA.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
       - eval_time: 25m
         alertname: VipdCaEndsSoon
         exp_alerts:
@@ -449,6 +474,7 @@ tests:
             exp_annotations:
               summary: 'The CA of vipd-edge ends in 29d 23h 45m 0s'
               description: 'The members'' certificates end with it, and the group loses its failover. Replace the CA now.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires'
   - name: 'a member that would not start again'
     interval: 1m
     input_series:
@@ -462,6 +488,7 @@ tests:
             exp_annotations:
               summary: 'vipd on az-a would not start again'
               description: 'Its configuration or its TLS files are no longer usable. vipd --check on that host says why.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping'
   - name: 'the probe fails, and then its exporter'
     interval: 10s
     input_series:
@@ -476,6 +503,7 @@ tests:
             exp_annotations:
               summary: 'vip does not answer its probe'
               description: 'Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the firewall of the member that serves them.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-get-no-answer-but-status-is-steady'
       - {eval_time: 5m, alertname: VipdProbeDown}
       - {eval_time: 10m, alertname: VipdAllDown}
       - eval_time: 10m
@@ -485,6 +513,7 @@ tests:
             exp_annotations:
               summary: 'Nobody probes vip'
               description: 'Prometheus does not reach blackbox_exporter, so an outage that only clients see would raise no alert.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#work-was-left-unfinished'
   - name: 'an owner hands over because its HAProxy has died'
     interval: 10s
     input_series:
@@ -497,6 +526,7 @@ tests:
             exp_annotations:
               summary: 'The VIP of vipd-edge failed over to az-b: health'
               description: 'vipctl history shows the move and its phases.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
   - name: 'a leader has lost its majority'
     interval: 10s
     input_series:
@@ -520,6 +550,7 @@ tests:
             exp_annotations:
               summary: 'A member of vipd-edge has been a learner for 10m 10s'
               description: 'An add without its promote, or a change whose leader died over it: it gets the log, and neither votes nor owns. vipctl status names it: vipctl member promote, or remove.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 12m, alertname: VipdLearnerLingers}
       - eval_time: 21m30s
         alertname: VipdLearnerLingers
@@ -528,6 +559,7 @@ tests:
             exp_annotations:
               summary: 'A member of vipd-edge has been a learner for 10m 30s'
               description: 'An add without its promote, or a change whose leader died over it: it gets the log, and neither votes nor owns. vipctl status names it: vipctl member promote, or remove.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
   - name: 'states that no failure shows: paused, drained, blind, with a bad file'
     interval: 10s
     input_series:
@@ -554,6 +586,7 @@ tests:
             exp_annotations:
               summary: 'vipd-edge has been paused for an hour'
               description: 'A member whose HAProxy dies keeps its routes and Elastic IPs. vipctl resume ends it.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#work-was-left-unfinished'
       - {eval_time: 15m, alertname: VipdMoveResetsConnections}
       - eval_time: 17m
         alertname: VipdMoveResetsConnections
@@ -562,6 +595,7 @@ tests:
             exp_annotations:
               summary: 'A planned move of vipd-edge to az-b would reset open connections'
               description: 'Often UDP is closed between the members. vipctl status says why.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-take-a-longer-path'
       - {eval_time: 15m, alertname: VipdMayNotOwn}
       - eval_time: 17m
         alertname: VipdMayNotOwn
@@ -570,6 +604,7 @@ tests:
             exp_annotations:
               summary: 'az-a may not own the VIP'
               description: 'One target fewer for a failover. vipctl status says why: drained and forgotten, its source/dest check is on, its network interface is gone.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 5m, alertname: VipdHaproxyUnknown}
       - eval_time: 7m
         alertname: VipdHaproxyUnknown
@@ -578,6 +613,7 @@ tests:
             exp_annotations:
               summary: 'Whether HAProxy on az-b is healthy is not known'
               description: 'No check of it has an answer, so that its death would move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 5m, alertname: VipdConfigRefused}
       - eval_time: 7m
         alertname: VipdConfigRefused
@@ -586,6 +622,7 @@ tests:
             exp_annotations:
               summary: 'The configuration of az-a was refused'
               description: 'It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping'
   - name: 'nobody serves for a moment, and later for long; one member has not noticed'
     interval: 10s
     input_series:
@@ -601,6 +638,7 @@ tests:
             exp_annotations:
               summary: 'A route of vipd-edge leads to nobody who serves the VIP'
               description: 'Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
   - name: 'one disk fills up, another hangs for a moment, and a log is blocked'
     interval: 10s
     input_series:
@@ -617,6 +655,7 @@ tests:
             exp_annotations:
               summary: 'The disk of az-a is full'
               description: 'The next failover may be slow or fail, because members save their votes. vipctl status says what to do.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#disks-and-logs'
       - {eval_time: 2m, alertname: VipdLogLinesDropped}
       - eval_time: 3m
         alertname: VipdLogLinesDropped
@@ -625,6 +664,7 @@ tests:
             exp_annotations:
               summary: 'az-a drops lines of its log'
               description: 'vipd keeps working, but its log has gaps. The journal does not read, or the disk of the log is full: systemctl status systemd-journald.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#disks-and-logs'
 
   - name: forwarding counts if it lasts, and not while the routes of a move take effect
     interval: 10s
@@ -640,6 +680,7 @@ tests:
             exp_annotations:
               summary: 'The traffic of vipd-edge still enters at az-a, which forwards it to another member'
               description: 'Clients are served, but they depend on both hosts. Do not stop that one. vipctl routes shows which route has not moved, and why.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-take-a-longer-path'
 
   - name: a misplaced Elastic IP and a wrong route each raise their own alert
     interval: 10s
@@ -660,6 +701,7 @@ tests:
             exp_annotations:
               summary: 'The Elastic IP 203.0.113.10/32 (eipalloc-01) is not at the member to which it is assigned'
               description: 'Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ELASTIC-IPS.md).'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses'
       - {eval_time: 3m, alertname: VipdRouteOutOfSync}
       - {eval_time: 8m, alertname: VipdElasticIpOutOfSync}
 
@@ -678,6 +720,7 @@ tests:
             exp_annotations:
               summary: 'eu-west-1b of vipd-edge is served from another zone'
               description: 'Its clients are served, but their traffic crosses zones and depends on a second zone. vipctl status says why (ZONES.md).'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-take-a-longer-path'
       - {eval_time: 24m, alertname: VipdZoneServedRemotely}
 
   - name: reassignments are recorded, and more than those of a rolling restart are a warning
@@ -694,6 +737,7 @@ tests:
             exp_annotations:
               summary: 'Routes or Elastic IPs of vipd-edge went to another member'
               description: 'A member failed, was drained or returned, or the routing changed. vipctl history shows which.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
       - {eval_time: 85m, alertname: VipdAssignmentFlapping}
       - eval_time: 95m
         alertname: VipdAssignmentFlapping
@@ -702,6 +746,7 @@ tests:
             exp_annotations:
               summary: 'Routes or Elastic IPs of vipd-edge were reassigned 14 times within an hour'
               description: 'A member probably fails and recovers again and again. vipctl history names it and the reason. Drain it until it is repaired.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved'
 
   - name: the table of tracked connections fills, overflows and empties; a small table and old drops do not count
     interval: 1m
@@ -719,6 +764,7 @@ tests:
             exp_annotations:
               summary: 'The security groups of az-a can track few further connections'
               description: 'When the table is full, new connections fail, also those to other members and to EC2 (RUNBOOK.md, "Tracked connections").'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#tracked-connections'
       - {eval_time: 10m, alertname: VipdTrackedConnectionsFull}
       - eval_time: 11m
         alertname: VipdTrackedConnectionsFull
@@ -727,6 +773,7 @@ tests:
             exp_annotations:
               summary: 'EC2 drops packets of az-a, because its security groups can track no further connection'
               description: 'New connections fail, also those to other members and to EC2 (RUNBOOK.md, "Tracked connections").'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#tracked-connections'
       - {eval_time: 20m, alertname: VipdTrackedConnectionsHigh}
       - {eval_time: 20m, alertname: VipdTrackedConnectionsFull}
 
@@ -743,6 +790,7 @@ tests:
             exp_annotations:
               summary: 'No other member can connect to a service port of az-a'
               description: 'Its clients may get no answer, now or after a failover. vipctl status names the port.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 5m, alertname: VipdServicePortClosed}
 
   - name: an event is scheduled, and cancelled
@@ -757,4 +805,31 @@ tests:
             exp_annotations:
               summary: 'AWS has a notice for az-a: scheduled-event'
               description: 'vipd moves the clients away in time. Keep the other members running until the host is back or replaced.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy'
       - {eval_time: 4m, alertname: VipdHostNotice}
+  - name: 'an outage is suspected by the leader, by the last member, and by one that is merely cut off'
+    interval: 10s
+    input_series:
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-a"}', values: '1x60'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-a"}', values: '0x60'}
+      - {series: 'vipd_outage_suspected{job="vipd-edge",instance="az-b"}', values: '0x5 1 0x11 1x11 0x29'}
+      - {series: 'vipd_has_leader{job="vipd-edge",instance="az-b"}', values: '1x41 0x18'}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: VipdClientsProbablyNotServed}
+      - {eval_time: 6m, alertname: VipdClientsProbablyNotServed}
+      - eval_time: 4m
+        alertname: VipdClientsProbablyNotServed
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'critical'}
+            exp_annotations:
+              summary: 'Clients of vipd-edge are probably not served'
+              description: 'A route leads to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the group cannot change the routes, that is vipctl rescue.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'
+      - eval_time: 8m
+        alertname: VipdClientsProbablyNotServed
+        exp_alerts:
+          - exp_labels: {job: 'vipd-edge', severity: 'critical'}
+            exp_annotations:
+              summary: 'Clients of vipd-edge are probably not served'
+              description: 'A route leads to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the group cannot change the routes, that is vipctl rescue.'
+              runbook_url: 'file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip'

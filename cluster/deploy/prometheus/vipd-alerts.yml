@@ -1,6 +1,7 @@
 # Alerts for one or more vipd groups: one scrape job per group, whose name begins with "vipd", and one instance per member.
-# Check them with `promtool check rules vipd-alerts.yml`. Each description says what the alert means for the clients;
-# docs/MONITORING.md says what to do.
+# Check them with `promtool check rules vipd-alerts.yml`. Each description says what the alert means for the clients,
+# and runbook_url links what to do. The links lead to the package's copy of the runbook. If you publish the manual, replace
+# file:///usr/share/doc/vipd/docs with its address.
 groups:
   - name: vipd
     rules:
@@ -13,6 +14,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer its probe"
           description: "Clients near the probe get no answer. If vipctl status is steady, look at their route table, the security groups and the firewall of the member that serves them."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-get-no-answer-but-status-is-steady"
       - alert: VipdClientsNotServed
         expr: min by (job) (vipd_clients_served) == 0
         for: 30s
@@ -20,13 +22,25 @@ groups:
         annotations:
           summary: "A route of {{ $labels.job }} leads to nobody who serves the VIP"
           description: "Its clients get no answer. The first line of vipctl status that begins with ! names the cause and the next step."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
+      - alert: VipdClientsProbablyNotServed
+        # A member without a leader may merely be cut off, so it counts only if no member has one. The range bridges a
+        # change of the leader.
+        expr: max by (job) (max_over_time(vipd_outage_suspected[20s]) and vipd_has_leader == on (job) group_left max by (job) (vipd_has_leader)) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Clients of {{ $labels.job }} are probably not served"
+          description: "A route leads to a member that is silent or not reached. Run vipctl status, and do what its first next: says. If the group cannot change the routes, that is vipctl rescue."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdNoLeader
         expr: max by (job) (vipd_has_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} has no leader"
-          description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md)."
+          description: "No majority acknowledges a leader. Routes and Elastic IPs stay where they are, so the loss of a host that serves would be an outage. If clients get no answer, run vipctl rescue on a healthy member. Bring members back until a majority runs. If they are lost for good, found a new group with those that are left (RECOVERY.md)."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum"
       - alert: VipdNoOwner
         # Only the leader owns. If the leader cannot be scraped, nobody knows.
         expr: max by (job) (vipd_is_owner) == 0 and max by (job) (vipd_is_leader) == 1 and max by (job) (vipd_has_leader) == 1
@@ -35,6 +49,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has a leader, but nobody owns the VIP"
           description: "No member may own, or the claim does not come through. vipctl status says why of each member."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdTwoOwners
         expr: sum by (job) (vipd_is_owner) > 1
         for: 1m
@@ -42,13 +57,15 @@ groups:
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} say that they own the VIP"
           description: "For a moment two scrapes straddle a move; for a minute the job holds two groups, or the fence is broken. Compare vipd_term."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum"
       - alert: VipdRouteOutOfSync
         expr: vipd_route_in_sync{route_table!~"eipalloc-.*"} == 0 and on (job, instance) vipd_is_owner == 1
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.vip }} in {{ $labels.route_table }} does not point at the member to which it is assigned"
-          description: "Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error."
+          description: "Clients behind this route table do not reach the VIP, or reach another member. vipctl routes shows the last error. If the group cannot reach EC2 or lacks the permission, run vipctl rescue."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdElasticIpOutOfSync
         # The label route_table of an Elastic IP is its allocation id.
         expr: vipd_route_in_sync{route_table=~"eipalloc-.*"} == 0 and on (job, instance) vipd_is_owner == 1
@@ -57,6 +74,7 @@ groups:
         annotations:
           summary: "The Elastic IP {{ $labels.vip }} ({{ $labels.route_table }}) is not at the member to which it is assigned"
           description: "Clients on the internet reach another host, or none. vipctl routes shows where the address is, and the last error (ELASTIC-IPS.md)."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdHaproxyDownEverywhere
         expr: max by (job) (vipd_haproxy_healthy unless vipd_is_witness == 1) == 0
         for: 30s
@@ -64,6 +82,7 @@ groups:
         annotations:
           summary: "HAProxy is unhealthy on every member of {{ $labels.job }}"
           description: "The VIP stays where it is. Repair HAProxy, or what its health frontend depends on."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#nobody-serves-the-vip"
       - alert: VipdCertificateEndsSoon
         # Less than 7 days, and less than a twelfth of its lifetime.
         expr: vipd_certificate_expiry_seconds < 7 * 86400 unless vipd_certificate_expiry_seconds >= vipd_certificate_lifetime_seconds / 12
@@ -72,6 +91,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
           description: "With an expired one, vipd does not start, and the other members refuse it within the hour. Renew it now."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
       - alert: VipdCaEndsSoon
         expr: min by (job) (vipd_ca_expiry_seconds < 30 * 86400 unless vipd_ca_expiry_seconds >= vipd_ca_lifetime_seconds / 12)
         for: 1m
@@ -79,6 +99,7 @@ groups:
         annotations:
           summary: "The CA of {{ $labels.job }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
           description: "The members' certificates end with it, and the group loses its failover. Replace the CA now."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
       # Members that are down have no other series: the alerts above see nothing of them.
       - alert: VipdAllDown
         expr: max by (job) (up{job=~"vipd.*"}) == 0
@@ -87,12 +108,14 @@ groups:
         annotations:
           summary: "No vipd of {{ $labels.job }} answers"
           description: "If no vipd runs, routes and Elastic IPs stay where they are and cannot fail over. Otherwise Prometheus reaches none of the members."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping"
       - alert: VipdTrackedConnectionsFull
         expr: increase(vipd_ena_conntrack_allowance_exceeded_total[5m]) > 0
         labels: {severity: critical}
         annotations:
           summary: "EC2 drops packets of {{ $labels.instance }}, because its security groups can track no further connection"
           description: 'New connections fail, also those to other members and to EC2 (RUNBOOK.md, "Tracked connections").'
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#tracked-connections"
 
       # The VIP is served; the next failover would fail, or be slower.
       - alert: VipdDown
@@ -102,6 +125,7 @@ groups:
         annotations:
           summary: "vipd on {{ $labels.instance }} does not answer"
           description: "One member fewer. After a crash loop systemd has given up: systemctl status vipd, then systemctl reset-failed vipd."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping"
       - alert: VipdMemberWithoutLeader
         expr: vipd_has_leader == 0
         for: 1m
@@ -109,6 +133,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} hears no leader"
           description: "It is cut off from the others, or waits to join. vipctl status on it and on another member says which, and names a closed port."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#no-quorum"
       - alert: VipdHaproxyUnhealthy
         expr: vipd_haproxy_healthy == 0 unless vipd_is_witness == 1
         for: 1m
@@ -116,6 +141,7 @@ groups:
         annotations:
           summary: "HAProxy on {{ $labels.instance }} is unhealthy"
           description: "This member is the last choice of a failover. With zonal routing, other members serve its clients. vipctl status shows the reason."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdHaproxyUnknown
         expr: vipd_haproxy_known == 0 unless vipd_is_witness == 1
         for: 5m
@@ -123,6 +149,7 @@ groups:
         annotations:
           summary: "Whether HAProxy on {{ $labels.instance }} is healthy is not known"
           description: "No check of it has an answer, so that its death would move nothing. vipctl status shows why: often the path of the runtime socket, or its permissions."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdMoveResetsConnections
         expr: max by (job, member) (vipd_move_resets_connections) == 1
         for: 15m
@@ -130,6 +157,7 @@ groups:
         annotations:
           summary: "A planned move of {{ $labels.job }} to {{ $labels.member }} would reset open connections"
           description: "Often UDP is closed between the members. vipctl status says why."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-take-a-longer-path"
       - alert: VipdForwardingLasts
         expr: max by (job, member) (max_over_time(vipd_traffic_forwarded[30s])) == 1
         for: 3m
@@ -137,6 +165,7 @@ groups:
         annotations:
           summary: "The traffic of {{ $labels.job }} still enters at {{ $labels.member }}, which forwards it to another member"
           description: "Clients are served, but they depend on both hosts. Do not stop that one. vipctl routes shows which route has not moved, and why."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-take-a-longer-path"
       - alert: VipdTrackedConnectionsHigh
         # ENA does not report the size of the table, so the most room within a day stands for it.
         expr: vipd_ena_conntrack_allowance_available < 0.2 * max_over_time(vipd_ena_conntrack_allowance_available[1d])
@@ -145,6 +174,7 @@ groups:
         annotations:
           summary: "The security groups of {{ $labels.instance }} can track few further connections"
           description: 'When the table is full, new connections fail, also those to other members and to EC2 (RUNBOOK.md, "Tracked connections").'
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#tracked-connections"
       - alert: VipdZoneServedRemotely
         # Only the owner exports the metric. The range bridges a change of the owner.
         expr: max by (job, zone) (max_over_time(vipd_served_from_other_zone[1m])) == 1
@@ -153,6 +183,7 @@ groups:
         annotations:
           summary: "{{ $labels.zone }} of {{ $labels.job }} is served from another zone"
           description: "Its clients are served, but their traffic crosses zones and depends on a second zone. vipctl status says why (ZONES.md)."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#clients-take-a-longer-path"
       - alert: VipdMayNotOwn
         expr: vipd_may_own == 0 unless vipd_is_witness == 1
         for: 15m
@@ -160,6 +191,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} may not own the VIP"
           description: "One target fewer for a failover. vipctl status says why: drained and forgotten, its source/dest check is on, its network interface is gone."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdPaused
         expr: max by (job) (vipd_paused) == 1
         for: 1h
@@ -167,6 +199,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has been paused for an hour"
           description: "A member whose HAProxy dies keeps its routes and Elastic IPs. vipctl resume ends it."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#work-was-left-unfinished"
       - alert: VipdConfigRefused
         expr: vipd_config_refused == 1
         for: 5m
@@ -174,6 +207,7 @@ groups:
         annotations:
           summary: "The configuration of {{ $labels.instance }} was refused"
           description: "It goes on with the one before, and would not start with this one. vipd --check names line and column; then reload."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping"
       - alert: VipdCannotRestart
         expr: vipd_cannot_restart == 1 unless vipd_config_refused == 1
         for: 5m
@@ -181,6 +215,7 @@ groups:
         annotations:
           summary: "vipd on {{ $labels.instance }} would not start again"
           description: "Its configuration or its TLS files are no longer usable. vipd --check on that host says why."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#vipd-does-not-start-or-keeps-stopping"
       - alert: VipdProbeDown
         expr: up{job=~"probe-vipd.*"} == 0
         for: 5m
@@ -188,6 +223,7 @@ groups:
         annotations:
           summary: "Nobody probes {{ $labels.instance }}"
           description: "Prometheus does not reach blackbox_exporter, so an outage that only clients see would raise no alert."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#work-was-left-unfinished"
       - alert: VipdServicePortClosed
         expr: vipd_service_port_closed == 1
         for: 1m
@@ -195,12 +231,14 @@ groups:
         annotations:
           summary: "No other member can connect to a service port of {{ $labels.instance }}"
           description: "Its clients may get no answer, now or after a failover. vipctl status names the port."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdHostNotice
         expr: vipd_host_notice == 1
         labels: {severity: warning}
         annotations:
           summary: "AWS has a notice for {{ $labels.instance }}: {{ $labels.kind }}"
           description: "vipd moves the clients away in time. Keep the other members running until the host is back or replaced."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdDiskSick
         expr: vipd_disk_problem == 1
         for: 1m
@@ -208,12 +246,14 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $labels.problem }}"
           description: "The next failover may be slow or fail, because members save their votes. vipctl status says what to do."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#disks-and-logs"
       - alert: VipdLogLinesDropped
         expr: increase(vipd_log_lines_dropped_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} drops lines of its log"
           description: "vipd keeps working, but its log has gaps. The journal does not read, or the disk of the log is full: systemctl status systemd-journald."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#disks-and-logs"
       - alert: VipdMemberLags
         expr: vipd_peer_lag_entries > 100
         for: 5m
@@ -221,18 +261,21 @@ groups:
         annotations:
           summary: "{{ $labels.member }} is {{ $value }} log entries behind, as {{ $labels.instance }} sees it"
           description: "It is not a target of a move until it has caught up. Look at its disk and its connection to the leader."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdLearnerLingers
         expr: max by (job) (vipd_learner_for_seconds) > 600
         labels: {severity: warning}
         annotations:
           summary: "A member of {{ $labels.job }} has been a learner for {{ $value | humanizeDuration }}"
           description: "An add without its promote, or a change whose leader died over it: it gets the log, and neither votes nor owns. vipctl status names it: vipctl member promote, or remove."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-member-does-not-answer-or-is-unhealthy"
       - alert: VipdEc2Refuses
         expr: sum by (job, instance, operation, outcome) (increase(vipd_ec2_requests_total{outcome=~"unauthorized|credentials|clock|not-found"}[10m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "EC2 refuses {{ $labels.operation }} of {{ $labels.instance }}: {{ $labels.outcome }}"
           description: "This member could not make the call, and may be unable to move the VIP. unauthorized: a policy denies the call, and the end of the message in vipctl status says what to do; credentials: there are none, or they have expired; clock: set it; not-found: a route table, route, Elastic IP or network interface is gone."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdEc2Unreachable
         expr: sum by (job, instance) (rate(vipd_ec2_requests_total[5m])) > 0 unless sum by (job, instance) (rate(vipd_ec2_requests_total{outcome="ok"}[5m])) > 0
         for: 5m
@@ -240,18 +283,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} gets no answer from EC2"
           description: "Each of its requests for five minutes has failed. It could not move a route or an Elastic IP."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdEc2Throttled
         expr: sum by (job, instance) (increase(vipd_ec2_requests_total{outcome="throttled"}[10m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "EC2 throttles {{ $labels.instance }}"
           description: "Something in this account and region uses up EC2's budget for a call: 50 at once and then 5 a second for changes of routes, 100 at once and then 20 a second for reads. A failover with many route tables would be slow."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#ec2-refuses"
       - alert: VipdRouteFoughtOver
         expr: sum by (job) (increase(vipd_route_repairs_total[10m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "Somebody else keeps changing {{ $labels.job }}'s routes or Elastic IPs"
           description: "vipd repaired them {{ $value | humanize }} times in ten minutes. CloudTrail shows who: a caller whose User-Agent does not end in vipd/..."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-route-points-elsewhere"
       - alert: VipdFlapping
         # The moves that operators make do not count.
         expr: round(sum by (job) (increase(vipd_moves_total{kind!="first", reason!~"operator|drain|stop|membership"}[1h]))) > 6
@@ -259,6 +305,7 @@ groups:
         annotations:
           summary: "The VIP of {{ $labels.job }} moved {{ $value | humanize }} times within an hour"
           description: "vipctl history shows why each time."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved"
       - alert: VipdAssignmentFlapping
         # Drains count too. A rolling restart of three members makes up to 12: each gives its routes to two others, and gets them back.
         expr: round(sum by (job) (increase(vipd_reassignments_total[1h]))) > 12
@@ -266,6 +313,7 @@ groups:
         annotations:
           summary: "Routes or Elastic IPs of {{ $labels.job }} were reassigned {{ $value | humanize }} times within an hour"
           description: "A member probably fails and recovers again and again. vipctl history names it and the reason. Drain it until it is repaired."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved"
       - alert: VipdCertificateEnds
         # Less than 30 days, and less than a quarter of its lifetime. Programs that renew certificates act at a third.
         expr: vipd_certificate_expiry_seconds < 30 * 86400 unless vipd_certificate_expiry_seconds >= vipd_certificate_lifetime_seconds / 4
@@ -274,6 +322,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
           description: "Then the other members refuse it within the hour. Renew it."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
       - alert: VipdCaEnds
         expr: min by (job) (vipd_ca_expiry_seconds < 180 * 86400 unless vipd_ca_expiry_seconds >= vipd_ca_lifetime_seconds / 4)
         for: 10m
@@ -281,6 +330,7 @@ groups:
         annotations:
           summary: "The CA of {{ $labels.job }} {{ if lt $value 0.0 }}has expired{{ else }}ends in {{ $value | humanizeDuration }}{{ end }}"
           description: "The members' certificates end with it. Plan to replace the CA."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#a-certificate-expires"
 
       # For the record.
       - alert: VipdFailedOver
@@ -290,6 +340,7 @@ groups:
         annotations:
           summary: "The VIP of {{ $labels.job }} failed over to {{ $labels.instance }}: {{ $labels.reason }}"
           description: "vipctl history shows the move and its phases."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved"
       - alert: VipdReassigned
         # With zonal routing the failure of a follower is no move, so VipdFailedOver does not see it.
         expr: sum by (job) (increase(vipd_reassignments_total[15m])) > 0
@@ -297,12 +348,14 @@ groups:
         annotations:
           summary: "Routes or Elastic IPs of {{ $labels.job }} went to another member"
           description: "A member failed, was drained or returned, or the routing changed. vipctl history shows which."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved"
       - alert: VipdCallFenced
         expr: sum by (job, instance, reason) (increase(vipd_fenced_calls_total[15m])) > 0
         labels: {severity: info}
         annotations:
           summary: "The fence stopped a call of {{ $labels.instance }}: {{ $labels.reason }}"
           description: "As it should where a lease ends while a call is on its way. Often: the member is starved of CPU, or the timings are too short for the network."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#the-vip-has-moved"
       - alert: VipdVersionsDiffer
         expr: count by (job) (count by (job, version) (vipd_build_info)) > 1
         for: 1h
@@ -310,3 +363,4 @@ groups:
         annotations:
           summary: "{{ $labels.job }} runs {{ $value }} versions"
           description: "A rolling upgrade has stopped half way."
+          runbook_url: "file:///usr/share/doc/vipd/docs/RUNBOOK.md#work-was-left-unfinished"

@@ -278,6 +278,7 @@ impl Daemon {
             last_dry_runs: Mutex::default(),
             loop_rules: loops.rules(),
             metrics_problem,
+            notices_problem: watch::Sender::default(),
         });
         self.handler.set_examiner(Arc::clone(&doctor) as _);
         if self.config.metrics_listen.is_some() {
@@ -334,7 +335,7 @@ impl Daemon {
         let (config, cloud, stamp) =
             (|| self.in_force.subscribe(), || Arc::clone(&found.cloud), || self.stamp.subscribe());
         let may_serve = !self.config.is_witness();
-        tokio::spawn(notices::watch(config(), self.events.clone()));
+        tokio::spawn(notices::watch(config(), self.events.clone(), doctor.notices_problem.clone()));
         if let Some(eni) = found.local_host.eni.clone() {
             let events = self.events.clone();
             tokio::spawn(own_interface::watch(config(), cloud(), eni.clone(), events.clone(), stamp()));

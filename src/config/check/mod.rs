@@ -32,8 +32,9 @@ pub(super) fn check(
     environment: Environment,
     host: Host,
 ) -> Result<Config, ConfigError> {
+    let is_set_up_by_init = text.as_str().starts_with(crate::bundle::SIGNATURE);
     let mut c = Checker::new(text);
-    let config = assemble(&mut c, raw, environment, host);
+    let config = assemble(&mut c, raw, environment, host, is_set_up_by_init);
     match (config, c.into_mistakes()) {
         (Some(config), mistakes) if mistakes.is_empty() => Ok(config),
         (_, mistakes) => Err(ConfigError::new(mistakes)),
@@ -41,7 +42,13 @@ pub(super) fn check(
 }
 
 /// Runs every check, even if an earlier one has failed.
-fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) -> Option<Config> {
+fn assemble(
+    c: &mut Checker,
+    raw: &Raw,
+    environment: Environment,
+    host: Host,
+    is_set_up_by_init: bool,
+) -> Option<Config> {
     let Environment { member: env_member, state, runtime } = environment;
     let cluster = c.required(&raw.cluster, "cluster", "cluster = \"edge\"", None);
     let cluster: Option<Name> = cluster.and_then(|v| c.parsed("cluster", v));
@@ -92,6 +99,7 @@ fn assemble(c: &mut Checker, raw: &Raw, environment: Environment, host: Host) ->
         tls: tls?,
         metrics_listen: listens.metrics,
         log,
+        is_set_up_by_init,
     })
 }
 

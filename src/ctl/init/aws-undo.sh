@@ -2,15 +2,33 @@ export AWS_PAGER='' AWS_DEFAULT_OUTPUT=text
 
 fail() { echo "error: $*" >&2; exit 1; }
 
-added=$(dirname "$0")/aws.added kept='' is_dry=''
-case $* in
-'') ;;
---dry-run) is_dry=yes ;;
-# aws.sh --prune lists there what the group still needs.
+added=$(dirname "$0")/aws.added kept='' mode=$*
+case $mode in
+'' | --yes | --dry-run) ;;
+# aws.sh --prune lists there what the group still needs. That script has checked the account.
 --except-stdin) kept=$(cat) ;;
-*) fail "the only option is --dry-run" ;;
+*) fail "the options are --yes and --dry-run" ;;
 esac
 [ -f "$added" ] || fail "$added is missing: aws.sh has not run here, or it was that of version 0.3, which kept no list"
+
+# In another account or region, everything would seem to be gone already.
+check_account() {
+    listed=$(sed -n 's/^account //p' "$added" | sort -u)
+    [ -n "$listed" ] || fail "$added names no account, so nothing was removed: add the line \"account ID\", with the hosts' account"
+    region=$(sed -n 's/^region //p' "$added" | head -n 1)
+    [ -z "$region" ] || export AWS_REGION="$region" AWS_DEFAULT_REGION="$region"
+    account=$(aws sts get-caller-identity --query Account </dev/null)
+    [ "$account" = "$listed" ] ||
+        fail "these credentials are for the account $account, but $added is for $listed, so nothing was removed"
+}
+
+# in_words THING: what is removed.
+in_words() {
+    case $1 in
+    no-source-dest-check*) echo "the exemption of ${1#* } from the source/dest check" ;;
+    *) echo "$1" ;;
+    esac
+}
 
 # undo KIND ARGUMENTS: one line of aws.added.
 undo() {
@@ -42,21 +60,36 @@ undo() {
 }
 
 # The newest comes first, because it may depend on older ones.
-things=$(sed -n '1!G;h;$p' "$added") removed=0 failed=0
+things=$(sed -n '1!G;h;$p' "$added" | while read -r thing; do
+    case $thing in '' | account* | region* | host*) continue ;; esac
+    printf '%s\n' "$kept" | grep -qxF "$thing" || echo "$thing"
+done)
+if [ -z "$things" ]; then echo "removals: 0"; exit; fi
+
+case $mode in '' | --dry-run) echo "$things" | while read -r thing; do echo "would remove $(in_words "$thing")"; done ;; esac
+case $mode in
+--dry-run) exit ;;
+'' | --yes) check_account ;;
+esac
+if [ -z "$mode" ]; then
+    printf 'If the group still runs, its clients lose the VIP. Remove all this from the account %s? Type yes: ' "$account"
+    read -r answer || echo
+    [ "$answer" = yes ] || fail "nothing was removed. To go on without this question, add --yes"
+fi
+
+removed=0 failed=0
 while read -r thing; do
-    if [ -z "$thing" ] || printf '%s\n' "$kept" | grep -qxF "$thing"; then continue; fi
-    if [ -n "$is_dry" ]; then echo "would remove $thing"; continue; fi
     # It is no error if the thing is gone already.
     error=$(undo $thing 2>&1 >/dev/null </dev/null) || case $error in
     *NotFound* | *NoSuchEntity*) ;;
-    *) echo "error: $thing stays: $error" >&2; failed=$((failed + 1)); continue ;;
+    *) echo "error: $(in_words "$thing") stays: $error" >&2; failed=$((failed + 1)); continue ;;
     esac
     grep -vxF "$thing" "$added" >"$added.new" || [ $? = 1 ]
     mv "$added.new" "$added"
     removed=$((removed + 1))
-    echo "removed $thing"
+    echo "removed $(in_words "$thing")"
 done <<END
 $things
 END
 [ "$failed" = 0 ] || fail "$failed could not be removed, and $added still lists them: run this again"
-[ -n "$is_dry" ] || echo "removals: $removed"
+echo "removals: $removed"

@@ -10,6 +10,16 @@ esac
 dir=$(dirname "$0") needed='' changes=0
 touch "$dir/aws.added" || fail "nothing was changed, because aws-undo.sh could not undo it"
 
+# aws-undo.sh must look in the same account and region, or it would take everything for gone already.
+account=$(aws sts get-caller-identity --query Account)
+region=${AWS_REGION:-${AWS_DEFAULT_REGION:-$(aws configure get region || true)}}
+listed=$(sed -n 's/^account //p' "$dir/aws.added" | sort -u)
+[ "${listed:-$account}" = "$account" ] ||
+    fail "these credentials are for the account $account, but $dir/aws.added is for $listed: use that account's"
+
+# record LINE: adds a line to aws.added.
+record() { grep -qxF "$1" "$dir/aws.added" || echo "$1" >>"$dir/aws.added"; }
+
 # need THING: --prune keeps it.
 need() {
     needed="$needed$1
@@ -18,9 +28,12 @@ need() {
 
 # added THING: aws-undo.sh removes it.
 added() {
-    grep -qxF "$1" "$dir/aws.added" || echo "$1" >>"$dir/aws.added"
+    record "$1"
     changes=$((changes + 1))
-    echo "added $1"
+    case $1 in
+    no-source-dest-check*) echo "switched the source/dest check of ${1#* } off" ;;
+    *) echo "added $1" ;;
+    esac
 }
 
 # add THING ARGUMENTS: runs the AWS CLI. It is no error if the thing exists already.
@@ -105,11 +118,19 @@ fi
 [ -z "$elastic_ips" ] || aws ec2 describe-addresses --allocation-ids $elastic_ips >/dev/null
 # IAM is global, and another VPC may have a group of the same name.
 name=$(printf %.42s "$name")-$vpc
-groups='' outside='' first='' roles=''
+groups='' outside='' first='' roles='' gone=''
 
 for host in $hosts; do
     found=$(interface "$host")
-    [ "$found" != None ] || fail "$vpc has no network interface with the address $host"
+    if [ "$found" = None ]; then
+        # The instance of a member may be terminated while the others need a change.
+        grep -qxF "host $host" "$dir/aws.added" || fail "$vpc has no network interface with the address $host"
+        gone="$gone $host"
+        continue
+    fi
+    record "account $account"
+    record "host $host"
+    [ -z "$region" ] || record "region $region"
     set -- $found
     groups="$groups $2" first=${first:-$1}
     if [ -n "$vips" ]; then
@@ -128,9 +149,11 @@ for host in $hosts; do
     is_among "$role" $roles && continue
     roles="$roles $role"
     need "policy $role $name"
+    policies=$(aws iam list-role-policies --role-name "$role" --query PolicyNames)
     aws iam put-role-policy --role-name "$role" --policy-name "$name" --policy-document "$policy"
-    if grep -qxF "policy $role $name" "$dir/aws.added"; then echo "wrote policy $role $name again"; else added "policy $role $name"; fi
+    if is_among "$name" $policies; then echo "wrote policy $role $name again"; else added "policy $role $name"; fi
 done
+[ -n "$first" ] || fail "$vpc has no network interface with any of the addresses $hosts"
 
 for host in $witnesses; do
     found=$(interface "$host")
@@ -161,13 +184,22 @@ for table in $tables; do
         [ "${home%=*}" = "$table" ] || continue
         found=$(interface "${home#*=}")
         set -- $found
-        target=$1
+        [ "$1" = None ] || target=$1
     done
+    # EC2 accepts the repeat of an existing route, so only a read shows whether the route is new.
+    routed=$(aws ec2 describe-route-tables --route-table-ids "$table" --query \
+        "RouteTables[0].Routes[?Origin!='EnableVgwRoutePropagation' && Origin!='Advertisement'].[DestinationCidrBlock,DestinationIpv6CidrBlock]")
     for vip in $vips; do
+        if is_among "$vip" $routed; then need "route $table $vip"; continue; fi
         case $vip in *:*) destination=--destination-ipv6-cidr-block ;; *) destination=--destination-cidr-block ;; esac
         add "route $table $vip" ec2 create-route --route-table-id "$table" "$destination" "$vip" --network-interface-id "$target"
     done
 done
+
+if [ -n "$prunes" ] && [ -n "$gone" ]; then
+    echo "warning: nothing is removed while a host is missing, because its successor may need it" >&2
+    prunes=''
+fi
 
 # Any table may have the tag, so a route stays as long as its VIP does.
 if [ -n "$prunes" ] && [ -n "$has_tag" ]; then
@@ -185,4 +217,7 @@ if [ -n "$prunes" ]; then
     rm -f "$dir/state/unpruned.json"
 fi
 rm -f "$dir/state/pending.json"
+for host in $gone; do
+    echo "warning: $vpc has no network interface with the address $host: run this again once that host exists" >&2
+done
 echo "AWS is prepared; additions: $changes"

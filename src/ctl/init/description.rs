@@ -2,15 +2,17 @@
 //! plus a `[setup]` table for the settings that only `aws.sh` needs.
 
 use std::net::SocketAddrV4;
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
 use vipd_config::bundle::{Host, PEER_PORT};
-use vipd_config::{Document, Reason, toml_value};
+use vipd_config::{ConfigError, Document, Mistake, Reason, Source, toml_value};
 use vipd_model::{Name, Routing};
 
+use super::fault::Fault;
 use super::setup::Setup;
 use crate::error::{Error, Kind};
 
@@ -26,6 +28,7 @@ const HEADER: &str = "\
 
 pub struct Description {
     path: PathBuf,
+    source: Source,
     /// The parsed file, in a form that preserves the operator's comments and layout.
     text: DocumentMut,
     document: Document,
@@ -34,14 +37,27 @@ pub struct Description {
 impl Description {
     pub fn read(dir: &Path) -> Result<Option<Self>, Error> {
         let path = dir.join(FILE);
-        let text = match std::fs::read_to_string(&path) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| unusable(&path, &error.to_string()))?,
+        let unreadable = |why: &str| {
+            Error::new(
+                Kind::Usage,
+                format!("{}: {why}", path.display()),
+                "make the file readable, or correct it",
+            )
         };
-        let document = Document::parse(text.as_bytes(), &path.display().to_string())
-            .map_err(|error| Error::new(Kind::Usage, error.to_string(), "correct the file"))?;
-        let text = text.parse().map_err(|error: toml_edit::TomlError| unusable(&path, error.message()))?;
-        Ok(Some(Self { path, text, document }))
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|error| unreadable(&error.to_string()))?,
+        };
+        let origin = path.display().to_string();
+        let refused = |error: ConfigError| {
+            let next = error.mistakes().first().map_or("correct the file", Mistake::next_step);
+            Error::new(Kind::Usage, error.to_string(), next.replace("FILE", &super::shell_word(&origin)))
+        };
+        let source = Source::decode(&bytes, &origin).map_err(refused)?;
+        let document = Document::parse(&bytes, &origin).map_err(refused)?;
+        let text =
+            source.text().parse().map_err(|error: toml_edit::TomlError| unreadable(error.message()))?;
+        Ok(Some(Self { path, source, text, document }))
     }
 
     pub fn cluster(&self) -> Option<Name> {
@@ -50,18 +66,38 @@ impl Description {
 
     /// Returns `known`, overridden by the file's values. The values that were discovered in AWS are kept.
     pub fn setup(&self, known: &Setup) -> Result<Setup, Error> {
-        let setup = parse(self.document.clone(), known).map_err(|why| unusable(&self.path, &why))?;
+        let setup = parse(self.document.clone(), known).map_err(|fault| self.locate(fault))?;
         // Report a mistyped key now. Otherwise the intended key would appear to be unset, and would get a default
         // value.
-        for error in setup.group.hosts.iter().filter_map(|host| setup.group.check(&host.name).err()) {
-            let is_typo =
-                |reason: &Reason| matches!(reason, Reason::UnknownKey { .. } | Reason::WrongType { .. });
-            if let Some(mistake) = error.mistakes().iter().find(|mistake| is_typo(mistake.reason())) {
-                let cause = format!("{}: {}", self.path.display(), mistake.reason());
-                return Err(Error::new(Kind::Usage, cause, mistake.next_step()));
+        let is_typo = |mistake: &Mistake| {
+            matches!(mistake.reason(), Reason::UnknownKey { .. } | Reason::WrongType { .. })
+        };
+        for Host { name, .. } in &setup.group.hosts {
+            if let Some(error) =
+                setup.group.check(name).err().filter(|error| error.mistakes().iter().any(is_typo))
+            {
+                return Err(self.locate(Fault::of_configuration(name, &error)));
             }
         }
         Ok(setup)
+    }
+
+    /// Returns the error for `fault`, with the line and the key of this file.
+    pub fn locate(&self, fault: Fault) -> Error {
+        let members = elements(self.document.get("members"));
+        let has_name = |entry: &Value| {
+            entry.get("name").and_then(Value::as_str) == fault.member.as_ref().map(Name::as_str)
+        };
+        let only =
+            members.iter().position(has_name).map(|index| format!("members.{index}.only.{}", fault.key));
+        // If the key itself is missing, point at its table.
+        let outwards = std::iter::successors(Some(fault.key.as_str()), |key| Some(key.rsplit_once('.')?.0));
+        let position = only.as_deref().into_iter().chain(outwards).find_map(|key| self.source.position(key));
+        let place = position.map(|(line, column)| format!(":{line}:{column}")).unwrap_or_default();
+        let key: Vec<&str> = fault.key.split('.').filter(|part| part.parse::<usize>().is_err()).collect();
+        let key = Some(key.join(".")).filter(|key| !fault.why.contains(key)).map(|key| key + ": ");
+        let cause = format!("{}{place}: {}{}", self.path.display(), key.unwrap_or_default(), fault.why);
+        Error::new(Kind::Usage, cause, fault.next)
     }
 
     /// Returns the file's text, updated to match `setup`. `read` holds the values that were parsed from the file. Only
@@ -105,82 +141,104 @@ pub fn document(setup: &Setup) -> Document {
     document
 }
 
-fn unusable(path: &Path, why: &str) -> Error {
-    Error::new(Kind::Usage, format!("{}: {why}", path.display()), "correct the file")
-}
-
-fn parse(mut rest: Document, known: &Setup) -> Result<Setup, String> {
-    let mut setup = known.clone();
+fn parse(document: Document, known: &Setup) -> Result<Setup, Fault> {
+    let (mut rest, mut setup) = (Keys { document, prefix: String::new() }, known.clone());
     let group = &mut setup.group;
-    if take::<Option<Name>>(&mut rest, "cluster")?.is_some_and(|cluster| cluster != group.cluster) {
-        return Err(format!("cluster has to be \"{}\", as in the certificates", group.cluster));
+    if rest.take::<Option<Name>>("cluster", r#""edge""#)?.is_some_and(|cluster| cluster != group.cluster) {
+        let why = format!("cluster has to be \"{}\", as in the certificates", group.cluster);
+        return Err(Fault::new("cluster", why, "write that name again; for a new group, name another --dir"));
     }
-    if rest.get("member").is_some() {
-        return Err("member differs from host to host, and vipctl sets it: delete that line".to_owned());
-    }
-    let members = take::<Vec<Document>>(&mut rest, "members")?;
-    let (hosts, ports): (Vec<Host>, Vec<u16>) = members.into_iter().map(host).collect::<Result<_, _>>()?;
-    if ports.iter().any(|port| Some(port) != ports.first()) {
-        return Err("members: every peer needs the same port".to_owned());
-    }
-    (group.hosts, group.peer_port) = (hosts, ports.first().copied().filter(|port| *port != PEER_PORT));
-    let vips = take::<Vec<String>>(&mut rest, "vip.addresses")?;
-    let vips = vips.iter().map(|vip| super::vip(vip).map_err(|why| format!("vip.addresses: {why}")));
-    group.vips = vips.collect::<Result<_, _>>()?;
-    group.elastic_ips = take(&mut rest, "vip.elastic_ips")?;
-    group.route_tables = take(&mut rest, "aws.route_tables")?;
-    let routing = checked(&mut rest, "vip.routing", super::routing)?;
-    group.is_zonal = routing == Some(Routing::Zonal);
-    setup.ports = take(&mut rest, "setup.ports")?;
-    if setup.ports.contains(&0) {
-        return Err("setup.ports: 0 is not a port".to_owned());
-    }
-    setup.clients = take(&mut rest, "setup.clients")?;
-    setup.operators = take(&mut rest, "setup.operators")?;
-    setup.group.has_admin_port = !setup.operators.is_empty();
-    setup.group.service_ports.clone_from(&setup.ports);
-    setup.vpc = checked(&mut rest, "setup.vpc", super::vpc)?;
-    setup.region = checked(&mut rest, "setup.region", crate::iam_policy::region)?;
-    setup.profile = take(&mut rest, "setup.profile")?;
-    if let Some(unknown) = rest.get("setup") {
-        let unknown = toml_value(unknown);
-        return Err(format!(
-            "[setup] has {unknown}, and its keys are ports, clients, operators, vpc, region and profile"
+    if rest.document.get("member").is_some() {
+        return Err(Fault::new(
+            "member",
+            "member differs from host to host, and vipctl sets it",
+            "delete that line",
         ));
     }
-    setup.group.settings = rest;
+    let members = rest.take::<Vec<Document>>("members", r#"[{ name = "az-a", peer = "10.0.1.10:7400" }]"#)?;
+    let (hosts, ports): (Vec<Host>, Vec<u16>) =
+        members.into_iter().enumerate().map(host).collect::<Result<_, _>>()?;
+    if let Some(index) = ports.iter().position(|port| Some(port) != ports.first()) {
+        let key = format!("members.{index}.peer");
+        return Err(Fault::new(&key, "every peer needs the same port", "write the port of the first member"));
+    }
+    (group.hosts, group.peer_port) = (hosts, ports.first().copied().filter(|port| *port != PEER_PORT));
+    let example = r#"["192.168.77.10/32"]"#;
+    let vips = rest.take::<Vec<String>>("vip.addresses", example)?;
+    let vips =
+        vips.iter().map(|vip| super::vip(vip).map_err(|why| rest.fault("vip.addresses", &why, example)));
+    group.vips = vips.collect::<Result<_, _>>()?;
+    group.elastic_ips = rest.take("vip.elastic_ips", r#"["eipalloc-0a1b2c3d"]"#)?;
+    group.route_tables = rest.take("aws.route_tables", r#"["rtb-0a1b2c3d"]"#)?;
+    group.is_zonal = rest.checked("vip.routing", r#""zonal""#, super::routing)? == Some(Routing::Zonal);
+    let ports: Vec<NonZeroU16> = rest.take("setup.ports", "[80, 443]")?;
+    setup.ports = ports.into_iter().map(NonZeroU16::get).collect();
+    setup.clients = rest.take("setup.clients", r#"["10.0.0.0/16"]"#)?;
+    setup.operators = rest.take("setup.operators", r#"["10.0.9.0/24"]"#)?;
+    setup.group.has_admin_port = !setup.operators.is_empty();
+    setup.group.service_ports.clone_from(&setup.ports);
+    setup.vpc = rest.checked("setup.vpc", r#""vpc-0a1b2c3d""#, super::vpc)?;
+    setup.region = rest.checked("setup.region", r#""eu-west-1""#, crate::iam_policy::region)?;
+    setup.profile = rest.take("setup.profile", r#""default""#)?;
+    if let Some(left) = rest.document.get("setup") {
+        let unknown = left.as_object().and_then(|table| table.keys().next());
+        let key = unknown.map_or_else(|| "setup".to_owned(), |key| format!("setup.{key}"));
+        let next = "the keys of [setup] are ports, clients, operators, vpc, region and profile";
+        return Err(Fault::new(&key, format!("unknown key {key}"), next));
+    }
+    setup.group.settings = rest.document;
     Ok(setup)
 }
 
 /// Parses a `[[members]]` entry. Returns the host and its peer port.
-fn host(mut entry: Document) -> Result<(Host, u16), String> {
-    let name: Name =
-        take::<Option<Name>>(&mut entry, "name")?.ok_or("an entry of [[members]] has no name")?;
-    let of_member = |why: String| format!("member {name}: {why}");
+fn host((index, document): (usize, Document)) -> Result<(Host, u16), Fault> {
+    const NAME: &str = r#""az-a""#;
+    const PEER: &str = r#""10.0.1.10:7400""#;
+    let mut entry = Keys { document, prefix: format!("members.{index}.") };
+    let name = entry.take::<Option<Name>>("name", NAME)?;
+    let name = name.ok_or_else(|| entry.fault("name", "this member has none", NAME))?;
     let parse = |text: &str| {
-        text.parse::<SocketAddrV4>().map_err(|_| "write the host's private IPv4 address and a port")
+        text.parse::<SocketAddrV4>().map_err(|_| format!("{name} needs its private IPv4 address and a port"))
     };
-    let peer = checked(&mut entry, "peer", parse).map_err(of_member)?;
-    let peer = peer.ok_or_else(|| of_member("peer is missing".to_owned()))?;
-    let is_witness = take(&mut entry, "witness").map_err(of_member)?;
-    let only = take(&mut entry, "only").map_err(of_member)?;
-    Ok((Host { name, address: *peer.ip(), is_witness, entry, only }, peer.port()))
+    let peer = entry.checked("peer", PEER, parse)?;
+    let peer = peer.ok_or_else(|| entry.fault("peer", &format!("{name} has none"), PEER))?;
+    let is_witness = entry.take("witness", "true")?;
+    let only = entry.take("only", r#"{ aws.eni = "eni-0a1b2c3d" }"#)?;
+    Ok((Host { name, address: *peer.ip(), is_witness, entry: entry.document, only }, peer.port()))
 }
 
-/// Removes a key and returns its value, or the default if it is missing.
-fn take<T: DeserializeOwned + Default>(document: &mut Document, key: &str) -> Result<T, String> {
-    let value = document.take(key).map(serde_json::from_value).transpose();
-    value.map(Option::unwrap_or_default).map_err(|error| format!("{key}: {error}"))
+/// The keys of a table that have not been read yet. Each method takes an `example` of a valid value, for its error.
+struct Keys {
+    document: Document,
+    /// The table's own key, with a trailing dot.
+    prefix: String,
 }
 
-/// Like [`take`], but parses the string value with `parse`.
-fn checked<T, E: std::fmt::Display>(
-    document: &mut Document,
-    key: &str,
-    parse: impl Fn(&str) -> Result<T, E>,
-) -> Result<Option<T>, String> {
-    let text = take::<Option<String>>(document, key)?;
-    text.as_deref().map(parse).transpose().map_err(|why| format!("{key}: {why}"))
+impl Keys {
+    /// Removes a key and returns its value, or the default if it is missing.
+    fn take<T: DeserializeOwned + Default>(&mut self, key: &str, example: &str) -> Result<T, Fault> {
+        let value = self.document.take(key).map(serde_json::from_value).transpose();
+        value.map(Option::unwrap_or_default).map_err(|error| {
+            let why = error.to_string().replace("a nonzero u16", "a port from 1 to 65535");
+            self.fault(key, &why.replace("a sequence", "an array"), example)
+        })
+    }
+
+    /// Like [`Self::take`], but parses the string value with `parse`.
+    fn checked<T, E: std::fmt::Display>(
+        &mut self,
+        key: &str,
+        example: &str,
+        parse: impl Fn(&str) -> Result<T, E>,
+    ) -> Result<Option<T>, Fault> {
+        let text = self.take::<Option<String>>(key, example)?;
+        text.as_deref().map(parse).transpose().map_err(|why| self.fault(key, &why.to_string(), example))
+    }
+
+    fn fault(&self, key: &str, why: &str, example: &str) -> Fault {
+        let name = key.rsplit('.').next().unwrap_or(key);
+        Fault::new(&format!("{}{key}", self.prefix), why, format!("write it as in {name} = {example}"))
+    }
 }
 
 /// Applies the differences between `old` and `new` to `table`.

@@ -134,14 +134,26 @@ pub fn address_of(instance: &str, cli: &Cli) -> Result<Ipv4Addr, Error> {
     })
 }
 
-/// Finds the VPC of these hosts. Each host is given as `(address, is_witness)`.
-pub fn find(hosts: &[(Ipv4Addr, bool)], vpc: Option<&str>, cli: &Cli) -> Result<Vpc, Error> {
-    let addresses: Vec<String> = hosts.iter().map(|(address, _)| address.to_string()).collect();
+/// A host to look for in EC2.
+pub struct Sought {
+    pub address: Ipv4Addr,
+    /// A witness may be outside the VPC.
+    pub is_witness: bool,
+    /// True for an existing member, whose instance may have been terminated.
+    pub may_be_gone: bool,
+}
+
+/// Finds the VPC of these hosts.
+pub fn find(hosts: &[Sought], vpc: Option<&str>, cli: &Cli) -> Result<Vpc, Error> {
+    let addresses: Vec<String> = hosts.iter().map(|host| host.address.to_string()).collect();
     let mut filters = vec![format!("Name=private-ip-address,Values={}", addresses.join(","))];
     filters.extend(vpc.map(|id| format!("Name=vpc-id,Values={id}")));
     let interfaces: Vec<Interface> = describe(cli, "network-interfaces", &filters, "NetworkInterfaces")?;
+    let exists = |host: &Sought| interfaces.iter().any(|one| one.private_ip_address == host.address);
+    // If no host exists, the region or the account is probably wrong.
+    let is_gone = |host: &Sought| host.may_be_gone && !exists(host) && !interfaces.is_empty();
     let servers: Vec<Ipv4Addr> =
-        hosts.iter().filter(|(_, is_witness)| !is_witness).map(|(address, _)| *address).collect();
+        hosts.iter().filter(|host| !host.is_witness && !is_gone(host)).map(|host| host.address).collect();
     let id = common_vpc(&servers, &interfaces)?.to_owned();
     let tables: Vec<Table> =
         describe(cli, "route-tables", &[format!("Name=vpc-id,Values={id}")], "RouteTables")?;

@@ -4,7 +4,9 @@
 //! |---|---|
 //! | `ca.pem`, `ca.key`, `crl.pem` | once; `vipctl certs` uses them too |
 //! | `group.toml` | once. The operator edits it, and options add to it |
-//! | `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `operator.pem`, `operator.key`, `setup.json`, `state/` | by each run |
+//! | `.gitignore` | once. Each run adds the lines that it lacks |
+//! | `aws.sh`, `aws-undo.sh`, `NAME.bundle`, `revisions`, `setup.json`, `state/` | by each run |
+//! | `operator.pem`, `operator.key` | if they are missing, revoked, or past half of their lifetime |
 //! | `issued/` | by each run, and kept, because revoking a certificate needs its file |
 //! | `aws.added` | by `aws.sh` |
 
@@ -17,12 +19,15 @@ use vipd_transport::tls::{Identity, Role, describe, revoked};
 
 use super::history::{History, SETUP};
 use super::setup::Setup;
-use super::{DEFAULT_CLUSTER, description, script};
-use crate::certs::files::{CA_CERT, CRL, ISSUED};
+use super::{DEFAULT_CLUSTER, description, revisions, script};
+use crate::certs::files::{CA_CERT, CRL, ISSUED, make_dir};
 use crate::certs::issue::{self, Ca, Pair};
 use crate::certs::{init, revoke};
 use crate::error::{Error, Kind};
 use crate::new_file::replace;
+
+const OPERATOR_CERT: &str = "operator.pem";
+const OPERATOR_KEY: &str = "operator.key";
 
 /// Returns the group's name. If `dir` has a CA, the name comes from the CA. Otherwise it is `asked`, or the default.
 pub fn cluster(dir: &Path, asked: Option<&Name>) -> Result<Name, Error> {
@@ -54,6 +59,8 @@ pub fn write(
     owner: Option<&Name>,
 ) -> Result<(), Error> {
     let group = &setup.group;
+    // The keys are ignored before they exist, so that no interrupted run can leave one exposed.
+    ignore_secrets(dir)?;
     if !has_ca(dir) {
         init::create(dir, &group.cluster, init::CA_DAYS)?;
     }
@@ -77,11 +84,21 @@ pub fn write(
     }
     let earlier = history.earlier();
     let first = history.first.as_ref().filter(|first| *first != group);
+    let revisions = revisions::update(dir, history.last.as_ref().map(|run| &run.setup.group), group)?;
     for host in &group.hosts {
         let Pair { cert, key, .. } = issue(Role::Member, &host.name)?;
         let earlier = first.filter(|first| first.host(&host.name).is_some()).cloned();
-        let (member, group) = (host.name.clone(), group.clone());
-        let bundle = Bundle { member, group, earlier, ca: text_of(CA_CERT)?, crl: text_of(CRL)?, cert, key };
+        let (member, group, revisions) = (host.name.clone(), group.clone(), revisions.clone());
+        let bundle = Bundle {
+            member,
+            group,
+            earlier,
+            revisions,
+            ca: text_of(CA_CERT)?,
+            crl: text_of(CRL)?,
+            cert,
+            key,
+        };
         put(&format!("{}.bundle", host.name), &bundle.write().map_err(|error| bug(&error))?, 0o600)?;
     }
     for host in
@@ -90,13 +107,42 @@ pub fn write(
         // Ignore errors, because an earlier run may already have deleted the bundle.
         let _ = std::fs::remove_file(dir.join(format!("{}.bundle", host.name)));
     }
-    if group.has_admin_port {
+    if group.has_admin_port && !has_fresh_operator(dir) {
         let pair = issue(Role::Operator, &name("admin")?)?;
-        put("operator.key", &pair.key, 0o600)?;
-        put("operator.pem", &pair.cert, 0o644)?;
+        put(OPERATOR_KEY, &pair.key, 0o600)?;
+        put(OPERATOR_CERT, &pair.cert, 0o644)?;
     }
     put("aws-undo.sh", &script::undo(setup), 0o755)?;
     put("aws.sh", &script::prepare(setup, &earlier, owner)?, 0o755)
+}
+
+/// Makes git ignore the files that contain a key, and the certificate that is useless without its key.
+fn ignore_secrets(dir: &Path) -> Result<(), Error> {
+    let path = dir.join(".gitignore");
+    let before = std::fs::read(&path).unwrap_or_default();
+    let text = String::from_utf8_lossy(&before);
+    let mut missing = vec!["*.key", "*.bundle", OPERATOR_CERT];
+    missing.retain(|pattern| !text.lines().any(|line| line.trim() == *pattern));
+    if missing.is_empty() {
+        return Ok(());
+    }
+    make_dir(dir)?;
+    let separator = if before.is_empty() { "" } else { "\n" };
+    let added =
+        format!("{separator}# Never commit a key. Each bundle contains one.\n{}\n", missing.join("\n"));
+    replace(&path, &[&before, added.as_bytes()].concat(), 0o644, None)
+}
+
+/// Returns true if the operator's certificate is from the present CA, is not revoked, and has over half of its lifetime
+/// left. Each new one would be one more key that opens the group.
+fn has_fresh_operator(dir: &Path) -> bool {
+    let read = |file: &str| std::fs::read(dir.join(file)).unwrap_or_default();
+    let first = |file: &str| describe(&read(file)).ok()?.into_iter().next();
+    let Some((leaf, ca)) = first(OPERATOR_CERT).zip(first(CA_CERT)) else { return false };
+    let is_revoked =
+        revoked(&read(CRL)).unwrap_or_default().iter().any(|one| one.serial == leaf.serial_bytes);
+    let is_fresh = vipd_runtime::clock::wall().0 < leaf.from.0.midpoint(leaf.until.0);
+    leaf.issuer == ca.subject && is_fresh && !is_revoked && dir.join(OPERATOR_KEY).exists()
 }
 
 /// Returns the time of the latest certificate revocation for each member.

@@ -4,12 +4,14 @@
 //! `init` can tell whether `aws.sh` has run, because the script deletes `state/pending.json`. `aws.sh --prune` also
 //! deletes `state/unpruned.json`. `init` cannot query the hosts, so it only prints reminders for all other steps.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vipd_config::bundle::{Bundle, Group, Host};
+use vipd_model::{Name, WallMs};
 
 use super::setup::{Setup, add};
 use super::step::Step;
@@ -33,6 +35,9 @@ pub struct Run {
     pub setup: Setup,
     /// The checksum of the revocation list.
     pub crl: u32,
+    /// When each member's certificate was last revoked.
+    #[serde(default)]
+    pub revocations: BTreeMap<Name, WallMs>,
     /// The operator's steps for rolling out this configuration. Some may be unfinished.
     #[serde(default)]
     steps: Vec<Step>,
@@ -41,7 +46,7 @@ pub struct Run {
 impl Run {
     pub fn new(dir: &Path, setup: Setup) -> Self {
         let crl = crc32fast::hash(&std::fs::read(dir.join(CRL)).unwrap_or_default());
-        Self { setup, crl, steps: Vec::new() }
+        Self { setup, crl, revocations: super::files::revocations(dir), steps: Vec::new() }
     }
 
     pub fn repeats(&self, earlier: &Self) -> bool {
@@ -86,6 +91,16 @@ impl History {
         Ok(Self { setup_json, first, last, done, unpruned, has_run_script, is_adopted })
     }
 
+    /// Takes `listed` for the running group, if no earlier run is recorded and the arguments add a host to it. Without a
+    /// record, `init` would otherwise assume that the new host is a member already.
+    pub fn adopt_if_it_grows(&mut self, dir: &Path, listed: Option<&Setup>, now: &Setup) {
+        let grows = |listed: &&Setup| !listed.group.hosts.is_empty() && listed.group.hosts != now.group.hosts;
+        if let Some(listed) = listed.filter(grows).filter(|_| self.is_adopted) {
+            self.last = Some(Run::new(dir, listed.clone()));
+            self.done.clone_from(&self.last);
+        }
+    }
+
     /// Returns the earlier configurations that may still be installed on a host.
     pub fn earlier(&self) -> Vec<&Setup> {
         self.last.iter().chain(&self.done).map(|run| &run.setup).chain(&self.unpruned).collect()
@@ -125,6 +140,7 @@ fn from_bundles(dir: &Path, setup: &Setup) -> Run {
         |host: &Host| Bundle::read(&std::fs::read(dir.join(format!("{}.bundle", host.name))).ok()?).ok();
     match setup.group.hosts.iter().find_map(bundle) {
         Some(Bundle { group, crl, .. }) => Run {
+            revocations: BTreeMap::new(),
             setup: Setup { group, ..setup.clone() },
             crl: crc32fast::hash(crl.as_bytes()),
             steps: Vec::new(),

@@ -9,9 +9,11 @@
 mod description;
 mod discovery;
 mod elastic;
+mod fault;
 mod files;
 mod groups;
 mod history;
+mod revisions;
 mod rules;
 mod script;
 mod setup;
@@ -26,6 +28,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use vipd_config::KeyChange;
+use vipd_config::bundle::Host;
 use vipd_model::{AllocationId, Name, RouteTableId, Routing, Vip};
 
 use self::description::Description;
@@ -143,23 +146,30 @@ struct Page<'a> {
 pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     let dir = &directory(arguments);
     let dir_word = &shell_word(&dir.to_string_lossy());
-    let history = History::read(dir)?;
+    let mut history = History::read(dir)?;
+    let Described { completed: Completed { setup, vpc, mut warnings }, text, listed } =
+        describe(dir, &history, arguments)?;
+    history.adopt_if_it_grows(dir, listed.as_ref(), &setup);
     let (last, done) = (history.last.as_ref(), history.done.as_ref());
-    let (Completed { setup, vpc, mut warnings }, text) = describe(dir, &history, arguments)?;
     if let Some(done) = done {
         steps::check(&done.setup.group, &setup.group)?;
     }
-    let (review, owner) = survey(&setup, vpc, &history, arguments, dir_word);
+    let Survey { review, owner, gone } = survey(&setup, vpc, last.map(|run| &run.setup), arguments, dir_word);
     warnings.extend(review.iter().flat_map(|review| review.warnings.clone()));
     warnings.extend(script::warnings(&setup));
-    if let Some(done) = done {
-        warnings.extend(steps::warnings(&done.setup.group, &setup.group, owner.as_ref(), dir_word));
-    }
 
     files::write(dir, &setup, &text, &history, owner.as_ref())?;
     let run = Run::new(dir, setup);
-    let planner = Planner { history: &history, owner: owner.as_ref(), revocations: files::revocations(dir) };
+    let planner = Planner {
+        history: &history,
+        owner: owner.as_ref(),
+        gone: &gone,
+        listed: listed.as_ref().map(|listed| &listed.group),
+    };
     let (next, next_if_done) = (planner.between(done, &run), planner.between(last, &run));
+    if let Some(done) = done {
+        warnings.extend(planner.warnings(&done.setup.group, &run.setup.group, &next, dir_word));
+    }
     history.write(dir, &run, &next)?;
 
     let commands = |steps: &[Step]| steps.iter().map(|step| step.command(dir_word)).collect();
@@ -183,9 +193,16 @@ pub fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Error> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Builds the group's configuration from the files in `dir`, the arguments and EC2. Also returns the new text of
-/// `group.toml`.
-fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<(Completed, String), Error> {
+struct Described {
+    completed: Completed,
+    /// The new text of `group.toml`.
+    text: String,
+    /// The group as the files have described it, without the arguments. `None` if there is no `group.toml`.
+    listed: Option<Setup>,
+}
+
+/// Builds the group's configuration from the files in `dir`, the arguments and EC2.
+fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<Described, Error> {
     let file = Description::read(dir)?;
     let named =
         arguments.cluster.clone().or_else(|| file.as_ref().filter(|_| !files::has_ca(dir))?.cluster());
@@ -196,38 +213,41 @@ fn describe(dir: &Path, history: &History, arguments: &Arguments) -> Result<(Com
     let last = history.last.as_ref().map(|run| &run.setup);
     let known = last.cloned().unwrap_or_else(|| Setup::empty(cluster));
     let read = file.as_ref().map(|file| file.setup(&known)).transpose()?;
-    let completed =
-        newest(dir, known, read.clone(), history.setup_json.clone())?.complete(last, arguments)?;
+    let edited = newest(dir, known, read.clone(), history.setup_json.clone())?;
+    let listed = file.is_some().then(|| edited.clone());
+    let completed = edited.complete(last, arguments, file.as_ref())?;
     let text = match file.zip(read) {
         Some((file, read)) => file.updated(&read, &completed.setup),
         None => description::text(&completed.setup),
     };
-    Ok((completed, text))
+    Ok(Described { completed, text, listed })
 }
 
-/// Reviews the security groups and finds the current owner, if this run needs that information. A failure to read the
-/// VPC is only a warning, because the group can be set up without either result.
-fn survey(
-    setup: &Setup,
-    vpc: Option<Vpc>,
-    history: &History,
-    arguments: &Arguments,
-    dir: &str,
-) -> (Option<Review>, Option<Name>) {
-    let last = history.last.as_ref().map(|run| &run.setup);
-    let needs_review = needs_review(setup, last, arguments);
-    let restarts = |done: &Run| !steps::restart_keys(&done.setup.group, &setup.group).is_empty();
+/// What the VPC shows of the group.
+struct Survey {
+    review: Option<Review>,
+    /// The member that the routes of a running group point to.
+    owner: Option<Name>,
+    /// The members whose instance no longer exists.
+    gone: Vec<Name>,
+}
+
+/// Reads the VPC, unless `vpc` has it already. A failure is no error, because the group can be set up without it.
+fn survey(setup: &Setup, vpc: Option<Vpc>, last: Option<&Setup>, arguments: &Arguments, dir: &str) -> Survey {
     let vpc = match vpc {
         Some(vpc) => Ok(vpc),
         None if arguments.offline => Err("--offline is set".to_owned()),
-        None if needs_review || history.done.as_ref().is_some_and(restarts) => {
-            setup.find_vpc().map_err(|error| error.to_string())
-        }
-        None => Err("nothing had to be read".to_owned()),
+        None => setup.find_vpc().map_err(|error| error.to_string()),
     };
     let init = format!("vipctl init --dir {dir}{}", if arguments.offline { " --offline" } else { "" });
-    let review = needs_review.then(|| groups::review(setup, vpc.as_ref().map_err(Clone::clone), &init));
-    (review, vpc.ok().filter(|_| last.is_some()).and_then(|vpc| setup.owner(&vpc)))
+    let review = needs_review(setup, last, arguments)
+        .then(|| groups::review(setup, vpc.as_ref().map_err(Clone::clone), &init));
+    let vpc = vpc.ok().filter(|_| last.is_some());
+    let is_gone = |host: &&Host| {
+        !host.is_witness && vpc.as_ref().is_some_and(|vpc| vpc.interface(host.address).is_none())
+    };
+    let gone = setup.group.hosts.iter().filter(is_gone).map(|host| host.name.clone()).collect();
+    Survey { review, owner: vpc.and_then(|vpc| setup.owner(&vpc)), gone }
 }
 
 /// Returns the group's directory: `--dir`, or by default a directory named after the group. If the default directory is

@@ -66,7 +66,7 @@ pub fn prepare(setup: &Setup, earlier: &[&Setup], owner: Option<&Name>) -> Resul
 /// Returns the text of `aws-undo.sh`.
 pub fn undo(setup: &Setup) -> String {
     let purpose = "# Removes from AWS what aws.sh has added, as aws.added lists it. Stop vipd on all hosts first.\n\
-                   # With --dry-run it only prints the list.";
+                   # It prints the list and asks. With --yes it does not ask, and with --dry-run it only prints the list.";
     head(setup, purpose) + include_str!("aws-undo.sh")
 }
 

@@ -9,10 +9,12 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use vipd_config::bundle::{Group, Host};
 use vipd_config::iam::Whereabouts;
-use vipd_config::{Config, Document};
+use vipd_config::{Config, Document, toml_value};
 use vipd_model::{Name, RouteTableId, Routing, Vip};
 
-use super::discovery::{self, Cli, Vpc};
+use super::description::Description;
+use super::discovery::{self, Cli, Sought, Vpc};
+use super::fault::Fault;
 use super::zonal::{self, Home};
 use super::{Arguments, elastic};
 use crate::error::{Error, Kind};
@@ -77,15 +79,25 @@ pub struct Completed {
 
 impl Setup {
     /// Merges `arguments` into this configuration. Queries EC2 if values are missing or have changed since the `last`
-    /// run.
-    pub fn complete(mut self, last: Option<&Self>, arguments: &Arguments) -> Result<Completed, Error> {
+    /// run. Errors point into `file`, if there is one.
+    pub fn complete(
+        mut self,
+        last: Option<&Self>,
+        arguments: &Arguments,
+        file: Option<&Description>,
+    ) -> Result<Completed, Error> {
+        let locate = |fault: Fault| match file {
+            Some(file) => file.locate(fault),
+            None => fault.into_error(),
+        };
         self.take_options(arguments);
         let new = self.take_hosts(arguments)?;
+        check_size(self.group.hosts.len() + new.len()).map_err(locate)?;
         self.forget_stale_homes();
         let is_complete =
             new.is_empty() && !self.has_news_for_aws(last, arguments) && self.missing().is_none();
         let mut warnings = Vec::new();
-        let vpc = if arguments.offline || is_complete { None } else { Some(self.find_vpc_with(&new)?) };
+        let vpc = if arguments.offline || is_complete { None } else { Some(self.find_vpc_with(&new, last)?) };
         for NewHost { name, address, is_witness } in new {
             let name = name.map_or_else(|| self.free_name(vpc.as_ref(), address), Ok)?;
             let (entry, only) = Default::default();
@@ -97,7 +109,8 @@ impl Setup {
             warnings.extend(elastic::check(&self.group, vpc)?);
             warnings.extend(zonal::find_homes(&mut self, vpc));
         }
-        self.check()?;
+        self.check().map_err(locate)?;
+        warnings.extend(self.settings_of_one_host());
         warnings.extend(elastic::closed_ports(&self));
         warnings.extend(self.new_vips(last).filter(|vip| is_public(vip.ip())).map(|vip| {
             format!(
@@ -120,19 +133,24 @@ impl Setup {
 
     /// Reads the VPC of the group's hosts.
     pub fn find_vpc(&self) -> Result<Vpc, Error> {
-        self.find_vpc_with(&[])
+        self.find_vpc_with(&[], Some(self))
     }
 
-    fn find_vpc_with(&self, new: &[NewHost]) -> Result<Vpc, Error> {
+    fn find_vpc_with(&self, new: &[NewHost], last: Option<&Self>) -> Result<Vpc, Error> {
         let known = self.group.hosts.iter().map(|host| (host.address, host.is_witness));
         let all = known.chain(new.iter().map(|host| (host.address, host.is_witness)));
-        discovery::find(&all.collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())
+        let sought = |(address, is_witness)| {
+            let is_member =
+                last.is_some_and(|last| last.group.hosts.iter().any(|host| host.address == address));
+            Sought { address, is_witness, may_be_gone: is_member }
+        };
+        discovery::find(&all.map(sought).collect::<Vec<_>>(), self.vpc.as_deref(), &self.cli())
     }
 
     /// Returns the member that most of the group's routes point to. If no route points to a member, the Elastic IPs are
-    /// counted instead. Returns `None` if no member has either.
+    /// counted instead. Returns `None` if no member has either, or if the routing is zonal, which hides the owner.
     pub fn owner(&self, vpc: &Vpc) -> Option<Name> {
-        let group = &self.group;
+        let group = Some(&self.group).filter(|group| !group.is_zonal)?;
         let mut targets: Vec<Ipv4Addr> =
             vpc.routes_to_hosts().filter(|(vip, _)| group.vips.contains(vip)).map(|(_, host)| host).collect();
         if targets.is_empty() && !group.elastic_ips.is_empty() {
@@ -259,21 +277,7 @@ impl Setup {
             }
             known.address = address;
         }
-        let next = match self.group.hosts.len() + new.len() {
-            0 | 1 => {
-                "name the private addresses of three hosts, one in each zone. For an existing group, name its --dir"
-            }
-            2 => {
-                "add a witness in a third zone: --witness ADDRESS. It only votes, so the smallest instance will do, without \
-                 HAProxy"
-            }
-            _ => return Ok(new),
-        };
-        Err(Error::new(
-            Kind::Usage,
-            "a group needs three members, so that a majority survives the loss of one",
-            next,
-        ))
+        Ok(new)
     }
 
     /// Generates an unused member name. The first host in eu-west-1a is named `az-a`, and the second `az-a-2`. If the
@@ -362,29 +366,29 @@ impl Setup {
         warnings
     }
 
-    /// Returns the first required command-line option whose value is still missing.
-    fn missing(&self) -> Option<&'static str> {
+    /// Returns the first required value that is still missing, as its key and its command-line option.
+    fn missing(&self) -> Option<(&'static str, &'static str)> {
         let needs = [
-            (self.has_overlay() && self.group.vips.is_empty(), "--vip ADDRESS"),
-            (self.has_overlay() && !self.has_tables(), "--route-table ID"),
-            (self.clients.is_empty() && !self.ports.is_empty(), "--clients CIDR"),
+            (self.has_overlay() && self.group.vips.is_empty(), ("vip.addresses", "--vip ADDRESS")),
+            (self.has_overlay() && !self.has_tables(), ("aws.route_tables", "--route-table ID")),
+            (self.clients.is_empty() && !self.ports.is_empty(), ("setup.clients", "--clients CIDR")),
         ];
-        needs.into_iter().find_map(|(is_missing, option)| is_missing.then_some(option))
+        needs.into_iter().find_map(|(is_missing, names)| is_missing.then_some(names))
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn check(&self) -> Result<(), Fault> {
         if !self.has_overlay() && self.clients.is_empty() && !self.ports.is_empty() {
-            return Err(Error::new(
-                Kind::Usage,
+            return Err(Fault::new(
+                "setup.clients",
                 "--clients CIDR is missing, and vipctl opens no port to the internet by default",
                 "add --clients 0.0.0.0/0, or name your clients' networks",
             ));
         }
-        if let Some(option) = self.missing() {
-            return Err(Error::new(
-                Kind::Usage,
-                format!("{option} is missing"),
-                "add it. A group with only Elastic IPs has neither VIPs nor route tables",
+        if let Some((key, option)) = self.missing() {
+            return Err(Fault::new(
+                key,
+                format!("{key} is empty, and {option} is missing"),
+                "add one of the two. A group with only Elastic IPs has neither VIPs nor route tables",
             ));
         }
         let configs = self.group.hosts.iter().map(|host| self.configuration(host));
@@ -394,41 +398,73 @@ impl Setup {
             (vip.addresses.clone(), vip.routing, config.iam_policies(&Whereabouts::default()))
         };
         if configs.windows(2).any(|pair| pair.first().map(essence) != pair.last().map(essence)) {
-            let cause = "the members would differ in their VIPs, routing, route tables or permissions";
-            return Err(Error::new(
-                Kind::Usage,
-                cause,
-                "in group.toml, move these keys from `only` to [vip] and [aws]",
+            let index = self.group.hosts.iter().position(|host| !host.only.is_empty()).unwrap_or_default();
+            return Err(Fault::new(
+                &format!("members.{index}.only"),
+                "the members would differ in their VIPs, routing, route tables or permissions",
+                "move these keys from `only` to [vip] and [aws]",
             ));
         }
         Ok(())
     }
 
     /// Returns the configuration of `host`. Fails if vipd could not start on that host with this configuration.
-    fn configuration(&self, host: &Host) -> Result<Config, Error> {
+    fn configuration(&self, host: &Host) -> Result<Config, Fault> {
         let name = &host.name;
-        let config = self.group.check(name).map_err(|error| {
-            // Leave out the line numbers, because they refer to a generated file that the user has never seen.
-            let mistake = error.mistakes().first();
-            let why = mistake.map_or_else(|| error.to_string(), |mistake| mistake.reason().to_string());
-            let how = mistake.map(|mistake| format!(": {}", mistake.next_step())).unwrap_or_default();
-            let cause = format!("vipd would refuse the configuration of {name}: {why}");
-            Error::new(Kind::Usage, cause, format!("correct the arguments or group.toml{how}"))
-        })?;
+        let config = self.group.check(name).map_err(|error| Fault::of_configuration(name, &error))?;
         let is_others =
             |ip: IpAddr| self.group.hosts.iter().any(|other| other.name != *name && other.address == ip);
-        let mut listeners =
-            [Some(config.peer_listen), config.admin_listen, config.metrics_listen].into_iter().flatten();
-        if let Some(address) = listeners.find(|address| is_others(address.ip())) {
-            let cause = format!("{name} would listen on {address}, which is another host's address");
-            return Err(Error::new(
-                Kind::Usage,
-                cause,
-                "in group.toml, delete that `listen`, or write 0.0.0.0",
-            ));
+        let listeners = [
+            ("peer.listen", Some(config.peer_listen)),
+            ("admin.listen", config.admin_listen),
+            ("metrics.listen", config.metrics_listen),
+        ];
+        for (key, address) in listeners {
+            if let Some(address) = address.filter(|address| is_others(address.ip())) {
+                let why = format!("{name} would listen on {address}, which is another host's address");
+                let fault = Fault::new(key, why, "delete that line, or write 0.0.0.0");
+                return Err(Fault { member: Some(name.clone()), ..fault });
+            }
         }
         Ok(config)
     }
+
+    /// Warns of settings that every member gets, although they can be right for only one host.
+    fn settings_of_one_host(&self) -> Vec<String> {
+        let Group { hosts, settings, .. } = &self.group;
+        let names_host = |key: &&str| {
+            let value = settings.get(key).map(toml_value).unwrap_or_default();
+            let mut addresses =
+                value.split(|c: char| !c.is_ascii_digit() && c != '.').filter_map(|word| word.parse().ok());
+            addresses.any(|address: Ipv4Addr| hosts.iter().any(|host| host.address == address))
+        };
+        let checks = ["health.http", "health.tcp"].into_iter().filter(names_host).map(|key| {
+            format!("{key} has one member's address, so every member would check that host: write 127.0.0.1")
+        });
+        let of_one_host =
+            ["aws.eni", "aws.private_ips"].into_iter().filter(|key| settings.get(key).is_some());
+        let interfaces = of_one_host.map(|key| {
+            format!("every member would get the same {key}: delete it, or write only.{key} into each member's entry")
+        });
+        checks.chain(interfaces).collect()
+    }
+}
+
+fn check_size(members: usize) -> Result<(), Fault> {
+    let next = match members {
+        0 | 1 => {
+            "name the private addresses of three hosts, one in each zone. For an existing group, name its --dir"
+        }
+        2 => {
+            "add a witness in a third zone: --witness ADDRESS. It only votes, so the smallest instance will do, without \
+             HAProxy"
+        }
+        _ => return Ok(()),
+    };
+    let why = format!(
+        "a group needs three members, so that a majority survives the loss of one; this one has {members}"
+    );
+    Err(Fault::new("members", why, next))
 }
 
 /// Returns true if `ip` is outside the private ranges, and so may be in use on the internet.

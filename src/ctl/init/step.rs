@@ -6,9 +6,12 @@ use serde::{Deserialize, Serialize};
 use vipd_config::bundle::Host;
 
 /// One step of a rollout. A `via` field holds the address of the member on which `vipctl` is run.
+///
+/// `init` cannot ask the group for its members. So a step also works if the old member has left the group already, as
+/// it has after a recovery or an interrupted rollout.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// A dry run of the installation on these hosts. It fails if a bundle would undo a local edit.
+    /// A dry run of the installation on these hosts. It fails if a bundle would undo an edit or another rollout.
     Preview(Vec<Host>),
     Prepare,
     Install(Host, Replace),
@@ -49,7 +52,8 @@ impl Step {
     /// Returns true if this step from an earlier run is still required, or false if the steps in `next` supersede it.
     pub fn is_needed_besides(&self, next: &[Self]) -> bool {
         match self {
-            Self::Join { .. } | Self::Drain { .. } | Self::Remove { .. } => true,
+            Self::Join { new, .. } => !next.iter().any(|step| step.removes(new)),
+            Self::Drain { .. } | Self::Remove { .. } => true,
             Self::Install(host, _) => !next.iter().any(|step| step.concerns(host)),
             Self::Preview(_) | Self::Prepare | Self::AwaitGroup { .. } | Self::Prune => false,
         }
@@ -57,11 +61,12 @@ impl Step {
 
     /// Returns true if this step installs or removes `member`.
     fn concerns(&self, member: &Host) -> bool {
-        match self {
-            Self::Install(host, _) | Self::Remove { old: host, .. } => host.name == member.name,
-            Self::Join { old, .. } => old.as_ref().is_some_and(|old| old.name == member.name),
-            _ => false,
-        }
+        matches!(self, Self::Install(host, _) if host.name == member.name) || self.removes(member)
+    }
+
+    /// Returns true if this step removes or replaces `member`.
+    fn removes(&self, member: &Host) -> bool {
+        matches!(self, Self::Remove { old, .. } | Self::Join { old: Some(old), .. } if old.name == member.name)
     }
 
     /// Returns the shell command for this step. `dir` is the group's directory, quoted for a shell.
@@ -83,10 +88,14 @@ impl Step {
                 format!("{} && {}", install(new, " --replace-all"), admit(*via, new, *port, old.as_ref()))
             }
             Self::Drain { via, old } => {
-                format!("{} drain {} --until-idle    # unless it is dead", vipctl(*via), old.name)
+                format!(
+                    "{} drain {} --until-idle --if-present    # unless it is dead",
+                    vipctl(*via),
+                    old.name
+                )
             }
             Self::Remove { via, old } => {
-                format!("{} member remove {} && {}", vipctl(*via), old.name, stop(old))
+                format!("{} member remove {} --if-present && {}", vipctl(*via), old.name, stop(old))
             }
             Self::Prune => format!("sh {dir}/aws.sh --prune"),
         }
@@ -98,8 +107,8 @@ fn admit(via: Ipv4Addr, new: &Host, port: u16, old: Option<&Host>) -> String {
     let peer = format!("--peer {}:{port}{}", new.address, if new.is_witness { " --witness" } else { "" });
     match old {
         None => format!("{ask} member add {name} {peer} && {ask} member promote {name}"),
-        Some(old) if old.name == *name => format!("{ask} member replace {name} {peer}"),
-        Some(old) => format!("{ask} member replace {} {name} {peer} && {}", old.name, stop(old)),
+        Some(old) if old.name == *name => format!("{ask} member replace {name} {peer} --or-add"),
+        Some(old) => format!("{ask} member replace {} {name} {peer} --or-add && {}", old.name, stop(old)),
     }
 }
 

@@ -4,12 +4,12 @@
 //! leave. The hosts are installed one after the other: a revoked member first, and the owner last.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vipd_config::InForce;
 use vipd_config::bundle::{Group, Host};
-use vipd_model::{Name, WallMs};
+use vipd_model::Name;
 
 use super::history::{History, Run};
 use super::script;
@@ -20,8 +20,10 @@ pub struct Planner<'a> {
     pub history: &'a History,
     /// The member that the routes currently point to, if known.
     pub owner: Option<&'a Name>,
-    /// The time of the latest certificate revocation for each member.
-    pub revocations: BTreeMap<Name, WallMs>,
+    /// The members whose instance no longer exists.
+    pub gone: &'a [Name],
+    /// The group in `group.toml`, before the arguments were added.
+    pub listed: Option<&'a Group>,
 }
 
 impl Planner<'_> {
@@ -33,21 +35,25 @@ impl Planner<'_> {
         let (old, staying) = (&before.setup.group, self.staying(before, now));
         let prepares = !script::covers(&before.setup, &now.setup);
         let mut steps = Vec::from_iter(prepares.then_some(Step::Prepare));
-        steps.extend(members(old, group, staying.first()));
+        steps.extend(self.members(old, group, staying.first()));
 
         let is_renewal = steps.is_empty() && script::covers(&now.setup, &before.setup) && old == group;
         let differs = |host: &Host| old.document(&host.name, None) != group.document(&host.name, None);
-        let outdated = staying.iter().filter(|host| is_renewal || before.crl != now.crl || differs(host));
+        // After a recovery the survivor's file lacks the members that join again, although `old` has them.
+        let grows = group.hosts.iter().any(|host| self.joins(host, old));
+        let are_all_outdated = is_renewal || grows || before.crl != now.crl;
+        let outdated = staying.iter().filter(|host| are_all_outdated || differs(host));
         steps.extend(outdated.map(|host| Step::Install(host.clone(), Replace::All)));
 
         let mut provided = self.history.unpruned.iter().chain([&before.setup]);
         if provided.any(|setup| !script::covers(&now.setup, setup)) {
             steps.push(Step::Prune);
         }
-        // Check the hosts for local edits before `aws.sh` replaces the IAM policy. If a route table was added directly
-        // to a host's `vipd.toml`, the new policy would not cover it.
-        if !self.history.has_run_script && !staying.is_empty() && steps.iter().any(Step::runs_script) {
-            steps.insert(0, Step::Preview(staying));
+        // `aws.sh` replaces the IAM policy, so first make sure that the hosts have no route table that is unknown here.
+        // One host shows whether this directory is outdated. Before the first `aws.sh`, each may have edits of its own.
+        if !staying.is_empty() && steps.iter().any(Step::runs_script) {
+            let count = if self.history.has_run_script { 1 } else { staying.len() };
+            steps.insert(0, Step::Preview(staying.into_iter().take(count).collect()));
         }
         steps
     }
@@ -66,43 +72,81 @@ impl Planner<'_> {
     /// reject it.
     fn staying(&self, before: &Run, now: &Run) -> Vec<Host> {
         let mut hosts = now.setup.group.hosts.clone();
-        hosts.retain(|host| stays(host, &before.setup.group));
+        hosts.retain(|host| !self.joins(host, &before.setup.group) && !self.gone.contains(&host.name));
         hosts.sort_by_key(|host| {
-            let revoked = self.revocations.get(&host.name);
-            let is_urgent = revoked.is_some() && before.crl != now.crl;
+            let revoked = now.revocations.get(&host.name);
+            let is_urgent = before.crl != now.crl && revoked != before.revocations.get(&host.name);
             (Some(&host.name) == self.owner && !is_urgent, Reverse(revoked))
         });
         hosts
     }
-}
 
-/// Returns the steps that add, replace and remove members. The requests are sent to `asked`, a member of both `old` and
-/// `new`.
-fn members(old: &Group, new: &Group, asked: Option<&Host>) -> Vec<Step> {
-    let (Some(before), Some(after)) = (asked.or(old.hosts.first()), asked.or(new.hosts.first())) else {
-        return Vec::new();
-    };
-    let joining: Vec<&Host> = new.hosts.iter().filter(|host| !stays(host, old)).collect();
-    let leaving: Vec<&Host> = old.hosts.iter().filter(|host| new.host(&host.name).is_none()).collect();
-    let join = |host: &Host, old: Option<&Host>| Step::Join {
-        via: before.address,
-        new: host.clone(),
-        port: new.peer_port(),
-        old: old.cloned(),
-    };
-    let drain =
-        |host: &Host| (!host.is_witness).then(|| Step::Drain { via: after.address, old: host.clone() });
-    if let ([joins], [leaves]) = (&joining[..], &leaving[..])
-        && old.host(&joins.name).is_none()
-    {
-        return drain(leaves).into_iter().chain([join(joins, Some(leaves))]).collect();
+    /// Returns true if `host` has to join the group `old`. That includes a member that the operator has deleted from
+    /// `group.toml` and named again, as after the loss of a majority.
+    fn joins(&self, host: &Host, old: &Group) -> bool {
+        !stays(host, old) || self.listed.is_some_and(|listed| listed.host(&host.name).is_none())
     }
-    let mut steps: Vec<Step> = joining.iter().map(|host| join(host, old.host(&host.name))).collect();
-    for host in leaving {
-        steps.extend(drain(host));
-        steps.push(Step::Remove { via: after.address, old: host.clone() });
+
+    /// Returns the steps that add, replace and remove members. The requests are sent to `asked`, a member of both `old` and
+    /// `new`.
+    fn members(&self, old: &Group, new: &Group, asked: Option<&Host>) -> Vec<Step> {
+        let (Some(before), Some(after)) = (asked.or(old.hosts.first()), asked.or(new.hosts.first())) else {
+            return Vec::new();
+        };
+        let joining: Vec<&Host> = new.hosts.iter().filter(|host| self.joins(host, old)).collect();
+        let leaving: Vec<&Host> = old.hosts.iter().filter(|host| new.host(&host.name).is_none()).collect();
+        let join = |host: &Host, old: Option<&Host>| Step::Join {
+            via: before.address,
+            new: host.clone(),
+            port: new.peer_port(),
+            old: old.cloned(),
+        };
+        let drain =
+            |host: &Host| (!host.is_witness).then(|| Step::Drain { via: after.address, old: host.clone() });
+        if let ([joins], [leaves]) = (&joining[..], &leaving[..])
+            && old.host(&joins.name).is_none()
+        {
+            return drain(leaves).into_iter().chain([join(joins, Some(leaves))]).collect();
+        }
+        let mut steps: Vec<Step> = joining.iter().map(|host| join(host, old.host(&host.name))).collect();
+        for host in leaving {
+            steps.extend(drain(host));
+            steps.push(Step::Remove { via: after.address, old: host.clone() });
+        }
+        steps
     }
-    steps
+
+    /// Returns warnings for the operator about the `steps` from `old` to `new`. `dir` is quoted for a shell.
+    pub fn warnings(&self, old: &Group, new: &Group, steps: &[Step], dir: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let keys = Vec::from_iter(restart_keys(old, new)).join(", ");
+        if !keys.is_empty() && !old.elastic_ips.is_empty() {
+            warnings.push(format!(
+                "vipd restarts for {keys}. That moves the Elastic IPs, and resets their connections"
+            ));
+        }
+        if self.owner.is_none() && steps.iter().any(|step| matches!(step, Step::Install(..))) {
+            let restarts =
+                if keys.is_empty() { String::new() } else { format!("vipd restarts for {keys}. ") };
+            warnings.push(format!(
+                "{restarts}Install the owner last: vipctl status names it, and EC2 has not shown it"
+            ));
+        }
+        warnings.extend(self.gone.iter().map(|name| {
+        format!("EC2 no longer knows the host of {name}, so the steps leave it out. For its successor: vipctl init {name}=ADDRESS")
+    }));
+        for Host { name, address, .. } in old.hosts.iter().filter(|host| !stays(host, new)) {
+            if new.host(name).is_some() {
+                warnings.push(format!(
+                    "if {name} still runs at {address}, drain it and stop its vipd before these steps"
+                ));
+            }
+            warnings.push(format!(
+            "the key on {address} stays valid until you revoke it: vipctl certs revoke member {name} --dir {dir}, and vipctl init"
+        ));
+        }
+        warnings
+    }
 }
 
 /// Returns true if `host` is a member of `old`, with the same name and address.
@@ -130,7 +174,7 @@ pub fn check(old: &Group, new: &Group) -> Result<(), Error> {
                     "{} cannot join at {address}, because the group knows that host as {name}",
                     heir.name
                 ),
-                format!("keep the name {name}, or give {} another address", heir.name),
+                format!("keep the name {name} for that address, or give {} another address", heir.name),
             );
         }
     }
@@ -138,35 +182,10 @@ pub fn check(old: &Group, new: &Group) -> Result<(), Error> {
 }
 
 /// Returns the changed configuration keys that require restarting an existing member.
-pub fn restart_keys(old: &Group, new: &Group) -> BTreeSet<&'static str> {
+fn restart_keys(old: &Group, new: &Group) -> BTreeSet<&'static str> {
     let of = |host: &Host| {
         let in_force = InForce::new(Arc::new(old.check(&host.name).ok()?));
         Some(in_force.reload(new.check(&host.name).ok()?).restart)
     };
     new.hosts.iter().filter(|host| stays(host, old)).filter_map(of).flatten().collect()
-}
-
-/// Returns warnings for the operator about the migration from `old` to `new`. `dir` is quoted for a shell.
-pub fn warnings(old: &Group, new: &Group, owner: Option<&Name>, dir: &str) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let keys = Vec::from_iter(restart_keys(old, new)).join(", ");
-    if !keys.is_empty() && !old.elastic_ips.is_empty() {
-        warnings.push(format!(
-            "vipd restarts for {keys}. That moves the Elastic IPs, and resets their connections"
-        ));
-    }
-    if !keys.is_empty() && owner.is_none() {
-        warnings.push(format!("vipd restarts for {keys}. Install the owner last: vipctl status names it"));
-    }
-    for Host { name, address, .. } in old.hosts.iter().filter(|host| !stays(host, new)) {
-        if new.host(name).is_some() {
-            warnings.push(format!(
-                "if {name} still runs at {address}, drain it and stop its vipd before these steps"
-            ));
-        }
-        warnings.push(format!(
-            "the key on {address} stays valid until you revoke it: vipctl certs revoke member {name} --dir {dir}, and vipctl init"
-        ));
-    }
-    warnings
 }

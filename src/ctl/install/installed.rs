@@ -67,6 +67,16 @@ impl Installed {
         self.document.as_ref().map(|document| document.changes_to(wanted)).unwrap_or_default()
     }
 
+    /// Returns true if the bundle would change no key.
+    pub fn has_settings_of(&self, bundle: &Bundle) -> bool {
+        self.changes_to(&bundle.group.document(&bundle.member, self.haproxy_socket())).is_empty()
+    }
+
+    /// Returns how `wanted` differs from the last installed bundle, apart from any local edits.
+    pub fn rollout_changes(&self, wanted: &Document) -> Vec<KeyChange> {
+        self.original.as_ref().map_or_else(|| self.changes_to(wanted), |original| original.changes_to(wanted))
+    }
+
     /// Returns the local edits that installing `wanted` would undo. Unless `may_discard` is set, fails if there are any
     /// such edits or if the file cannot be parsed. If the original configuration is unknown, every value counts as an
     /// edit.

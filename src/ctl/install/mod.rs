@@ -6,6 +6,7 @@
 mod changes;
 mod host;
 mod installed;
+mod revision;
 mod running;
 
 use std::io::Read as _;
@@ -58,6 +59,9 @@ pub struct Arguments {
     /// Proceed even if local edits on this host would be lost
     #[arg(long, requires = "replace_all")]
     discard_edits: bool,
+    /// Proceed even if the bundle does not know this host's last change, and so undoes it
+    #[arg(long, requires = "replace_all")]
+    roll_back: bool,
     /// Check everything and show what would change, but change nothing
     #[arg(long)]
     dry_run: bool,
@@ -98,7 +102,7 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
     let mut page = Page { member: bundle.member.to_string(), dry_run: arguments.dry_run, ..Page::default() };
     let was_running = host::vipd_runs();
     let running = Running::find(installed.as_ref().and_then(|installed| installed.config.as_ref())).await;
-    let plan = match &installed {
+    let mut plan = match &installed {
         Some(installed @ Installed { config: Some(config), .. }) if !arguments.replace_all => {
             keep_configuration(&bundle, installed, config, arguments, &mut page)?
         }
@@ -110,6 +114,11 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
             Plan { needs_restart: plan.needs_restart || is_stale, ..plan }
         }
     };
+    if installed.as_ref().is_none_or(|installed| arguments.replace_all || installed.has_settings_of(&bundle))
+    {
+        let is_forced = arguments.roll_back || installed.is_none();
+        plan.files.extend(revision::follow(&bundle, is_forced));
+    }
     let verb = if was_running && !plan.needs_restart { "reload" } else { "restart" };
     page.action = if was_running { verb } else { "start" };
     page.written = plan.files.iter().map(|change| change.path.clone()).collect();
@@ -127,8 +136,12 @@ pub async fn run(arguments: &Arguments, output: Output) -> Result<ExitCode, Erro
     if let Some(limit) = arguments.wait.filter(|_| !arguments.dry_run) {
         running::wait_until_in_service(&plan.config, limit).await?;
     }
-    if output == Output::Json {
-        render::print(&render::json(&page)?)?;
+    match output {
+        Output::Json => render::print(&render::json(&page)?)?,
+        Output::Table if installed.is_none() && !arguments.dry_run => {
+            render::print("When all members are installed, check the group: vipctl doctor\n")?;
+        }
+        Output::Table => {}
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -191,6 +204,9 @@ async fn write_configuration(
     // Write the backups first, so that nothing is lost even if the installation is interrupted.
     let mut copies = Vec::from_iter(ca.and_then(|ca| Change::copy_of(ca, ".old")));
     if let Some(installed) = installed {
+        if !arguments.roll_back {
+            revision::refuse_outdated(bundle, &installed.rollout_changes(&document))?;
+        }
         page.changes = installed.changes_to(&document);
         page.discarded = installed.edits_lost(&document, arguments.discard_edits)?;
         copies.extend(configuration.and_then(|path| Change::copy_of(path, &installed.suffix_of_copy())));
@@ -373,7 +389,7 @@ fn summary(page: &Page) -> String {
     lines.push(if page.dry_run {
         format!("would {action} vipd as {member}. Nothing was changed")
     } else {
-        format!("{action}ed vipd as {member}. When all members are installed, check the group: vipctl doctor")
+        format!("{action}ed vipd as {member}")
     });
     lines.iter().map(|line| render::clean(line) + "\n").collect()
 }

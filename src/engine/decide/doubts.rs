@@ -1,6 +1,7 @@
 //! Decides when this member cannot tell where a route leads. `status` then says `unknown` instead of judging the wrong
 //! host. One member's false verdict would be enough to raise the alert for an outage.
 
+use super::swaps::record::Progress;
 use super::{Engine, Role, Stage};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, RouteKey};
@@ -27,6 +28,12 @@ impl Engine {
             return owning.swaps().record(route).is_weakly_contradicted();
         }
         self.raft.role != Role::Leader && self.routes.may_lag_behind_move(route)
+    }
+
+    /// Returns true if this member is the owner, and EC2 has accepted every swap that `route` has needed.
+    pub fn is_swap_accepted(&self, route: &RouteKey) -> bool {
+        let Stage::Owning(owning) = &self.stage else { return false };
+        owning.swaps().record(route).progress() != Some(Progress::NotAccepted)
     }
 
     /// Returns true if a member with better knowledge reports that `route` does not lead to `presumed`. The owner knows

@@ -220,6 +220,11 @@ impl Engine {
         self.routes.errors.get(route).map(String::as_str)
     }
 
+    /// Returns true if [`Self::route_error`] has an error for any route.
+    pub fn has_route_errors(&self) -> bool {
+        !self.routes.errors.is_empty()
+    }
+
     /// Routes that something else keeps changing, with the number of changes within the last minute.
     pub fn contended(&self) -> &BTreeMap<RouteKey, usize> {
         &self.routes.contended

@@ -144,6 +144,11 @@ pub(super) const EACH_SECOND: &[Row] = &[
         read: IfKnown(|s| Clients::of(s.status()).are_served().map(f64::from)),
     },
     Row {
+        name: "vipd_outage_suspected",
+        help: "1 if this member cannot know whether clients are served, but a route probably leads to a member that does not serve",
+        read: Always(|s| s.status().outage_suspected.into()),
+    },
+    Row {
         name: "vipd_learner_for_seconds",
         help: "How long a member has been a learner that no change under way makes a voter; 0 where none is, and on all but the leader",
         read: Always(|s| s.status().members.iter().filter_map(|m| m.learner_for_s).max().unwrap_or(0) as f64),

@@ -32,7 +32,7 @@ impl Lasting {
 
 /// Returns the log fields `table` and `vip` for `route`. For an Elastic IP, `table` is the allocation id and `vip` is
 /// omitted.
-fn fields(route: &RouteKey) -> (impl tracing::Value, impl tracing::Value) {
+pub(super) fn fields(route: &RouteKey) -> (impl tracing::Value, impl tracing::Value) {
     (tracing::field::display(route.resource()), route.vip().map(tracing::field::display))
 }
 
@@ -40,20 +40,17 @@ fn noun(route: &RouteKey) -> &'static str {
     if route.is_elastic() { "Elastic IP" } else { "route" }
 }
 
+/// Logs a swap, unless it has failed. `failures.rs` logs those.
 pub(super) fn swap_ended(swap: &Swap, outcome: &Outcome) {
     let (table, vip) = fields(&swap.route);
-    let (done, failed) = if swap.route.is_elastic() {
-        ("Elastic IP associated", "Elastic IP not associated")
-    } else {
-        ("route swapped", "route not swapped")
-    };
+    let done = if swap.route.is_elastic() { "Elastic IP associated" } else { "route swapped" };
     match outcome {
         Outcome::Done { request_id } => {
             let request_id = request_id.as_deref().unwrap_or("");
             tracing::info!(table, vip, eni = %swap.eni, request_id, "{done}");
         }
         Outcome::Refused(error) | Outcome::Unknown(error) => {
-            tracing::warn!(table, vip, %error, "{failed}")
+            tracing::debug!(table, vip, %error, "a swap has failed");
         }
         Outcome::Fenced(why) => tracing::warn!(table, vip, %why, "call stopped by the fence"),
     }

@@ -39,6 +39,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         }
         self.status_published = now;
         self.log_waiting_move(now);
+        self.failures.follow_routes(&self.engine);
         self.measure_move();
         let members = self.show_gauges(EACH_SECOND).status().members.clone();
         self.log_silence(&members);

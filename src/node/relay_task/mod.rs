@@ -29,6 +29,7 @@ use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Secret, Time};
 use vipd_raft::Group;
 use vipd_runtime::clock;
+use vipd_runtime::lasting_fault::LastingFault;
 use vipd_runtime::{sleep, until};
 
 /// After the plan changes, directions and probes are sent at this interval for `QUICK_PERIOD`. The interval is short
@@ -130,7 +131,7 @@ impl<R: Relay> Task<R> {
 
     /// Counts or closes this host's connections.
     async fn tend_sockets(&self) {
-        let mut plan = self.plan.clone();
+        let (mut plan, mut fault) = (self.plan.clone(), LastingFault::default());
         loop {
             let (wanted, began) = (plan.borrow_and_update().sockets, clock::now());
             let outcome = match wanted {
@@ -146,14 +147,20 @@ impl<R: Relay> Task<R> {
             // the first.
             let is_final =
                 wanted == Sockets::Ignore || (wanted == Sockets::Close && matches!(outcome, Some(Ok(_))));
+            match &outcome {
+                Some(Err(error)) if fault.failed(&error.to_string()) => {
+                    tracing::warn!(%error, "the open connections could not be listed");
+                }
+                Some(Ok(_)) if fault.ended() => tracing::info!("the open connections can be listed again"),
+                Some(_) | None => {}
+            }
             match outcome {
                 // Discard the result if the plan has switched to another operation in the meantime. A change of plan
                 // interrupts `close_connections`, so publishing a count of 0 would be wrong.
                 Some(Ok(count)) if plan.borrow().sockets == wanted => {
                     self.view.send_modify(|view| view.connections = Some((began, count)));
                 }
-                Some(Err(error)) => tracing::warn!(%error, "the open connections could not be listed"),
-                Some(Ok(_)) | None => {}
+                Some(_) | None => {}
             }
             let pause = PROBE_INTERVAL.max(clock::now().since(began) * COUNT_PAUSE_FACTOR);
             let pause = (!is_final).then_some(pause);

@@ -176,8 +176,8 @@ pub trait Examiner: Send + Sync + 'static {
         examined: BTreeMap<String, proto::Findings>,
     ) -> proto::Diagnosis;
 
-    /// Returns a warning to add to the output of `status`. Only this member knows about the warning.
-    fn local_warning(&self) -> Option<proto::Problem>;
+    /// Returns the warnings for `status` that only this member knows about.
+    fn local_warnings(&self) -> Vec<proto::Problem>;
 }
 
 /// Validates the new member in a request. `next` is the correct usage of the command, which is included in any error.
@@ -350,7 +350,7 @@ impl AdminHandler {
     /// leader does not respond.
     pub async fn status(&self, local: bool) -> Result<proto::Status, Failure> {
         let mut status = self.view(local).await?;
-        if let Some(warning) = self.examiner.get().and_then(|examiner| examiner.local_warning()) {
+        for warning in self.examiner.get().map(|examiner| examiner.local_warnings()).unwrap_or_default() {
             status.add_problem(warning);
         }
         Ok(status)

@@ -9,6 +9,7 @@ mod problems;
 mod relay;
 pub mod report;
 mod routes;
+mod targets;
 pub mod unmanaged;
 
 use std::collections::BTreeMap;
@@ -78,12 +79,16 @@ impl View<'_> {
         let members = self.members();
         let vips = self.vips();
         let routes = self.judge_routes(&members, &vips);
-        let (mut clients, mut outage) = (Clients::Unknown, None);
+        let (mut clients, mut outage, mut outage_suspected) = (Clients::Unknown, None, false);
         // A host outside the group receives no reports, so it cannot tell whether clients are served.
         if !self.is_outside() {
             let may_be_outdated = d.may_have_missed_a_move(self.has_quorum());
             clients = if may_be_outdated { Clients::Unknown } else { clients::summarize(&routes) };
             outage = self.outage(&members, &routes, may_be_outdated);
+            // A member that is merely behind with its log leaves the suspicion to the others.
+            let is_behind = may_be_outdated && self.has_quorum();
+            outage_suspected =
+                clients == Clients::Unknown && !is_behind && routes.iter().any(|route| route.is_suspect);
         }
         let claim = d.ledger().claim.as_ref();
         let paused_since = d.ledger().paused.map(WallMs::rfc3339);
@@ -93,6 +98,8 @@ impl View<'_> {
             leader: d.raft().leader_name().map(ToString::to_string),
             owner: d.ledger().owner().map(ToString::to_string),
             clients: clients.word().to_owned(),
+            outage_suspected,
+            set_up_by_init: self.config.is_set_up_by_init,
             routing: d.routing().word().to_owned(),
             changing: d.raft().is_changing(),
             members,

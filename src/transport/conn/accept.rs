@@ -52,11 +52,19 @@ pub async fn next<C, F>(port: &str, accept: impl Fn() -> F) -> C
 where
     F: Future<Output = io::Result<C>>,
 {
+    let mut fault = vipd_runtime::lasting_fault::LastingFault::default();
     loop {
         match accept().await {
-            Ok(connection) => return connection,
+            Ok(connection) => {
+                if fault.ended() {
+                    tracing::info!("the {port} accepts connections again");
+                }
+                return connection;
+            }
             Err(error) => {
-                tracing::warn!(%error, "the {port} accepts no connection");
+                if fault.failed(&error.to_string()) {
+                    tracing::warn!(%error, "the {port} accepts no connection");
+                }
                 tokio::time::sleep(PAUSE).await;
             }
         }

@@ -2,26 +2,26 @@
 
 use super::*;
 
-const NAMED: [&str; 3] = ["az-a=10.0.1.10", "az-b=10.0.2.10", "az-c=10.0.3.10"];
+pub(super) const NAMED: [&str; 3] = ["az-a=10.0.1.10", "az-b=10.0.2.10", "az-c=10.0.3.10"];
 
 impl Machine {
-    async fn with_group() -> Self {
+    pub(super) async fn with_group() -> Self {
         let machine = Self::new();
         assert_eq!(machine.init(&[&NAMED, &OFFLINE]).await.0, 0);
         machine
     }
 
-    fn read(&self, file: &str) -> String {
+    pub(super) fn read(&self, file: &str) -> String {
         std::fs::read_to_string(self.0.path().join(file)).unwrap()
     }
 
-    fn edit(&self, file: &str, old: &str, new: &str) {
+    pub(super) fn edit(&self, file: &str, old: &str, new: &str) {
         let text = self.read(file);
         assert!(text.contains(old), "{old} in {text}");
         std::fs::write(self.0.path().join(file), text.replacen(old, new, 1)).unwrap();
     }
 
-    async fn after_edit(&self, old: &str, new: &str) -> Value {
+    pub(super) async fn after_edit(&self, old: &str, new: &str) -> Value {
         self.edit("edge/group.toml", old, new);
         let (code, page) = self.init(&[&["--offline"]]).await;
         assert_eq!(code, 0, "{page}");
@@ -29,7 +29,7 @@ impl Machine {
     }
 
     /// Edits `group.toml` and runs `init`, but none of its steps.
-    async fn plan(&self, old: &str, new: &str) -> Value {
+    pub(super) async fn plan(&self, old: &str, new: &str) -> Value {
         self.edit("edge/group.toml", old, new);
         let (code, page) = self.init_without_steps(&[&["--offline"]]).await;
         assert_eq!(code, 0, "{page}");
@@ -37,7 +37,7 @@ impl Machine {
     }
 
     /// Runs a line that has to succeed, with stand-ins for the AWS CLI and for `ssh`, to which 10.0.3.10 is dead.
-    fn shell(&self, line: &str) -> String {
+    pub(super) fn shell(&self, line: &str) -> String {
         let script = format!(
             "mkdir -p bin; printf %s \"$1\" >bin/aws; printf %s \"$2\" >bin/ssh; chmod +x bin/*; {line}"
         );
@@ -55,26 +55,43 @@ impl Machine {
 }
 
 const AWS: &str = r#"#!/bin/sh
+echo "$*" >>calls
 case "$*" in
+*get-caller-identity*) echo "${ACCOUNT:-111}" ;;
+*Routes*) echo "10.0.0.0/16 None $ROUTED" ;;
+*list-role-policies*) echo "$POLICY" ;;
+*"Values=$GONE "*) echo None ;;
+*"${FAILS:-nothing}"*) echo denied >&2; exit 1 ;;
 *describe-route-tables* | *'[].VpcId'*) echo vpc-1 ;;
 *describe-network-interfaces*) echo "eni-${5##*.0.} sg-1 i-1 True" ;;
 *) echo stand-in ;;
 esac
 "#;
 
-const AZ_C: &str = "name = \"az-c\"\npeer = \"10.0.3.10";
-const AZ_D: &str = "name = \"az-d\"\npeer = \"10.0.4.10";
+pub(super) const AZ_C: &str = "name = \"az-c\"\npeer = \"10.0.3.10";
+pub(super) const AZ_D: &str = "name = \"az-d\"\npeer = \"10.0.4.10";
 
-/// The steps, without what most of them share.
-fn short(steps: &Value) -> Vec<String> {
-    let noise = [" sudo vipctl", "ssh 10.0.", " --wait 2m", " - <", "sh edge/", "edge/", ".bundle"];
+/// The steps, without what most of them share. The dry run on a single host is left out too.
+pub(super) fn short(steps: &Value) -> Vec<String> {
+    let noise = [
+        " --or-add",
+        " --if-present",
+        " sudo vipctl",
+        "ssh 10.0.",
+        " --wait 2m",
+        " - <",
+        "sh edge/",
+        "edge/",
+        ".bundle",
+    ];
     let shorten = |step: &Value| {
         noise.iter().fold(step.as_str().unwrap().to_owned(), |step, noise| step.replace(noise, ""))
     };
-    steps.as_array().unwrap().iter().map(shorten).collect()
+    let steps = steps.as_array().unwrap().iter().map(shorten);
+    steps.filter(|step| step.matches("--dry-run").count() != 1).collect()
 }
 
-const INSTALLS: [&str; 3] =
+pub(super) const INSTALLS: [&str; 3] =
     ["1.10 install --replace-all az-a", "2.10 install --replace-all az-b", "3.10 install --replace-all az-c"];
 
 #[tokio::test]
@@ -113,24 +130,33 @@ async fn the_description_takes_any_key_and_keeps_its_comments() {
 async fn a_wrong_description_is_refused_and_changes_nothing() {
     let machine = Machine::with_group().await;
     let bundle = machine.read("edge/az-a.bundle");
-    for (old, new, words) in [
-        ("addresses", "adresses", "did you mean addresses"),
-        ("[vip]", "[vip", "group.toml:"),
-        ("[vip]", "[health]\nfall = 0\n[vip]", "health.fall"),
-        ("[vip]", "[setup]\nprots = [80]\n[vip]", "prots"),
-        ("[vip]", "[peer]\nlisten = '10.0.1.10:7400'\n[vip]", "another host's address"),
-        ("\"rtb-0a\"", "\"0a\"", "aws.route_tables"),
-        ("\"rtb-0a\"", "", "--route-table"),
-        ("\"edge\"", "\"core\"", "as in the certificates"),
-        ("cluster = ", "member = 'az-a'\ncluster = ", "delete that line"),
-        ("10.0.2.10:7400", "10.0.2.10:7500", "same port"),
-        ("10.0.2.10:7400", "lb.example:7400", "member az-b: peer"),
-        ("name = \"az-b\"", "name = 'az-b'\nonly.aws.route_tables = ['rtb-0b']", "would differ"),
+    // Each case: the edit, the text at which the error has to point, and words of the error.
+    for (old, new, place, words) in [
+        ("addresses", "adresses", "adresses", "did you mean addresses"),
+        ("[vip]", "[vip", "[vip", "not TOML"),
+        ("[vip]", "x\u{a0}= 1\n[vip]", "x\u{a0}", "sed -i"),
+        ("[vip]", "[health]\nfall = 0\n[vip]", "fall", "health.fall"),
+        ("[vip]", "[health]\ntimeout_ms = '300'\n[vip]", "timeout_ms", "health.timeout_ms: invalid type"),
+        ("[vip]", "[setup]\nprots = [80]\n[vip]", "prots", "unknown key setup.prots"),
+        ("[vip]", "[setup]\nports = ['80']\n[vip]", "ports = ", "expected a port"),
+        ("[vip]", "[peer]\nlisten = '10.0.1.10:7400'\n[vip]", "listen", "another host's address"),
+        ("\"rtb-0a\"", "\"0a\"", "route_tables", "aws.route_tables"),
+        ("\"rtb-0a\"", "", "route_tables", "aws.route_tables is empty"),
+        ("\"edge\"", "\"core\"", "core", "as in the certificates"),
+        ("cluster = ", "member = 'az-a'\ncluster = ", "member = ", "delete that line"),
+        ("10.0.2.10:7400", "10.0.2.10:7500", ":7500", "same port"),
+        ("10.0.2.10:7400", "lb.example:7400", "lb.example", "az-b needs"),
+        ("name = \"az-b\"", "name = ''", "name = ''", "members.name"),
+        ("name = \"az-b\"", "name = 'az-b'\npriority = 'high'", "priority", "members.priority"),
+        ("name = \"az-b\"", "name = 'az-b'\nonly.health.rise = 0", "rise", "health.rise"),
+        ("name = \"az-b\"", "name = 'az-b'\nonly.aws.route_tables = ['rtb-0b']", "rtb-0b", "would differ"),
     ] {
         let good = machine.read("edge/group.toml");
         machine.edit("edge/group.toml", old, new);
         let (code, page) = machine.init(&[&["--offline"]]).await;
         assert!(code == 2 && page["error"].to_string().contains(words), "{new}: {page}");
+        let line = machine.read("edge/group.toml").lines().position(|line| line.contains(place)).unwrap() + 1;
+        assert!(page["error"]["cause"].to_string().contains(&format!("group.toml:{line}:")), "{new}: {page}");
         assert_eq!(machine.read("edge/az-a.bundle"), bundle);
         std::fs::write(machine.0.path().join("edge/group.toml"), good).unwrap();
     }
@@ -180,7 +206,7 @@ async fn a_dead_member_fails_no_step_of_its_removal() {
     let machine = Machine::with_group().await;
     machine.init(&[&["az-d=10.0.4.10", "--offline"]]).await;
     let page = machine.after_edit(&format!("[[members]]\n{AZ_C}:7400\""), "").await;
-    let remove = page["next"][1].as_str().unwrap();
+    let remove = page["next"][2].as_str().unwrap();
     assert!(remove.contains("member remove az-c") && remove.contains("disable --now vipd"), "{page}");
     assert_eq!(machine.shell(remove), "stop az-c if it still runs\n");
 }
@@ -254,7 +280,7 @@ async fn init_does_not_deny_a_change_that_it_has_named() {
 }
 
 #[tokio::test]
-async fn the_owner_restarts_last() {
+async fn the_owner_is_installed_last() {
     let machine = Machine::new().has_vpcs(&["vpc-1"], "abc", "192.168.77.10/32");
     let first = [
         "i-0a",
@@ -270,6 +296,14 @@ async fn the_owner_restarts_last() {
     let (_, page) = machine.init(&[&["--vip=192.168.77.11"]]).await;
     assert_eq!(short(&page["next"]), ["aws.sh", INSTALLS[1], INSTALLS[2], INSTALLS[0]]);
     assert_eq!(page["warnings"], json!([]), "the group's own route is no surprise");
+    let page = machine.plan("[vip]", "[health]\nfall = 7\n[vip]").await;
+    assert!(page["warnings"].to_string().contains("Install the owner last"), "offline: {page}");
+    let (_, page) = machine.init(&[]).await;
+    assert_eq!(
+        short(&page["next"]),
+        [INSTALLS[1], INSTALLS[2], INSTALLS[0]],
+        "a reload can move the VIP too"
+    );
     assert!(machine.read("calls").lines().all(|call| call.ends_with("--region eu-west-1 --profile ops")));
     assert!(machine.script().contains("export AWS_PROFILE=ops\n"));
 }
@@ -296,7 +330,7 @@ async fn a_revocation_reaches_the_hosts_beside_another_change() {
     let (_, page) = machine.init(&[&["--offline", "--port=443", "--clients=10.0.0.0/16"]]).await;
     let revoked_first = [INSTALLS[2], INSTALLS[0], INSTALLS[1]];
     assert_eq!(short(&page["next"])[1..], revoked_first);
-    assert!(page["next"][1].to_string().contains("--wait"), "{page}");
+    assert!(page["next"][2].to_string().contains("--wait"), "{page}");
     assert_eq!(short(&machine.init(&[]).await.1["next"]), revoked_first);
 }
 

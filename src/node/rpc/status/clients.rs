@@ -22,6 +22,8 @@ pub(super) fn summarize(routes: &[JudgedRoute<'_>]) -> Clients {
 pub(super) enum Target<'a> {
     /// The member that receives the packets, and what it does for their clients.
     Member(&'a proto::Member, Verdict),
+    /// The route probably leads to this member, which does not serve. No read or report confirms that.
+    Presumed(&'a proto::Member, Verdict),
     /// The route is missing, or its target is gone.
     Nothing,
     /// The route has not been read since the last move, or it leads to a host outside the group.
@@ -32,6 +34,8 @@ pub(super) struct JudgedRoute<'a> {
     pub vip: &'a proto::VipRoutes,
     pub route: &'a proto::Route,
     pub target: Target<'a>,
+    /// True if the route's clients are not served, or probably not.
+    pub is_suspect: bool,
 }
 
 impl JudgedRoute<'_> {
@@ -40,7 +44,7 @@ impl JudgedRoute<'_> {
         match self.target {
             Target::Member(_, verdict) => verdict.is_failure(),
             Target::Nothing => true,
-            Target::Unknown => false,
+            Target::Presumed(..) | Target::Unknown => false,
         }
     }
 }

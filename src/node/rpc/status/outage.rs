@@ -1,5 +1,5 @@
-//! Detects outages by determining where each route leads. `status` lists an outage before all other problems. The
-//! message includes the cause, the reason why the VIP is not moving, and a remedy.
+//! Describes an outage, which `status` lists before all other problems. The message includes the cause and the reason
+//! why the VIP is not moving. The remedy begins with the step that ends the outage soonest.
 
 use super::View;
 use super::clients::{JudgedRoute, Target};
@@ -7,96 +7,17 @@ use super::ports::closed_port;
 use super::problems::{cannot_serve, not_healthy};
 use vipd_api::problem::{Kind, Names};
 use vipd_api::proto::{self, Problem};
-use vipd_api::relay::{forwards_to, has_failing_handshakes};
-use vipd_api::routes::{in_words, key};
+use vipd_api::rescue;
+use vipd_api::routes::{CREATE_BY_SCRIPT, in_words, key};
 use vipd_api::words::RouteState;
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::{Members, Verdict};
+use vipd_engine::decide::Verdict;
 use vipd_model::Name;
 
 impl View<'_> {
-    pub(super) fn judge_routes<'a>(
-        &self,
-        members: &'a [proto::Member],
-        vips: &'a [proto::VipRoutes],
-    ) -> Vec<JudgedRoute<'a>> {
-        let states = self.engine.members();
-        let mut judged = Vec::new();
-        for vip in vips {
-            for route in &vip.routes {
-                judged.push(JudgedRoute { vip, route, target: self.target(&states, members, vip, route) });
-            }
-        }
-        judged
-    }
-
-    /// Determines where a route leads, using the most recent information. A follower rarely reads the routes, so after
-    /// a move it relies on what the owner has written to the ledger.
-    fn target<'a>(
-        &self,
-        states: &Members<'_>,
-        members: &'a [proto::Member],
-        vip: &proto::VipRoutes,
-        route: &proto::Route,
-    ) -> Target<'a> {
-        let Some(key) = key(vip, route) else { return Target::Unknown };
-        // A table that does not exist has no clients. Its id may be mistyped, though, and the intended table unmanaged.
-        if !key.is_elastic() && self.engine.observed().is_some_and(|observed| observed.is_absent(&key)) {
-            return Target::Unknown;
-        }
-        let (ledger, resource) = (self.engine.ledger(), key.resource());
-        let has_swap_failed = self.swap_error(vip, route).is_some();
-        // If reads from EC2 fail or lag, our view may be stale: an out-of-sync route may have been swapped already.
-        let may_be_stale = self.engine.may_read_lag(&key) || self.engine.read_error().is_some();
-        let may_be_swapped = !route.in_sync && may_be_stale && !has_swap_failed;
-        let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
-        let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
-        // The packets of an Elastic IP are never forwarded.
-        let forwards_to =
-            |member: &'a proto::Member| forwards_to(member).filter(|_| vip.allocation.is_none());
-        let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
-        let is_assigned = ledger.assignment.servers.contains_key(&resource);
-        // Check whether the route's previous target is forwarding packets. If it is, clients reach the same server
-        // whether or not the swap has succeeded.
-        let forwarder =
-            named(former_server.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
-        let member = if is_read && may_be_swapped {
-            forwarder
-        } else if is_read && route.state() != RouteState::Active {
-            return Target::Nothing;
-        } else if is_read {
-            named(route.target.as_deref().and_then(|eni| self.engine.member_behind(&eni.parse().ok()?)))
-        } else if former_server.is_some() {
-            named(former_server.filter(|_| has_swap_failed)).or(forwarder)
-        } else if is_assigned || ledger.is_in_sync() {
-            named(ledger.server_of(&resource))
-        } else if has_swap_failed {
-            let move_before = ledger.moves.iter().rev().nth(1);
-            named(move_before.filter(|before| before.in_sync).map(|before| &before.to)).or(forwarder)
-        } else {
-            forwarder
-        };
-        let Some((entry, state)) = member.and_then(|m| Some((m, states.named(&m.name)?))) else {
-            return Target::Unknown;
-        };
-        if self.engine.is_route_disputed(&key, state.name()) {
-            return Target::Unknown;
-        }
-        match forwards_to(entry) {
-            None => Target::Member(entry, states.verdict(state, key.vip())),
-            // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
-            // until the tunnel probes show that its kernel is down.
-            Some(_) if has_failing_handshakes(entry) || states.has_vanished(state) => Target::Unknown,
-            Some(receiver) => match members.iter().find(|m| m.name == receiver).zip(states.named(receiver)) {
-                Some((receiver, state)) => Target::Member(receiver, states.verdict(state, key.vip())),
-                None => Target::Unknown,
-            },
-        }
-    }
-
     /// Returns the error from this member's failed attempt to change `route`. Returns `None` if this member is not the
     /// owner, or if the route is in sync.
-    fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&str> {
+    pub(super) fn swap_error(&self, vip: &proto::VipRoutes, route: &proto::Route) -> Option<&str> {
         self.engine.route_error(&key(vip, route)?).filter(|_| self.engine.is_owner() && !route.in_sync)
     }
 
@@ -109,9 +30,10 @@ impl View<'_> {
         may_be_outdated: bool,
     ) -> Option<Problem> {
         let failing = routes.iter().filter(|route| route.is_failure()).count();
+        let is_suspected = routes.iter().any(|route| route.is_suspect);
         let (kind, result) = match (failing, routes.len()) {
-            // No route is known to fail. Without a quorum, do not report a suspected outage, because the local member
-            // itself may be cut off.
+            (0, _) if is_suspected => (Kind::MaybeNotServed, "clients are probably not served".to_owned()),
+            // The missing quorum matters more than a faint doubt.
             (0, _) if !self.has_quorum() => return None,
             (0, _) => (Kind::MaybeNotServed, "clients may get no answer".to_owned()),
             _ if may_be_outdated => {
@@ -121,7 +43,10 @@ impl View<'_> {
             (_, all) if failing == all => (Kind::NotServed, "nobody serves the VIP".to_owned()),
             (_, all) => (Kind::NotServed, format!("nobody serves the VIP on {failing} of {all} routes")),
         };
-        let worst = routes.iter().filter(|route| failing == 0 || route.is_failure());
+        let is_worst = |route: &&JudgedRoute<'_>| {
+            if failing > 0 { route.is_failure() } else { route.is_suspect == is_suspected }
+        };
+        let worst = routes.iter().filter(is_worst);
         let ends: Vec<_> = worst.filter_map(|route| Some((route, self.end_of(kind, route)?))).collect();
         let (first, end) = ends.first()?;
         let alike = || ends.iter().filter(|(_, other)| other.summary == end.summary).map(|(route, _)| route);
@@ -138,7 +63,7 @@ impl View<'_> {
     /// Describes what is wrong with a route's target. The summary is a fragment that the caller puts after "leads to".
     fn end_of(&self, kind: Kind, judged: &JudgedRoute<'_>) -> Option<Problem> {
         let (m, verdict) = match judged.target {
-            Target::Member(member, verdict) => (member, verdict),
+            Target::Member(member, verdict) | Target::Presumed(member, verdict) => (member, verdict),
             Target::Nothing => return Some(Problem::new(kind, format!("nothing ({})", judged.route.state))),
             Target::Unknown => return None,
         };
@@ -159,6 +84,7 @@ impl View<'_> {
                 if !self.has_quorum() && self.config.policy.on_quorum_loss == OnQuorumLoss::Release =>
             {
                 at("which lacks the address (policy.on_quorum_loss is release)")
+                    .with_remedy(rescue::keep_the_address(self.config.is_set_up_by_init))
             }
             Verdict::NoAddress => at("which lacks the address").with_remedy(format!(
                 "run there: ip address add {} dev {}",
@@ -201,7 +127,7 @@ impl View<'_> {
         judged: &JudgedRoute<'_>,
     ) -> Problem {
         if !self.has_quorum() {
-            return outage;
+            return self.without_majority(outage, members, judged);
         }
         // Suggest a move only if it can help. Changing the owner does not create a missing route, nor does it move a
         // table that is routed by zone.
@@ -213,31 +139,75 @@ impl View<'_> {
         let Some((action, error)) = self.ec2_error(judged) else {
             let step = match alternative {
                 Some(Alternative::Held(step) | Alternative::Free(step)) => step,
-                None if can_move && leads_to_owner => return then(outage, "no other member can serve"),
+                None if can_move && leads_to_owner => return outage.then("no other member can serve"),
                 None => return outage,
             };
             // If the target merely lacks the VIP address, keep the `ip address add` advice too. That fix is as quick as
             // a move.
             return if matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
-                then(outage, &step)
+                outage.then(&step)
             } else {
                 outage.with_remedy(step)
             };
         };
         outage.summary.push_str(&format!("; {} cannot {action}", self.config.member));
-        let outage = outage.because_of_ec2(error);
+        let outage = self.with_manual_change(outage.because_of_ec2(error), members, judged);
         // With zonal routing, a member can make the calls without serving any client.
         let is_zonal = self.engine.ledger().assignment.is_zonal;
         match (alternative, self.engine.members().drained_caller().filter(|_| is_zonal)) {
-            (Some(Alternative::Held(step)), _) => then(outage, &step),
-            (_, Some(name)) => then(
-                outage,
-                &format!("{name} reaches EC2, but an operator has drained it: vipctl undrain {name}"),
-            ),
+            (Some(Alternative::Held(step)), _) => outage.then(&step),
+            (_, Some(name)) => outage
+                .then(&format!("{name} reaches EC2, but an operator has drained it: vipctl undrain {name}")),
             // The operator need not move the VIP: the engine automatically hands over to a member with better access to
             // EC2.
             (Some(Alternative::Free(_)) | None, None) => outage,
         }
+    }
+
+    /// Without a majority only an operator can change a route. Advises that first, if a member is left that could serve.
+    fn without_majority(
+        &self,
+        outage: Problem,
+        members: &[proto::Member],
+        judged: &JudgedRoute<'_>,
+    ) -> Problem {
+        if matches!(judged.target, Target::Member(_, Verdict::NoAddress)) {
+            return outage;
+        }
+        let is_survivor = |m: &&proto::Member| {
+            self.reports(&m.name) && rescue::can_serve(m) && !outage.members.contains(&m.name)
+        };
+        let states = self.engine.members();
+        let is_sound =
+            |m: &proto::Member| states.named(&m.name).is_some_and(|state| states.could_serve(state));
+        let survivors = members.iter().filter(is_survivor);
+        let survivor = survivors.min_by_key(|m| (!is_sound(m), m.name != self.config.member.as_str()));
+        let Some(step) = survivor.map(|survivor| rescue::without_majority(&survivor.name)) else {
+            return outage
+                .then("start one of the lost hosts, or repair a running one and run vipctl rescue there");
+        };
+        // The fault may be on our side, and the others may serve the clients beyond a partition.
+        let condition = if outage.kind() == Kind::NotServed { "" } else { "if clients get no answer, " };
+        outage.first(&format!("{condition}{step}"))
+    }
+
+    /// Advises first to make the change by hand that the owner cannot make.
+    fn with_manual_change(
+        &self,
+        outage: Problem,
+        members: &[proto::Member],
+        judged: &JudgedRoute<'_>,
+    ) -> Problem {
+        let is_missing = judged.route.state() == RouteState::Missing && judged.vip.allocation.is_none();
+        if is_missing && !self.config.aws.create_missing {
+            // The error already has the command that creates the route.
+            return if self.config.is_set_up_by_init { outage.first(CREATE_BY_SCRIPT) } else { outage };
+        }
+        let server = members.iter().find(|m| Some(&m.name) == judged.route.member.as_ref());
+        if server.is_some_and(|m| m.reachable && rescue::can_serve(m)) {
+            return outage.first(rescue::WITH_MAJORITY);
+        }
+        outage
     }
 
     /// If an EC2 error is blocking the owner, returns the failed action ("change the route" or "read the routes") and
@@ -279,10 +249,4 @@ enum Alternative {
     /// A member could serve, but an operator's order (a pause or a drain) prevents the move.
     Held(String),
     Free(String),
-}
-
-/// Appends a step to the remedy.
-fn then(problem: Problem, step: &str) -> Problem {
-    let separator = if problem.remedy.is_empty() { "" } else { "; " };
-    Problem { remedy: format!("{}{separator}{step}", problem.remedy), ..problem }
 }

@@ -32,7 +32,7 @@ pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem
             ),
         PortVerdict::Unconfirmed => Problem::new(Kind::ProbesFail, format!("{who} may not accept clients"))
             .because(&cause)
-            .with_remedy(format!("connect from a client; if that fails, {CHECK_FILTERS}")),
+            .with_remedy(format!("if a client cannot connect either, {CHECK_FILTERS}")),
         PortVerdict::Vetoed => {
             Problem::new(Kind::ProbesFail, format!("{who} cannot be probed, but clients are served"))
                 .because(&cause)

@@ -36,15 +36,15 @@ impl View<'_> {
         all.extend(per_member(members, second_haproxy));
         all.extend(per_member(members, limited_haproxy));
         all.extend(per_member(members, |m, _| self.sick_disk(m)));
-        all.extend(differing_settings(members));
+        all.extend(differing_settings(status));
         all.extend(self.host_problems(members));
         all.extend(relay::problems(status));
         all.extend(too_old(members));
         all.extend(held(status));
         let owner = self.engine.ledger().owner().and_then(|name| self.eni_of(name));
         let enis: Vec<&str> = members.iter().map(|m| m.eni.as_str()).collect();
-        all.extend(unmanaged::problems(&self.unmanaged.borrow(), owner.as_deref(), &enis, &self.config.aws));
-        all.extend(per_member(members, refused_file));
+        all.extend(unmanaged::problems(&self.unmanaged.borrow(), owner.as_deref(), &enis, self.config));
+        all.extend(per_member(members, |m, who| refused_file(m, who, status.set_up_by_init)));
         all.extend(per_member(members, needs_restart));
         all.extend(per_member(members, |m, _| self.too_far(m)));
         all.extend(per_member(members, |m, _| expiry(m)));
@@ -107,8 +107,9 @@ impl View<'_> {
         let silent = Names::of(names(false));
         let summary = format!("{result}; {silent} {} not answer", silent.pick("does", "do"));
         Problem::new(Kind::NoQuorum, summary).of_members(names(false)).with_remedy(format!(
-            "run vipctl status on {silent}: if a group works there, only {} is cut off; otherwise start vipd there, or, if \
-             those hosts are lost for good, found a new group (RECOVERY.md, \"A majority is lost for good\")",
+            "run vipctl status on {silent}: if a group works there, only {} is cut off; otherwise start vipd there. \
+             Meanwhile vipctl rescue can move the clients. If those hosts are lost for good, found a new group \
+             (RECOVERY.md, \"A majority is lost for good\")",
             self.config.member
         ))
     }
@@ -164,10 +165,14 @@ impl View<'_> {
             // the fault may be on our side: the local member may be cut off.
             return problem.with_remedy("change nothing there if vipctl status on that host shows a group");
         }
+        let replace = if self.config.is_set_up_by_init {
+            format!("vipctl init {}=ADDRESS", m.name)
+        } else {
+            format!("vipctl member replace {} --peer HOST:PORT", m.name)
+        };
         problem.with_remedy(format!(
             "systemctl status vipd there. If the host is lost, a new one at the same address joins by itself; at another \
-             address: vipctl member replace {} --peer HOST:PORT",
-            m.name
+             address: {replace}"
         ))
     }
 
@@ -237,7 +242,8 @@ pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {
     };
     let has_lost_comparison = m.serves_some_vips && m.refused_vips.is_empty() && m.proxies_down > Some(0);
     let remedy = if m.haproxy_blamed {
-        "systemctl status haproxy there says more".to_owned()
+        "systemctl start haproxy there; if it runs already, see its log, and check the settings of [health]"
+            .to_owned()
     } else if has_lost_comparison {
         format!("repair those proxies, which are up on another member; {PROXIES_MAY_DIFFER}")
     } else {
@@ -256,23 +262,31 @@ pub(super) fn open_port(peer: &str) -> String {
 }
 
 /// One problem for each setting that is not the same on every member.
-fn differing_settings(members: &[proto::Member]) -> Vec<Problem> {
-    let all = differences(members);
+fn differing_settings(status: &proto::Status) -> Vec<Problem> {
+    let all = differences(&status.members);
     let problem = |of_setting: &[Difference]| {
         let values: Vec<String> = of_setting.iter().map(ToString::to_string).collect();
-        Some(Problem::new(Kind::SettingsDiffer, values.join("; ")).with_remedy(of_setting.first()?.remedy()))
+        Some(
+            Problem::new(Kind::SettingsDiffer, values.join("; "))
+                .with_remedy(of_setting.first()?.remedy(status.set_up_by_init)),
+        )
     };
     all.chunk_by(|one, next| one.what == next.what).filter_map(problem).collect()
 }
 
-fn refused_file(m: &proto::Member, who: &Names) -> Option<Problem> {
+fn refused_file(m: &proto::Member, who: &Names, is_set_up_by_init: bool) -> Option<Problem> {
+    let remedy = if is_set_up_by_init {
+        "undo any edit on that host, then systemctl reload vipd there"
+    } else {
+        "correct the file there, then systemctl reload vipd"
+    };
     (!m.config_refused.is_empty()).then(|| {
         Problem::new(
             Kind::ConfigRefused,
             format!("{who} {} old configuration", who.pick("keeps its", "keep their")),
         )
         .because(&m.config_refused)
-        .with_remedy("correct the file there, then systemctl reload vipd")
+        .with_remedy(remedy)
     })
 }
 

@@ -90,6 +90,7 @@ impl View<'_> {
             zone: table.and_then(|table| ledger.assignment.zones.get(table)).map(ToString::to_string),
             crosses_zones: table.and_then(|table| self.engine.why_crossing(table)),
             private_ip: None,
+            is_absent,
         }
     }
 

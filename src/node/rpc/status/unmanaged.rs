@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use vipd_api::problem::Kind;
 use vipd_api::proto::Problem;
-use vipd_config::AwsConfig;
+use vipd_config::Config;
 use vipd_model::route::UnmanagedRoute;
 
 /// The maximum number of tables that a message lists by id. For the rest, it shows only a count.
@@ -16,7 +16,7 @@ pub(super) fn problems(
     routes: &[UnmanagedRoute],
     owner: Option<&str>,
     members: &[&str],
-    aws: &AwsConfig,
+    config: &Config,
 ) -> Vec<Problem> {
     let (right, wrong): (Vec<_>, Vec<_>) = routes
         .iter()
@@ -33,7 +33,7 @@ pub(super) fn problems(
             let ids: BTreeSet<_> = routes.iter().take(NAMED_MAX).map(|route| &route.table).collect();
             Problem::new(Kind::UnmanagedTable, summary)
                 .of_resources(ids)
-                .with_remedy(remedy(&routes, members, aws))
+                .with_remedy(remedy(&routes, members, config))
         })
         .collect()
 }
@@ -50,8 +50,8 @@ fn tables(routes: &[&UnmanagedRoute]) -> String {
 /// Returns advice on how to make vipd manage the tables. If a route leads to a non-member's interface, the advice adds
 /// that the interface may be a firewall. A route to a firewall must stay as it is, because another table routes the
 /// traffic from the firewall to the owner.
-pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> String {
-    let how = manage(routes, aws);
+pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], config: &Config) -> String {
+    let how = manage(routes, config);
     let is_foreign = |target: &&str| target.starts_with("eni-") && !members.contains(target);
     let targets = routes.iter().take(NAMED_MAX).map(|route| route.target.as_str());
     let foreign: BTreeSet<&str> = targets.filter(is_foreign).collect();
@@ -65,34 +65,39 @@ pub fn remedy(routes: &[&UnmanagedRoute], members: &[&str], aws: &AwsConfig) -> 
     )
 }
 
-fn manage(routes: &[&UnmanagedRoute], aws: &AwsConfig) -> String {
+fn manage(routes: &[&UnmanagedRoute], config: &Config) -> String {
     let mut ids: Vec<_> = routes.iter().take(NAMED_MAX).map(|r| r.table.as_str()).collect();
     ids.dedup();
-    match &aws.route_table_tag {
+    match &config.aws.route_table_tag {
         Some((key, value)) => {
             format!("aws ec2 create-tags --resources {} --tags 'Key={key},Value={value}'", ids.join(" "))
         }
-        None => format!(
-            "add {} to aws.route_tables on every member and to the role (vipctl iam-policy), then systemctl reload vipd; \
-             or delete the route if no client in that table's subnets uses the VIP",
-            ids.join(", ")
-        ),
+        None => {
+            let how = if config.is_set_up_by_init {
+                "in group.toml, then run vipctl init and its steps"
+            } else {
+                "on every member and to the role (vipctl iam-policy), then systemctl reload vipd"
+            };
+            format!(
+                "add {} to aws.route_tables {how}; or delete the route if no client in that table's subnets uses the VIP",
+                ids.join(", ")
+            )
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use vipd_config::Config;
     use vipd_model::Vip;
 
     fn problems(
         routes: &[UnmanagedRoute],
         owner: Option<&str>,
         members: &[&str],
-        aws: &AwsConfig,
+        config: &Config,
     ) -> Vec<String> {
-        super::problems(routes, owner, members, aws).iter().map(Problem::line).collect()
+        super::problems(routes, owner, members, config).iter().map(Problem::line).collect()
     }
 
     fn route(table: &str, target: &str) -> UnmanagedRoute {
@@ -110,16 +115,19 @@ mod tests {
         let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
         let routes = [route("rtb-0b", "eni-0b"), route("rtb-0c", "eni-0a")];
         let members = ["eni-0a", "eni-0b"];
-        let said = problems(&routes, Some("eni-0b"), &members, &config.aws);
+        let said = problems(&routes, Some("eni-0b"), &members, &config);
         assert_eq!(said.len(), 2);
         assert!(said[0].contains("rtb-0c (192.168.77.10/32 to eni-0a)"), "{said:?}");
         assert!(said[0].contains("do not reach the owner") && said[0].contains("add rtb-0c to"), "{said:?}");
         assert!(said[1].contains("rtb-0b") && said[1].contains("when it moves"), "{said:?}");
-        assert_eq!(problems(&[], Some("eni-0b"), &members, &config.aws), Vec::<String>::new());
+        assert_eq!(problems(&[], Some("eni-0b"), &members, &config), Vec::<String>::new());
 
-        let mut aws = config.aws;
-        aws.route_table_tag = Some(("vipd:cluster".into(), "edge".into()));
-        let said = problems(&routes, None, &members, &aws);
+        let mut config = Config { is_set_up_by_init: true, ..config };
+        let said = problems(&routes, Some("eni-0b"), &members, &config);
+        assert!(said[0].contains("in group.toml") && !said[0].contains("every member"), "{said:?}");
+
+        config.aws.route_table_tag = Some(("vipd:cluster".into(), "edge".into()));
+        let said = problems(&routes, None, &members, &config);
         let command = "aws ec2 create-tags --resources rtb-0b rtb-0c --tags 'Key=vipd:cluster,Value=edge'";
         assert!(said.len() == 1 && said[0].ends_with(command), "{said:?}");
     }
@@ -129,7 +137,7 @@ mod tests {
         let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
         let said = |target: &str| {
             let wide = UnmanagedRoute { destination: "192.168.0.0/16".into(), ..route("rtb-0c", target) };
-            problems(&[wide], Some("eni-0b"), &["eni-0a", "eni-0b"], &config.aws)
+            problems(&[wide], Some("eni-0b"), &["eni-0a", "eni-0b"], &config)
         };
         assert!(said("eni-0a")[0].contains("rtb-0c (192.168.0.0/16 to eni-0a)"), "{:?}", said("eni-0a"));
         assert_eq!(said("eni-0f"), Vec::<String>::new(), "a NAT instance");
@@ -140,7 +148,7 @@ mod tests {
     fn a_route_to_the_interface_of_a_firewall_may_be_right() {
         let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
         let said = |target: &str| {
-            problems(&[route("rtb-0c", target)], Some("eni-0b"), &["eni-0a", "eni-0b"], &config.aws).remove(0)
+            problems(&[route("rtb-0c", target)], Some("eni-0b"), &["eni-0a", "eni-0b"], &config).remove(0)
         };
         let unless = "; unless eni-0f is a firewall on the path to the VIP: then leave the table as it is";
         assert!(said("eni-0f").ends_with(unless), "{}", said("eni-0f"));
@@ -151,7 +159,7 @@ mod tests {
     fn many_tables_are_counted() {
         let config = Config::parse(super::super::tests::FILE.as_bytes(), "test", None).unwrap();
         let routes: Vec<_> = (0..200).map(|i| route(&format!("rtb-{i:017x}"), "eni-0a")).collect();
-        let said = problems(&routes, None, &[], &config.aws);
+        let said = problems(&routes, None, &[], &config);
         assert!(said.len() == 1 && said[0].contains("and 192 more") && said[0].len() < 1024, "{said:?}");
     }
 }

@@ -44,7 +44,7 @@ impl Scene {
         }
     }
 
-    fn change_ledger(&mut self, change: impl FnOnce(&mut Ledger)) {
+    pub(super) fn change_ledger(&mut self, change: impl FnOnce(&mut Ledger)) {
         let mut ledger = self.engine.ledger().clone();
         change(&mut ledger);
         self.step(Event::Applied { ledger: Arc::new(ledger), index: self.engine.applied() + 1 });
@@ -56,19 +56,19 @@ impl Scene {
         self.step(Event::Peer(name, peer));
     }
 
-    fn follow_az_b(&mut self) {
+    pub(super) fn follow_az_b(&mut self) {
         let view =
             RaftView { role: Role::Follower, leader: Some(Incarnation(2)), ..self.engine.raft().clone() };
         self.step(Event::Raft(view));
     }
 
-    fn follower_view(&self) -> View<'_> {
+    pub(super) fn follower_view(&self) -> View<'_> {
         View { leader_heard: Some(self.now), ..self.view() }
     }
 
     /// Checks the judgement, and returns the first `!` line.
     #[track_caller]
-    fn first_line(&self, clients: &str) -> String {
+    pub(super) fn first_line(&self, clients: &str) -> String {
         let status = self.view().status();
         assert_eq!(status.clients, clients, "{:#?}", status.problems);
         status.problems.first().cloned().unwrap_or_default()
@@ -97,9 +97,7 @@ fn an_order_that_holds_the_vip_on_a_dead_haproxy_is_named_first() {
         scene.say(name, proto::Member { health: "unhealthy".into(), ..standby(name) });
     }
     assert!(
-        scene
-            .first_line("not-served")
-            .ends_with("systemctl status haproxy there says more; no other member can serve")
+        scene.first_line("not-served").ends_with("check the settings of [health]; no other member can serve")
     );
     scene.step(Event::Health(Health::Unknown("runtime socket: full".into()).into()));
     assert!(!scene.first_line("unknown").contains("nobody serves"));
@@ -139,7 +137,7 @@ fn a_route_to_another_member_is_judged_by_that_member() {
     scene.say("az-b", proto::Member { vip_local: true, ..standby("az-b") });
     assert!(scene.first_line("served").contains("points at eni-0b"));
     scene.silence("az-b");
-    assert!(scene.first_line("unknown").starts_with("clients may get no answer: "));
+    assert!(scene.first_line("unknown").starts_with("clients are probably not served: "));
     scene.read_routes(&[active("eni-0f")]);
     assert!(scene.first_line("unknown").starts_with("no quorum"));
 }

@@ -1,0 +1,33 @@
+//! Numbers each version of the group, so that `vipctl install` can tell whether a bundle comes from an outdated copy of
+//! the directory.
+//!
+//! The file has one revision in each line. It lies outside `state/`, because an operator may have to delete that
+//! directory. A merge of two copies is right if it keeps the lines of both.
+
+use std::path::Path;
+
+use vipd_config::bundle::Group;
+
+use crate::error::Error;
+use crate::new_file::replace;
+use crate::render;
+
+const FILE: &str = "revisions";
+
+/// How many revisions are kept. A host that has missed more changes than this needs `vipctl install --roll-back` once.
+const KEPT: usize = 1000;
+
+/// Returns the known revisions, the current one last. Adds a revision unless `group` is the same as in the `last` run.
+pub fn update(dir: &Path, last: Option<&Group>, group: &Group) -> Result<Vec<u32>, Error> {
+    let path = dir.join(FILE);
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let mut known: Vec<u32> = text.lines().filter_map(|line| line.trim().parse().ok()).collect();
+    if known.is_empty() || last != Some(group) {
+        // The earlier revisions are part of the checksum, so that a return to an earlier group is a new revision.
+        known.push(crc32fast::hash(render::json(&(&known, group))?.as_bytes()));
+        known.drain(..known.len().saturating_sub(KEPT));
+        let lines: Vec<String> = known.iter().map(u32::to_string).collect();
+        replace(&path, (lines.join("\n") + "\n").as_bytes(), 0o644, None)?;
+    }
+    Ok(known)
+}

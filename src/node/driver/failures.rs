@@ -1,0 +1,74 @@
+//! Logs the failures of the calls that the engine repeats until they succeed.
+
+use std::collections::BTreeMap;
+
+use super::log::fields;
+use vipd_engine::decide::{Engine, Event};
+use vipd_model::Vip;
+use vipd_model::route::{CloudError, Outcome, Swap};
+use vipd_runtime::lasting_fault::LastingFault;
+
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    reads: LastingFault,
+    zones: LastingFault,
+    /// One fault for all routes, because they usually fail together. `vipctl routes` has the error of each.
+    swaps: LastingFault,
+    addresses: BTreeMap<Vip, LastingFault>,
+}
+
+impl Failures {
+    /// Logs the outcome of a call, if `event` has one and it is news.
+    pub(super) fn observe(&mut self, event: &Event) {
+        match event {
+            Event::RoutesRead { result, .. } => {
+                read(&mut self.reads, "the route tables", result.as_ref().err())
+            }
+            Event::ZonesRead(result) => {
+                read(&mut self.zones, "the zones of the route tables", result.as_ref().err());
+            }
+            Event::Swapped { swap, outcome: Outcome::Refused(error) | Outcome::Unknown(error), .. } => {
+                self.swap_failed(swap, error);
+            }
+            Event::AddressTried { vip, error } => self.address(*vip, error.as_deref()),
+            Event::AddressTimedOut { vip, error } => self.address(*vip, Some(error)),
+            _ => {}
+        }
+    }
+
+    /// Logs the end of the failed swaps. It needs no successful swap, because somebody else may correct the routes.
+    pub(super) fn follow_routes(&mut self, engine: &Engine) {
+        let still_fails = engine.is_owner() && engine.has_route_errors();
+        if !still_fails && self.swaps.ended() {
+            tracing::info!("no route waits for a failed call of this member any more");
+        }
+    }
+
+    fn swap_failed(&mut self, swap: &Swap, error: &CloudError) {
+        if self.swaps.failed(error.label()) {
+            let (table, vip) = fields(&swap.route);
+            let failed =
+                if swap.route.is_elastic() { "Elastic IP not associated" } else { "route not swapped" };
+            tracing::warn!(table, vip, %error, "{failed}");
+        }
+    }
+
+    fn address(&mut self, vip: Vip, error: Option<&str>) {
+        let fault = self.addresses.entry(vip).or_default();
+        match error {
+            Some(error) if fault.failed(error) => {
+                tracing::error!(%vip, %error, "the address could not be changed")
+            }
+            None if fault.ended() => tracing::info!(%vip, "the address can be changed again"),
+            Some(_) | None => {}
+        }
+    }
+}
+
+fn read(fault: &mut LastingFault, what: &str, error: Option<&CloudError>) {
+    match error {
+        Some(error) if fault.failed(error.label()) => tracing::warn!(%error, "{what} could not be read"),
+        None if fault.ended() => tracing::info!("{what} can be read again"),
+        Some(_) | None => {}
+    }
+}

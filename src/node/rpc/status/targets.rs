@@ -1,0 +1,139 @@
+//! Determines where each route leads, and what its clients get there.
+
+use super::View;
+use super::clients::{JudgedRoute, Target};
+use vipd_api::proto;
+use vipd_api::relay::{forwards_to, has_failing_handshakes};
+use vipd_api::routes::key;
+use vipd_api::words::RouteState;
+use vipd_engine::decide::{Members, Role, Verdict};
+use vipd_model::{Name, RouteKey};
+
+impl View<'_> {
+    pub(super) fn judge_routes<'a>(
+        &self,
+        members: &'a [proto::Member],
+        vips: &'a [proto::VipRoutes],
+    ) -> Vec<JudgedRoute<'a>> {
+        let states = self.engine.members();
+        let mut judged = Vec::new();
+        for vip in vips {
+            for route in &vip.routes {
+                let target = self.target(&states, members, vip, route);
+                judged.push(JudgedRoute { vip, route, target, is_suspect: is_suspect(&states, target) });
+            }
+        }
+        judged
+    }
+
+    /// Determines where a route leads, using the most recent information. A follower rarely reads the routes, so after
+    /// a move it relies on what the owner has written to the ledger.
+    fn target<'a>(
+        &self,
+        states: &Members<'_>,
+        members: &'a [proto::Member],
+        vip: &proto::VipRoutes,
+        route: &proto::Route,
+    ) -> Target<'a> {
+        let Some(key) = key(vip, route) else { return Target::Unknown };
+        // A table that does not exist has no clients. Its id may be mistyped, though, and the intended table unmanaged.
+        if !key.is_elastic() && self.engine.observed().is_some_and(|observed| observed.is_absent(&key)) {
+            return Target::Unknown;
+        }
+        let (ledger, resource) = (self.engine.ledger(), key.resource());
+        let has_swap_failed = self.swap_error(vip, route).is_some();
+        // If reads from EC2 fail or lag, our view may be stale: an out-of-sync route may have been swapped already.
+        let may_be_stale = self.engine.may_read_lag(&key) || self.engine.read_error().is_some();
+        let may_be_swapped = !route.in_sync && may_be_stale && !has_swap_failed;
+        let is_read = self.engine.is_observed_current() && route.state() != RouteState::Unknown;
+        let named = |name: Option<&Name>| members.iter().find(|m| Some(&*m.name) == name.map(Name::as_str));
+        // The packets of an Elastic IP are never forwarded.
+        let forwards_to =
+            |member: &'a proto::Member| forwards_to(member).filter(|_| vip.allocation.is_none());
+        let former_server = ledger.assignment.unconfirmed.get(&resource).and_then(|former| former.first());
+        let is_assigned = ledger.assignment.servers.contains_key(&resource);
+        // Check whether the route's previous target is forwarding packets. If it is, clients reach the same server
+        // whether or not the swap has succeeded.
+        let forwarder =
+            named(former_server.or(ledger.last_routed())).filter(|entry| forwards_to(entry).is_some());
+        let member = if is_read && may_be_swapped {
+            forwarder
+        } else if is_read && route.state() != RouteState::Active {
+            return Target::Nothing;
+        } else if is_read {
+            named(route.target.as_deref().and_then(|eni| self.engine.member_behind(&eni.parse().ok()?)))
+        } else if former_server.is_some() {
+            named(former_server.filter(|_| has_swap_failed)).or(forwarder)
+        } else if is_assigned || ledger.is_in_sync() {
+            named(ledger.server_of(&resource))
+        } else if has_swap_failed {
+            let move_before = ledger.moves.iter().rev().nth(1);
+            named(move_before.filter(|before| before.in_sync).map(|before| &before.to)).or(forwarder)
+        } else {
+            forwarder
+        };
+        let last_confirmed = || named(self.last_confirmed(members, &key, is_read));
+        let Some((entry, state)) =
+            member.or_else(last_confirmed).and_then(|m| Some((m, states.named(&m.name)?)))
+        else {
+            return Target::Unknown;
+        };
+        if self.engine.is_route_disputed(&key, state.name()) {
+            return Target::Unknown;
+        }
+        let verdict = states.verdict(state, key.vip());
+        let presumed = match verdict {
+            Verdict::Silent | Verdict::Unhealthy | Verdict::PortClosed => Target::Presumed(entry, verdict),
+            _ => Target::Unknown,
+        };
+        match forwards_to(entry) {
+            _ if member.is_none() => presumed,
+            None => Target::Member(entry, verdict),
+            // A host that is listed as forwarding may in fact be dead. The owner keeps directing a lost host to forward
+            // until the tunnel probes show that its kernel is down.
+            Some(_) if has_failing_handshakes(entry) || states.has_vanished(state) => presumed,
+            Some(receiver) => match members.iter().find(|m| m.name == receiver).zip(states.named(receiver)) {
+                Some((receiver, state)) => Target::Member(receiver, states.verdict(state, key.vip())),
+                None => Target::Unknown,
+            },
+        }
+    }
+
+    /// Returns the member to which a route probably still leads, if no read shows a member there. The route stays with
+    /// its last confirmed server until somebody changes it.
+    fn last_confirmed(&self, members: &[proto::Member], key: &RouteKey, is_read: bool) -> Option<&Name> {
+        let (engine, resource) = (self.engine, key.resource());
+        let assignment = &engine.ledger().assignment;
+        let former = assignment.unconfirmed.get(&resource).and_then(|former| former.first());
+        let last = former.or(assignment.servers.get(&resource)).or(engine.ledger().last_routed())?;
+        if is_read {
+            // The read shows an unknown interface. That is expected if the server has never reported its own.
+            return self.eni_of(last).is_none().then_some(last);
+        }
+        // A follower does not see the leader's swaps, and nobody sees those of an operator.
+        let may_be_swapped =
+            engine.is_swap_accepted(key) || (self.has_quorum() && engine.raft().role != Role::Leader);
+        let gets_clients = |m: &proto::Member| {
+            m.reachable && m.name != last.as_str() && m.relay.as_ref().is_some_and(|relay| relay.has_traffic)
+        };
+        let is_rescued = !assignment.is_zonal && !key.is_elastic() && members.iter().any(gets_clients);
+        (!may_be_swapped && !is_rescued).then_some(last)
+    }
+}
+
+/// Returns true if the clients behind `target` are not served, or probably not.
+fn is_suspect(states: &Members<'_>, target: Target<'_>) -> bool {
+    let (member, verdict) = match target {
+        Target::Member(member, verdict) | Target::Presumed(member, verdict) => (member, verdict),
+        Target::Nothing => return true,
+        Target::Unknown => return false,
+    };
+    match verdict {
+        Verdict::Served | Verdict::Unknown => false,
+        // vipd knows nothing about this HAProxy, but the probes may show that it works.
+        Verdict::Silent | Verdict::NoSocket => states.named(&member.name).is_none_or(|state| {
+            !states.answers_probes(state.name()) || states.has_silent_haproxy(state.name())
+        }),
+        _ => true,
+    }
+}

@@ -1,0 +1,77 @@
+//! Keeps an operation that fails again and again from flooding the log.
+
+use std::time::Duration;
+
+use crate::clock;
+use vipd_model::Time;
+
+/// How often the log repeats a fault that has not changed.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The most lines about one fault within [`REMINDER_INTERVAL`]. Only a fault that comes and goes reaches this limit.
+const LINES_MAX: u32 = 4;
+
+/// Decides which outcomes of a repeated operation are logged: the begin of a fault, a change of its cause, its end, and
+/// a reminder once a minute.
+#[derive(Debug, Default)]
+pub struct LastingFault {
+    /// The cause in the last line, and when that line was written. `None` if it was the end of a fault.
+    logged: Option<(String, Time)>,
+    /// When the current minute began, and how many lines it has had.
+    minute: Option<(Time, u32)>,
+}
+
+impl LastingFault {
+    /// Records a failure, and returns true if the caller should log it. `cause` must not vary between two attempts that
+    /// fail alike, so it must not contain a request id.
+    pub fn failed(&mut self, cause: &str) -> bool {
+        self.note(clock::now(), Some(cause))
+    }
+
+    /// Records a success, and returns true if the caller should log that the fault has ended.
+    pub fn ended(&mut self) -> bool {
+        self.logged.is_some() && self.note(clock::now(), None)
+    }
+
+    fn note(&mut self, now: Time, cause: Option<&str>) -> bool {
+        let is_due = match (&self.logged, cause) {
+            (Some((logged, at)), Some(cause)) => logged != cause || now.since(*at) >= REMINDER_INTERVAL,
+            (logged, cause) => logged.is_some() != cause.is_some(),
+        };
+        let (start, lines) =
+            self.minute.filter(|(start, _)| now.since(*start) < REMINDER_INTERVAL).unwrap_or((now, 0));
+        if !is_due || lines >= LINES_MAX {
+            return false;
+        }
+        self.minute = Some((start, lines + 1));
+        self.logged = cause.map(|cause| (cause.to_owned(), now));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds at which a line is written, if the operation runs once a second for three minutes.
+    fn logged(cause_at: impl Fn(u64) -> Option<&'static str>) -> Vec<u64> {
+        let mut fault = LastingFault::default();
+        (0..180).filter(|second| fault.note(Time::from_millis(second * 1000), cause_at(*second))).collect()
+    }
+
+    #[test]
+    fn a_fault_is_logged_when_it_begins_changes_and_ends() {
+        let cause_at = |second| match second {
+            5..70 => Some("denied"),
+            70..150 => Some("timeout"),
+            _ => None,
+        };
+        assert_eq!(logged(cause_at), [5, 65, 70, 130, 150]);
+    }
+
+    #[test]
+    fn a_flapping_fault_is_limited_and_its_last_state_is_logged() {
+        let cause_at = |second| (second % 2 == 0 || second > 30).then_some("throttled");
+        assert_eq!(logged(cause_at), [0, 1, 2, 3, 60, 120]);
+    }
+}

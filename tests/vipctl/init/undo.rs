@@ -1,0 +1,61 @@
+//! `aws.sh` and `aws-undo.sh` against a stand-in for the AWS CLI. tests/e2e/init.rs runs them against moto.
+
+use super::*;
+
+impl Machine {
+    /// Runs `aws-undo.sh` after `before`, with `option`. Returns its exit code and what it printed.
+    fn undo(&self, before: &str, option: &str) -> (String, String) {
+        let said = self.shell(&format!(
+            ": >calls; set +e; {before} sh edge/aws-undo.sh {option} 2>&1; printf '\\n%s' $?"
+        ));
+        (said.lines().last().unwrap().to_owned(), said)
+    }
+}
+
+#[tokio::test]
+async fn undoing_needs_a_yes_and_the_right_account() {
+    let machine = Machine::with_group().await;
+    // Two colleagues' lists may have been merged.
+    machine.shell("sh edge/aws.sh; echo account 111 >>edge/aws.added; sh edge/aws.sh");
+    let list = machine.read("edge/aws.added");
+    for (before, option, words) in [
+        (": |", "", "would remove route rtb-0a"),
+        ("echo no |", "", "add --yes"),
+        ("ACCOUNT=222", "--yes", "account 222"),
+    ] {
+        let (code, said) = machine.undo(before, option);
+        assert!(code == "1" && said.contains(words), "{said}");
+        assert!(machine.read("calls").lines().all(|call| call.starts_with("sts ")), "{said}");
+        assert_eq!(machine.read("edge/aws.added"), list);
+    }
+    let (code, said) = machine.undo("echo yes | FAILS=delete-route", "");
+    assert!(code == "1" && said.contains("removed the exemption of"), "{said}");
+    let is_left =
+        |line: &&str| ["account ", "region ", "host ", "route "].iter().any(|kind| line.starts_with(kind));
+    assert_eq!(
+        machine.read("edge/aws.added"),
+        list.lines().filter(is_left).map(|line| format!("{line}\n")).collect::<String>()
+    );
+    assert_eq!(machine.undo("", "--yes").0, "0");
+    assert!(machine.read("calls").contains("delete-route"));
+}
+
+#[tokio::test]
+async fn undoing_leaves_a_route_and_a_policy_that_were_there_before() {
+    let machine = Machine::with_group().await;
+    machine.shell("ROUTED=192.168.77.10/32 POLICY=vipd-edge-vpc-1 sh edge/aws.sh");
+    assert_eq!(machine.undo("", "--yes").0, "0");
+    let calls = machine.read("calls");
+    assert!(calls.contains("revoke-security-group") && !calls.contains("delete-"), "{calls}");
+}
+
+#[tokio::test]
+async fn a_mistyped_host_stops_the_script_and_a_terminated_one_only_the_pruning() {
+    let machine = Machine::with_group().await;
+    let said = machine.shell("GONE=10.0.1.10 sh edge/aws.sh 2>&1 || echo failed");
+    assert!(said.contains("with the address 10.0.1.10\nfailed"), "{said}");
+    machine.shell("sh edge/aws.sh");
+    let said = machine.shell("GONE=10.0.1.10 sh edge/aws.sh --prune 2>&1");
+    assert!(said.contains("nothing is removed") && said.contains("AWS is prepared"), "{said}");
+    assert!(!said.contains("removed the exemption"), "{said}");
+}

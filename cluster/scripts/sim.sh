@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
 # Runs the simulation (docs/SIMULATION.md).
-#   ./cluster/scripts/sim.sh                    the default tier: 100 seeds, each story, and the mutants that are caught at once
-#   ./cluster/scripts/sim.sh 100000 [FROM]      this many seeds; prints faults by kind, calls, claims, violations
+#   ./cluster/scripts/sim.sh                    the default tier: some seeds, each story, and the mutants that are caught at once
+#   ./cluster/scripts/sim.sh --search MINUTES [FROM]   searches for violations, on all cores
+#   ./cluster/scripts/sim.sh --figures SEEDS [FAULT]   what the clients lose in the search's first seeds, or in the first with
+#                                       that fault, such as "slow disk": run it before and after a change of a rule
+#   ./cluster/scripts/sim.sh 1000 [FROM]        this many ordinary seeds; prints faults by kind, calls, claims, violations
 #   ./cluster/scripts/sim.sh --seed N [TEST]    the transcript of one seed, and after a violation what each member reports; with
 #                                       TEST as that test runs it, which then fails because of the faults that it counts
 #                                       over many seeds
@@ -31,14 +34,23 @@ case "${1:-}" in
     export VIPD_SIM_SEED="${2:?a seed}"
     if [ -n "${3:-}" ]; then quick -- "$3" --include-ignored --nocapture; else quick -- replay --ignored --exact --nocapture; fi
     ;;
+--search)
+    export VIPD_SIM_MINUTES="${2:?a number of minutes}" VIPD_SIM_FROM="${3:-0}"
+    optimized -- search::finds_nothing --ignored --exact --nocapture
+    ;;
+--figures)
+    export VIPD_SIM_SEEDS="${2:?a number of seeds}"
+    if [ -n "${3:-}" ]; then export VIPD_SIM_FAULT="$3"; fi
+    optimized -- search::figures --ignored --exact --nocapture
+    ;;
 --mutants)
     export VIPD_SIM_MUTANTS_FROM_0=1
     if [ -n "${2:-}" ]; then export VIPD_SIM_MUTANT="$2"; fi
     optimized -- mutants:: --include-ignored --nocapture
     ;;
 *[!0-9]*)
-    echo "error: \"$1\" is neither a number of seeds nor --build, --seed or --mutants" >&2
-    echo "next: ./cluster/scripts/sim.sh 10000, or ./cluster/scripts/sim.sh --seed 7" >&2
+    echo "error: \"$1\" is neither a number of seeds nor --search, --figures, --seed, --mutants or --build" >&2
+    echo "next: ./cluster/scripts/sim.sh --search 10, or ./cluster/scripts/sim.sh --seed 7" >&2
     exit 2
     ;;
 *)

@@ -7,6 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use vipd_model::Routing;
 
+use crate::budget::{Faults, Part};
 use crate::chaos::{Act, Schedule};
 use crate::disk::Unsaved;
 use crate::elastic::ELASTIC_IPS;
@@ -109,6 +110,19 @@ pub enum Trouble {
 }
 
 impl Trouble {
+    fn part(&self) -> Part {
+        match self {
+            Trouble::Denied { table, .. } => {
+                Part::Fault(["table 0 denied", "table 1 denied", "table 2 denied"][*table])
+            }
+            Trouble::WithoutEc2 { .. } => Part::Calls("no path to EC2"),
+            Trouble::Ipv6Off { .. } => Part::Fault("IPv6 off"),
+            Trouble::ClosedPort { .. } => Part::Fault("peer port closed"),
+            Trouble::UnknownHealth { .. } => Part::Fault("health unknown"),
+            Trouble::ManyPages => Part::Circumstance("reads of many pages"),
+        }
+    }
+
     /// A member that hears nothing acknowledges nothing.
     fn costs_a_voter(&self) -> bool {
         matches!(self, Trouble::ClosedPort { .. })
@@ -128,6 +142,22 @@ pub enum LastFault {
     Haproxy,
     /// Its host.
     Power,
+    /// Its vipd, for good.
+    Daemon,
+    /// Its vipd and its HAProxy stand still, and its kernel goes on.
+    Stall,
+}
+
+impl LastFault {
+    pub fn part(self) -> Option<Part> {
+        Some(Part::Fault(match self {
+            Self::None => return None,
+            Self::Haproxy => "HAProxy dies",
+            Self::Power => "host lost",
+            Self::Daemon => "vipd dies",
+            Self::Stall => "host stalls",
+        }))
+    }
 }
 
 /// What is wrong in one run, and for how long that is known before the last fault.
@@ -236,13 +266,14 @@ impl Conditions {
     fn draw_troubles(&mut self, rng: &mut SmallRng) {
         let (seat, table) = (rng.random_range(0..self.setup.founders), rng.random_range(0..TABLES.len()));
         match rng.random_range(0..8) {
+            0 | 2 => self.troubles.push(Trouble::Denied { table, seat }),
             // To everybody.
-            0 | 1 => {
+            1 => {
                 let all = (0..self.setup.founders).map(|seat| Trouble::Denied { table, seat });
                 self.troubles.extend(all);
             }
             // To each member another table, or one less.
-            2 | 3 => {
+            3 => {
                 let first = rng.random_range(0..2);
                 let some = (first..self.setup.founders)
                     .map(|seat| Trouble::Denied { table: (table + seat) % TABLES.len(), seat });
@@ -265,15 +296,22 @@ impl Conditions {
             _ => self.troubles.push(Trouble::ManyPages),
         }
         // A denial matters most to those who know of it, and that takes long. `known_denials_hold` has more such runs.
-        let is_denial = |trouble: &Trouble| matches!(trouble, Trouble::Denied { .. });
-        if self.troubles.iter().any(is_denial) && rng.random_range(0..24) == 0 {
+        if self.has_denial() && rng.random_range(0..24) == 0 {
             self.known_for = ALL_KNOWN;
         }
     }
 
-    /// Whether members may still have to learn which tables EC2 denies to whom.
-    pub fn has_unknown_denial(&self) -> bool {
-        self.known_for < ALL_KNOWN && self.troubles.iter().any(|t| matches!(t, Trouble::Denied { .. }))
+    pub fn has_denial(&self) -> bool {
+        self.troubles.iter().any(|t| matches!(t, Trouble::Denied { .. }))
+    }
+
+    /// The faults that last while the clients are judged, if the run has any.
+    pub fn lasting_faults(&self) -> Option<Faults> {
+        if let Some(scenario) = &self.gray {
+            return Some(scenario.faults(self.setup.founders));
+        }
+        let parts = self.troubles.iter().map(Trouble::part).chain(self.last.part());
+        (!self.troubles.is_empty()).then(|| Faults::count(parts, self.setup.founders))
     }
 
     /// The troubles begin one after the other while there are faults.

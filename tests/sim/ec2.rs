@@ -374,11 +374,6 @@ impl Ec2 {
         !a.is_lost(seat) && !a.swap_troubles.contains_key(&seat) && !a.denied.contains(&(table.clone(), seat))
     }
 
-    /// Whether somebody may not change that table.
-    pub fn is_denied(&self, table: &Resource) -> bool {
-        self.lock().denied.iter().any(|(denied, _)| denied == table)
-    }
-
     /// Why EC2 refuses `seat` this swap, if it does.
     fn refusal(&self, seat: usize, swap: &Swap) -> Option<CloudError> {
         let (table, action) = (&swap.route.resource(), swap.verb.action());

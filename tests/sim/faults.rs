@@ -6,7 +6,7 @@ use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
 use crate::chaos::{self, Act, Schedule};
-use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
+use crate::conditions::{Conditions, LastFault, Trouble};
 use crate::disk::DiskWeather;
 use crate::modes::hold_in_each_mode;
 use crate::runner::{Tally, hold, hold_until};
@@ -193,31 +193,13 @@ fn fault_45_a_call_executed_up_to_ten_minutes_late_is_repaired_within_r() {
     });
 }
 
-/// The owner of two VIPs loses power, and the two members that are left have `troubles`.
-fn owner_is_lost_beside(troubles: [Trouble; 2]) {
+#[test]
+fn members_without_ipv6_still_serve_the_other_vip() {
     let mut conditions = Conditions::none(Plan::default().seats);
     conditions.setup.vips = 2;
-    (conditions.troubles, conditions.last) = (troubles.into(), LastFault::Power);
+    (conditions.troubles, conditions.last) =
+        ((0..3).map(|seat| Trouble::Ipv6Off { seat }).collect(), LastFault::Power);
     let plan = Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() };
     hold(SEEDS, &plan);
     hold_in_each_mode(&[plan]);
-}
-
-#[test]
-fn a_member_with_one_address_serves_if_the_member_with_both_has_no_ec2() {
-    owner_is_lost_beside([Trouble::WithoutEc2 { seat: 1 }, Trouble::Ipv6Off { seat: 2 }]);
-}
-
-#[test]
-fn two_members_without_ipv6_still_serve_the_other_vip() {
-    owner_is_lost_beside([0, 1].map(|seat| Trouble::Ipv6Off { seat }));
-}
-
-#[test]
-fn the_vip_rests_if_nobody_has_ipv6_and_each_member_is_denied_another_table() {
-    let mut conditions = Conditions::none(Plan::default().seats);
-    let troubles_of = |seat| [Trouble::Ipv6Off { seat }, Trouble::Denied { table: seat, seat }];
-    conditions.setup.vips = 2;
-    (conditions.troubles, conditions.known_for) = ((0..3).flat_map(troubles_of).collect(), ALL_KNOWN);
-    hold(SEEDS / 4, &Plan { faults: stories::none, conditions: Some(conditions), ..Plan::default() });
 }

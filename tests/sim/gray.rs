@@ -8,10 +8,12 @@ use rand::rngs::SmallRng;
 use vipd_model::Health;
 use vipd_runtime::simulated::true_now;
 
+use crate::budget::{self, Class, Faults, Part};
 use crate::chaos::{Act, What};
 use crate::conditions::{LastFault, Setup};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
+use crate::losses::{READ_TAKES, THROTTLING_TAKES};
 use crate::stories::Broken;
 use crate::wires::LinkTrouble;
 use crate::world::World;
@@ -40,13 +42,21 @@ pub enum Gray {
 }
 
 impl Gray {
-    /// How long clients may wait after the blow, if this is the only trouble.
-    fn allowance(self) -> Duration {
+    fn part(&self) -> Part {
         match self {
-            Self::Links(..)
-            | Self::Disk(_, DiskTrouble::Slow(_))
-            | Self::Swaps(_, SwapTrouble::NotApplied) => SERVED_WITHIN,
-            _ => SERVED_AFTER_A_TURN,
+            Self::Links(_, LinkTrouble::Lossy(_)) => Part::Fault("lossy links"),
+            Self::Links(..) => Part::Fault("slow links"),
+            Self::Cut(..) => Part::Fault("link cut"),
+            Self::Down(_) => Part::Fault("host down"),
+            Self::Disk(_, DiskTrouble::Slow(_)) => Part::Fault("slow disk"),
+            Self::Disk(_, DiskTrouble::Hung) => Part::Fault("hung disk"),
+            Self::Disk(..) => Part::Fault("full disk"),
+            Self::Swaps(..) => Part::Calls("swaps fail"),
+            Self::WithoutEc2(_) => Part::Calls("no path to EC2"),
+            Self::Reads(ReadTrouble::Stale(_)) => Part::Circumstance("reads lag"),
+            Self::Reads(_) => Part::Circumstance("reads fail"),
+            Self::Pause => Part::Circumstance("pause"),
+            Self::NoHaproxy(_) => Part::Fault("no HAProxy"),
         }
     }
 }
@@ -59,8 +69,8 @@ pub struct Scenario {
     pub lead: Duration,
     /// It hits the member to which the routes lead by then.
     pub blow: LastFault,
-    /// How long clients may wait after the blow, and in any later outage.
-    pub served_within: Duration,
+    /// How long clients may wait after the blow, and in any later outage, if a test demands more than the fault budget.
+    pub served_within: Option<Duration>,
     /// Whether that member recovers from the blow once another one serves.
     pub recovers: bool,
     /// How long the routes have to stay as they are in the end.
@@ -72,16 +82,6 @@ pub const SHORT_REST: Duration = Duration::from_secs(16);
 
 /// A VIP that goes round slowly is seen only in a longer time, which few seeds can afford.
 const LONG_REST: Duration = Duration::from_secs(60);
-
-/// With most troubles, one member fails its turn of 5 s at worst. The next one may then have to move an Elastic IP.
-const SERVED_AFTER_A_TURN: Duration = Duration::from_secs(15);
-
-/// A slow or lossy link, or a slow disk, delays every step of a failover. An owner notices only after 15 s that EC2
-/// does not apply its swaps.
-const SERVED_WITHIN: Duration = Duration::from_secs(30);
-
-/// With two troubles, two members may fail their turns.
-const SERVED_WITHIN_TWO: Duration = Duration::from_secs(50);
 
 /// A failback waits `policy.min_hold_s`, and longer after each time that it has failed.
 const FAILS_BACK_WITHIN: Duration = Duration::from_secs(120);
@@ -95,22 +95,23 @@ impl Scenario {
         2 * (self.troubles.len().min(2) as u32 + u32::from(self.blow != LastFault::None))
     }
 
-    /// One trouble, or two in a third of the draws.
+    pub fn faults(&self, members: usize) -> Faults {
+        Faults::count(self.troubles.iter().map(Gray::part).chain(self.blow.part()), members)
+    }
+
+    /// A third are a blow without another fault. Most others have one trouble, and a blow.
     pub fn draw(rng: &mut SmallRng, setup: &Setup) -> Self {
-        let mut troubles = draw_troubles(rng, setup);
-        let mut served_within = troubles[0].allowance();
-        if rng.random_range(0..3) == 0 {
+        let is_single = rng.random_ratio(1, 3);
+        let mut troubles = if is_single { draw_circumstance(rng, setup) } else { draw_troubles(rng, setup) };
+        if !is_single && rng.random_ratio(1, 4) {
             troubles.extend(draw_troubles(rng, setup));
-            served_within = SERVED_WITHIN_TWO;
         }
-        // Without any read, no member could learn that EC2 does not apply its swaps.
-        if troubles.iter().any(|t| matches!(t, Gray::Swaps(_, SwapTrouble::NotApplied))) {
-            troubles.retain(|t| !matches!(t, Gray::Reads(ReadTrouble::Throttled | ReadTrouble::Slow)));
-        }
-        let blow = match rng.random_range(0..9) {
-            0 => LastFault::None,
+        let blow = match rng.random_range(0..12) {
+            0 | 1 if is_single => LastFault::Daemon,
+            2 | 3 if is_single => LastFault::Stall,
+            0..=2 => LastFault::None,
             // A pause holds the VIP on a dead HAProxy.
-            1..=4 if !troubles.contains(&Gray::Pause) => LastFault::Haproxy,
+            3..=7 if !troubles.contains(&Gray::Pause) => LastFault::Haproxy,
             _ => LastFault::Power,
         };
         // Mostly too short for the members to notice anything that they do not use.
@@ -119,10 +120,21 @@ impl Scenario {
             troubles,
             lead: Duration::from_millis(rng.random_range(0..lead_ms)),
             blow,
-            served_within,
+            served_within: None,
             recovers: setup.preferred.is_some() || rng.random_range(0..2) == 0,
             rest: if rng.random_range(0..16) == 0 { LONG_REST } else { SHORT_REST },
         }
+    }
+}
+
+fn draw_circumstance(rng: &mut SmallRng, setup: &Setup) -> Vec<Gray> {
+    match rng.random_range(0..8) {
+        0 => vec![Gray::Reads(ReadTrouble::Throttled)],
+        1 => vec![Gray::Reads(ReadTrouble::Slow)],
+        2 => vec![Gray::Reads(ReadTrouble::Stale(Duration::from_millis(rng.random_range(1_000..=12_000))))],
+        3 => (0..setup.founders).map(Gray::WithoutEc2).collect(),
+        4 => vec![Gray::Pause],
+        _ => Vec::new(),
     }
 }
 
@@ -133,7 +145,7 @@ fn draw_troubles(rng: &mut SmallRng, setup: &Setup) -> Vec<Gray> {
     let place = if hits_preferred { 0 } else { rng.random_range(0..count) };
     let other = (place + rng.random_range(1..count)) % count;
     let fsync = DiskTrouble::Slow(Duration::from_millis(rng.random_range(50..=900)));
-    let one = match rng.random_range(0..19) {
+    let one = match rng.random_range(0..18) {
         0 | 1 => Gray::Links(place, LinkTrouble::Slow(Duration::from_millis(rng.random_range(55..=300)))),
         2 => Gray::Links(place, LinkTrouble::Lossy(rng.random_range(150..=400))),
         3 if count == 5 => return ONE_LINK.to_vec(),
@@ -147,11 +159,9 @@ fn draw_troubles(rng: &mut SmallRng, setup: &Setup) -> Vec<Gray> {
         10 => Gray::Swaps(place, SwapTrouble::InvalidParameter),
         11 => Gray::Swaps(place, SwapTrouble::Timeout),
         12 => Gray::Swaps(place, SwapTrouble::NotApplied),
-        13 => Gray::Reads(ReadTrouble::Throttled),
-        14 => Gray::Reads(ReadTrouble::Slow),
-        15 => Gray::Reads(ReadTrouble::Stale(Duration::from_millis(rng.random_range(1_000..=12_000)))),
+        13 | 14 => return draw_circumstance(rng, setup),
+        15 => Gray::WithoutEc2(place),
         16 => return vec![Gray::Pause, Gray::WithoutEc2(place)],
-        17 => Gray::Pause,
         _ => Gray::NoHaproxy(place),
     };
     vec![one]
@@ -168,36 +178,44 @@ impl World {
 
     async fn endure(&mut self, scenario: &Scenario) -> Result<(), Broken> {
         let owner = self.until_settled().await?;
+        let members = self.around.founders;
+        let is_one_trouble =
+            Faults::count(scenario.troubles.iter().map(Gray::part), members).class == Class::One;
         let is_isolated = scenario.troubles.iter().any(|trouble| matches!(trouble, Gray::Links(..)));
-        let cuts = scenario
-            .troubles
-            .iter()
-            .filter(|trouble| matches!(trouble, Gray::Cut(..) | Gray::Down(_)))
-            .count();
-        if !is_isolated && cuts < 2 && self.around.setup.preferred.is_none() {
-            self.until_packets_follow().await;
+        self.until_packets_follow().await;
+        if is_one_trouble && !is_isolated && self.around.setup.preferred.is_none() {
             self.begin_comparison();
         }
+        self.begin_metering();
         self.begin_all(owner, &scenario.troubles).await?;
         self.pass(true_now() + scenario.lead).await;
         let victim = self.victim(self.routed_to().unwrap_or(owner));
-        if scenario.blow != LastFault::None {
+        if ![LastFault::None, LastFault::Daemon].contains(&scenario.blow) {
             self.strike_frozen_clients(victim)?;
         }
-        self.strike(victim, scenario);
-        let (began, within) = (true_now(), scenario.served_within);
+        let scenario = &Scenario { blow: self.possible_blow(victim, scenario.blow), ..scenario.clone() };
+        self.deal(scenario.blow, victim);
+        let (began, faults) = (true_now(), scenario.faults(members));
         let is_possible = self.could_serve_without(None);
         self.around.referee.count(if is_possible {
             "gray failure"
         } else {
             "gray failure, nobody can serve"
         });
-        self.until_served_within(within).await?;
-        self.served_after = Some(true_now() - began);
-        if scenario.recovers {
-            self.recover(victim, scenario);
+        let promised = (faults.class < Class::Many).then_some(budget::SERVED_WITHIN);
+        if let Some(within) = scenario.served_within.or(promised) {
+            self.until_served_within(within).await?;
+            self.served_after = Some(true_now() - began);
+            if scenario.recovers {
+                self.recover(victim, scenario);
+            }
+            self.comes_to_rest(scenario.rest, within).await?;
+        } else {
+            self.pass(true_now() + scenario.rest).await;
+            self.comparison = None;
         }
-        self.comes_to_rest(scenario.rest, within).await?;
+        self.until_packets_follow().await;
+        self.end_metering(&faults, scenario.blow, self.delay_by_ec2(scenario))?;
         let is_compared = self.comparison.is_some();
         self.end_comparison(|_| scenario.moves_max())?;
         if is_compared {
@@ -205,6 +223,16 @@ impl World {
         }
         self.heal();
         self.whole("after healing route = owner = address").await
+    }
+
+    fn delay_by_ec2(&self, scenario: &Scenario) -> Duration {
+        let read = READ_TAKES * u32::from(self.around.setup.elastic_ips > 0);
+        let delay = |trouble: &Gray| match trouble {
+            Gray::Reads(ReadTrouble::Throttled) => THROTTLING_TAKES + read,
+            Gray::Reads(ReadTrouble::Slow) => read,
+            _ => Duration::ZERO,
+        };
+        scenario.troubles.iter().map(delay).sum()
     }
 
     /// Waits until nothing is left of the earlier faults, and the preferred member owns the VIP. Returns the owner.
@@ -276,18 +304,13 @@ impl World {
     }
 
     /// If the loss of the host would leave nobody who could serve, only its HAProxy dies. That asks more of the group.
-    fn strike(&mut self, victim: usize, scenario: &Scenario) {
-        let loses_power = self.is_paused || self.could_serve_without(Some(victim));
-        match scenario.blow {
-            LastFault::None => {}
-            LastFault::Power if loses_power => {
-                if self.is_paused {
-                    self.around.referee.count("host lost in a pause");
-                }
-                self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None });
-            }
-            LastFault::Power | LastFault::Haproxy => self.act(Act::Sick { seat: victim }),
+    fn possible_blow(&self, victim: usize, blow: LastFault) -> LastFault {
+        match blow {
+            LastFault::Power if self.is_paused => self.around.referee.count("host lost in a pause"),
+            LastFault::Power if !self.could_serve_without(Some(victim)) => return LastFault::Haproxy,
+            _ => {}
         }
+        blow
     }
 
     fn recover(&mut self, victim: usize, scenario: &Scenario) {
@@ -297,6 +320,8 @@ impl World {
         if self.around.setup.preferred == Some(victim) {
             self.around.referee.count("failback in a gray failure");
         }
+        self.seats[victim].interface.set_stalled(false);
+        self.act(Act::Thaw { seat: victim });
         self.act(Act::Well { seat: victim });
         self.act(Act::Start { seat: victim });
     }

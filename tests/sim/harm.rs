@@ -198,8 +198,19 @@ impl World {
             && self.around.firewalls.admits(seat, Source::Clients)
     }
 
-    /// Whether the clients of `route` reach a host. They do if a member of their zone does. The internet reaches all.
     fn reaches(&self, route: &RouteKey, seat: usize) -> bool {
+        self.reaches_over(route, |neighbour| self.around.wires.passes(neighbour, seat))
+    }
+
+    pub fn reaches_without_loss(&self, route: &RouteKey, seat: usize) -> bool {
+        let wires = &self.around.wires;
+        self.reaches_over(route, |neighbour| {
+            wires.passes(neighbour, seat) && !wires.is_lossy(neighbour, seat)
+        })
+    }
+
+    /// Whether the clients of `route` reach a host. They do if a member of their zone `has_link`. The internet reaches all.
+    fn reaches_over(&self, route: &RouteKey, has_link: impl Fn(usize) -> bool) -> bool {
         let layout = self.around.setup.layout;
         let zone = TABLES
             .iter()
@@ -207,6 +218,6 @@ impl World {
             .and_then(|table| layout.zone_of_table(table));
         let mut neighbours =
             (0..self.around.founders).filter(|other| Some(layout.zone_of_seat(*other)) == zone).peekable();
-        neighbours.peek().is_none() || neighbours.any(|neighbour| self.around.wires.passes(neighbour, seat))
+        neighbours.peek().is_none() || neighbours.any(has_link)
     }
 }

@@ -15,12 +15,8 @@ use crate::world::World;
 pub const SERVED: &str = "clients are served";
 pub const AT_REST: &str = "the VIP comes to rest";
 
-/// Whatever else goes on to be wrong: an owner may first have to wait for `policy.min_hold_s`, which is 10 s.
+/// How long the clients of a story may wait, unless it demands more.
 pub const SERVED_WITHIN: Duration = Duration::from_secs(30);
-
-/// With a denial that is not known yet: members ask EC2 about one table a minute, and have to learn who may change
-/// which.
-pub const LEARNT_WITHIN: Duration = Duration::from_secs(300);
 
 /// For so long the clients go on to be served.
 const STAYS_SERVED: Duration = Duration::from_secs(1);
@@ -33,18 +29,17 @@ const JUDGE_EVERY: Duration = Duration::from_millis(200);
 const RESTS_UNTIL_REST: u32 = 8;
 
 impl World {
-    /// Served, and still so a while later. The clients of a table that nobody is denied never wait until the members have
-    /// learnt who is denied another one.
+    /// Served, and still so a while later.
     pub async fn until_served(&mut self) -> Result<(), Broken> {
         self.until_served_within(SERVED_WITHIN).await
     }
 
     pub async fn until_served_within(&mut self, within: Duration) -> Result<(), Broken> {
-        let mut outage = Outage::begin(self, within);
+        let mut outage = Outage::begin(within);
         while true_now() < outage.last_seen + STAYS_SERVED {
             self.pass(true_now() + JUDGE_EVERY).await;
             outage.look(self)?;
-            if true_now() > outage.began + outage.longest + STAYS_SERVED * 2 {
+            if true_now() > outage.began + outage.within + STAYS_SERVED * 2 {
                 return Err((SERVED, format!("never for {STAYS_SERVED:?} on end: {}", outage.why)));
             }
         }
@@ -54,12 +49,12 @@ impl World {
     /// Waits until the clients have been served for `rest` on end, and the VIP has not moved. Until then all outages
     /// together must be shorter than `within`.
     pub async fn comes_to_rest(&mut self, rest: Duration, within: Duration) -> Result<(), Broken> {
-        let (mut outage, changes) = (Outage::begin(self, within), self.around.ec2.changes());
+        let (mut outage, changes) = (Outage::begin(within), self.around.ec2.changes());
         while true_now() < outage.last_seen.max(self.moved_at()) + rest {
             self.pass(true_now() + JUDGE_EVERY).await;
             outage.look(self)?;
             let waited = true_now() - outage.began;
-            if waited > outage.longest + rest * RESTS_UNTIL_REST {
+            if waited > outage.within + rest * RESTS_UNTIL_REST {
                 let changes = self.around.ec2.changes() - changes;
                 return Err((
                     AT_REST,
@@ -93,13 +88,6 @@ impl World {
             );
         }
         routes
-    }
-
-    /// The same for the tables that EC2 denies to nobody.
-    fn served_where_allowed(&self) -> Result<(), String> {
-        let mut routes = self.judged_routes();
-        routes.retain(|route, _| !self.around.ec2.is_denied(&route.resource()));
-        self.served_by(&routes)
     }
 
     fn served_by(&self, routes: &RouteMap) -> Result<(), String> {
@@ -206,40 +194,36 @@ impl World {
 struct Outage {
     /// When the judge began to look.
     began: Duration,
-    /// How long the clients of a table that nobody is denied may wait, and how long any may.
+    /// How long the clients may wait.
     within: Duration,
-    longest: Duration,
     looked_at: Duration,
     /// The sum of all outages.
     waited: Duration,
-    /// The sum of the outages in tables that EC2 denies to no member.
-    waited_undenied: Duration,
     /// When clients were last seen waiting, and why.
     last_seen: Duration,
     why: String,
 }
 
 impl Outage {
-    fn begin(world: &World, within: Duration) -> Self {
-        let (now, why) = (true_now(), String::new());
-        let longest = if world.conditions.has_unknown_denial() { LEARNT_WITHIN } else { within };
-        let (waited, waited_undenied) = (Duration::ZERO, Duration::ZERO);
-        Self { began: now, within, longest, looked_at: now, waited, waited_undenied, last_seen: now, why }
+    fn begin(within: Duration) -> Self {
+        let now = true_now();
+        Self {
+            began: now,
+            within,
+            looked_at: now,
+            waited: Duration::ZERO,
+            last_seen: now,
+            why: String::new(),
+        }
     }
 
     fn look(&mut self, world: &World) -> Result<(), Broken> {
         let now = true_now();
         let passed = now - std::mem::replace(&mut self.looked_at, now);
         let Err(why) = world.served() else { return Ok(()) };
-        if let Err(why) = world.served_where_allowed() {
-            self.waited_undenied += passed;
-            if self.waited_undenied >= self.within {
-                return Err((SERVED, format!("not for {:?}: {why}", self.within)));
-            }
-        }
         self.waited += passed;
-        if self.waited >= self.longest {
-            return Err((SERVED, format!("not for {:?}: {why}", self.longest)));
+        if self.waited >= self.within {
+            return Err((SERVED, format!("not for {:?}: {why}", self.within)));
         }
         (self.last_seen, self.why) = (now, why);
         Ok(())

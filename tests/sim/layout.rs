@@ -9,7 +9,6 @@ use vipd_runtime::simulated::true_now;
 
 use crate::conditions::Trouble;
 use crate::elastic;
-use crate::judge::LEARNT_WITHIN;
 use crate::seat::{TABLES, seat_behind};
 use crate::stories::Broken;
 use crate::world::World;
@@ -18,6 +17,9 @@ pub const AT_HOME: &str = "each table returns to its own zone";
 
 /// `policy.min_hold_s` after two relapses, and the time in which a group heals.
 const RETURNS_WITHIN: Duration = Duration::from_secs(60);
+
+/// Members ask EC2 about one table a minute, so they learn late that a denial has ended.
+const LEARNT_WITHIN: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Layout {

@@ -558,11 +558,6 @@ impl Referee {
         self.lock().owner_eni.as_ref().is_some_and(|target| target.as_str() == eni(seat))
     }
 
-    /// When the newest claim was first seen.
-    pub fn owned_since(&self) -> Duration {
-        self.lock().owned_since
-    }
-
     /// When that member lost the VIP last. Every member loses it when zonal routing ends.
     pub fn lost_at(&self, seat: usize) -> Option<Duration> {
         let book = self.lock();

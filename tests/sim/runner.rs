@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use vipd_model::mutant::{self, Mutant};
 
 use crate::chaos::KINDS;
+use crate::losses::Losses;
 use crate::referee::{Transcript, Violation};
 use crate::stories::{Death, Failover};
 use crate::world::{Plan, Report, run};
@@ -38,6 +39,7 @@ pub struct Tally {
     pub healings: Vec<Duration>,
     /// From the last fault until the clients were served, although something went on to be wrong.
     pub served: Vec<Duration>,
+    pub losses: Losses,
     /// The runs with a violation, by seed.
     pub failed: BTreeMap<u64, Report>,
 }
@@ -105,11 +107,21 @@ pub fn many(from: u64, count: u64, plan: &Plan, guards_out: &[Mutant], after: Af
     many_by(from, count, &|_| plan.clone(), guards_out, after)
 }
 
-/// Runs the seeds `from..from + count`, each by its plan, with these guards out. Where one seed is asked for, prints its
-/// transcript and runs no other: `cluster/scripts/sim.sh --seed N TEST`.
+/// Runs the seeds `from..from + count`, each by its plan, with these guards out.
 pub fn many_by(
     from: u64,
     count: u64,
+    plan: &(dyn Fn(u64) -> Plan + Sync),
+    guards_out: &[Mutant],
+    after: After,
+) -> Tally {
+    many_until(from..from + count, plan, guards_out, after)
+}
+
+/// Runs seeds until `seeds` ends. Where one seed is asked for, prints its transcript and runs no other:
+/// `cluster/scripts/sim.sh --seed N TEST`.
+pub fn many_until(
+    seeds: impl Iterator<Item = u64> + Send,
     plan: &(dyn Fn(u64) -> Plan + Sync),
     guards_out: &[Mutant],
     after: After,
@@ -122,20 +134,17 @@ pub fn many_by(
         tally.add(report);
         return tally;
     }
-    let next = AtomicU64::new(from);
+    let seeds = Mutex::new(seeds);
     let stop = AtomicBool::new(false);
     let tally = Mutex::new(Tally::default());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let progress = std::io::stderr().is_terminal() && count >= 500;
+    let progress = std::io::stderr().is_terminal();
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
                 mutant::set(guards_out);
                 while !stop.load(Ordering::Relaxed) {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= from + count {
-                        return;
-                    }
+                    let Some(seed) = seeds.lock().expect("no panic while it is held").next() else { return };
                     let report = run(seed, &plan(seed), Transcript::None);
                     if let Some(first) = report.violations.first().filter(|_| after == After::GoOn) {
                         println!("failed: seed {seed}: {}", first.property);
@@ -147,17 +156,17 @@ pub fn many_by(
                     tally.add(report);
                     if progress && tally.seeds % 100 == 0 {
                         let (done, bad) = (tally.seeds, tally.failed.len());
-                        let _ =
-                            write!(std::io::stderr(), "\r{done} of {count} seeds, {bad} with a violation ");
+                        let _ = write!(std::io::stderr(), "\r{done} seeds, {bad} with a violation ");
                     }
                 }
             });
         }
     });
-    if progress {
+    let tally = tally.into_inner().expect("no panic while it is held");
+    if progress && tally.seeds >= 100 {
         eprintln!();
     }
-    tally.into_inner().expect("no panic while it is held")
+    tally
 }
 
 impl Tally {
@@ -178,6 +187,7 @@ impl Tally {
             *self.elections.entry(elections - more).or_default() += 1;
         }
         self.served.extend(report.served);
+        self.losses.extend(&report.losses);
         self.healings.extend(report.healing);
         let (mail, ec2) = (report.mail, report.ec2);
         let counted = [
@@ -261,6 +271,7 @@ impl fmt::Display for Tally {
         for (elections, count) in &self.elections {
             writeln!(f, "failovers that took {elections} elections: {count}")?;
         }
+        write!(f, "{}", self.losses)?;
         writeln!(f, "faults")?;
         for (kind, count) in &self.faults {
             writeln!(f, "  {kind:<28}{count:>9}")?;
@@ -274,7 +285,7 @@ impl fmt::Display for Tally {
         if let Some(seed) = self.failed.keys().next() {
             writeln!(
                 f,
-                "replay: ./cluster/scripts/sim.sh --seed {seed}, and the test's name for a story or a mutant"
+                "replay: ./cluster/scripts/sim.sh --seed {seed}, and the test's name for a story, a mutant or the search"
             )?;
         }
         Ok(())

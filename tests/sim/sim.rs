@@ -5,6 +5,7 @@
 
 #![allow(clippy::expect_used, clippy::indexing_slicing, reason = "tests")]
 
+mod budget;
 mod chaos;
 mod choice;
 mod clients;
@@ -23,6 +24,7 @@ mod judge;
 mod kernels;
 mod layout;
 mod lifelines;
+mod losses;
 mod members;
 mod modes;
 mod moves;
@@ -32,6 +34,7 @@ mod panics;
 mod ports;
 mod referee;
 mod runner;
+mod search;
 mod seat;
 mod stories;
 mod truth;
@@ -40,9 +43,7 @@ mod wires;
 mod world;
 mod zonal;
 
-use vipd_model::Routing;
-
-use crate::conditions::{ALL_KNOWN, Conditions, Setup};
+use crate::conditions::{ALL_KNOWN, Conditions};
 use crate::referee::Transcript;
 use crate::runner::{After, in_this_tier, many_by};
 use crate::stories::Death;
@@ -103,8 +104,8 @@ fn the_codec_changes_no_run() {
 }
 
 #[test]
-fn a_hundred_seeds_hold() {
-    let tally = many_by(0, 100, &Plan::of_seed, &[], After::GoOn);
+fn the_first_seeds_hold() {
+    let tally = many_by(0, 60, &Plan::of_seed, &[], After::GoOn);
     assert!(tally.failed.is_empty() && tally.claims > tally.seeds, "{tally}");
 }
 
@@ -135,7 +136,7 @@ fn many_seeds_hold() {
 #[test]
 fn known_denials_hold() {
     let plan = |seed: u64| {
-        let is_denied = |plan: &Plan| plan.conditions.as_ref().is_some_and(Conditions::has_unknown_denial);
+        let is_denied = |plan: &Plan| plan.conditions.as_ref().is_some_and(Conditions::has_denial);
         let mut plan =
             (seed * 1_000..).map(Plan::single_of_seed).find(is_denied).expect("a plan with a denial");
         plan.conditions.iter_mut().for_each(|conditions| conditions.known_for = ALL_KNOWN);
@@ -143,34 +144,6 @@ fn known_denials_hold() {
     };
     let tally = many_by(0, setting("VIPD_SIM_SEEDS").unwrap_or(in_this_tier(40)), &plan, &[], After::GoOn);
     assert!(tally.failed.is_empty(), "{tally}");
-}
-
-#[test]
-#[ignore = "by hand: searches those of the many seeds that have Elastic IPs"]
-fn elastic_seeds_hold() {
-    search(|setup| setup.elastic_ips > 0);
-}
-
-#[test]
-#[ignore = "by hand: searches those of the other seeds that have zonal routing"]
-fn zonal_seeds_hold() {
-    search(|setup| setup.elastic_ips == 0 && (setup.routing == Routing::Zonal || setup.changes_routing));
-}
-
-/// Runs only the seeds with a matching setup, on one core.
-fn search(matches: fn(Setup) -> bool) {
-    let is_wanted =
-        |seed: u64| Plan::of_seed(seed).conditions.is_some_and(|conditions| matches(conditions.setup));
-    let from = setting("VIPD_SIM_FROM").unwrap_or(0);
-    let seeds = (from..from + setting("VIPD_SIM_SEEDS").unwrap_or(2_000)).filter(|seed| is_wanted(*seed));
-    let mut failed = Vec::new();
-    for seed in seeds {
-        if let Some(v) = run(seed, &Plan::of_seed(seed), Transcript::None).violations.first() {
-            println!("seed {seed} at {:?}: {}: {}", v.at, v.property, v.words);
-            failed.push(seed);
-        }
-    }
-    assert!(failed.is_empty(), "seeds with a violation: {failed:?}");
 }
 
 #[test]

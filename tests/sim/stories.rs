@@ -8,14 +8,16 @@ use vipd_api::proto;
 use vipd_model::{Observed, RouteMap, Routing};
 use vipd_runtime::simulated::{Simulation, true_now};
 
+use crate::budget::{self, Class};
 use crate::chaos::{Act, Cut, Schedule, What};
-use crate::conditions::{ALL_KNOWN, LastFault, Trouble};
+use crate::conditions::{LastFault, Trouble};
 use crate::disk::Unsaved;
 use crate::ec2::Ec2Weather;
 use crate::gray::SHORT_REST;
 use crate::harm::NO_HARM;
 use crate::invariants::associated_once::READ_LAG;
-use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
+use crate::judge::SERVED;
+use crate::losses::READ_TAKES;
 use crate::seat::{TABLES, eni, seat_behind};
 use crate::world::{LOOK_EVERY, Plan, World};
 
@@ -110,7 +112,7 @@ pub struct Failover {
 
 /// Two that ask within a round trip of each other split the vote, and draw anew when they ask again: a few times in a
 /// hundred each, so that more in a row are no chance.
-const ELECTIONS_MAX: u32 = 5;
+pub const ELECTIONS_MAX: u32 = 5;
 
 impl Death {
     pub const ALL: [Self; 4] = [Self::Process, Self::Power, Self::Frozen, Self::CutOff];
@@ -135,9 +137,6 @@ const FAST: Duration = Duration::from_secs(15);
 /// A new incarnation is added once the old has been silent for 10 s. It may have to give up a request to each of the
 /// others first, for 3 s each, and a learner has to catch up.
 const HEALS_WITHIN: Duration = Duration::from_secs(20);
-
-/// Longer than `policy.min_hold_s`, for which a move back would wait.
-const RESTS_FOR: Duration = Duration::from_secs(60);
 
 /// Members tell each other about themselves once a second.
 const HEARD_OF: Duration = Duration::from_secs(2);
@@ -332,54 +331,28 @@ impl World {
         for trouble in self.conditions.troubles.clone().into_iter().filter(Trouble::begins_late) {
             self.act(Act::Begin(trouble));
         }
-        self.until_served().await?;
+        let faults = self.conditions.lasting_faults().expect("troubles");
+        if faults.class == Class::Many {
+            self.pass(true_now() + SHORT_REST).await;
+            return Ok(());
+        }
+        self.until_served_within(budget::SERVED_WITHIN).await?;
         self.pass(true_now() + self.conditions.known_for).await;
-        if self.conditions.known_for >= ALL_KNOWN {
-            self.until_all_is_known().await?;
-            self.is_at_rest().await?;
-        }
+        self.until_packets_follow().await;
         let owner = self.until_owned().await?;
-        let victim = self.victim(owner);
-        match self.conditions.last {
-            LastFault::None => {}
-            LastFault::Haproxy => self.act(Act::Sick { seat: victim }),
-            LastFault::Power => self.act(Act::Crash { seat: victim, unsaved: Unsaved::Lost, profile: None }),
-        }
-        let began = true_now();
-        self.until_served().await?;
+        let (victim, began) = (self.victim(owner), true_now());
+        self.begin_metering();
+        self.deal(self.conditions.last, victim);
+        self.until_served_within(budget::SERVED_WITHIN).await?;
         self.served_after = Some(true_now() - began);
         if self.conditions.last == LastFault::Power {
             // Without the address, which a denied route may still lead to.
             self.act(Act::Start { seat: victim });
-            self.until_served().await?;
         }
-        self.comes_to_rest(SHORT_REST, SERVED_WITHIN).await
-    }
-
-    /// A new owner may be the first to learn that EC2 denies it a table, and then the others have to ask again. Each move
-    /// can tell of one more denial.
-    async fn until_all_is_known(&mut self) -> Result<(), Broken> {
-        for _ in 0..=self.seats.len() * TABLES.len() {
-            let known = self.around.referee.owned_since() + ALL_KNOWN;
-            if true_now() >= known {
-                return Ok(());
-            }
-            self.pass(known).await;
-        }
-        Err((AT_REST, "more claims than there can be denials".to_owned()))
-    }
-
-    /// All members know what is wrong, so none has a reason to lead or to own that it did not have before.
-    async fn is_at_rest(&mut self) -> Result<(), Broken> {
-        let claims_and_term =
-            |world: &Self| (world.around.referee.claims(), world.around.referee.newest_term());
-        let before = claims_and_term(self);
-        self.pass(true_now() + RESTS_FOR).await;
-        let now = claims_and_term(self);
-        if now == before {
-            return self.served().map_err(|why| (SERVED, format!("not at rest: {why}")));
-        }
-        Err((AT_REST, format!("claims and term were {before:?}, and are {now:?} after {RESTS_FOR:?}")))
+        self.comes_to_rest(SHORT_REST, budget::SERVED_WITHIN).await?;
+        let reads_are_slow = self.conditions.troubles.contains(&Trouble::ManyPages);
+        let delay = READ_TAKES * u32::from(reads_are_slow && self.around.setup.elastic_ips > 0);
+        self.end_metering(&faults, self.conditions.last, delay)
     }
 
     /// A member has a claim and a lease, whatever goes on to be wrong. If none could serve, any leader will do.

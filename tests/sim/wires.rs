@@ -187,6 +187,10 @@ impl Wires {
         !self.lock().troubles.contains_key(&link(a, b))
     }
 
+    pub fn is_lossy(&self, a: usize, b: usize) -> bool {
+        matches!(self.lock().troubles.get(&link(a, b)), Some(LinkTrouble::Lossy(_)))
+    }
+
     /// Whatever was cut is whole again.
     pub fn heal(&self) {
         self.lock().cut.clear();

@@ -15,7 +15,7 @@ use vipd_runtime::simulated::{Simulation, true_now};
 
 use crate::chaos::{Act, Cut, Schedule, What};
 use crate::clients::{Clients, Host, Network};
-use crate::conditions::{Conditions, Trouble};
+use crate::conditions::{Conditions, LastFault, Trouble};
 use crate::disk::{DiskWeather, Unsaved};
 use crate::ec2::{self, Ec2, Ec2Faults, Ec2Weather, Reach};
 use crate::elastic;
@@ -23,6 +23,7 @@ use crate::harm::Comparison;
 use crate::interface::SimInterface;
 use crate::invariants::healed::Member;
 use crate::kernels::Kernels;
+use crate::losses::{Losses, Meter};
 use crate::members::Changes;
 use crate::ports::{Firewalls, Source};
 use crate::referee::{Referee, Transcript, Violation};
@@ -49,6 +50,7 @@ pub struct Report {
     pub has_witness: bool,
     /// From the last fault until the clients were served, although something went on to be wrong.
     pub served: Option<Duration>,
+    pub losses: Losses,
     /// From the end of all faults to route = owner = address.
     pub healing: Option<Duration>,
     /// Taken over from another, and started from.
@@ -199,6 +201,8 @@ pub struct World {
     /// Each request of an operator holds a clone until it ends.
     pub requests: Arc<()>,
     pub comparison: Option<Comparison>,
+    pub meter: Option<Meter>,
+    pub losses: Losses,
     pub wrong_verdicts: WrongVerdicts,
     away: Duration,
 }
@@ -313,6 +317,8 @@ impl World {
             is_paused: false,
             requests: Arc::default(),
             comparison: None,
+            meter: None,
+            losses: Losses::default(),
             wrong_verdicts: WrongVerdicts::default(),
             away: plan.away,
         }
@@ -343,6 +349,7 @@ impl World {
             self.bury();
             self.clients_ask();
             self.compare_clients();
+            self.meter_losses();
             self.check_verdicts();
             self.split_at_newcomer();
             while let Some(act) = self.schedule.due(true_now()) {
@@ -601,6 +608,19 @@ impl World {
         servers[self.rng.random_range(0..servers.len())]
     }
 
+    pub fn deal(&mut self, blow: LastFault, seat: usize) {
+        match blow {
+            LastFault::None => {}
+            LastFault::Haproxy => self.act(Act::Sick { seat }),
+            LastFault::Power => self.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None }),
+            LastFault::Daemon => self.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None }),
+            LastFault::Stall => {
+                self.seats[seat].interface.set_stalled(true);
+                self.act(Act::Freeze { seat });
+            }
+        }
+    }
+
     fn begin(&mut self, trouble: Trouble) {
         match trouble {
             Trouble::Denied { table, seat } => {
@@ -702,6 +722,7 @@ impl World {
         self.is_paused = false;
         self.seats.iter().for_each(|seat| seat.disk.set_trouble(None));
         self.seats.iter().for_each(|seat| seat.interface.switch_ipv6(false));
+        self.seats.iter().for_each(|seat| seat.interface.set_stalled(false));
         self.end_faults();
     }
 
@@ -771,6 +792,7 @@ impl World {
             failover,
             has_witness: self.around.setup.witnesses > 0 || self.around.setup.occupied.is_some(),
             served: self.served_after,
+            losses: self.losses,
             healing: self.healing,
             snapshots,
             slow_saves: self.seats.iter().map(|seat| seat.disk.slow_saves()).sum(),

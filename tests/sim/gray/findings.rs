@@ -5,12 +5,13 @@ use std::time::Duration;
 use vipd_model::Routing;
 use vipd_runtime::simulated::true_now;
 
-use super::{Gray, ONE_LINK, SERVED_WITHIN, SERVED_WITHIN_TWO, Scenario};
+use super::{Gray, ONE_LINK, Scenario};
+use crate::budget;
 use crate::chaos::{Act, What};
 use crate::conditions::{Conditions, LastFault};
 use crate::disk::{DiskTrouble, Unsaved};
 use crate::ec2::{ReadTrouble, SwapTrouble};
-use crate::judge::{AT_REST, SERVED};
+use crate::judge::{AT_REST, SERVED, SERVED_WITHIN};
 use crate::runner::{hold, hold_until};
 use crate::seat::{Profile, TABLES, seat_behind};
 use crate::stories::{Broken, Notice, none};
@@ -42,13 +43,13 @@ const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// A plan without other faults for a group of three.
+/// A plan without other faults for a group of three. Its clients must be served even if it exceeds the fault budget.
 fn gray_plan(troubles: &[Gray], blow: LastFault) -> Plan {
     let scenario = Scenario {
         troubles: troubles.to_vec(),
         lead: ms(3_000),
         blow,
-        served_within: if let [only] = troubles { only.allowance() } else { SERVED_WITHIN },
+        served_within: Some(SERVED_WITHIN),
         recovers: false,
         rest: LONG_REST,
     };
@@ -84,7 +85,7 @@ pub fn slow_leader() -> Plan {
 pub fn slow_followers(fsync_ms: u64) -> Plan {
     let slow = [1, 2].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(fsync_ms))));
     with(gray_plan(&slow, LastFault::Power), |c| {
-        c.gray.iter_mut().for_each(|scenario| scenario.served_within = ELECTED_WITHIN);
+        c.gray.iter_mut().for_each(|scenario| scenario.served_within = Some(ELECTED_WITHIN));
     })
 }
 
@@ -201,9 +202,9 @@ fn an_owner_with_a_slow_disk_hands_over_to_a_target_with_one() {
         let troubles = [Gray::Disk(0, sync), Gray::Disk(1, sync), Gray::Cut(2, 1)];
         let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| {
             c.setup.witnesses = 1;
-            // The limit for two troubles. Few seeds make the first transfer miss its target.
+            // Few seeds make the first transfer miss its target.
             c.gray.iter_mut().for_each(|scenario| {
-                (scenario.served_within, scenario.rest) = (SERVED_WITHIN_TWO, ms(1_000))
+                (scenario.served_within, scenario.rest) = (Some(budget::SERVED_WITHIN), ms(1_000))
             });
         });
         hold_until(6 * SEEDS, &plan, |tally| tally.has_happened("save on a slow disk"));
@@ -216,7 +217,7 @@ fn a_slow_disk_acknowledges_entries_although_newer_ones_keep_coming() {
     let troubles = [Gray::Disk(2, DiskTrouble::Hung), Gray::Disk(0, slow), Gray::Disk(1, slow)];
     let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| {
         c.setup.elastic_ips = 2;
-        c.gray.iter_mut().for_each(|scenario| scenario.served_within = SERVED_WITHIN_TWO);
+        c.gray.iter_mut().for_each(|scenario| scenario.served_within = Some(budget::SERVED_WITHIN));
     });
     assert_served(&plan, "save on a slow disk");
 }
@@ -226,7 +227,7 @@ fn five_slow_disks_elect_a_leader() {
     let slow = [0, 1, 2, 3, 4].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(680))));
     let plan = with(gray_plan(&slow, LastFault::Power), |c| {
         c.setup.founders = 5;
-        c.gray.iter_mut().for_each(|scenario| scenario.served_within = ELECTED_WITHIN);
+        c.gray.iter_mut().for_each(|scenario| scenario.served_within = Some(ELECTED_WITHIN));
     });
     assert_served(&plan, "save on a slow disk");
 }
@@ -237,7 +238,7 @@ fn an_owner_with_slow_disks_has_time_to_repeat_a_throttled_call() {
     let troubles = [&slow[..], &[Gray::Reads(ReadTrouble::Throttled)]].concat();
     let plan = with(gray_plan(&troubles, LastFault::Power), |c| {
         c.setup.elastic_ips = 1;
-        c.gray.iter_mut().for_each(|scenario| scenario.served_within = SERVED_WITHIN_TWO);
+        c.gray.iter_mut().for_each(|scenario| scenario.served_within = Some(budget::SERVED_WITHIN));
     });
     assert_served(&plan, "save on a slow disk");
 }

@@ -1,0 +1,173 @@
+//! Records what faults cost the clients, by the path that their packets really take.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use vipd_model::{RouteKey, Routing};
+use vipd_runtime::simulated::true_now;
+
+use crate::budget::{Class, Faults};
+use crate::conditions::LastFault;
+use crate::seat::seat_behind;
+use crate::stories::{Broken, ELECTIONS_MAX, PROBES_TAKE};
+use crate::world::World;
+
+const IN_TIME: &str = "one fault costs no more than the manual says";
+
+/// PERFORMANCE.md: new connections fail for 20 to 75 ms if a process dies. The meter looks every 20 ms, and a call takes up to 50.
+const HANDOVER_TAKES: Duration = Duration::from_millis(150);
+
+/// CHOICE.md: an Elastic IP leaves a host that stalls about 0.7 seconds later than a route.
+const ASKING_TAKES: Duration = Duration::from_millis(900);
+
+/// CHOICE.md: a call that EC2 throttles is repeated within three seconds.
+pub const THROTTLING_TAKES: Duration = Duration::from_secs(3);
+
+/// CHOICE.md: an Elastic IP waits a second for a read that is slow or fails.
+pub const READ_TAKES: Duration = Duration::from_millis(1_100);
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// What the clients of the worst route have lost.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Loss {
+    /// How long they could not connect, or only over a lossy link.
+    pub outage: Duration,
+    /// The part of the outage that vipd answers for. It leaves out the clients' own links, and the time in which only EC2
+    /// could help: it refuses everybody, or packets do not follow its route yet. A host that can forward excuses neither.
+    /// A VIP that every kernel refuses is left out too.
+    pub own_share: Duration,
+    /// The connections that were reset, on all routes.
+    pub resets: u64,
+}
+
+#[derive(Debug)]
+pub struct Meter {
+    looked_at: Duration,
+    first_term: u64,
+    routes: BTreeMap<RouteKey, Loss>,
+}
+
+impl World {
+    pub fn begin_metering(&mut self) {
+        self.around.clients.take_seen();
+        self.meter = Some(Meter {
+            looked_at: true_now(),
+            first_term: self.around.referee.newest_term(),
+            routes: BTreeMap::new(),
+        });
+    }
+
+    pub fn meter_losses(&mut self) {
+        let Some(mut meter) = self.meter.take_if(|meter| true_now() >= meter.looked_at + LOOK_EVERY) else {
+            return;
+        };
+        let passed = true_now() - std::mem::replace(&mut meter.looked_at, true_now());
+        for (route, seen) in self.around.ec2.effective_routes() {
+            let entry = seat_behind(&seen);
+            let is_accepted = entry.is_some_and(|entry| self.is_accepted_behind(&route, entry));
+            if is_accepted && entry.is_some_and(|entry| self.reaches_without_loss(&route, entry)) {
+                continue;
+            }
+            let is_refused = |vip| self.seats.iter().all(|seat| seat.interface.refuses(vip));
+            let is_own =
+                !is_accepted && !self.waits_for_ec2(&route, entry) && !route.vip().is_some_and(is_refused);
+            let loss = meter.routes.entry(route).or_default();
+            loss.outage += passed;
+            loss.own_share += passed * u32::from(is_own);
+        }
+        self.meter = Some(meter);
+    }
+
+    /// Whether only EC2 can end the outage of `route`, whose packets enter at the host `entry`.
+    fn waits_for_ec2(&self, route: &RouteKey, entry: Option<usize>) -> bool {
+        let ec2 = &self.around.ec2;
+        let can_forward = entry.is_some_and(|entry| self.seats[entry].has_power)
+            && !route.is_elastic()
+            && !self.around.relay_limit.is_zero();
+        let shown = ec2.routes().get(route).and_then(seat_behind);
+        let is_changed = shown.is_some_and(|shown| self.is_accepted_behind(route, shown));
+        let is_refused = !(0..self.seats.len()).any(|seat| ec2.may_change(seat, &route.resource()));
+        !can_forward && (is_changed || is_refused)
+    }
+
+    /// Ends the metering, and keeps its result for the report. Fails if a single fault has cost more than the manual says.
+    pub fn end_metering(&mut self, faults: &Faults, blow: LastFault, delay: Duration) -> Result<(), Broken> {
+        let Meter { routes, first_term, .. } = self.meter.take().expect("a meter");
+        let longest = |time: fn(&Loss) -> Duration| routes.values().map(time).max().unwrap_or_default();
+        let loss = Loss {
+            outage: longest(|loss| loss.outage),
+            own_share: longest(|loss| loss.own_share),
+            resets: self.around.clients.take_seen().resets,
+        };
+        let mode = match (self.routing, self.around.setup.elastic_ips) {
+            (Routing::Single, 0) => "",
+            (Routing::Zonal, 0) => ", zonal",
+            (_, 1..) => ", Elastic IPs",
+        };
+        let beside = if faults.has_circumstance { ", beside a pause or a slow EC2" } else { "" };
+        let name = faults.names.first().filter(|_| faults.class == Class::One);
+        let kind = name.map(|name| format!("{name}{mode}{beside}")).unwrap_or_default();
+        self.losses.add(faults.class, kind, loss);
+        let elections = self.around.referee.newest_term() - first_term;
+        let allowed = self.time_in_the_manual(blow, elections as u32) + delay;
+        if faults.class == Class::One && loss.own_share > allowed {
+            return Err((IN_TIME, format!("{:?} instead of {allowed:?}", loss.own_share)));
+        }
+        Ok(())
+    }
+
+    /// How long the manual lets clients wait for vipd.
+    fn time_in_the_manual(&self, blow: LastFault, elections: u32) -> Duration {
+        let has_elastic_ips = self.around.setup.elastic_ips > 0;
+        // Without an election the leader has noticed the loss of a follower, after a quarter more than a lease.
+        let failover = match elections {
+            0 => self.failover_bound(0) + self.timing().1 / 4,
+            _ => self.failover_bound(elections.min(ELECTIONS_MAX)),
+        };
+        match blow {
+            LastFault::Haproxy => HANDOVER_TAKES,
+            LastFault::Stall if has_elastic_ips => failover + ASKING_TAKES,
+            _ if has_elastic_ips => failover + PROBES_TAKE,
+            _ => failover,
+        }
+    }
+}
+
+/// The losses of many runs, by the number of faults. Single faults are also told apart by their kind.
+#[derive(Default, Debug)]
+pub struct Losses(BTreeMap<(Class, String), Vec<Loss>>);
+
+impl Losses {
+    fn add(&mut self, class: Class, kind: String, loss: Loss) {
+        for kind in Some(kind).filter(|kind| !kind.is_empty()).into_iter().chain([String::new()]) {
+            self.0.entry((class, kind)).or_default().push(loss);
+        }
+    }
+
+    pub fn extend(&mut self, other: &Self) {
+        other.0.iter().for_each(|(key, losses)| self.0.entry(key.clone()).or_default().extend(losses));
+    }
+}
+
+impl fmt::Display for Losses {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{:<64}  runs  outage: mean, max  vipd's share: mean, max  resets: mean", "faults")?;
+        for ((class, kind), losses) in &self.0 {
+            let runs = losses.len() as f64;
+            let mean_and_max = |value: fn(&Loss) -> f64| {
+                (losses.iter().map(value).sum::<f64>() / runs, losses.iter().map(value).fold(0.0, f64::max))
+            };
+            let (outage, longest) = mean_and_max(|loss| loss.outage.as_secs_f64());
+            let (share, largest) = mean_and_max(|loss| loss.own_share.as_secs_f64());
+            let (resets, _) = mean_and_max(|loss| loss.resets as f64);
+            let name = if kind.is_empty() { format!("{class:?}") } else { format!("  {kind}") };
+            writeln!(
+                f,
+                "{name:<64}{runs:>6}{outage:>10.2} s{longest:>7.2}{share:>16.2} s{largest:>7.2}{resets:>14.1}"
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! The search for violations. It draws mostly what has found faults before: lasting troubles, in groups with zonal routing
+//! or Elastic IPs.
+
+use std::time::{Duration, Instant};
+
+use rand::rngs::SmallRng;
+use rand::{RngExt as _, SeedableRng as _};
+use vipd_model::Routing;
+
+use crate::budget::Class;
+use crate::conditions::{Conditions, Setup};
+use crate::runner::{After, Tally, many_by, many_until};
+use crate::stories::{Notice, none};
+use crate::world::Plan;
+use crate::{chaos, setting};
+
+/// Of eight seeds one is an ordinary one, and two have overlapping faults before their lasting troubles.
+fn plan(seed: u64) -> Plan {
+    if seed % 8 == 7 {
+        return Plan::of_seed(seed / 8);
+    }
+    let rng = &mut SmallRng::seed_from_u64(seed ^ 0x7365_656b);
+    let is_assigned = |setup: Setup| setup.routing == Routing::Zonal || setup.elastic_ips > 0;
+    let (needs_assignment, may_exceed_budget) = (rng.random_ratio(3, 4), rng.random_ratio(1, 10));
+    let is_wanted = |conditions: &Conditions| {
+        conditions.lasting_faults().is_some_and(|faults| faults.class < Class::Many || may_exceed_budget)
+            && is_assigned(conditions.setup) == needs_assignment
+    };
+    let mut plans = std::iter::repeat_with(|| Plan::of_seed(rng.random()));
+    let plan = plans.find(|plan| plan.conditions.as_ref().is_some_and(is_wanted)).expect("endless plans");
+    if seed % 8 < 2 {
+        return Plan { faults: chaos::everything, story: Notice::HealingOnly, ..plan };
+    }
+    Plan { faults: none, safety: Duration::from_secs(2), story: Notice::HealingOnly, ..plan }
+}
+
+/// The seeds from `VIPD_SIM_FROM` on. With `VIPD_SIM_FAULT`, only those with a lasting fault that has these words in its name.
+fn seeds() -> impl Iterator<Item = u64> + Send {
+    let words = std::env::var("VIPD_SIM_FAULT").ok();
+    let has_fault = |seed: u64, words: &str| {
+        let faults = plan(seed).conditions.and_then(|conditions| conditions.lasting_faults());
+        faults.is_some_and(|faults| faults.names.iter().any(|name| name.contains(words)))
+    };
+    if let Some(words) = &words {
+        assert!((0..2_000).any(|seed| has_fault(seed, words)), "no fault has \"{words}\" in its name");
+    }
+    let all = setting("VIPD_SIM_FROM").unwrap_or(0)..;
+    all.filter(move |seed| words.as_ref().is_none_or(|words| has_fault(*seed, words)))
+}
+
+fn assert_holds(tally: &Tally) {
+    println!("{tally}");
+    assert!(tally.failed.is_empty(), "{} seeds with a violation", tally.failed.len());
+}
+
+#[test]
+fn the_first_seeds_hold() {
+    assert_holds(&many_by(0, 40, &plan, &[], After::GoOn));
+}
+
+#[test]
+#[ignore = "release: it searches for five minutes, or as ./cluster/scripts/sim.sh --search MINUTES says"]
+fn finds_nothing() {
+    let end = Instant::now() + Duration::from_secs(60 * setting("VIPD_SIM_MINUTES").unwrap_or(5));
+    assert_holds(&many_until(seeds().take_while(|_| Instant::now() < end), &plan, &[], After::GoOn));
+}
+
+#[test]
+#[ignore = "by hand: the same seeds before and after a change: ./cluster/scripts/sim.sh --figures SEEDS"]
+fn figures() {
+    let count = setting("VIPD_SIM_SEEDS").expect("VIPD_SIM_SEEDS") as usize;
+    assert_holds(&many_until(seeds().take(count), &plan, &[], After::GoOn));
+}

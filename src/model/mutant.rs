@@ -93,21 +93,12 @@ pub enum Mutant {
     ReadAfterOutdated,
     /// A member counts as present because it reports, even if it acknowledges no appends.
     PresentByAppends,
-    /// An owner keeps the VIP, although it may not change a table whose route leads to a member that does not serve.
-    LeaveForDeniedTable,
-    /// When EC2 denies a table to the owner, a follower that has never checked the table waits for its regular DryRun.
-    CheckInTurn,
-    /// When EC2 begins to deny a table to the owner, a follower does not recheck its own permission until its regular
-    /// DryRun.
-    RecheckInTurn,
     /// A table that EC2 does not find stays the next one to check, so no other table is checked.
     NotFoundIsChecked,
     /// A member whose kernel refuses some of the VIPs counts as one that serves none.
     AllOrNothing,
     /// An owner hands over in a pause.
     StayInPause,
-    /// An owner leaves because of a denial, although the policy may have been corrected since.
-    DoubtOldDenial,
     /// A new leader may choose the previous leader, which has fallen silent, as the next owner.
     SilentLeader,
     /// A leader that would serve nobody takes the VIP from the only member that serves.
@@ -242,13 +233,9 @@ impl Mutant {
         Mutant::RenewAtStart,
         Mutant::ReadAfterOutdated,
         Mutant::PresentByAppends,
-        Mutant::LeaveForDeniedTable,
-        Mutant::CheckInTurn,
-        Mutant::RecheckInTurn,
         Mutant::NotFoundIsChecked,
         Mutant::AllOrNothing,
         Mutant::StayInPause,
-        Mutant::DoubtOldDenial,
         Mutant::SilentLeader,
         Mutant::TakeFromTheOnlyOne,
         Mutant::RepairByChange,

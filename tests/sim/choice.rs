@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::RngExt as _;
-use vipd_model::{Observed, RouteMap, Routing};
+use vipd_model::{Observed, RouteMap};
 use vipd_runtime::simulated::true_now;
 
 use crate::chaos::{Act, What};
@@ -15,21 +15,15 @@ use crate::stories::{Broken, Death, Failover, Notice, PROBES_TAKE, none};
 use crate::world::{LOOK_EVERY, Plan, World};
 
 pub const PAUSED: &str = "in a pause nothing moves";
-pub const CORRECTED: &str = "a corrected policy moves nothing";
+const STAYS_WITHOUT_EC2: &str = "an owner that needs no call stays without EC2";
 pub const ALONE: &str = "the only member that serves keeps the VIP";
 pub const SILENT: &str = "the VIP is not offered to a lost host";
 const FIRST: &str = "followers agree who asks for votes first";
-pub const PERMITTED: &str = "a denied owner soon finds a permitted member";
-const HEALTHY: &str = "a denial moves the VIP to no member of unknown health";
-
 /// The members hear of each other once a second.
 const HEARD_OF: Duration = Duration::from_secs(2);
 
 /// How long a member that could leave is watched.
 const STAYS: Duration = Duration::from_secs(10);
-
-/// The others check 5 s after the owner's report of a denial, and the owner asks EC2 once more before it hands over.
-const FINDS_PERMITTED: Duration = Duration::from_secs(20);
 
 impl World {
     /// How long the members need to ask EC2 about every table and every Elastic IP.
@@ -52,17 +46,19 @@ impl World {
         self.until_served().await
     }
 
-    /// EC2 denies everybody a table, until the policy is corrected. An answer from before that is no reason to leave.
-    pub async fn policy_is_corrected(&mut self) -> Result<(), Broken> {
-        for seat in 0..self.seats.len() {
-            self.act(Act::Begin(Trouble::Denied { table: 0, seat }));
-        }
-        self.pass(true_now() + self.all_known()).await;
+    /// EC2 denies the owner a table, or does not answer it. That moves nothing until the owner's HAProxy dies.
+    pub async fn owner_lacks_ec2(&mut self) -> Result<(), Broken> {
+        let seat = self.until_home().await?;
+        let trouble =
+            if self.rng.random() { Trouble::Denied { table: 0, seat } } else { Trouble::WithoutEc2 { seat } };
+        self.act(Act::Begin(trouble));
         let claims = self.around.referee.claims();
-        self.heal();
         self.pass(true_now() + self.all_known()).await;
-        let more = self.around.referee.claims() - claims;
-        if more > 0 { Err((CORRECTED, format!("{more} claims"))) } else { Ok(()) }
+        if self.around.referee.claims() > claims {
+            return Err((STAYS_WITHOUT_EC2, format!("{trouble:?} has caused a claim")));
+        }
+        self.act(Act::Sick { seat });
+        self.until_served().await
     }
 
     /// Only the owner has an HAProxy. Its vipd ends and starts again. EC2 may not answer it, or its peer port may be closed.
@@ -138,54 +134,16 @@ impl World {
         let failover = self.fails_over(Death::Process).await?;
         if failover.elections > 1 { Err((FIRST, format!("{failover:?}"))) } else { Ok(failover) }
     }
-
-    /// EC2 has allowed every member every table, and begins to deny the owner one. Once the owner knows, the others do
-    /// not wait for their next regular check of that table. An owner whose move would reset the Elastic IPs stays.
-    pub async fn owner_is_denied(&mut self) -> Result<(), Broken> {
-        let owner = self.until_home().await?;
-        self.pass(true_now() + self.all_known()).await;
-        let table = self.rng.random_range(0..TABLES.len());
-        self.act(Act::Begin(Trouble::Denied { table, seat: owner }));
-        let end = true_now() + self.all_known();
-        while self.around.ec2.faults().denied == 0 && true_now() < end {
-            self.pass(true_now() + Duration::from_millis(100)).await;
-        }
-        self.pass(true_now() + FINDS_PERMITTED).await;
-        let has_to_stay = self.routing == Routing::Single && self.around.setup.elastic_ips > 0;
-        match self.healed() {
-            Ok(next) if (next == owner) == has_to_stay => Ok(()),
-            Ok(next) => Err((PERMITTED, format!("{next} owns the VIP after the denial for {owner}"))),
-            Err(why) => Err((PERMITTED, why)),
-        }
-    }
-
-    /// EC2 denies the owner a table, and the others cannot tell whether their HAProxy serves. They might serve nobody.
-    pub async fn others_are_unknown(&mut self) -> Result<(), Broken> {
-        let owner = self.until_home().await?;
-        for seat in (0..self.seats.len()).filter(|seat| *seat != owner) {
-            self.act(Act::Begin(Trouble::UnknownHealth { seat }));
-        }
-        self.act(Act::Begin(Trouble::Denied { table: 0, seat: owner }));
-        let before = self.around.referee.claims();
-        self.pass(true_now() + self.all_known() + FINDS_PERMITTED).await;
-        let (claims, denials) = (self.around.referee.claims() - before, self.around.ec2.faults().denied);
-        if claims > 0 || denials == 0 {
-            return Err((HEALTHY, format!("{claims} claims after {denials} denials")));
-        }
-        Ok(())
-    }
 }
 
 #[test]
 fn an_owner_leaves_only_for_a_reason_and_to_somebody_who_lives() {
     let stories = [
         (Notice::Pauses, 40),
-        (Notice::PolicyIsCorrected, 4),
         (Notice::OnlyOneServes, 100),
         (Notice::HostIsLost, 200),
         (Notice::FollowerIsDenied, 40),
-        (Notice::OwnerIsDenied, 10),
-        (Notice::OthersAreUnknown, 4),
+        (Notice::OwnerLacksEc2, 10),
     ];
     for (story, seeds) in stories {
         println!("{story:?}");

@@ -79,12 +79,10 @@ fn clients_do_not_wait_for_ec2() {
 fn an_owner_leaves_only_for_a_reason() {
     let stories = [
         Notice::Pauses,
-        Notice::PolicyIsCorrected,
         Notice::OnlyOneServes,
         Notice::HostIsLost,
         Notice::FollowerIsDenied,
-        Notice::OwnerIsDenied,
-        Notice::OthersAreUnknown,
+        Notice::OwnerLacksEc2,
     ];
     hold_in_each_mode(&stories.map(|story| Plan { faults: none, story, ..Plan::default() }));
 }

@@ -128,14 +128,8 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::AddressWhileRouted => (chaos::everything, &[ROUTED]),
         Mutant::RenewWithoutLease => (stories::none, &["a working owner keeps its address"]),
         Mutant::PresentByAppends => (chaos::deaf_member, &["a change of members keeps the quorum"]),
-        Mutant::LeaveForDeniedTable
-        | Mutant::RepairByChange
-        | Mutant::CheckInTurn
-        | Mutant::AllOrNothing
-        | Mutant::AskAgain => (stories::none, &[SERVED]),
+        Mutant::RepairByChange | Mutant::AllOrNothing | Mutant::AskAgain => (stories::none, &[SERVED]),
         Mutant::StayInPause => (stories::none, &[choice::PAUSED]),
-        Mutant::DoubtOldDenial => (stories::none, &[choice::CORRECTED]),
-        Mutant::RecheckInTurn => (stories::none, &[choice::PERMITTED]),
         Mutant::SilentLeader => (stories::none, &[choice::SILENT]),
         Mutant::TakeFromTheOnlyOne => (stories::none, &[choice::ALONE]),
         Mutant::RenewAtStart => (stories::none, &[upkeep::RENEWED]),
@@ -278,8 +272,6 @@ fn story(mutant: Mutant) -> Notice {
         Mutant::HandOverWithoutEc2 => Notice::Forwarding(Fault::HaproxyWithoutEc2),
         Mutant::DirectWithoutLease => Notice::HealingOnly,
         Mutant::StayInPause => Notice::Pauses,
-        Mutant::DoubtOldDenial => Notice::PolicyIsCorrected,
-        Mutant::RecheckInTurn => Notice::OwnerIsDenied,
         Mutant::SilentLeader => Notice::HostIsLost,
         Mutant::TakeFromTheOnlyOne => Notice::OnlyOneServes,
         Mutant::RenewAtStart => Notice::OwnerRestarts,
@@ -300,16 +292,6 @@ fn conditions(mutant: Mutant) -> Option<Conditions> {
         // Denied to everybody: it still leads to the lost owner when that one is back.
         Mutant::RepairByChange => {
             conditions.troubles = (0..3).map(|seat| denied(0, seat)).collect();
-            (conditions.known_for, conditions.last) = (ALL_KNOWN, LastFault::Power);
-        }
-        // Two members are left, and each can change a table that the other cannot.
-        Mutant::CheckInTurn => {
-            conditions.troubles = vec![denied(2, 1), denied(0, 2)];
-            (conditions.known_for, conditions.last) = (ALL_KNOWN, LastFault::Power);
-        }
-        // To each member another table: none is better than the others, and each can change what another cannot.
-        Mutant::LeaveForDeniedTable => {
-            conditions.troubles = (0..3).map(|seat| denied(seat, seat)).collect();
             (conditions.known_for, conditions.last) = (ALL_KNOWN, LastFault::Power);
         }
         // None has the IPv6 address, and each could have the other one.

@@ -65,14 +65,12 @@ pub enum Notice {
     /// In these two, the leader changes while an emptied member waits to join (`members.rs`).
     ElectionDuringJoin,
     RestartDuringJoin,
-    /// These seven are in `choice.rs`.
+    /// These five are in `choice.rs`.
     Pauses,
-    PolicyIsCorrected,
     OnlyOneServes,
     HostIsLost,
     FollowerIsDenied,
-    OwnerIsDenied,
-    OthersAreUnknown,
+    OwnerLacksEc2,
     /// These three are in `upkeep.rs`.
     OwnerRestarts,
     ReadsAreOutdated,
@@ -222,12 +220,10 @@ impl World {
             Notice::ReadsLagThenFail => self.reads_lag_then_fail().await.map(|()| None),
             Notice::ForeignIp => self.foreign_ip().await.map(|()| None),
             Notice::Pauses => self.pauses().await.map(|()| None),
-            Notice::PolicyIsCorrected => self.policy_is_corrected().await.map(|()| None),
             Notice::OnlyOneServes => self.only_one_serves().await.map(|()| None),
             Notice::HostIsLost => self.host_is_lost().await.map(|()| None),
             Notice::FollowerIsDenied => self.follower_is_denied().await.map(Some),
-            Notice::OwnerIsDenied => self.owner_is_denied().await.map(|()| None),
-            Notice::OthersAreUnknown => self.others_are_unknown().await.map(|()| None),
+            Notice::OwnerLacksEc2 => self.owner_lacks_ec2().await.map(|()| None),
             Notice::OwnerRestarts => self.owner_restarts().await.map(|()| None),
             Notice::ReadsAreOutdated => self.reads_are_outdated().await.map(|()| None),
             Notice::TableIsDeleted => self.table_is_deleted().await.map(|()| None),

@@ -71,9 +71,6 @@ impl Engine {
         self.routes.on_applied(now.time, &self.ledger, &ledger);
         self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
         self.relay.on_applied(now, &ledger, self.settings.relay_limit);
-        if ledger.owner() != Some(&self.settings.me) {
-            self.reach.lost_the_vip();
-        }
         let routing = self.routing();
         (self.ledger, self.applied) = (ledger, index);
         if self.routing() != routing {
@@ -151,7 +148,6 @@ impl Engine {
             self.routes.read_by(now.time);
         }
         if let Some(before) = self.peers.get(&name) {
-            self.permissions.on_peer_report(now.time, before, &peer);
             // A vipd that has just started may not have discovered HAProxy's ports yet. Keep probing the ports from its
             // previous report, in case that vipd exits again.
             if peer.quarantined && peer.service_ports.is_empty() {
@@ -184,8 +180,7 @@ impl Engine {
     fn on_observed(&mut self, now: Now, asked: Time, observed: ObservedRoutes, out: &mut Vec<Effect>) {
         self.reach.answered(now.time);
         if let Some(eni) = &self.settings.eni {
-            let owns = self.ledger.owner() == Some(&self.settings.me);
-            self.reach.on_observed(now.time, eni, &observed, owns);
+            self.reach.on_observed(now.time, eni, &observed);
         }
         self.routes.on_observed(asked, observed.clone());
         let fixes = self.fixes(&observed);

@@ -1,6 +1,5 @@
 //! Tracks whether this member can change routes at all. For that, it must be able to reach EC2 (FAULTS 26), and its
-//! network interface must exist (FAULTS 41). An owner that cannot change routes hands over to a member that can. If no
-//! member can, the owner keeps the VIP.
+//! network interface must exist (FAULTS 41). An owner that cannot change routes keeps the VIP until a route needs a change.
 
 use super::Engine;
 use super::timing::INTERFACE_GONE_PERIOD;
@@ -17,8 +16,6 @@ pub(super) struct Ec2Access {
     /// When a read from EC2 last succeeded.
     seen: Option<Time>,
     lost: Option<Lost>,
-    /// True if this member is the owner, and its latest read as the owner showed a route pointing at it.
-    is_led_to: bool,
     no_interface: Option<(Time, String)>,
 }
 
@@ -75,16 +72,7 @@ impl Ec2Access {
         self.no_interface.as_ref().map(|(_, why)| why.as_str())
     }
 
-    pub(super) fn is_led_to(&self) -> bool {
-        self.is_led_to
-    }
-
-    /// Called when the ledger shows that this member is not the owner.
-    pub(super) fn lost_the_vip(&mut self) {
-        self.is_led_to = false;
-    }
-
-    pub(super) fn on_observed(&mut self, now: Time, eni: &EniId, observed: &ObservedRoutes, owns: bool) {
+    pub(super) fn on_observed(&mut self, now: Time, eni: &EniId, observed: &ObservedRoutes) {
         let dead = Observed::Blackhole(Some(eni.clone()));
         let live = Observed::Active(Some(eni.clone()));
         let is_led_to = observed.routes.values().any(|o| *o == live);
@@ -93,7 +81,6 @@ impl Ec2Access {
         } else if is_led_to {
             self.no_interface = None;
         }
-        self.is_led_to = is_led_to && owns;
         self.no_interface.take_if(|(at, _)| now.since(*at) >= INTERFACE_GONE_PERIOD);
     }
 }

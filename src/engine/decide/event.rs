@@ -134,9 +134,6 @@ pub struct Peer {
     /// The routes that needed a correction when the peer read them, at the time `reached`. Each comes with the
     /// interface to which it led.
     pub wrong_routes: BTreeMap<RouteKey, Option<EniId>>,
-    /// The resources that the peer has permission to change, and when EC2 confirmed each permission (on the local
-    /// clock).
-    pub allowed: BTreeMap<Resource, Time>,
     /// The resources that the peer lacks permission to change, each with the reason.
     pub denied: BTreeMap<Resource, String>,
     /// How the peer describes itself: its incarnation, and the `Member` settings in its local configuration file.

@@ -14,19 +14,14 @@ use vipd_model::{EniId, Incarnation, Member, Name, Observed, RouteKey, Time};
 
 impl Engine {
     pub(super) fn facts(&self) -> Facts<'_> {
-        let me = &self.settings.me;
-        let is_routed = self.reach.is_led_to() || !self.ledger.is_out_of_sync();
         let local = Local {
             ineligible: self.ineligible(),
             health: self.health(),
             may_share_failure: self.may_share_failure(),
             address_problem: self.address_problem(),
-            has_routes: (self.ledger.owner() == Some(me) && is_routed) || self.would_get_packets(me),
             ec2_lost_at: self.reach.lost_at(),
             do_reads_fail: self.cut_off().is_some() || self.reach.is_uncertain(),
             permissions: &self.permissions,
-            permitted: self.access(self.permissions.denied_tables().count()),
-            doubts_denial: self.doubted_denial().is_some(),
         };
         Facts {
             now: self.now,
@@ -112,16 +107,11 @@ impl Engine {
     }
 
     fn reported_access(&self, report: &Peer) -> Access {
-        if report.cut_off.is_some() { Access::NoTable } else { self.access(report.denied.len()) }
-    }
-
-    fn access(&self, denied_tables: usize) -> Access {
-        if denied_tables == 0 {
-            Access::AllTables
-        } else if denied_tables < self.managed_resources().len() {
-            Access::SomeTables
-        } else {
-            Access::NoTable
+        match report.denied.len() {
+            _ if report.cut_off.is_some() => Access::NoTable,
+            0 => Access::AllTables,
+            denied if denied < self.managed_resources().len() => Access::SomeTables,
+            _ => Access::NoTable,
         }
     }
 
@@ -130,16 +120,8 @@ impl Engine {
         self.ineligible_apart_from_drain().is_some() || (self.fitness().is_unhealthy() && !self.serves_some())
     }
 
-    pub(super) fn tenure<'a>(&self, owning: &'a Owning, routes: Vec<RouteState<'a>>) -> OwnerState<'a> {
-        OwnerState {
-            routes,
-            stranded: owning.stranded(),
-            failback: owning.failback_timer(),
-            retries_denied_table: owning
-                .swaps()
-                .under_way()
-                .any(|route| self.permissions.is_denied(&route.resource())),
-        }
+    pub(super) fn tenure<'a>(owning: &'a Owning, routes: Vec<RouteState<'a>>) -> OwnerState<'a> {
+        OwnerState { routes, stranded: owning.stranded(), failback: owning.failback_timer() }
     }
 
     /// Returns where each route leads. Omits a route if only an operator can fix it: either its table does not exist,
@@ -248,7 +230,7 @@ impl Engine {
     pub fn waits(&self, now: Time) -> Option<Waits> {
         let Stage::Owning(owning) = &self.stage else { return None };
         let facts = Facts { now, ..self.facts() };
-        match facts.as_owner(&self.tenure(owning, self.route_states(&facts, owning))) {
+        match facts.as_owner(&Self::tenure(owning, self.route_states(&facts, owning))) {
             Choice::Wait(waits) if self.has_lease(now) => Some(waits),
             Choice::Wait(_) | Choice::Keep | Choice::Give(_) => None,
         }

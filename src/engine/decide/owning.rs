@@ -218,7 +218,7 @@ impl Engine {
             return None;
         }
         o.failback.follow(facts);
-        let Choice::Give(plan) = facts.as_owner(&self.tenure(o, routes)) else { return None };
+        let Choice::Give(plan) = facts.as_owner(&Self::tenure(o, routes)) else { return None };
         // Reset the failback timer, so that the wait starts over if the handover is cancelled.
         o.failback = FailbackTimer::default();
         Some(plan)

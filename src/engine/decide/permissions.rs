@@ -1,6 +1,5 @@
 //! Whether EC2 lets this member change the routes. The member learns this from the responses to its swaps, and from one
-//! DryRun a minute. The DryRuns check the tables in rotation, and are suspended during and just after a move. After a
-//! change of the IAM policy, denied tables are checked sooner.
+//! DryRun a minute. The DryRuns check the tables in rotation, and are suspended during and just after a move.
 //!
 //! In this module, "table" also covers Elastic IPs, because EC2 grants permissions per Elastic IP just as it does per
 //! table.
@@ -10,10 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use super::timing::{
-    DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD, POLICY_LAG, REPORT_DEADLINE,
-};
-use super::{Effect, Engine, Notice, Now, Peer, Stage};
+use super::timing::{DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD};
+use super::{Effect, Engine, Notice, Now, Stage};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::{CloudError, Swap};
 use vipd_model::{Resource, Time};
@@ -27,8 +24,6 @@ pub struct Permission {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Denied {
-    /// When EC2 first denied the permission.
-    pub since: Time,
     pub why: String,
 }
 
@@ -38,19 +33,13 @@ pub struct Permissions {
     /// For each table, when a DryRun last failed with `NotFound`. The table then counts as checked, although EC2 has
     /// neither allowed nor denied the change.
     not_found: BTreeMap<Resource, Time>,
-    /// For each table, when another member last reported a new denial.
-    denial_reported: BTreeMap<Resource, Time>,
-    /// When we last learned that some member, possibly this one, had regained a permission.
-    policy_corrected: Option<Time>,
     /// When the next DryRun is due.
     next: Time,
     /// When the DryRun in progress was sent.
     asked: Option<Time>,
-    /// When the newest DryRun was sent.
-    last: Option<Time>,
     /// When a move was last seen under way.
     moved: Time,
-    /// True if the last regular DryRun jumped the queue to check a denied table (denied to this member or to the
+    /// True if the last DryRun jumped the queue to check a denied table (denied to this member or to the
     /// owner). If so, the next DryRun picks the least recently checked of all tables.
     hurried: bool,
     /// True if the EC2 endpoint has ignored the DryRun flag and executed the call for real. If so, no further DryRun is
@@ -70,11 +59,8 @@ impl Permissions {
         Self {
             known: BTreeMap::new(),
             not_found: BTreeMap::new(),
-            denial_reported: BTreeMap::new(),
-            policy_corrected: None,
             next: now,
             asked: None,
-            last: None,
             moved: now,
             hurried: false,
             ignored: false,
@@ -83,26 +69,16 @@ impl Permissions {
 
     pub(super) fn record_allowed(&mut self, now: Time, table: &Resource) {
         if self.is_denied(table) {
-            self.policy_corrected = Some(now);
+            // The policy has been corrected, so the other denials have probably ended too.
+            (self.next, self.hurried) = (self.next.min(now + DENIAL_RECHECK_INTERVAL), false);
         }
         self.known.insert(table.clone(), Permission { at: now, denied: None });
     }
 
-    /// Records which permissions a peer has lost or regained since its previous report.
-    pub(super) fn on_peer_report(&mut self, now: Time, before: &Peer, report: &Peer) {
-        if before.denied.keys().any(|table| report.allowed.contains_key(table)) {
-            self.policy_corrected = Some(now);
-        }
-        let begun = report.denied.keys().filter(|table| !before.denied.contains_key(*table));
-        self.denial_reported.extend(begun.map(|table| (table.clone(), now)));
-    }
-
     /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
     pub(super) fn record_denied(&mut self, now: Time, table: &Resource, why: String) -> bool {
-        let before = self.known.get(table).and_then(|right| right.denied.as_ref());
-        let since = before.map_or(now, |denied| denied.since);
-        let is_news = before.is_none();
-        self.known.insert(table.clone(), Permission { at: now, denied: Some(Denied { since, why }) });
+        let is_news = !self.is_denied(table);
+        self.known.insert(table.clone(), Permission { at: now, denied: Some(Denied { why }) });
         is_news
     }
 
@@ -120,32 +96,8 @@ impl Permissions {
         self.known.get(table).map(|right| right.at).max(self.not_found.get(table).copied())
     }
 
-    /// Returns true if we should run an extra DryRun on `table`, which the owner lacks permission to change. If we have
-    /// never checked the table, the DryRun is due immediately. Otherwise it is due `POLICY_LAG` after the denial was
-    /// reported. If there is no response within a minute, the table goes back to the regular rotation.
-    fn needs_check(&self, now: Time, table: &Resource) -> bool {
-        let Some(checked) = self.checked_at(table) else { return !mutant::on(Mutant::CheckInTurn) };
-        let Some(reported) = self.denial_reported.get(table) else { return false };
-        let due = *reported + POLICY_LAG;
-        let is_due = checked < due && (due..due + DRY_RUN_INTERVAL).contains(&now);
-        is_due && !self.is_denied(table) && !mutant::on(Mutant::RecheckInTurn)
-    }
-
-    pub(super) fn denied_tables(&self) -> impl Iterator<Item = &Resource> {
-        self.denials().map(|(table, _)| table)
-    }
-
     pub(super) fn is_denied(&self, table: &Resource) -> bool {
         self.known.get(table).is_some_and(|right| right.denied.is_some())
-    }
-
-    /// Returns true if `peer` has every permission that we lack. A permission counts only if EC2 confirmed it for
-    /// `peer` after we were first denied it.
-    pub(super) fn are_granted_to(&self, peer: &Peer) -> bool {
-        let is_granted = |(table, denied): (&Resource, &Denied)| {
-            peer.allowed.get(table).is_some_and(|at| *at > denied.since + REPORT_DEADLINE)
-        };
-        self.denials().all(is_granted)
     }
 
     /// Describes the permissions that this member lacks, or returns `None` if no denial is known.
@@ -197,7 +149,7 @@ impl Permissions {
 
     pub(super) fn send(&mut self, now: Time, dry_run: DryRun) -> Effect {
         self.next = now + DRY_RUN_INTERVAL;
-        (self.asked, self.last, self.hurried) = (Some(now), Some(now), dry_run.is_hurried);
+        (self.asked, self.hurried) = (Some(now), dry_run.is_hurried);
         Effect::DryRun(dry_run.swap)
     }
 
@@ -205,7 +157,6 @@ impl Permissions {
     pub(super) fn retain(&mut self, managed: &[Resource]) {
         self.known.retain(|table, _| managed.contains(table));
         self.not_found.retain(|table, _| managed.contains(table));
-        self.denial_reported.retain(|table, _| managed.contains(table));
     }
 }
 
@@ -213,38 +164,6 @@ impl Engine {
     /// Returns the latest known permission for each table.
     pub fn permissions(&self) -> &BTreeMap<Resource, Permission> {
         &self.permissions.known
-    }
-
-    /// Returns a denied table to recheck, if the IAM policy may have been fixed since our latest denial. An owner runs
-    /// this check before it hands over. If EC2 denies this table again, we assume that the other denials still apply
-    /// too.
-    pub(super) fn doubted_denial(&self) -> Option<&Resource> {
-        if self.permissions.ignored {
-            return None;
-        }
-        let corrected = self.last_sign_of_correction();
-        let denied = self.permissions.known.iter().filter(|(_, right)| right.denied.is_some());
-        let (_, newest) = denied.clone().max_by_key(|(_, right)| right.at)?;
-        let (oldest, _) = denied.min_by_key(|(_, right)| right.at)?;
-        corrected.is_some_and(|at| at > newest.at).then_some(oldest)
-    }
-
-    /// Returns when we last saw a sign that the IAM policy may have been fixed. There are two such signs: another
-    /// member has a permission that we lack, or any member has regained a permission.
-    fn last_sign_of_correction(&self) -> Option<Time> {
-        let others = self.peers.values().filter(|peer| peer.reachable);
-        let allowed = others.flat_map(|peer| {
-            self.permissions.denied_tables().filter_map(|table| peer.allowed.get(table).copied())
-        });
-        allowed.max().max(self.permissions.policy_corrected)
-    }
-
-    /// Returns a table that we should check because the owner has been denied permission to change it. The owner needs
-    /// our result to find a member that has the permission.
-    fn unchecked_denial(&self) -> Option<&Resource> {
-        let owner = self.ledger.owner().and_then(|owner| self.peers.get(owner))?;
-        let mut unchecked = owner.denied.keys().filter(|table| self.permissions.needs_check(self.now, table));
-        unchecked.find(|table| self.managed_resources().contains(table))
     }
 
     /// Returns true if a move is in progress or may be about to start. DryRuns are suspended during that time, because
@@ -266,20 +185,11 @@ impl Engine {
         let is_waiting =
             permissions.asked.is_some_and(|at| now.since(at) < self.settings.attempt_timeout * 2);
         let is_near_move = now.since(permissions.moved) < DRY_RUN_QUIET_PERIOD;
-        if is_waiting || is_near_move || permissions.ignored || self.is_witness(&self.settings.me) {
+        let is_due = now >= permissions.next && !is_waiting && !is_near_move;
+        if !is_due || permissions.ignored || self.is_witness(&self.settings.me) {
             return None;
         }
-        let may_hurry = permissions.last.is_none_or(|at| now.since(at) >= DENIAL_RECHECK_INTERVAL);
-        let out_of_turn = self.doubted_denial().or_else(|| self.unchecked_denial()).filter(|_| may_hurry);
-        if out_of_turn.is_none() && now < permissions.next {
-            return None;
-        }
-        let route = out_of_turn
-            .and_then(|table| self.managed_routes().into_iter().find(|route| route.resource() == *table));
-        match route.and_then(|route| self.swap_to(&route, &self.settings.me)) {
-            Some(swap) => Some(DryRun { swap, is_hurried: permissions.hurried }),
-            None => self.dry_run_in_turn(),
-        }
+        self.dry_run_in_turn()
     }
 
     /// Returns a DryRun for the least recently checked table. One in every two DryRuns gives priority to denied tables.

@@ -326,22 +326,11 @@ const _: () = {
 /// of a move.
 pub(super) const DRY_RUN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The minimum interval between unscheduled DryRuns. A member sends one if it was denied a permission and the IAM
-/// policy may have been fixed since. It also sends one to check its own access to a table if EC2 has denied the owner
-/// access.
+/// Replaces [`DRY_RUN_INTERVAL`] once after a denial has ended.
 pub(super) const DENIAL_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// When the owner reports that it is denied access to a table, this member waits this long before rechecking its own
-/// access. An earlier result would be unreliable, because an IAM policy change takes a few seconds to reach all
-/// members. The owner also ignores results from before its own denial.
-pub(super) const POLICY_LAG: Duration = Duration::from_secs(5);
 
 /// No DryRun is sent for this long after a move, or after this member starts.
 pub(super) const DRY_RUN_QUIET_PERIOD: Duration = Duration::from_secs(10);
-
-const _: () = {
-    assert!(ms(POLICY_LAG) > ms(REPORT_DEADLINE), "the owner trusts the answer to that check");
-};
 
 // The address on the interface
 

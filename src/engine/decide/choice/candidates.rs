@@ -7,8 +7,8 @@
 use std::cmp::Reverse;
 
 use super::Facts;
-use super::capability::{Access, Coverage, Grade, Tolerated};
-use super::members::MemberState;
+use super::capability::{Access, Coverage};
+use super::members::{MemberState, Merit};
 use crate::decide::{Peer, RaftView, Refusal};
 use vipd_model::{DiskProblem, Health, Name, NoticeUrgency};
 
@@ -23,8 +23,8 @@ pub enum TargetFilter {
     Fit,
     /// The member that an operator named, if it is fit.
     Named(Name),
-    /// Fit members that are proven to be better than the local one.
-    Better(Tolerated),
+    /// Fit members from which clients would get more than from the local one. The flag is `is_doubt_tolerated`.
+    Better(bool),
     /// Members that could serve clients, even if they seem unable to change a route. They are worth trying, because EC2
     /// may reject a member's reads but still accept its route changes.
     Turn,
@@ -42,11 +42,11 @@ pub enum TargetFilter {
 /// A member's rank as a candidate for owner. Fields are compared in order, and lower is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct OwnerRank<'a> {
-    grade: Grade,
+    merit: Merit,
     is_too_old: bool,
     outlook: NoticeUrgency,
     /// A disk problem makes the member a worse candidate, because it can delay the member's election. Disk problems are
-    /// not part of `grade`, because they do not affect clients.
+    /// not part of `merit`, because they do not affect clients.
     has_sick_disk: bool,
     is_quarantined: bool,
     priority: Reverse<u32>,
@@ -65,9 +65,7 @@ impl Facts<'_> {
     /// Returns the best-ranked member that passes `filter`. The member with the Elastic IPs comes before others that serve
     /// equally well, because the addresses would have to follow the VIP to any other member.
     pub fn best(&self, filter: &TargetFilter) -> Option<Name> {
-        self.best_by(filter, |member| {
-            Some((member.capability().grade(), !self.has_elastic_ips(member.name())))
-        })
+        self.best_by(filter, |member| Some((member.merit(), !self.has_elastic_ips(member.name()))))
     }
 
     /// Returns the best-ranked member that passes both `filter` and the predicate `wanted`.
@@ -95,7 +93,7 @@ impl Facts<'_> {
     pub(super) fn is_target(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
         let is_meant = match filter {
             TargetFilter::Named(named) | TargetFilter::Owner(named) => member.name() == named,
-            TargetFilter::Better(tolerated) => self.advantage_of(member, *tolerated).is_some(),
+            TargetFilter::Better(tolerated) => self.is_better(member, *tolerated),
             TargetFilter::Fit
             | TargetFilter::Turn
             | TargetFilter::Caller
@@ -150,7 +148,7 @@ fn rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
 /// to a second old.
 fn election_rank<'a>(member: &MemberState<'a>) -> OwnerRank<'a> {
     OwnerRank {
-        grade: member.capability().grade(),
+        merit: member.merit(),
         is_too_old: false,
         outlook: member.outlook(),
         has_sick_disk: member.disk().is_some(),
@@ -221,7 +219,7 @@ impl Facts<'_> {
             Refusal::Unhealthy(..) => {
                 // Accept a member that serves only some clients if we are doing no better ourselves. The `Turn` filter
                 // accepts it regardless of our own state.
-                let is_enough = *filter == Turn || self.own_capability().outcome() >= Coverage::Partial;
+                let is_enough = *filter == Turn || self.members.local.coverage() >= Coverage::Partial;
                 matches!(filter, Any | Caller) || (member.coverage() == Coverage::Partial && is_enough)
             }
             Refusal::CutOff(..) => needs_no_access,
@@ -230,7 +228,7 @@ impl Facts<'_> {
             Refusal::Denied(..) if matches!(filter, Named(_)) => !self.is_denied_more(member),
             Refusal::Denied(..) => needs_no_access || member.access != Access::NoTable,
             // Such a member is the last resort: a move to it resets the open connections, but an outage is worse.
-            Refusal::TooOld(..) => needs_no_access || self.own_capability().outcome() >= Coverage::Partial,
+            Refusal::TooOld(..) => needs_no_access || self.members.local.coverage() >= Coverage::Partial,
             Refusal::Quarantined(_) => matches!(filter, Any | Owner(_)),
             _ => false,
         }

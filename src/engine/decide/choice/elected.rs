@@ -2,7 +2,6 @@
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::Tolerated;
 use super::members::MemberState;
 use crate::decide::elections::transfer_delay;
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
@@ -83,12 +82,10 @@ impl Facts<'_> {
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
-        // If our own health is unknown, prefer a healthy member, unless the previous owner handed over to us. Assume
-        // that any permission error from EC2 still applies, because we cannot recheck it with a DryRun call during a
-        // move.
-        let filter = TargetFilter::Better(Tolerated { health: self.was_chosen(), denial: false });
-        let to = self.best_where(&filter, |member| !self.is_held_back(member))?;
-        Some((self.reason_to_prefer(&to, &filter).text, filter))
+        // If our own health is unknown, prefer a healthy member, unless the previous owner handed over to us.
+        let filter = TargetFilter::Better(self.was_chosen());
+        self.best_where(&filter, |member| !self.is_held_back(member))?;
+        Some((self.why_not_serving().text, filter))
     }
 
     fn next_owner(&self, filter: &TargetFilter) -> Option<Name> {
@@ -96,7 +93,7 @@ impl Facts<'_> {
             // If the owner has just handed over to us, it is trying to give up the VIP. Rank it last among equally
             // capable members.
             let is_leaving = self.was_chosen() && self.ledger.owner() == Some(member.name());
-            (!self.is_held_back(member)).then(|| (member.capability().grade(), is_leaving))
+            (!self.is_held_back(member)).then(|| (member.merit(), is_leaving))
         })
     }
 
@@ -159,7 +156,7 @@ impl Facts<'_> {
     /// should keep the VIP: if we claimed it, the move would be a failover and would reset the owner's connections.
     fn owner_after_failed_handover(&self, election: &Election) -> Option<Name> {
         let owner = self.owner_of_failed_handover(election)?;
-        let is_no_worse = owner.capability().grade() <= self.own_capability().grade();
+        let is_no_worse = owner.coverage() <= self.members.local.coverage();
         (owner.has_answered && is_no_worse && self.can_own_soon(owner.name())).then(|| owner.name().clone())
     }
 

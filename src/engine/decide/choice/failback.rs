@@ -93,9 +93,8 @@ impl Facts<'_> {
         })
     }
 
-    /// Returns true if `member` is likely to keep the VIP after a failback. It would hand the VIP straight back if its
-    /// host is about to go down, or if it lacks a permission that we have. With a disk problem, it might lose the
-    /// election.
+    /// Returns true if `member` is likely to keep the VIP after a failback. It would soon lose it again if its host is
+    /// about to go down, or if it lacks a permission that we have. With a disk problem, it might lose the election.
     fn would_keep_the_vip(&self, member: &MemberState<'_>) -> bool {
         member.coverage() == Coverage::Full
             && !self.is_denied_more(member)

@@ -13,13 +13,11 @@ use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::{Advantage, Coverage, Grade, Tolerated};
+use super::capability::Coverage;
 use super::failback::FailbackTimer;
-use super::members::MemberState;
 use super::stranded::RouteState;
 use super::turns::StrandedTimers;
 use crate::ledger::{Cause, Reason};
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Health, Name, NoticeUrgency};
 
 /// What the owner has observed since it claimed the VIP.
@@ -28,8 +26,6 @@ pub struct OwnerState<'a> {
     pub routes: Vec<RouteState<'a>>,
     pub stranded: &'a StrandedTimers,
     pub failback: &'a FailbackTimer,
-    /// True if we are retrying a swap in a table for which EC2 has previously returned a permission error.
-    pub retries_denied_table: bool,
 }
 
 /// What the owner does with the VIP.
@@ -87,10 +83,9 @@ impl Facts<'_> {
             self.serves_nobody() || self.local.ineligible.is_some() || self.local.address_problem.is_some();
         let to = self.best_by(filter, |member| {
             let is_recent = self.hold_left(member.name()).is_some();
-            (self.is_worth_a_move(member, filter) && (cannot_wait || !is_recent)).then_some(is_recent)
+            (cannot_wait || !is_recent).then_some(is_recent)
         });
-        let to = to?;
-        Some(HandoverPlan { reason: self.reason_to_prefer(&to, filter), to, filter: filter.clone() })
+        Some(HandoverPlan { reason: self.why_not_serving(), to: to?, filter: filter.clone() })
     }
 
     /// Rule 3: returns a handover if AWS is about to take this host down. The target must not be worse than this owner,
@@ -98,8 +93,7 @@ impl Facts<'_> {
     fn before_the_host_leaves(&self) -> Option<HandoverPlan> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
         let to = self.best_by(&TargetFilter::Fit, |member| {
-            let is_no_worse = member.coverage() <= self.members.local.coverage().max(Coverage::Unknown)
-                && !self.is_denied_more(member);
+            let is_no_worse = member.coverage() <= self.members.local.coverage().max(Coverage::Unknown);
             let is_recent = self.hold_left(member.name()).is_some();
             let may_move = !is_recent || notice.outlook() == NoticeUrgency::Imminent;
             (member.outlook() < notice.outlook() && is_no_worse && may_move)
@@ -109,29 +103,14 @@ impl Facts<'_> {
         Some(HandoverPlan { to, filter: TargetFilter::Fit, reason })
     }
 
-    /// Returns true if the advantage of `member` justifies a handover. If we serve the Elastic IPs, `member` must be
-    /// better at serving clients. Better access to EC2 is not enough, because we can still hand over later without
-    /// calling EC2.
-    fn is_worth_a_move(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
-        let TargetFilter::Better(tolerated) = filter else { return true };
-        let is_needed_here = self.has_elastic_ips(self.me()) && self.ledger.assignment.unconfirmed.is_empty();
-        !is_needed_here || self.advantage_of(member, *tolerated) == Some(Advantage::Coverage)
-    }
-
     /// Returns a filter that matches the members that would be better owners. Returns `None` if there is no reason to
     /// look for a better owner.
     fn better_members(&self, tenure: &OwnerState<'_>) -> Option<TargetFilter> {
         if self.local.ineligible.is_some() {
             return Some(TargetFilter::Fit);
         }
-        if self.own_capability().grade() == Grade::BEST || self.is_calling_for_others(tenure) {
-            return None;
-        }
-        let asks_again = self.local.doubts_denial && !mutant::on(Mutant::DoubtOldDenial);
-        Some(TargetFilter::Better(Tolerated {
-            health: true,
-            denial: asks_again || tenure.retries_denied_table,
-        }))
+        let is_sound = self.members.local.coverage() == Coverage::Full;
+        (!is_sound && !self.is_calling_for_others(tenure)).then_some(TargetFilter::Better(true))
     }
 
     /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
@@ -141,24 +120,6 @@ impl Facts<'_> {
         let mut unconfirmed = self.ledger.assignment.unconfirmed.keys();
         let is_unfinished = unconfirmed.any(|resource| !self.local.permissions.is_denied(resource));
         has_turn && is_unfinished && self.only_calls(&tenure.routes)
-    }
-
-    /// The reason that the ledger stores for a handover. `to` is the target, and `filter` is the filter that chose it.
-    pub(super) fn reason_to_prefer(&self, to: &Name, filter: &TargetFilter) -> Reason {
-        let advantage = match (filter, self.members.get(to)) {
-            (TargetFilter::Better(tolerated), Some(to)) => self.advantage_of(to, *tolerated),
-            _ => None,
-        };
-        match advantage {
-            Some(Advantage::ReachesEc2) => {
-                let why = self.members.local.last_report().and_then(|report| report.cut_off.as_deref());
-                Cause::Ec2.reason(self.me(), why.unwrap_or_default())
-            }
-            Some(Advantage::Permission) => {
-                Cause::Permission.reason(self.me(), &self.local.permissions.denial().unwrap_or_default())
-            }
-            Some(Advantage::Coverage) | None => self.why_not_serving(),
-        }
     }
 
     /// Explains why this member is not serving clients. The ledger stores the result as the reason for the handover.
@@ -188,13 +149,9 @@ impl Facts<'_> {
     /// Returns the move that `policy.min_hold_s` is delaying, if any. If several recent owners match `filter`, the
     /// target is the one with the shortest remaining wait.
     fn first_after_min_hold(&self, filter: &TargetFilter) -> Option<Waits> {
-        let targets = self
-            .members
-            .others
-            .iter()
-            .filter(|member| self.is_target(member, filter) && self.is_worth_a_move(member, filter));
+        let targets = self.members.others.iter().filter(|member| self.is_target(member, filter));
         let held = targets.filter_map(|member| Some((member.name(), self.hold_left(member.name())?)));
         let (to, left) = held.min_by_key(|(_, left)| *left)?;
-        Some(Waits { to: to.clone(), left, reason: self.reason_to_prefer(to, filter).text })
+        Some(Waits { to: to.clone(), left, reason: self.why_not_serving().text })
     }
 }

@@ -3,7 +3,7 @@
 
 use std::ops::Deref;
 
-use super::capability::{Access, Capability, Coverage};
+use super::capability::{Access, Coverage};
 use crate::decide::{Contact, Peer};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{DiskProblem, HostNotice, Member, Name, NoticeUrgency, Time, Vip};
@@ -59,9 +59,8 @@ impl Deref for Report<'_> {
 
 /// Returns true if `report` is current, and shows a member that could serve all clients as the owner.
 pub fn is_healthy(report: &Peer, access: Access) -> bool {
-    let capability = Capability { coverage: Coverage::of(report), access, has_routes: false };
     let can_vote = !matches!(report.disk, Some(DiskProblem::Stalled(_)));
-    report.reachable && can_vote && capability.outcome() == Coverage::Full
+    report.reachable && can_vote && access != Access::NoTable && Coverage::of(report) == Coverage::Full
 }
 
 impl<'a> MemberState<'a> {
@@ -102,10 +101,10 @@ impl<'a> MemberState<'a> {
         self.current_report().filter(has_address).map_or(Coverage::Nothing, Coverage::of)
     }
 
-    /// Returns how well the member could serve clients if it were the owner. `has_routes` is always false, because
-    /// reports do not include where the routes lead.
-    pub fn capability(&self) -> Capability {
-        Capability { coverage: self.coverage(), access: self.access, has_routes: false }
+    /// Sorts the members as targets for clients that have to move, best first. One that can change no route comes last.
+    pub fn merit(&self) -> Merit {
+        let can_get_clients = self.access != Access::NoTable && self.coverage() != Coverage::Nothing;
+        (!can_get_clients, self.coverage(), self.access)
     }
 
     pub fn disk(&self) -> Option<DiskProblem> {
@@ -132,6 +131,9 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.is_stopping)
     }
 }
+
+/// The key of [`MemberState::merit`].
+pub type Merit = (bool, Coverage, Access);
 
 /// All members of the group, including learners and witnesses.
 pub struct Members<'a> {

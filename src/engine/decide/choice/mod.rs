@@ -34,7 +34,6 @@ pub(super) mod stranded;
 pub(super) mod turns;
 pub(super) mod verdict;
 
-use self::capability::Access;
 use self::members::Members;
 use self::past_owners::PastOwners;
 use super::permissions::Permissions;
@@ -65,17 +64,11 @@ pub struct Local<'a> {
     pub may_share_failure: bool,
     /// The error, if the local kernel refuses to add a VIP to the interface.
     pub address_problem: Option<String>,
-    /// Whether clients' packets already reach the local member, without any route change.
-    pub has_routes: bool,
     /// When the local member lost access to EC2.
     pub ec2_lost_at: Option<Time>,
     /// Whether the latest attempt to read the routes got no response.
     pub do_reads_fail: bool,
     pub permissions: &'a Permissions,
-    /// Which tables the local member has permission to change, whether or not it can currently reach EC2.
-    pub permitted: Access,
-    /// True if our last permission error from EC2 may be outdated, because the IAM policy may have been fixed since.
-    pub doubts_denial: bool,
 }
 
 impl Facts<'_> {

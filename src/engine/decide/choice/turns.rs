@@ -145,11 +145,14 @@ impl Facts<'_> {
         }
         let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
         let working = served.iter().chain(forwarded).filter(|state| state.follows_owner).copied().collect();
-        // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The
-        // other members probably have the same trouble with EC2. If one of them can reach EC2, it gets the VIP anyway,
-        // because `advantage_of` ranks it above us.
-        stranded
-            .retain(|state| !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)));
+        // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The other
+        // members probably have the same trouble with EC2, unless one has had an answer since.
+        let mut reports = self.members.healthy().filter_map(MemberState::last_report);
+        if !reports.any(|report| self.has_reached_ec2_since_our_loss(report)) {
+            stranded.retain(|state| {
+                !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled))
+            });
+        }
         Outage { stranded, working, only_calls: self.only_calls(routes) }
     }
 
@@ -226,19 +229,7 @@ impl Facts<'_> {
         {
             return None;
         }
-        if !self.local.permissions.is_denied(table) {
-            return Some(if self.has_reached_ec2_since_our_loss(report) {
-                Prospect::Proven
-            } else {
-                Prospect::Open
-            });
-        }
-        // Require proof that the member has permission to change this table. The IAM policy denies us, so it probably
-        // denies every member.
-        if !report.allowed.contains_key(table) || mutant::on(Mutant::LeaveForDeniedTable) {
-            return None;
-        }
-        Some(if report.cut_off.is_none() { Prospect::Proven } else { Prospect::Open })
+        Some(if self.has_reached_ec2_since_our_loss(report) { Prospect::Proven } else { Prospect::Open })
     }
 
     /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an

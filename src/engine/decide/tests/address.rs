@@ -444,28 +444,6 @@ fn a_host_that_could_not_carry_the_vip_is_no_target_for_itself_either() {
     assert_eq!((w.claims(), w.transfers()), (0, vec![B]));
 }
 
-/// c owned the VIP and is dead. This member would serve both VIPs, but cannot change a route.
-#[test]
-fn a_leader_that_can_change_no_route_leaves_the_vip_to_a_member_that_serves_some() {
-    for reaches_ec2 in [true, false] {
-        let mut w = World::with(two_families);
-        w.claimed_by("c", 1, &[]);
-        w.peer("c", |p| p.reachable = false);
-        if !reaches_ec2 {
-            w.looks_fail(secs(70), &unreachable());
-            assert!(w.engine.cut_off().is_some());
-        }
-        let now = w.now;
-        w.peer("b", |p| {
-            serves_ipv4_only(p);
-            p.reached = Some(now);
-        });
-        w.lead(2);
-        let expected = if reaches_ec2 { (1, None) } else { (0, Some(B)) };
-        assert_eq!((w.claims(), w.transfers().first().copied()), expected);
-    }
-}
-
 /// This owner serves both VIPs, and b one of them.
 #[test]
 fn an_owner_without_ec2_that_is_elected_again_keeps_the_routes_that_lead_here() {
@@ -484,51 +462,6 @@ fn an_owner_without_ec2_that_is_elected_again_keeps_the_routes_that_lead_here() 
     w.apply_all();
     w.looks_fail(secs(5), &unreachable());
     assert_eq!((w.claims(), w.transfers().len()), (1, 0));
-}
-
-/// This owner does not reach EC2, and stays until another member does.
-fn leaves_when_b_reaches_ec2(mut w: World) {
-    w.looks_fail(secs(20), &unreachable());
-    assert_eq!((w.claims(), w.transfers().len()), (1, 0));
-    let now = w.now;
-    w.peer("b", |p| {
-        serves_ipv4_only(p);
-        p.reached = Some(now);
-    });
-    w.looks_fail(secs(2), &unreachable());
-    assert_eq!(w.transfers().first(), Some(&B));
-}
-
-/// This member owned the VIP before c did. What it read then says nothing about the routes now.
-#[test]
-fn a_former_owner_that_has_claimed_in_vain_leaves_as_well() {
-    let mut w = World::steady_with(two_families);
-    w.follow(3, Some(C));
-    w.claimed_by("c", 3, &[]);
-    w.peer("b", |p| p.reachable = false);
-    w.peer("c", |p| p.reachable = false);
-    w.looks_fail(secs(70), &unreachable());
-    w.forget();
-    w.lead(4);
-    w.acknowledge();
-    w.apply_all();
-    leaves_when_b_reaches_ec2(w);
-}
-
-/// There was nobody else at first.
-#[test]
-fn an_owner_that_has_claimed_in_vain_leaves_when_another_can_change_the_routes() {
-    let mut w = World::with(two_families);
-    w.claimed_by("c", 1, &[]);
-    w.routes_lead_to("eni-c");
-    w.run(secs(30));
-    w.peer("b", |p| p.reachable = false);
-    w.peer("c", |p| p.reachable = false);
-    w.looks_fail(secs(70), &unreachable());
-    w.lead(2);
-    w.acknowledge();
-    w.apply_all();
-    leaves_when_b_reaches_ec2(w);
 }
 
 /// There is an IPv4 and an IPv6 VIP.

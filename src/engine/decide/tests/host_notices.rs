@@ -41,7 +41,7 @@ fn an_owner_hands_over_only_to_a_member_that_stays_longer() {
 fn an_owner_does_not_hand_over_to_a_member_that_would_hand_back() {
     let mut w = World::steady();
     w.peer("b", |peer| peer.health = Health::Absent("no socket".into()));
-    w.peer("c", |peer| peer.denied = [(table("rtb-1"), "no".into())].into());
+    w.peer("c", |peer| peer.reachable = false);
     w.gets_notice(notice(SpotInterruption));
     assert_eq!(w.transfers(), []);
 }

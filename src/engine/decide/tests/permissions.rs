@@ -18,15 +18,10 @@ fn tables(w: &World) -> Vec<String> {
     rehearsed(w).into_iter().map(|(_, swap)| swap.route.id().to_owned()).collect()
 }
 
-/// As its report says when EC2 has just said yes, or no.
+/// `who` reports whether EC2 denies it that table.
 fn told_of(w: &mut World, who: &str, of: &str, denied: bool) {
-    let now = w.now;
     w.peer(who, |p| {
-        if denied {
-            p.denied.insert(table(of), "not allowed to call ec2:ReplaceRoute".into());
-        } else {
-            p.allowed.insert(table(of), now);
-        }
+        p.denied.extend(denied.then(|| (table(of), "not allowed to call ec2:ReplaceRoute".into())))
     });
 }
 
@@ -111,26 +106,31 @@ fn a_missing_route_is_rehearsed_as_it_would_be_made() {
 }
 
 #[test]
-fn fault_38_an_owner_that_lacks_replace_route_alone_hands_over_to_one_that_has_it() {
+fn fault_38_a_denied_owner_stays_until_a_route_needs_the_permission() {
     let mut w = World::steady();
-    // What they knew before proves nothing: the policy may be wrong for all.
-    told_of(&mut w, "b", "rtb-2", false);
     denied(&mut w, "rtb-2");
-    assert!(w.open() && w.transfers().is_empty(), "nobody is known to do better: it stays");
+    assert!(w.open() && w.transfers().is_empty(), "all clients are served");
     let told = |s: &Notice| matches!(s, Notice::Denied { resource: t, .. } if *t == table("rtb-2"));
     assert_eq!(w.stories(told), 1, "told once");
-    told_of(&mut w, "c", "rtb-1", false);
-    assert!(w.open() && w.transfers().is_empty(), "another table");
-    told_of(&mut w, "c", "rtb-2", false);
-    w.until(|w| !w.transfers().is_empty());
-    assert_eq!(w.transfers(), [C], "priority is nothing without the right");
-    assert_eq!(w.cause(), Cause::Permission);
+    told_of(&mut w, "b", "rtb-2", true);
+    w.cloud.routes.insert(route("rtb-2"), at("eni-foreign"));
+    w.run(secs(16));
+    assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));
     let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
-    assert!(
-        reason.starts_with("a may not change every route: not allowed to call ec2:ReplaceRoute"),
-        "{reason}"
-    );
     assert!(reason.contains("route-table/rtb-2 (UnauthorizedOperation)"), "{reason}");
+}
+
+#[test]
+fn the_end_of_one_denial_has_the_others_checked_within_seconds() {
+    let mut w = World::steady();
+    denied(&mut w, "rtb-1");
+    denied(&mut w, "rtb-2");
+    w.deny.clear();
+    let denials = |w: &World| w.engine.permissions().values().filter(|right| right.denied.is_some()).count();
+    while denials(&w) == 2 {
+        w.run_by(secs(1), ms(100));
+    }
+    w.until(|w| denials(w) == 0);
 }
 
 #[test]
@@ -144,40 +144,6 @@ fn fault_38_where_it_is_denied_to_all_the_owner_stays() {
     w.deny.clear();
     w.run_by(secs(130), ms(100));
     assert!(w.engine.permissions().values().all(|r| r.denied.is_none()), "the policy was mended");
-}
-
-#[test]
-fn fault_38_a_paused_group_does_not_move_for_it() {
-    let mut w = World::steady();
-    denied(&mut w, "rtb-2");
-    w.order(1, Directive::Pause, WhilePaused::Refuse);
-    w.run(secs(1));
-    told_of(&mut w, "c", "rtb-2", false);
-    w.run(secs(5));
-    assert!(w.open() && w.transfers().is_empty());
-}
-
-/// A denial is no bar: a failover from a dead owner is claimed by whoever is left.
-#[test]
-fn fault_38_a_denied_leader_claims_where_nobody_does_better() {
-    for better in [true, false] {
-        let mut w = World::new();
-        w.claimed_by("b", 1, &[]);
-        w.moved(true);
-        w.follow(1, Some(B));
-        w.deny.extend([table("rtb-1"), table("rtb-2")]);
-        w.run_by(secs(140), ms(100));
-        assert_eq!(w.engine.permissions().values().filter(|r| r.denied.is_some()).count(), 2);
-        w.peer("b", |p| p.reachable = false);
-        if better {
-            let now = w.now;
-            w.peer("c", |p| p.allowed.extend([(table("rtb-1"), now), (table("rtb-2"), now)]));
-        }
-        w.forget();
-        w.lead(2);
-        w.acknowledge();
-        assert_eq!((w.claims(), w.transfers().len()), if better { (0, 1) } else { (1, 0) });
-    }
 }
 
 #[test]
@@ -232,12 +198,8 @@ fn what_is_denied_to_the_owner_is_asked_first_by_the_others() {
     w.run_by(secs(71), ms(100));
     assert_eq!(tables(&w), ["rtb-1", "rtb-2"]);
     told_of(&mut w, "b", "rtb-1", true);
-    w.run_by(secs(4), ms(100));
-    assert_eq!(tables(&w).len(), 2, "the same change of policy may not have reached this member yet");
-    w.run_by(secs(2), ms(100));
-    assert_eq!(tables(&w)[2..], ["rtb-1"], "out of turn");
     w.run_by(secs(181), ms(100));
-    assert_eq!(tables(&w)[3..], ["rtb-1", "rtb-3", "rtb-1"], "and the others are not forgotten");
+    assert_eq!(tables(&w)[2..], ["rtb-1", "rtb-3", "rtb-1"], "and the others are not forgotten");
 }
 
 /// The table was deleted, or has no route for the VIP.
@@ -254,59 +216,6 @@ fn a_table_with_nothing_to_change_does_not_keep_the_others_from_being_checked() 
         assert_eq!(tables(&w).len(), 3, "one a minute: {:?}", tables(&w));
         assert!(w.engine.permissions().contains_key(&table("rtb-2")), "{:?}", tables(&w));
     }
-}
-
-/// The owner may need somebody who can change it, and cannot wait until its turn comes.
-#[test]
-fn what_is_denied_to_the_owner_and_not_known_here_is_asked_at_once() {
-    let mut w = World::new();
-    w.claimed_by("b", 1, &[]);
-    w.moved(true);
-    w.follow(1, Some(B));
-    w.run_by(secs(20), ms(100));
-    assert_eq!(tables(&w), ["rtb-1"]);
-    w.forget();
-    told_of(&mut w, "b", "rtb-2", true);
-    w.run_by(secs(4), ms(100));
-    assert_eq!(tables(&w), ["rtb-2"]);
-    w.run_by(secs(26), ms(100));
-    assert_eq!(tables(&w), ["rtb-2", "rtb-2"], "the first answer came too soon for the owner to trust it");
-}
-
-/// A follower of b that has checked both tables.
-fn checked_follower(denied: &[&str]) -> World {
-    let mut w = World::new();
-    w.deny.extend(denied.iter().map(|id| table(id)));
-    w.claimed_by("b", 1, &[]);
-    w.moved(true);
-    w.follow(1, Some(B));
-    w.run_by(secs(71), ms(100));
-    assert_eq!(tables(&w), ["rtb-1", "rtb-2"]);
-    w.forget();
-    w
-}
-
-#[test]
-fn a_table_that_is_denied_here_as_well_waits_for_its_turn() {
-    let mut w = checked_follower(&["rtb-2"]);
-    told_of(&mut w, "b", "rtb-2", true);
-    w.run_by(secs(30), ms(100));
-    assert!(tables(&w).is_empty(), "{:?}", tables(&w));
-}
-
-#[test]
-fn an_extra_check_without_an_answer_is_repeated_for_one_minute() {
-    let mut w = checked_follower(&[]);
-    told_of(&mut w, "b", "rtb-2", true);
-    for _ in 0..110 {
-        w.now = w.now + secs(1);
-        w.tick();
-        if let Some(swap) = w.dry.pop() {
-            let result = Err(CloudError::Throttled { action: "ReplaceRoute" });
-            w.event(Event::DryRunEnded { swap, result });
-        }
-    }
-    assert_eq!(tables(&w), ["rtb-2"; 12]);
 }
 
 #[test]
@@ -373,11 +282,9 @@ fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it()
         w.peer("b", |p| (p.reachable, p.eni, p.has_addresses) = (b_serves, Some(eni("eni-b")), true));
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
         denied(&mut w, "rtb-2");
-        let now = w.now;
         let why = "not allowed".to_owned();
         // c may change rtb-2, and not rtb-1.
         w.peer("c", |p| {
-            p.allowed = [(table("rtb-2"), now)].into();
             p.denied = [(table("rtb-1"), why)].into();
         });
         w.run(secs(20));
@@ -390,8 +297,9 @@ fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it()
 fn a_denied_table_that_leads_to_a_restarted_host_is_served_by_its_claim() {
     for is_back in [false, true] {
         let mut w = World::steady();
-        w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
         denied(&mut w, "rtb-2");
+        w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
+        told_of(&mut w, "c", "rtb-2", true);
         w.peer("b", |p| {
             (p.reachable, p.eni) = (is_back, Some(eni("eni-b")));
             p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
@@ -418,33 +326,16 @@ fn a_table_whose_host_refuses_one_vip_goes_only_to_a_member_that_accepts_it() {
             w.cloud.routes.insert(RouteKey::Overlay { table: table("rtb-2"), vip }, at("eni-c"));
         }
         denied(&mut w, "rtb-2");
-        let now = w.now;
         w.peer("b", |p| {
             serves_ipv4(p, "eni-b");
             if b_accepts_it {
                 p.refused.clear();
             }
-            p.allowed = [(table("rtb-2"), now)].into();
             p.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
         });
         w.run(secs(60));
         assert_eq!(w.transfers().first().copied(), b_accepts_it.then_some(B), "b accepts it: {b_accepts_it}");
     }
-}
-
-/// The policy was wrong for all and is corrected. Another member learns of it first.
-#[test]
-fn fault_38_an_owner_asks_once_more_before_it_leaves_for_a_denial() {
-    let mut w = World::steady();
-    denied(&mut w, "rtb-2");
-    w.deny.clear();
-    w.forget();
-    w.run(secs(5));
-    told_of(&mut w, "b", "rtb-1", false);
-    told_of(&mut w, "b", "rtb-2", false);
-    w.run(secs(30));
-    assert!(w.transfers().is_empty() && w.open(), "it may change the table again");
-    assert!(w.engine.permissions().values().all(|right| right.denied.is_none()));
 }
 
 /// The same, while a route of that table leads to a member that does not serve.
@@ -468,100 +359,6 @@ fn fault_38_an_owner_tries_a_stranded_table_before_it_leaves_for_it() {
     assert_eq!(w.cloud.routes.get(&route("rtb-2")), Some(&at("eni-a")));
 }
 
-/// The policy was wrong for all and is corrected. EC2 had never denied b the table that it denies this owner, so b's
-/// report does not say that this denial has ended too. The end of b's own denial does.
-#[test]
-fn an_owner_asks_once_more_when_anothers_denial_has_ended() {
-    let mut w = World::steady();
-    denied(&mut w, "rtb-2");
-    w.run(secs(10));
-    let before = w.now;
-    w.peer("b", |peer| {
-        peer.allowed = [(table("rtb-2"), before)].into();
-        peer.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
-    });
-    w.run(secs(130));
-    assert!(w.transfers().is_empty(), "b is no better");
-    w.deny.clear();
-    let now = w.now;
-    w.peer("b", |peer| peer.allowed = [(table("rtb-1"), now), (table("rtb-2"), before)].into());
-    w.run(secs(30));
-    assert!(w.transfers().is_empty() && w.open());
-    assert!(!w.engine.permissions().values().any(|right| right.denied.is_some()));
-}
-
-/// The same, but this owner itself learns that one of its two denials has ended. EC2 had never denied b the other one.
-#[test]
-fn an_owner_asks_once_more_when_one_of_its_denials_has_ended() {
-    for allowed_to_b in ["rtb-1", "rtb-2"] {
-        let mut w = World::steady();
-        denied(&mut w, "rtb-1");
-        denied(&mut w, "rtb-2");
-        w.run(secs(10));
-        told_of(&mut w, "b", allowed_to_b, false);
-        w.run(secs(130));
-        w.deny.clear();
-        w.run(secs(130));
-        assert!(w.transfers().is_empty() && w.open(), "allowed to b: {allowed_to_b}");
-        assert!(!w.engine.permissions().values().any(|right| right.denied.is_some()));
-    }
-}
-
-/// c's policy changes all the time. That says nothing about this owner, to which EC2 repeats each denial.
-#[test]
-fn an_owner_leaves_for_a_repeated_denial_while_anothers_denials_come_and_go() {
-    let mut w = World::steady();
-    denied(&mut w, "rtb-1");
-    denied(&mut w, "rtb-2");
-    w.run(secs(10));
-    let now = w.now;
-    w.peer("b", |peer| peer.allowed = [(table("rtb-1"), now), (table("rtb-2"), now)].into());
-    for _ in 0..10 {
-        told_of(&mut w, "c", "rtb-1", true);
-        w.run(secs(1));
-        told_of(&mut w, "c", "rtb-1", false);
-        w.run(secs(1));
-    }
-    assert_eq!(w.transfers().first(), Some(&B));
-}
-
-/// The policy was corrected, but the table has no route yet that could be changed. So EC2 does not say whether it would
-/// allow it.
-#[test]
-fn a_denied_table_without_an_answer_is_not_asked_about_all_the_time() {
-    let mut w = World::steady();
-    denied(&mut w, "rtb-2");
-    w.without_route.insert(table("rtb-2"));
-    w.forget();
-    let now = w.now;
-    w.peer("b", |peer| {
-        peer.allowed = [(table("rtb-2"), now)].into();
-        peer.health = Health::Unhealthy("down".into());
-    });
-    w.run_by(secs(120), ms(100));
-    assert!((2..=3).contains(&rehearsed(&w).len()), "{:?}", tables(&w));
-}
-
-/// The routes lead to this owner, which serves them all. The other member might serve none.
-#[test]
-fn a_member_of_unknown_health_is_no_better_owner_because_ec2_denies_it_nothing() {
-    for powerless in [false, true] {
-        let mut w = World::steady();
-        w.peer("c", |p| p.reachable = false);
-        if powerless {
-            denied(&mut w, "rtb-1");
-        }
-        denied(&mut w, "rtb-2");
-        let now = w.now;
-        w.peer("b", |p| {
-            p.health = Health::Unknown("its socket cannot be read".into());
-            p.allowed = [(table("rtb-1"), now), (table("rtb-2"), now)].into();
-        });
-        w.run(secs(20));
-        assert_eq!(w.transfers(), [], "powerless: {powerless}");
-    }
-}
-
 /// b's source/dest check is on, so EC2 drops its answers. This member took over and may not change rtb-2.
 #[test]
 fn a_table_that_leads_to_a_member_that_is_not_eligible_is_stranded() {
@@ -570,9 +367,7 @@ fn a_table_that_leads_to_a_member_that_is_not_eligible_is_stranded() {
     w.peer("b", |p| (p.eni, p.has_addresses, p.ineligible) = (Some(eni("eni-b")), true, Some(off)));
     w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
     denied(&mut w, "rtb-2");
-    let now = w.now;
     w.peer("c", |p| {
-        p.allowed = [(table("rtb-2"), now)].into();
         p.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
     });
     w.run(secs(20));

@@ -265,7 +265,6 @@ impl Chaos {
             refused: Default::default(),
             reached: dice.one_in(16).then_some(self.w.now),
             cut_off: dice.one_in(8).then(|| "no way".to_owned()),
-            allowed: dice.one_in(4).then(|| (table("rtb-1"), self.w.now)).into_iter().collect(),
             denied: dice.one_in(8).then(|| (table("rtb-2"), "no".to_owned())).into_iter().collect(),
             says: dice.one_in(2).then(|| (dice.pick(&[B, C]), member("b", dice.pick(&[90, 150]) as u32))),
             relay: dice.one_in(2).then(|| RelayReport {

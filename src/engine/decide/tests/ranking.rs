@@ -24,15 +24,15 @@ use State::*;
 const STATES: [State; 9] = [Well, Unknown, Absent, OneVip, Unhealthy, OneTable, CutOff, SlowDisk, HungDisk];
 
 /// A row for each state of the owner, and a column for each state of the other member, both in the order of `STATES`.
-/// `H`, `I`, `P` and `E` are the causes health, not eligible, permission and EC2. With `.` the owner stays.
+/// `H` and `I` are the causes health and not eligible. With `.` the owner stays.
 const LEAVES: [&str; 9] = [
     ".........", // Well
     ".........", // Unknown
     ".........", // Absent: the rule about the result applies later
     "I....I.I.", // OneVip
     "HHHH.H.H.", // Unhealthy
-    "P......P.", // OneTable
-    "E....E.E.", // CutOff
+    ".........", // OneTable
+    ".........", // CutOff
     ".........", // SlowDisk
     ".........", // HungDisk
 ];
@@ -78,13 +78,9 @@ fn report(w: &mut World, state: State) {
     let now = w.now;
     w.peer("b", |p| {
         (p.health, p.disk, p.reached) = (health(state), disk(state).problem(), Some(now));
-        p.allowed = [(table("rtb-1"), now), (table("rtb-2"), now)].into();
         match state {
             OneVip => (p.health, p.serves_some, p.refused) = (health(Unhealthy), true, [v6()].into()),
-            OneTable => {
-                p.allowed.remove(&table("rtb-2"));
-                p.denied.insert(table("rtb-2"), "not allowed".into());
-            }
+            OneTable => p.denied = [(table("rtb-2"), "not allowed".into())].into(),
             CutOff => p.cut_off = Some("no answer".into()),
             _ => {}
         }
@@ -94,21 +90,18 @@ fn report(w: &mut World, state: State) {
 fn verdict(ours: State, theirs: State) -> char {
     let mut w = owner(ours);
     report(&mut w, theirs);
-    // An owner asks EC2 once more before it leaves for a denial.
     w.hands.look = false;
-    w.run_by(if ours == OneTable { secs(6) } else { ms(100) }, ms(100));
+    w.run_by(ms(100), ms(100));
     match w.ledger.handover.as_ref().map(|_| w.cause()) {
         None => '.',
         Some(Cause::Health) => 'H',
         Some(Cause::Ineligible) => 'I',
-        Some(Cause::Permission) => 'P',
-        Some(Cause::Ec2) => 'E',
         Some(_) => '?',
     }
 }
 
 #[test]
-fn an_owner_leaves_only_for_a_member_that_is_proven_better() {
+fn an_owner_leaves_only_for_a_member_that_serves_better() {
     let row = |ours| STATES.map(|theirs| verdict(ours, theirs)).iter().collect::<String>();
     assert_eq!(STATES.map(row), LEAVES);
 }

@@ -15,37 +15,31 @@ impl World {
 }
 
 #[test]
-fn fault_26_an_owner_cut_off_from_ec2_hands_over_to_one_that_reaches_it() {
+fn fault_26_an_owner_cut_off_from_ec2_stays_while_its_routes_are_right() {
     for error in [unreachable(), timeout(), CloudError::Credentials { message: "none".into() }] {
         let mut w = World::steady();
-        let lost = w.now;
         w.looks_fail(secs(15), &error);
         assert_eq!(w.engine.cut_off(), Some(error.to_string().as_str()));
-        assert!(w.open() && w.transfers().is_empty(), "nobody is known to do better: it stays");
-        // What they knew before it was lost proves nothing.
-        w.peer("b", |p| p.reached = Some(lost));
-        w.peer("c", |p| p.cut_off = Some("no way".into()));
-        assert!(w.open() && w.transfers().is_empty());
         w.reaches("c");
-        w.until(|w| !w.transfers().is_empty());
-        assert_eq!(w.transfers(), [C], "priority is nothing without a way to EC2");
-        let handover = w.ledger.handover.as_ref().expect("a handover");
-        assert!(handover.reason.starts_with("a does not reach EC2: "), "{}", handover.reason);
-        assert_eq!(w.cause(), Cause::Ec2);
+        w.looks_fail(secs(15), &error);
+        assert!(w.open() && w.transfers().is_empty());
     }
 }
 
 #[test]
-fn fault_26_a_paused_group_does_not_move_for_it() {
-    let mut w = World::steady();
-    w.order(1, Directive::Pause, WhilePaused::Refuse);
-    w.looks_fail(secs(30), &unreachable());
-    w.reaches("b");
-    w.looks_fail(secs(2), &unreachable());
-    assert!(w.engine.cut_off().is_some() && w.open() && w.transfers().is_empty());
-    w.order(2, Directive::Resume, WhilePaused::Refuse);
-    w.looks_fail(secs(2), &unreachable());
-    assert_eq!(w.transfers().first(), Some(&B));
+fn fault_26_a_new_owner_cut_off_from_ec2_gives_its_turn_to_one_that_reaches_it() {
+    let mut w = World::failed_over();
+    w.hands.swap = false;
+    w.peer("b", |p| p.cut_off = Some("no way".into()));
+    for _ in 0..52 {
+        w.finish(&Outcome::Refused(unreachable()));
+        w.looks_fail(ms(100), &unreachable());
+    }
+    assert_eq!(
+        (w.transfers(), w.cause()),
+        (vec![C], Cause::Unserved),
+        "priority is nothing without a way to EC2"
+    );
 }
 
 #[test]
@@ -68,55 +62,6 @@ fn fault_26_one_failed_look_and_an_answer_that_refuses_move_nothing() {
     w.reaches("b");
     w.run(secs(20));
     assert!(w.open() && w.transfers().is_empty() && w.engine.cut_off().is_none());
-}
-
-#[test]
-fn fault_26_the_vip_does_not_go_back_and_forth() {
-    let mut w = World::new();
-    w.claimed_by("b", 1, &[]);
-    w.hand_over("b", "a", 1);
-    w.lead(2);
-    w.run(secs(1));
-    // b could not reach EC2; now a cannot either, and b believes that it can.
-    w.looks_fail(secs(6), &unreachable());
-    assert!(w.engine.cut_off().is_some());
-    w.reaches("b");
-    w.run(ms(100));
-    assert!(w.open() && w.transfers().is_empty(), "not within min_hold");
-    w.peer("b", |p| p.cut_off = Some("no way".into()));
-    w.looks_fail(secs(60), &unreachable());
-    assert!(w.open() && w.transfers().is_empty(), "nor to one that says it cannot");
-}
-
-#[test]
-fn fault_26_an_owner_elected_anew_goes_back_to_none_that_just_lost_the_vip() {
-    for within in [true, false] {
-        let mut w = World::failed_over();
-        w.peer("c", |p| p.reachable = false);
-        w.looks_fail(secs(if within { 7 } else { 30 }), &unreachable());
-        assert!(w.engine.cut_off().is_some());
-        w.follow(3, None);
-        w.reaches("b");
-        w.forget();
-        w.lead(3);
-        w.acknowledge();
-        assert_eq!((w.claims(), w.transfers().first()), if within { (1, None) } else { (0, Some(&B)) });
-    }
-}
-
-#[test]
-fn fault_26_a_leader_cut_off_from_ec2_claims_only_where_nobody_does_better() {
-    for better in [true, false] {
-        let mut w = World::new();
-        w.looks_fail(secs(25), &unreachable());
-        assert!(w.engine.cut_off().is_some());
-        if better {
-            w.reaches("b");
-        }
-        w.lead(1);
-        w.acknowledge();
-        assert_eq!((w.claims(), w.transfers().len()), if better { (0, 1) } else { (1, 0) });
-    }
 }
 
 #[test]
@@ -334,13 +279,10 @@ fn fault_22_a_wrong_clock_is_shown_and_makes_no_storm() {
     assert!((4..=10).contains(&w.told(is_swap).len()), "{}", w.told(is_swap).len());
     let error = w.engine.route_error(&route("rtb-1")).expect("it is shown");
     assert!(error.contains("clock is wrong (RequestExpired)") && error.contains("chrony"), "{error}");
-    // Its reads are refused as well: another member's clock may be right.
+    // Its reads are refused as well.
     let mut w = World::steady();
     w.looks_fail(secs(60), &clock);
     assert!(w.told(is_look).len() < 90);
-    w.reaches("b");
-    w.until(|w| !w.transfers().is_empty());
-    assert_eq!(w.transfers(), [B]);
 }
 
 #[test]

@@ -558,6 +558,7 @@ fn a_long_move_is_not_given_up_for_one_failed_swap() {
 fn each_stranded_route_has_its_own_five_seconds() {
     let mut w = after_failover();
     w.deny.insert(table("rtb-1"));
+    w.peer("c", |p| (p.applied, p.denied) = (u64::MAX, [(table("rtb-1"), "no".into())].into()));
     w.run(secs(60));
     w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
     w.hands.swap = false;

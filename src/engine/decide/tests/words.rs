@@ -78,7 +78,6 @@ pub fn healthy() -> Peer {
         refused: Default::default(),
         reached: None,
         cut_off: None,
-        allowed: Default::default(),
         denied: Default::default(),
         says: None,
         relay: None,

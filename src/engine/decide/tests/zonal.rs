@@ -703,10 +703,9 @@ fn a_turn_for_a_denied_table_is_recorded_as_a_turn() {
     w.deny.insert(table("rtb-2"));
     w.reports("b", |peer| peer.reachable = false);
     w.run_with(&[C], secs(1));
-    let allowed = [(table("rtb-2"), w.now)].into();
     w.reports("c", |peer| {
         dead(peer);
-        (peer.applied, peer.allowed) = (u64::MAX, allowed);
+        peer.applied = u64::MAX;
     });
     w.run_with(&[C], secs(6));
     assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));

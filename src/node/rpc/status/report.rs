@@ -227,10 +227,6 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         reached: member.cloud_seen_ms.map(|ms| at.before(Duration::from_millis(ms))),
         cut_off: Some(member.cloud_error.clone()).filter(|why| !why.is_empty()),
         wrong_routes: member.wrong_routes.iter().filter_map(read_wrong_route).collect(),
-        allowed: rights(member)
-            .filter(|(_, right)| right.allowed)
-            .map(|(table, right)| (table, at.before(Duration::from_millis(right.age_ms))))
-            .collect(),
         denied: rights(member)
             .filter(|(_, right)| !right.allowed)
             .map(|(table, right)| (table, right.error.clone()))

@@ -233,17 +233,6 @@ fn five_slow_disks_elect_a_leader() {
 }
 
 #[test]
-fn an_owner_with_slow_disks_has_time_to_repeat_a_throttled_call() {
-    let slow = [0, 1, 2].map(|place| Gray::Disk(place, DiskTrouble::Slow(ms(890))));
-    let troubles = [&slow[..], &[Gray::Reads(ReadTrouble::Throttled)]].concat();
-    let plan = with(gray_plan(&troubles, LastFault::Power), |c| {
-        c.setup.elastic_ips = 1;
-        c.gray.iter_mut().for_each(|scenario| scenario.served_within = Some(budget::SERVED_WITHIN));
-    });
-    assert_served(&plan, "save on a slow disk");
-}
-
-#[test]
 fn a_target_with_a_newly_slow_disk_is_elected() {
     assert_served(&slow_target(ms(3_000)), "save on a slow disk");
 }

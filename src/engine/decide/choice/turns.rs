@@ -14,7 +14,6 @@ use super::capability::Coverage;
 use super::leaving::{HandoverPlan, OwnerState};
 use super::members::MemberState;
 use super::stranded::{RouteState, Target};
-use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{COSTLY_TURN_RETRY, FREE_TURN_RETRY, READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
 use vipd_model::mutant::{self, Mutant};
@@ -88,7 +87,8 @@ impl Facts<'_> {
         let mut outage = self.outage(&tenure.routes);
         // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {
-            !state.needs_read && tenure.stranded.has_run(&state.route, self.now, self.patience(state))
+            let patience = if state.may_be_right { READ_LAG } else { STRANDED_LIMIT };
+            !state.needs_read && tenure.stranded.has_run(&state.route, self.now, patience)
         });
         if outage.stranded.is_empty() || mutant::on(Mutant::Turns) {
             return None;
@@ -109,27 +109,6 @@ impl Facts<'_> {
             filter: TargetFilter::Voter,
             reason: Cause::Unserved.reason(self.me(), &why),
         })
-    }
-
-    /// Returns how long a route may stay stranded before another member gets a turn. Each retry of a swap waits for a
-    /// log entry, so slow disks add the time for two retries. The next owner would have to wait just as long.
-    fn patience(&self, state: &RouteState<'_>) -> Duration {
-        if state.may_be_right {
-            READ_LAG
-        } else if state.is_at_server() {
-            STRANDED_LIMIT
-        } else {
-            STRANDED_LIMIT + self.commit_delay() * 2
-        }
-    }
-
-    /// Returns how much slow disks delay a log entry. The entry waits for the slowest member of the fastest majority.
-    fn commit_delay(&self) -> Duration {
-        let voters = || self.members.iter().filter(|member| member.is_voter);
-        let present = voters().filter(|member| member.is_present());
-        let mut delays: Vec<Duration> = present.map(|member| sync_allowance(member.disk())).collect();
-        delays.sort_unstable();
-        delays.get(voters().count() / 2).copied().unwrap_or_default()
     }
 
     /// Collects the stranded routes that can justify a turn. During a pause, this includes only the routes of an

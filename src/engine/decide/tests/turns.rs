@@ -132,19 +132,6 @@ fn an_owner_that_ec2_refuses_gives_way_after_five_seconds() {
 }
 
 #[test]
-fn slow_disks_lengthen_a_turn_unless_a_majority_is_fast() {
-    let slow = Some(DiskProblem::Slow(ms(500)));
-    for (disk_of_b, seconds) in [(None, 5), (slow, 8)] {
-        let mut w = after_failover();
-        let claimed = w.now;
-        w.peer("b", |p| (p.health, p.disk) = (Health::Unhealthy("down".into()), disk_of_b));
-        w.peer("c", |p| (p.applied, p.disk) = (u64::MAX, slow));
-        refuse_swaps(&mut w, ALL_TABLES, secs(60));
-        assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![C], seconds));
-    }
-}
-
-#[test]
 fn swaps_that_are_accepted_and_never_show_outlast_the_lag_of_reads() {
     let mut w = after_failover();
     w.hands.fresh = false;

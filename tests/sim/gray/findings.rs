@@ -197,21 +197,6 @@ fn a_voter_that_is_cut_off_from_a_slow_target_waits_for_it() {
 }
 
 #[test]
-fn an_owner_with_a_slow_disk_hands_over_to_a_target_with_one() {
-    for sync in [550, 890].map(|sync| DiskTrouble::Slow(ms(sync))) {
-        let troubles = [Gray::Disk(0, sync), Gray::Disk(1, sync), Gray::Cut(2, 1)];
-        let plan = with(gray_plan(&troubles, LastFault::Haproxy), |c| {
-            c.setup.witnesses = 1;
-            // Few seeds make the first transfer miss its target.
-            c.gray.iter_mut().for_each(|scenario| {
-                (scenario.served_within, scenario.rest) = (Some(budget::SERVED_WITHIN), ms(1_000))
-            });
-        });
-        hold_until(6 * SEEDS, &plan, |tally| tally.has_happened("save on a slow disk"));
-    }
-}
-
-#[test]
 fn a_slow_disk_acknowledges_entries_although_newer_ones_keep_coming() {
     let slow = DiskTrouble::Slow(ms(894));
     let troubles = [Gray::Disk(2, DiskTrouble::Hung), Gray::Disk(0, slow), Gray::Disk(1, slow)];

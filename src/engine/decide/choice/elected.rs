@@ -3,11 +3,10 @@
 use super::Facts;
 use super::candidates::TargetFilter;
 use super::members::MemberState;
-use crate::decide::elections::transfer_delay;
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
 use crate::ledger::{Cause, Handover};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{DiskProblem, Name, Term, Time};
+use vipd_model::{Name, Term, Time};
 
 /// The election that made the local member the leader.
 pub struct Election {
@@ -38,10 +37,7 @@ pub enum Elected {
 
 impl Facts<'_> {
     pub fn as_new_leader(&self, election: &Election) -> Elected {
-        if self.may_learn_of_owner(election)
-            || self.expects_owners_answer(election)
-            || self.expects_slow_target(election)
-        {
+        if self.may_learn_of_owner(election) || self.expects_owners_answer(election) {
             return Elected::Wait;
         }
         match self.reason_not_to_claim(election) {
@@ -166,19 +162,6 @@ impl Facts<'_> {
         let may_answer = |owner: &MemberState<'_>| !owner.has_answered && owner.current_report().is_some();
         self.owner_of_failed_handover(election).is_some_and(may_answer)
             && self.now.since(election.at) < self.settings.election_max
-    }
-
-    /// Returns true if this leader should wait for a healthy member whose disk is slow. This applies only if the leader
-    /// is ineligible and has no fit member to hand over to. A member that has missed a leadership transfer cannot be
-    /// chosen again until it acknowledges an append, and a slow disk delays that acknowledgement.
-    fn expects_slow_target(&self, election: &Election) -> bool {
-        let is_late = |member: &MemberState<'_>| {
-            let Some(DiskProblem::Slow(sync)) = member.disk() else { return false };
-            !member.acknowledges && self.now.since(election.at) < transfer_delay(sync)
-        };
-        self.local.ineligible.is_some()
-            && self.members.healthy().any(is_late)
-            && self.best(&TargetFilter::Fit).is_none()
     }
 
     /// Returns the previous owner if it still serves clients and no other member, including this one, is fit to take

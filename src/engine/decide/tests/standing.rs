@@ -438,27 +438,6 @@ fn a_leader_that_does_not_claim_asks_nobody_twice_that_ignores_it() {
 }
 
 #[test]
-fn a_leader_that_must_not_own_waits_for_a_slow_target_that_has_missed_a_transfer() {
-    let mut w = World::with(|_| {});
-    w.claimed_by("c", 1, &[]);
-    w.follow(1, Some(C));
-    w.event(Event::Ineligible(Some("its interface checks sources".into())));
-    w.peer("b", |p| p.disk = Some(vipd_model::DiskProblem::Slow(ms(500))));
-    w.peer("c", |p| p.health = Health::Unhealthy("no answer".into()));
-    w.hands.acknowledge = false;
-    w.lead(2);
-    assert_eq!(w.transfers(), [B]);
-    w.follow(3, Some(C));
-    w.lead(4);
-    for _ in 0..60 {
-        w.acknowledge_by(C);
-        w.run(ms(10));
-    }
-    w.acknowledge_by(B);
-    assert_eq!(w.transfers(), [B, B]);
-}
-
-#[test]
 fn if_the_target_does_not_take_over_the_next_member_is_asked() {
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);

@@ -133,15 +133,12 @@ impl Facts<'_> {
     }
 
     /// Returns the owner if it tried to hand over to another member, but we won the election instead. Applies only if
-    /// clients would gain nothing from our claim: the handover was a failback or an operator's request, or it was a
-    /// turn and we have already failed ours. Returns `None` if we have already tried to give the leadership back after
-    /// this handover, because the owner may be unable to win an election.
+    /// clients would gain nothing from our claim, because the handover was a failback or an operator's request. Returns
+    /// `None` if we have already tried to give the leadership back after this handover, because the owner may be unable to
+    /// win an election.
     fn owner_of_failed_handover(&self, election: &Election) -> Option<&MemberState<'_>> {
         let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
-        let gains_nothing = match handover.cause() {
-            Cause::Unserved => self.past_owners.failed_turns(me).as_owner.count > 0,
-            cause => matches!(cause, Cause::Failback | Cause::Operator),
-        };
+        let gains_nothing = matches!(handover.cause(), Cause::Failback | Cause::Operator);
         let is_bystander = handover.from != *me && handover.to != *me;
         let is_new = election.gave_back != Some(handover.term) && !mutant::on(Mutant::GiveBack);
         let is_failed = gains_nothing && is_bystander && is_new && self.served_last(&handover.from);

@@ -382,17 +382,6 @@ fn claims_that_are_applied_together_show_no_missed_handover() {
 }
 
 #[test]
-fn a_member_that_has_failed_its_turn_does_not_take_a_missed_one() {
-    let mut w = after_failover();
-    refuse_swaps(&mut w, &["rtb-2"], secs(6));
-    w.peer("c", |p| (p.applied, p.has_addresses) = (u64::MAX, true));
-    w.forget();
-    c_hands_its_turn_to(&mut w, "b");
-    w.acknowledge_by(C);
-    assert_eq!((w.claims(), w.transfers()), (0, vec![C]));
-}
-
-#[test]
 fn failed_turns_are_forgotten_once_clients_are_served() {
     let mut w = after_failover();
     refuse_swaps(&mut w, &["rtb-2"], secs(6));

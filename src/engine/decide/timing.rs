@@ -138,13 +138,12 @@ pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
 /// If a route is stranded, the owner gives another member a *turn* at owning the VIP (`choice/turns.rs`). If the turn
 /// fails, that member is not tried again until this backoff has expired. This backoff applies if no client is being
-/// served anyway, or if there is evidence that the member can restore service.
+/// served anyway.
 pub(super) const FREE_TURN_RETRY: Backoff =
     Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
 
 /// Replaces [`FREE_TURN_RETRY`] if the move would disrupt clients that are still being served, or if the member reports
-/// that it cannot reach EC2. The shorter backoff still applies if there is evidence that the member can restore
-/// service, and after a missed handover.
+/// that it cannot reach EC2. The shorter backoff still applies after a missed handover.
 pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
 
 /// If a member gets its routes back but loses them again within this time, the failback counts as failed. Losing them

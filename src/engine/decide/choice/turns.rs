@@ -19,15 +19,6 @@ use crate::ledger::{Cause, Reason};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, RouteKey, Time};
 
-/// How likely another member is to serve a stranded route. The best comes first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Prospect {
-    /// The route already leads to the member, or the member has access to EC2 or a permission that we lack.
-    Proven,
-    /// There is no known reason why the member would fail.
-    Open,
-}
-
 /// An outage, as the owner sees it.
 struct Outage<'a> {
     stranded: Vec<&'a RouteState<'a>>,
@@ -141,16 +132,20 @@ impl Facts<'_> {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
 
-    /// Returns the member that is most likely to restore service. Ties go to the member with the fewest failed turns.
+    /// Returns a member that could restore a stranded route, and would harm no client that is still served. One to which
+    /// such a route leads comes first, and then the one with the fewest failed turns.
     fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
         self.best_by(&outage.filter(), |member| {
-            let is_held_back = outage.is_partial() && self.has_just_lost_the_vip(member.name());
-            let prospect = self.prospect(member, outage).filter(|_| !is_held_back)?;
-            let is_cut_off = member.last_report()?.cut_off.is_some();
-            let is_costly =
-                prospect == Prospect::Open && (outage.moves_working_route(member.name()) || is_cut_off);
-            let failed = self.past_owners.failed_turns(member.name());
-            self.has_waited(member.name(), is_costly).then_some((prospect, failed.count()))
+            let name = member.name();
+            let would_harm = outage.is_partial()
+                && (member.coverage() > self.members.local.coverage().max(Coverage::Unknown)
+                    || self.has_just_lost_the_vip(name));
+            let would_help =
+                outage.stranded.iter().any(|state| self.could_restore(member, state, outage.only_calls));
+            let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
+            let is_costly = outage.moves_working_route(name) || member.last_report()?.cut_off.is_some();
+            (would_help && !would_harm && self.has_waited(name, is_costly))
+                .then(|| (!has_route, self.past_owners.failed_turns(name).count()))
         })
     }
 
@@ -169,46 +164,23 @@ impl Facts<'_> {
         is_due || mutant::on(Mutant::TurnBackoff)
     }
 
-    /// Returns how likely `member` is to restore at least one stranded route. Returns `None` if it cannot restore any,
-    /// or if the move would harm the clients that are still served.
-    fn prospect(&self, member: &MemberState<'_>, outage: &Outage<'_>) -> Option<Prospect> {
-        let (coverage, report) = (member.coverage(), member.last_report()?);
-        // If we cannot reach EC2, accept even a member of unknown health. Helping the stranded clients is worth that
-        // risk.
-        let tolerated = if self.local.ec2_lost_at.is_some() { Coverage::Unknown } else { Coverage::Full };
-        if outage.is_partial() && coverage > self.members.local.coverage().max(tolerated) {
-            return None;
+    /// Returns true if nothing is known that would keep `member` from restoring this route.
+    fn could_restore(&self, member: &MemberState<'_>, state: &RouteState<'_>, only_calls: bool) -> bool {
+        let Some(report) = member.last_report() else { return false };
+        let can_receive =
+            !state.route.is_elastic() || self.ledger.assignment.is_zonal || member.can_receive_elastic_ips;
+        let may_swap = can_receive && !report.denied.contains_key(&state.route.resource());
+        if only_calls {
+            return may_swap && !state.is_at_server();
         }
-        let would_answer = |state: &&&RouteState<'_>| {
-            if outage.only_calls {
-                return !state.is_at_server();
-            }
-            let present = self.coverage_behind(state);
-            let is_refused = state.route.vip().is_some_and(|vip| report.refused.contains(&vip));
-            // `Unknown` does not count as better than `Absent`, because an `Absent` HAProxy may be running, with only
-            // its socket path misconfigured.
-            let is_doubtful = coverage == Coverage::Unknown && present == Coverage::Absent;
-            coverage < present && !is_doubtful && !is_refused
-        };
-        outage.stranded.iter().filter(would_answer).filter_map(|state| self.prospect_for(member, state)).min()
-    }
-
-    /// Returns how likely `member` is to receive this route's packets after a turn, or `None` if it has no chance.
-    fn prospect_for(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> Option<Prospect> {
-        let (table, report) = (&state.route.resource(), member.last_report()?);
-        if state.is_right_for_owner(member.name()) && !mutant::on(Mutant::RepairByChange) {
-            // The route already leads to the member, which only lacks the address, for example after a reboot. It adds
-            // the address once it owns the VIP.
-            return Some(Prospect::Proven);
-        }
-        if report.denied.contains_key(table)
-            || (state.route.is_elastic()
-                && !self.ledger.assignment.is_zonal
-                && !member.can_receive_elastic_ips)
-        {
-            return None;
-        }
-        Some(if self.has_reached_ec2_since_our_loss(report) { Prospect::Proven } else { Prospect::Open })
+        let (coverage, present) = (member.coverage(), self.coverage_behind(state));
+        // `Unknown` does not count as better than `Absent`, because an `Absent` HAProxy may be running, with only its
+        // socket path misconfigured.
+        let is_doubtful = coverage == Coverage::Unknown && present == Coverage::Absent;
+        let is_refused = state.route.vip().is_some_and(|vip| report.refused.contains(&vip));
+        // A member to which the route already leads only lacks the address, for example after a reboot.
+        let has_route = state.is_right_for_owner(member.name()) && !mutant::on(Mutant::RepairByChange);
+        coverage < present && !is_doubtful && !is_refused && (may_swap || has_route)
     }
 
     /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an

@@ -448,24 +448,6 @@ fn a_pause_does_not_hold_a_failover_that_is_half_done() {
 }
 
 #[test]
-fn a_paused_owner_without_ec2_soon_returns_its_turn_to_a_member_with_it() {
-    for has_ec2 in [true, false] {
-        let mut w = after_failover();
-        w.apply(Term(2), &Command::Pause { at: WallMs(1) });
-        refuse_swaps(&mut w, &["rtb-2"], secs(6));
-        w.forget();
-        c_fails_its_turn(&mut w);
-        refuse_swaps(&mut w, &["rtb-2"], secs(1));
-        w.looks_fail(secs(4), &unreachable());
-        let reached = has_ec2.then_some(w.now);
-        w.peer("c", |p| (p.applied, p.reached) = (u64::MAX, reached));
-        w.hands.look = false;
-        refuse_swaps(&mut w, &["rtb-2"], secs(7));
-        assert_eq!(w.transfers().first(), has_ec2.then_some(&C));
-    }
-}
-
-#[test]
 fn a_pause_holds_an_owner_to_which_the_routes_lead() {
     let mut w = World::steady();
     w.apply(Term(2), &Command::Pause { at: WallMs(1) });

@@ -223,7 +223,7 @@ impl Engine {
         let do_all_serve = self
             .standings
             .iter()
-            .all(|(_, record)| matches!(record.standing, Standing::Serving | Standing::Leaving));
+            .all(|(_, record)| matches!(record.standing, Standing::SERVING | Standing::Leaving));
         let is_informed = do_all_serve && self.routes.observed_from(assigner.since).is_some();
         let may_begin =
             (is_informed || self.now.since(assigner.since) >= OWNER_WAIT) && self.has_asked_for_zones();

@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::choice::capability::Coverage;
 use super::choice::reachability::PortVerdict;
+use super::choice::service::Service;
 use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine};
 use vipd_model::{Health, Member, Name, OnUnreachable, PortSet, Time};
@@ -169,7 +169,7 @@ impl Engine {
         let is_in_doubt = self.standings.get(name).is_some_and(|record| record.may_share_failure);
         Contact {
             is_missed: self.standings.get(name).is_some_and(|record| record.is_missed),
-            serves: answer.map(|report| Coverage::of(report) < Coverage::Absent || is_in_doubt),
+            serves: answer.map(|report| Service::of(report).is_up() || is_in_doubt),
             has_failed: answer.is_some_and(|report| self.shows_failure(report)),
             ports: self.contacts.view.ports.get(name).copied().unwrap_or_default(),
             haproxy_answers: self.contacts.view.haproxy_answers.get(name).copied(),

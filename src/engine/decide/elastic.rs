@@ -94,7 +94,7 @@ impl Engine {
     pub(super) fn may_keep_elastic_ip(&self, name: &Name) -> bool {
         let stays = |member: &MemberState<'_>| !member.outlook().is_leaving();
         let is_steady = |record: &StandingRecord| {
-            record.standing == Standing::Serving
+            record.standing == Standing::SERVING
                 && !record.has_stalled(self.now, self.settings.tunable.min_hold)
         };
         self.standings.get(name).is_some_and(is_steady) && self.facts().members.get(name).is_some_and(stays)

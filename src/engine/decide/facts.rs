@@ -1,8 +1,7 @@
 //! Collects the engine state that the decisions in `choice/` need, and exposes their results to `status`.
 
-use super::choice::capability::{Access, Coverage};
 use super::choice::leaving::{Choice, OwnerState, Waits};
-use super::choice::members::{MemberState, Members, Report, is_healthy};
+use super::choice::members::{Access, MemberState, Members, Report, is_healthy};
 use super::choice::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
 use super::owning::Owning;
@@ -131,7 +130,7 @@ impl Engine {
         let has_addresses = self.settings.vips.iter().all(|vip| self.addresses().contains(vip));
         if owning.swaps().unconfirmed().next().is_none()
             && has_addresses
-            && facts.coverage_of_checks() < Coverage::Absent
+            && facts.service_of_checks().is_up()
             && !self.is_any_reported_wrong(owning)
         {
             return Vec::new();

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::assigning::Assigner;
 use super::choice::Facts;
-use super::choice::capability::Coverage;
 use super::choice::failback::FailbackTimer;
 use super::choice::leaving::{Choice, HandoverPlan};
 use super::choice::turns::StrandedTimers;
@@ -570,7 +569,7 @@ impl Engine {
         let Some(Observed::Active(Some(eni))) = shown else { return false };
         let facts = self.facts();
         let member = self.member_behind(eni).and_then(|name| facts.members.get(name));
-        member.is_some_and(|member| member.acknowledges && member.serves(None) < Coverage::Absent)
+        member.is_some_and(|member| member.acknowledges && member.serves(None).is_up())
     }
 
     /// Proposes swaps for the routes that a read found to be wrong. If a route had been correct before, its swap counts

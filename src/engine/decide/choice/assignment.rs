@@ -18,6 +18,7 @@
 
 use std::collections::BTreeMap;
 
+use super::service::Service;
 use super::standing::Standing;
 use vipd_model::{Name, NoticeUrgency, Resource};
 
@@ -53,15 +54,15 @@ impl PossibleServer {
     /// before `standing`. Without it, a member with no HAProxy would outrank a working member whose obstacle is
     /// `LastResort`.
     fn own_obstacle(&self) -> Obstacle {
-        if self.standing == Standing::Absent { Obstacle::LastResort } else { Obstacle::None }
+        if self.standing == Standing::Takes(Service::Absent) { Obstacle::LastResort } else { Obstacle::None }
     }
 
     /// Returns true if this member should hand its clients to another member because AWS is going to take this host
     /// down. `other` is the other member's rank. If the other member has failed recently, the move waits until that
     /// member is stable again (`is_settled`). The wait is skipped if this host will go down within minutes.
     fn leaves_before(&self, other: ServerRank) -> bool {
-        let is_no_worse =
-            other.obstacle == Obstacle::None && other.standing <= self.standing.max(Standing::Unknown);
+        let is_no_worse = other.obstacle == Obstacle::None
+            && other.standing <= self.standing.max(Standing::Takes(Service::Unknown));
         let may_move = !other.has_just_failed || self.outlook == NoticeUrgency::Imminent;
         other.outlook < self.outlook && is_no_worse && may_move
     }

@@ -7,8 +7,8 @@
 use std::cmp::Reverse;
 
 use super::Facts;
-use super::capability::{Access, Coverage};
-use super::members::{MemberState, Merit};
+use super::members::{Access, MemberState, Merit};
+use super::service::Service;
 use crate::decide::{Peer, RaftView, Refusal};
 use vipd_model::{DiskProblem, Health, Name, NoticeUrgency};
 
@@ -23,8 +23,8 @@ pub enum TargetFilter {
     Fit,
     /// The member that an operator named, if it is fit.
     Named(Name),
-    /// Fit members from which clients would get more than from the local one. The flag is `is_doubt_tolerated`.
-    Better(bool),
+    /// Fit members to which the local one gives way.
+    Better,
     /// Members that could serve clients, even if they seem unable to change a route. They are worth trying, because EC2
     /// may reject a member's reads but still accept its route changes.
     Turn,
@@ -93,7 +93,7 @@ impl Facts<'_> {
     pub(super) fn is_target(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
         let is_meant = match filter {
             TargetFilter::Named(named) | TargetFilter::Owner(named) => member.name() == named,
-            TargetFilter::Better(tolerated) => self.is_better(member, *tolerated),
+            TargetFilter::Better => self.service().gives_way_to(member.service()),
             TargetFilter::Fit
             | TargetFilter::Turn
             | TargetFilter::Caller
@@ -127,7 +127,7 @@ impl Facts<'_> {
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
             Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) | Refusal::TooOld(..) => true,
-            Refusal::Unhealthy(..) => member.coverage() == Coverage::Partial,
+            Refusal::Unhealthy(..) => member.service() == Service::Partial,
             _ => false,
         })
     }
@@ -212,15 +212,16 @@ impl Facts<'_> {
     fn tolerates(&self, filter: &TargetFilter, member: &MemberState<'_>, objection: &Refusal) -> bool {
         use TargetFilter::{Any, Better, Caller, Named, Owner, Turn};
         let needs_no_access = match filter {
-            Better(_) => self.can_replace_without_ec2(member),
+            // Forwarding makes clients depend on two hosts, so it will do only if they get nothing here.
+            Better => self.serves_nobody() && member.would_get_packets,
             _ => matches!(filter, Any | Owner(_) | Turn | Caller),
         };
         match objection {
             Refusal::Unhealthy(..) => {
                 // Accept a member that serves only some clients if we are doing no better ourselves. The `Turn` filter
                 // accepts it regardless of our own state.
-                let is_enough = *filter == Turn || self.members.local.coverage() >= Coverage::Partial;
-                matches!(filter, Any | Caller) || (member.coverage() == Coverage::Partial && is_enough)
+                let is_enough = *filter == Turn || self.service() >= Service::Partial;
+                matches!(filter, Any | Caller) || (member.service() == Service::Partial && is_enough)
             }
             Refusal::CutOff(..) => needs_no_access,
             // An operator may choose a member that lacks permission for some tables, provided that we lack permission
@@ -228,10 +229,15 @@ impl Facts<'_> {
             Refusal::Denied(..) if matches!(filter, Named(_)) => !self.is_denied_more(member),
             Refusal::Denied(..) => needs_no_access || member.access != Access::NoTable,
             // Such a member is the last resort: a move to it resets the open connections, but an outage is worse.
-            Refusal::TooOld(..) => needs_no_access || self.members.local.coverage() >= Coverage::Partial,
+            Refusal::TooOld(..) => needs_no_access || self.service() >= Service::Partial,
             Refusal::Quarantined(_) => matches!(filter, Any | Owner(_)),
             _ => false,
         }
+    }
+
+    /// Returns true if `other` lacks permission for a table that the local member may change.
+    pub(super) fn is_denied_more(&self, other: &MemberState<'_>) -> bool {
+        other.denied().any(|table| !self.members.local.is_denied(table))
     }
 
     /// Returns `None` if the member `name` could take over immediately from an owner that has stopped serving.
@@ -239,7 +245,7 @@ impl Facts<'_> {
     pub fn unfit(&self, name: &Name) -> Option<Refusal> {
         let Some(member) = self.members.get(name) else { return Some(Refusal::Unknown(name.clone())) };
         self.objections(member).into_iter().find(|objection| match objection {
-            Refusal::Unhealthy(..) => member.coverage() != Coverage::Partial,
+            Refusal::Unhealthy(..) => member.service() != Service::Partial,
             _ => !self.tolerates(&TargetFilter::Fit, member, objection),
         })
     }

@@ -78,10 +78,8 @@ impl Facts<'_> {
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
-        // If our own health is unknown, prefer a healthy member, unless the previous owner handed over to us.
-        let filter = TargetFilter::Better(self.was_chosen());
-        self.best_where(&filter, |member| !self.is_held_back(member))?;
-        Some((self.why_not_serving().text, filter))
+        self.best_where(&TargetFilter::Better, |member| !self.is_held_back(member))?;
+        Some((self.why_not_serving().text, TargetFilter::Better))
     }
 
     fn next_owner(&self, filter: &TargetFilter) -> Option<Name> {
@@ -99,7 +97,7 @@ impl Facts<'_> {
     fn is_held_back(&self, member: &MemberState<'_>) -> bool {
         self.is_owner()
             && self.local.ineligible.is_none()
-            && !self.serves_nobody()
+            && self.service().is_up()
             && self.hold_left(member.name()).is_some()
     }
 
@@ -149,7 +147,7 @@ impl Facts<'_> {
     /// should keep the VIP: if we claimed it, the move would be a failover and would reset the owner's connections.
     fn owner_after_failed_handover(&self, election: &Election) -> Option<Name> {
         let owner = self.owner_of_failed_handover(election)?;
-        let is_no_worse = owner.coverage() <= self.members.local.coverage();
+        let is_no_worse = self.service().is_matched_by(owner.service());
         (owner.has_answered && is_no_worse && self.can_own_soon(owner.name())).then(|| owner.name().clone())
     }
 
@@ -173,7 +171,7 @@ impl Facts<'_> {
 
     /// Returns true if the last report from `owner` shows that it was serving clients. `owner` must be another member.
     fn served_last(&self, owner: &Name) -> bool {
-        self.members.report_of(owner).is_some_and(|report| report.serves_some || report.answers_clients())
+        self.members.other(owner).is_some_and(MemberState::served_last)
     }
 
     /// Returns true if we cannot serve clients and should leave the routes with the previous owner. That owner must
@@ -182,7 +180,7 @@ impl Facts<'_> {
     fn owner_may_return(&self, election: &Election) -> bool {
         let is_expected = |owner: &Name| {
             let may_restart = self.now.since(election.at) < OWNER_RESTART_WAIT;
-            let reports = self.members.report_of(owner).is_some_and(|report| report.reachable);
+            let reports = self.members.other(owner).is_some_and(|owner| owner.current_report().is_some());
             self.served_last(owner) && (may_restart || reports)
         };
         self.serves_nobody()

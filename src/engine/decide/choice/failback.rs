@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::Coverage;
 use super::leaving::{Choice, HandoverPlan, Waits};
 use super::members::MemberState;
+use super::service::Service;
 use crate::decide::backoff::Backoff;
 use crate::decide::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST};
 use crate::ledger::{Cause, Reason};
@@ -96,7 +96,7 @@ impl Facts<'_> {
     /// Returns true if `member` is likely to keep the VIP after a failback. It would soon lose it again if its host is
     /// about to go down, or if it lacks a permission that we have. With a disk problem, it might lose the election.
     fn would_keep_the_vip(&self, member: &MemberState<'_>) -> bool {
-        member.coverage() == Coverage::Full
+        member.service() == Service::Full
             && !self.is_denied_more(member)
             && member.disk().is_none()
             && !member.outlook().is_leaving()

@@ -1,6 +1,6 @@
 //! Decides when an owner hands over automatically. There are four rules, in this order:
 //!
-//! 1. The owner has become ineligible, or another member is better (`capability.rs`).
+//! 1. The owner has become ineligible, or another member is better (`service.rs`).
 //! 2. A route has been stranded for some seconds: it leads to no member that serves, whatever the cause (`turns.rs`).
 //! 3. AWS has announced that the owner's host will go down soon, and another member's host will stay up longer.
 //! 4. The member with the highest priority, or the one that serves the Elastic IPs, is back (`failback.rs`).
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::Coverage;
 use super::failback::FailbackTimer;
+use super::service::Service;
 use super::stranded::RouteState;
 use super::turns::StrandedTimers;
 use crate::ledger::{Cause, Reason};
@@ -79,8 +79,9 @@ impl Facts<'_> {
     /// lost it within `policy.min_hold_s` are normally skipped. They are used as a last resort if this owner serves no
     /// clients, is ineligible, or cannot add the VIP to its interface.
     fn for_better_member(&self, filter: &TargetFilter) -> Option<HandoverPlan> {
-        let cannot_wait =
-            self.serves_nobody() || self.local.ineligible.is_some() || self.local.address_problem.is_some();
+        let cannot_wait = !self.service().is_up()
+            || self.local.ineligible.is_some()
+            || self.local.address_problem.is_some();
         let to = self.best_by(filter, |member| {
             let is_recent = self.hold_left(member.name()).is_some();
             (cannot_wait || !is_recent).then_some(is_recent)
@@ -93,7 +94,7 @@ impl Facts<'_> {
     fn before_the_host_leaves(&self) -> Option<HandoverPlan> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
         let to = self.best_by(&TargetFilter::Fit, |member| {
-            let is_no_worse = member.coverage() <= self.members.local.coverage().max(Coverage::Unknown);
+            let is_no_worse = self.service().is_matched_by(member.service());
             let is_recent = self.hold_left(member.name()).is_some();
             let may_move = !is_recent || notice.outlook() == NoticeUrgency::Imminent;
             (member.outlook() < notice.outlook() && is_no_worse && may_move)
@@ -109,8 +110,8 @@ impl Facts<'_> {
         if self.local.ineligible.is_some() {
             return Some(TargetFilter::Fit);
         }
-        let is_sound = self.members.local.coverage() == Coverage::Full;
-        (!is_sound && !self.is_calling_for_others(tenure)).then_some(TargetFilter::Better(true))
+        let may_give_way = self.service().gives_way_to(Service::Full);
+        (may_give_way && !self.is_calling_for_others(tenure)).then_some(TargetFilter::Better)
     }
 
     /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
@@ -118,7 +119,7 @@ impl Facts<'_> {
     fn is_calling_for_others(&self, tenure: &OwnerState<'_>) -> bool {
         let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
         let mut unconfirmed = self.ledger.assignment.unconfirmed.keys();
-        let is_unfinished = unconfirmed.any(|resource| !self.local.permissions.is_denied(resource));
+        let is_unfinished = unconfirmed.any(|resource| !self.members.local.is_denied(resource));
         has_turn && is_unfinished && self.only_calls(&tenure.routes)
     }
 

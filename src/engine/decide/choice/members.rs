@@ -1,12 +1,23 @@
 //! The current state of every member. The local member is represented in the same way as the others, using its own
-//! report.
+//! report. The rules that move clients ask a [`MemberState`], and read no report themselves.
 
 use std::ops::Deref;
 
-use super::capability::{Access, Coverage};
+use super::service::Service;
+use crate::decide::timing::REPORT_DEADLINE;
 use crate::decide::{Contact, Peer};
 use vipd_model::mutant::{self, Mutant};
-use vipd_model::{DiskProblem, HostNotice, Member, Name, NoticeUrgency, Time, Vip};
+use vipd_model::{DiskProblem, HostNotice, Member, Name, NoticeUrgency, Resource, Time, Vip};
+
+/// Which route tables a member can change. Variants are ordered from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Access {
+    AllTables,
+    /// The member lacks permission for some tables.
+    SomeTables,
+    /// The member has no permission for any table, or cannot reach EC2.
+    NoTable,
+}
 
 /// What is known of one member now.
 pub struct MemberState<'a> {
@@ -60,7 +71,7 @@ impl Deref for Report<'_> {
 /// Returns true if `report` is current, and shows a member that could serve all clients as the owner.
 pub fn is_healthy(report: &Peer, access: Access) -> bool {
     let can_vote = !matches!(report.disk, Some(DiskProblem::Stalled(_)));
-    report.reachable && can_vote && access != Access::NoTable && Coverage::of(report) == Coverage::Full
+    report.reachable && can_vote && access != Access::NoTable && Service::of(report) == Service::Full
 }
 
 impl<'a> MemberState<'a> {
@@ -89,22 +100,69 @@ impl<'a> MemberState<'a> {
     }
 
     /// Returns how well the member serves clients, according to its last report.
-    pub fn coverage(&self) -> Coverage {
-        self.last_report().map_or(Coverage::Unknown, Coverage::of)
+    pub fn service(&self) -> Service {
+        self.last_report().map_or(Service::Unknown, Service::of)
     }
 
     /// Returns how well the member currently serves the clients of `vip`. Pass `None` for an Elastic IP, which needs no
     /// VIP on the interface. A member that does not report may be dead, so we assume that it serves nobody.
-    pub fn serves(&self, vip: Option<Vip>) -> Coverage {
+    pub fn serves(&self, vip: Option<Vip>) -> Service {
         let has_address =
             |report: &&Peer| vip.is_none_or(|vip| report.has_addresses && !report.refused.contains(&vip));
-        self.current_report().filter(has_address).map_or(Coverage::Nothing, Coverage::of)
+        self.current_report().filter(has_address).map_or(Service::Nothing, Service::of)
     }
 
     /// Sorts the members as targets for clients that have to move, best first. One that can change no route comes last.
     pub fn merit(&self) -> Merit {
-        let can_get_clients = self.access != Access::NoTable && self.coverage() != Coverage::Nothing;
-        (!can_get_clients, self.coverage(), self.access)
+        let can_get_clients = self.access != Access::NoTable && self.service() != Service::Nothing;
+        (!can_get_clients, self.service(), self.access)
+    }
+
+    /// Returns true if the member served clients when it last reported.
+    pub fn served_last(&self) -> bool {
+        self.last_report().is_some_and(|report| report.serves_some || report.answers_clients())
+    }
+
+    /// Returns true if the member's kernel refuses `vip`.
+    pub fn refuses(&self, vip: Vip) -> bool {
+        self.last_report().is_some_and(|report| report.refused.contains(&vip))
+    }
+
+    /// The resources that EC2 does not let the member change.
+    pub fn denied(&self) -> impl Iterator<Item = &Resource> {
+        self.last_report().into_iter().flat_map(|report| report.denied.keys())
+    }
+
+    pub fn is_denied(&self, resource: &Resource) -> bool {
+        self.last_report().is_some_and(|report| report.denied.contains_key(resource))
+    }
+
+    pub fn lacks_ec2(&self) -> bool {
+        self.last_report().is_some_and(|report| report.cut_off.is_some())
+    }
+
+    pub fn has_reached_ec2_since(&self, time: Time) -> bool {
+        !self.lacks_ec2()
+            && self.last_report().is_some_and(|report| report.reached > Some(time + REPORT_DEADLINE))
+    }
+
+    /// The healthy members from which this one gets reports.
+    pub fn hears(&self) -> impl Iterator<Item = &Name> {
+        self.last_report().into_iter().flat_map(|report| &report.healthy_peers)
+    }
+
+    /// Returns true if the other members cannot connect to a service port, so that the member counts as unhealthy.
+    pub fn has_closed_port(&self) -> bool {
+        self.last_report().is_some_and(Peer::is_unreachable)
+    }
+
+    /// Returns true if the member must not own the VIP, for another reason than a drain.
+    pub fn is_ineligible(&self) -> bool {
+        self.last_report().is_some_and(|report| report.ineligible.is_some())
+    }
+
+    pub fn is_host_stopping(&self) -> bool {
+        self.last_report().is_some_and(|report| report.is_host_stopping)
     }
 
     pub fn disk(&self) -> Option<DiskProblem> {
@@ -133,7 +191,7 @@ impl<'a> MemberState<'a> {
 }
 
 /// The key of [`MemberState::merit`].
-pub type Merit = (bool, Coverage, Access);
+pub type Merit = (bool, Service, Access);
 
 /// All members of the group, including learners and witnesses.
 pub struct Members<'a> {
@@ -155,9 +213,9 @@ impl<'a> Members<'a> {
         self.iter().find(|member| member.name().as_str() == name)
     }
 
-    /// The last report of another member, however old.
-    pub fn report_of(&self, name: &Name) -> Option<&Peer> {
-        self.get(name).filter(|member| !member.is_me)?.last_report()
+    /// Like `get`, but never returns the local member.
+    pub fn other(&self, name: &Name) -> Option<&MemberState<'a>> {
+        self.others.iter().find(|member| member.name() == name)
     }
 
     /// Returns what `observer` knows about its connectivity to `name`.

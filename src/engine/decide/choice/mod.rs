@@ -4,7 +4,7 @@
 //! |---|---|
 //! | What is known of each member? | [`members`], and over time [`standing`] and [`poor_links`] |
 //! | Do clients reach the local member? | [`reachability`] |
-//! | Is one member better than another? | [`capability`] |
+//! | What do its clients get, and is another member better? | [`service`] |
 //! | Who may own the VIP next, and in which order? | [`candidates`] |
 //! | Does the owner hand over? | [`leaving`], with [`turns`] and [`failback`] |
 //! | Does a new leader claim the VIP? | [`elected`] |
@@ -20,7 +20,6 @@
 
 pub(super) mod assignment;
 pub(super) mod candidates;
-pub(super) mod capability;
 pub(super) mod elected;
 pub(super) mod failback;
 pub(super) mod leaving;
@@ -29,6 +28,7 @@ pub(super) mod past_owners;
 mod poor_links;
 pub(super) mod reachability;
 pub(super) mod servers;
+pub(super) mod service;
 pub(super) mod standing;
 pub(super) mod stranded;
 pub(super) mod turns;
@@ -36,6 +36,7 @@ pub(super) mod verdict;
 
 use self::members::Members;
 use self::past_owners::PastOwners;
+use self::service::Service;
 use super::permissions::Permissions;
 use super::{RaftView, Settings};
 use crate::ledger::Ledger;
@@ -78,6 +79,16 @@ impl Facts<'_> {
 
     fn is_owner(&self) -> bool {
         self.ledger.owner() == Some(self.me())
+    }
+
+    /// What clients get from the local member.
+    fn service(&self) -> Service {
+        self.members.local.service()
+    }
+
+    /// Returns true if the local member could not serve any clients, even if all routes pointed at it.
+    fn serves_nobody(&self) -> bool {
+        self.service() == Service::Nothing
     }
 
     /// Returns true if the group uses single routing and `name` serves an Elastic IP.

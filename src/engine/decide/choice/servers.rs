@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Facts;
 use super::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
-use super::capability::Coverage;
 use super::members::MemberState;
+use super::service::Service;
 use super::standing::{Standing, StandingRecord, Standings};
 use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
 use vipd_model::mutant::{self, Mutant};
@@ -80,7 +80,7 @@ impl Facts<'_> {
             for_tables.push(server);
         }
         let listening = self.members.iter().filter(|member| {
-            let has_failed = self.is_known_to_fail(member) || member.coverage() == Coverage::Nothing;
+            let has_failed = self.is_known_to_fail(member) || member.service() == Service::Nothing;
             !has_failed && !member.is_drained && self.is_reached_by_probes(member.name())
         });
         let listening = listening.map(|member| member.name().clone()).collect();
@@ -113,7 +113,7 @@ impl Facts<'_> {
     fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
         // Another member may know of a failure that we have missed, because our link is down or we have restarted.
         member.reports_failure
-            || member.last_report().is_some_and(|report| report.is_host_stopping)
+            || member.is_host_stopping()
             || self.members.contacts_with(member.name()).any(|contact| contact.has_failed)
     }
 
@@ -213,22 +213,19 @@ impl Facts<'_> {
         let states =
             || resources.states.iter().filter(|(resource, _)| matches!(resource, Resource::ElasticIp(_)));
         let is_single = routing == Routing::Single;
-        let obstacle = |address: &Resource, name: &Name| {
-            let is_denied = |report: &crate::decide::Peer| report.denied.contains_key(address);
-            match resources.states.get(address) {
-                Some(state) if state.refused.contains(name) && state.server.as_ref() == Some(name) => {
-                    Obstacle::Refused
-                }
-                Some(state) if is_single && name != self.me() && !state.barred.contains(self.me()) => {
-                    Obstacle::Barred
-                }
-                Some(state) if state.barred.contains(name) => Obstacle::Barred,
-                Some(state) if state.refused.contains(name) => Obstacle::Refused,
-                _ if self.members.get(name).and_then(MemberState::last_report).is_some_and(is_denied) => {
-                    Obstacle::LastResort
-                }
-                _ => Obstacle::None,
+        let obstacle = |address: &Resource, name: &Name| match resources.states.get(address) {
+            Some(state) if state.refused.contains(name) && state.server.as_ref() == Some(name) => {
+                Obstacle::Refused
             }
+            Some(state) if is_single && name != self.me() && !state.barred.contains(self.me()) => {
+                Obstacle::Barred
+            }
+            Some(state) if state.barred.contains(name) => Obstacle::Barred,
+            Some(state) if state.refused.contains(name) => Obstacle::Refused,
+            _ if self.members.get(name).is_some_and(|member| member.is_denied(address)) => {
+                Obstacle::LastResort
+            }
+            _ => Obstacle::None,
         };
         let settled = |member: &PossibleServer| PossibleServer {
             is_settled: true,
@@ -283,5 +280,5 @@ fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a
 }
 
 fn serves(members: &[PossibleServer], name: &Name) -> bool {
-    members.iter().any(|member| member.name == *name && member.standing == Standing::Serving)
+    members.iter().any(|member| member.name == *name && member.standing == Standing::SERVING)
 }

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Facts;
-use super::capability::Coverage;
 use super::failback::return_wait;
 use super::members::MemberState;
 use super::poor_links::PoorLinks;
+use super::service::Service;
 use crate::decide::Role;
 use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{OWNER_WAIT, PROBATION, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
@@ -28,16 +28,11 @@ use crate::ledger::{Cause, Kind};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Health, Name, Routing, Time};
 
-/// How fit a member is to serve clients. The best comes first.
+/// What a member is good for in the assignment. The best comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Standing {
-    Serving,
-    /// The health checks are inconclusive. HAProxy is probably running.
-    Unknown,
-    /// The member serves only some of the VIPs or proxies.
-    Partial,
-    /// HAProxy has probably never started.
-    Absent,
+    /// It may get resources. Its grade is never [`Service::Nothing`].
+    Takes(Service),
     /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
     /// gets no new ones.
     InDoubt,
@@ -47,18 +42,21 @@ pub enum Standing {
 }
 
 impl Standing {
+    pub const SERVING: Self = Self::Takes(Service::Full);
+
     /// Whether the member may get resources.
     pub fn takes(self) -> bool {
-        self <= Self::Absent
+        matches!(self, Self::Takes(_))
     }
 
     /// Whether a member with this standing should give its clients to a member whose standing is `other`.
     pub fn gives_way_to(self, other: Self) -> bool {
+        let Self::Takes(theirs) = other else { return false };
         match self {
-            Self::Serving | Self::Unknown | Self::InDoubt => false,
-            Self::Partial | Self::Absent => other == Self::Serving,
-            Self::Leaving => other < Self::Absent,
-            Self::Out => other.takes(),
+            Self::Takes(ours) => ours.gives_way_to(theirs),
+            Self::InDoubt => false,
+            Self::Leaving => theirs.is_up(),
+            Self::Out => true,
         }
     }
 }
@@ -204,11 +202,11 @@ impl Standings {
             _ if record.lost_since.is_some() => Some(format!("{name} does not answer")),
             _ if record.is_missed
                 && record.standing == Standing::Out
-                && member.coverage() != Coverage::Nothing =>
+                && member.service() != Service::Nothing =>
             {
                 Some(format!("another member has heard that {name} does not serve"))
             }
-            _ if matches!(record.standing, Standing::Serving | Standing::InDoubt) => {
+            _ if matches!(record.standing, Standing::SERVING | Standing::InDoubt) => {
                 let notice = member.notice().filter(|notice| notice.outlook().is_leaving())?;
                 Some(Cause::Notice.words(name, &notice.to_string()))
             }
@@ -255,17 +253,15 @@ impl Facts<'_> {
         };
         match standing {
             _ if member.is_stopping() => record.serving_since = None,
-            Standing::Serving => record.serving_since = record.serving_since.or(Some(self.now)),
+            Standing::SERVING => record.serving_since = record.serving_since.or(Some(self.now)),
             Standing::InDoubt | Standing::Leaving => {}
-            Standing::Unknown => record.serving_since = None,
-            Standing::Partial | Standing::Absent | Standing::Out => {
-                record.on_failure(self.now, self.settings.tunable.min_hold)
-            }
+            Standing::Takes(Service::Unknown) => record.serving_since = None,
+            Standing::Takes(_) | Standing::Out => record.on_failure(self.now, self.settings.tunable.min_hold),
         }
         record.is_told_to_leave = member.is_drained || member.is_stopping();
         let standing = match standing {
             _ if !record.is_told_to_leave => standing,
-            Standing::Absent | Standing::Out => Standing::Out,
+            Standing::Takes(Service::Absent) | Standing::Out => Standing::Out,
             _ => Standing::Leaving,
         };
         if standing != record.standing || is_back {
@@ -277,11 +273,11 @@ impl Facts<'_> {
     /// Returns true if `silent` is the only member that can serve its clients: its vipd does not respond but its
     /// HAProxy still does, and no other member could take over.
     fn is_only_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
-        let could_serve = |other: &MemberState<'_>| match other.coverage() {
+        let could_serve = |other: &MemberState<'_>| match other.service() {
             _ if other.name() == silent.name() || !other.may_get_clients() => false,
             // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
-            Coverage::Absent => self.members.answers_probes(other.name()),
-            coverage => coverage < Coverage::Absent,
+            Service::Absent => self.members.answers_probes(other.name()),
+            service => service.is_up(),
         };
         self.keeps_elastic_ips(silent.name(), record) && !self.members.iter().any(could_serve)
     }
@@ -294,7 +290,7 @@ impl Facts<'_> {
             let passes = |other: &MemberState<'_>| {
                 let may_serve =
                     other.current_report().is_some() && !other.is_drained && !other.agreed.witness;
-                may_serve && other.name() != member.name() && other.coverage() < Coverage::Absent
+                may_serve && other.name() != member.name() && other.service().is_up()
             };
             let another_passes = self.members.iter().any(passes);
             let is_unchanged =
@@ -309,18 +305,15 @@ impl Facts<'_> {
         let Some(report) = member.last_report() else { return Standing::InDoubt };
         let needs_addresses =
             self.ledger.assignment.is_zonal || self.settings.tunable.routing == Routing::Zonal;
-        match member.coverage() {
+        match member.service() {
             _ if record.may_share_failure && report.ineligible.is_none() => Standing::InDoubt,
-            Coverage::Nothing => Standing::Out,
+            Service::Nothing => Standing::Out,
             // This state is short-lived: the member either adds the missing address at once, or reports that it is
             // unhealthy.
             _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
             // No packets are forwarded to or from such a member, so every move would reset connections.
-            Coverage::Full | Coverage::Unknown if member.is_too_old() => Standing::InDoubt,
-            Coverage::Full => Standing::Serving,
-            Coverage::Unknown => Standing::Unknown,
-            Coverage::Partial => Standing::Partial,
-            Coverage::Absent => Standing::Absent,
+            Service::Full | Service::Unknown if member.is_too_old() => Standing::InDoubt,
+            service => Standing::Takes(service),
         }
     }
 

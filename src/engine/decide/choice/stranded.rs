@@ -2,8 +2,8 @@
 //! does not lead to a serving member.
 
 use super::Facts;
-use super::capability::Coverage;
 use super::members::MemberState;
+use super::service::Service;
 use vipd_model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.
@@ -54,7 +54,7 @@ impl Facts<'_> {
     /// Returns true if the route does not lead to a serving member.
     pub(super) fn is_stranded(&self, state: &RouteState<'_>) -> bool {
         let is_left_to_assignment = self.is_with_other_server(state) && !self.lacks_replacement(state.server);
-        !is_left_to_assignment && self.coverage_behind(state) >= Coverage::Absent
+        !is_left_to_assignment && !self.service_behind(state).is_up()
     }
 
     /// Returns true if the route is assigned to another member and already leads there. Detecting a failure of that
@@ -66,41 +66,34 @@ impl Facts<'_> {
     /// Returns true if we can reach `server`, but cannot reach any member that could replace it. The only remedy is to
     /// hand over to a leader that can reach more members (see `detour` in `turns.rs`).
     fn lacks_replacement(&self, server: &Name) -> bool {
-        let could_serve =
-            |member: &MemberState<'_>| member.may_get_clients() && member.coverage() < Coverage::Absent;
+        let could_serve = |member: &MemberState<'_>| member.may_get_clients() && member.service().is_up();
         self.members.get(server).is_some_and(MemberState::is_present) && !self.members.iter().any(could_serve)
     }
 
-    pub(super) fn coverage_behind(&self, state: &RouteState<'_>) -> Coverage {
-        let coverage = |name: &Name| self.coverage_of(name, state.route.vip(), state.is_address_here);
+    pub(super) fn service_behind(&self, state: &RouteState<'_>) -> Service {
+        let service = |name: &Name| self.service_of(name, state.route.vip(), state.is_address_here);
         match &state.target {
-            Target::Member(name) => coverage(name),
-            Target::Outside => Coverage::Nothing,
-            // The route may lead to any of these members, so assume the worst coverage among them.
-            Target::OneOf(names) => {
-                names.iter().map(|name| coverage(name)).max().unwrap_or(Coverage::Nothing)
-            }
+            Target::Member(name) => service(name),
+            Target::Outside => Service::Nothing,
+            // The route may lead to any of these members, so assume the worst service among them.
+            Target::OneOf(names) => names.iter().map(|name| service(name)).max().unwrap_or(Service::Nothing),
         }
     }
 
     /// Returns how well `name` serves the clients of `vip`. For the local member, we know exactly which VIPs are on the
     /// interface. Other members report only which VIPs their kernel rejects, and whether they have all the rest.
-    fn coverage_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Coverage {
+    fn service_of(&self, name: &Name, vip: Option<Vip>, is_address_here: bool) -> Service {
         match self.members.get(name) {
-            Some(member) if member.is_me && is_address_here => self.coverage_of_checks(),
+            Some(member) if member.is_me && is_address_here => self.service_of_checks(),
             Some(member) if !member.is_me => member.serves(vip),
-            Some(_) | None => Coverage::Nothing,
+            Some(_) | None => Service::Nothing,
         }
     }
 
     /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
-    pub fn coverage_of_checks(&self) -> Coverage {
-        match self.members.local.last_report() {
-            Some(report) if report.ineligible.is_none() && !report.is_unreachable() => {
-                Coverage::of_health(self.local.health)
-            }
-            Some(_) | None => Coverage::Nothing,
-        }
+    pub fn service_of_checks(&self) -> Service {
+        let is_out = self.members.local.is_ineligible() || self.members.local.has_closed_port();
+        if is_out { Service::Nothing } else { Service::of_health(self.local.health) }
     }
 
     /// Returns true if a stranded route still works, because its target host forwards the packets to a serving member.

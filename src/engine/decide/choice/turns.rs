@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use super::Facts;
 use super::candidates::TargetFilter;
-use super::capability::Coverage;
 use super::leaving::{HandoverPlan, OwnerState};
 use super::members::MemberState;
+use super::service::Service;
 use super::stranded::{RouteState, Target};
 use crate::decide::timing::{COSTLY_TURN_RETRY, FREE_TURN_RETRY, READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
@@ -68,8 +68,7 @@ impl StrandedTimers {
 impl Facts<'_> {
     /// Whether the ledger and the owner's report show that all clients are served.
     pub fn are_all_served(&self) -> bool {
-        let serves =
-            |owner| self.members.get(owner).is_none_or(|owner| owner.coverage() <= Coverage::Unknown);
+        let serves = |owner| self.members.get(owner).is_none_or(|owner| owner.service() <= Service::Unknown);
         !self.ledger.is_out_of_sync() && self.ledger.owner().is_some_and(serves)
     }
 
@@ -117,8 +116,9 @@ impl Facts<'_> {
         let working = served.iter().chain(forwarded).filter(|state| state.follows_owner).copied().collect();
         // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The other
         // members probably have the same trouble with EC2, unless one has had an answer since.
-        let mut reports = self.members.healthy().filter_map(MemberState::last_report);
-        if !reports.any(|report| self.has_reached_ec2_since_our_loss(report)) {
+        let has_answer =
+            |member| self.local.ec2_lost_at.is_some_and(|at| MemberState::has_reached_ec2_since(member, at));
+        if !self.members.healthy().any(has_answer) {
             stranded.retain(|state| {
                 !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled))
             });
@@ -138,12 +138,11 @@ impl Facts<'_> {
         self.best_by(&outage.filter(), |member| {
             let name = member.name();
             let would_harm = outage.is_partial()
-                && (member.coverage() > self.members.local.coverage().max(Coverage::Unknown)
-                    || self.has_just_lost_the_vip(name));
+                && (!self.service().is_matched_by(member.service()) || self.has_just_lost_the_vip(name));
             let would_help =
                 outage.stranded.iter().any(|state| self.could_restore(member, state, outage.only_calls));
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
-            let is_costly = outage.moves_working_route(name) || member.last_report()?.cut_off.is_some();
+            let is_costly = outage.moves_working_route(name) || member.lacks_ec2();
             (would_help && !would_harm && self.has_waited(name, is_costly))
                 .then(|| (!has_route, self.past_owners.failed_turns(name).count()))
         })
@@ -166,21 +165,16 @@ impl Facts<'_> {
 
     /// Returns true if nothing is known that would keep `member` from restoring this route.
     fn could_restore(&self, member: &MemberState<'_>, state: &RouteState<'_>, only_calls: bool) -> bool {
-        let Some(report) = member.last_report() else { return false };
         let can_receive =
             !state.route.is_elastic() || self.ledger.assignment.is_zonal || member.can_receive_elastic_ips;
-        let may_swap = can_receive && !report.denied.contains_key(&state.route.resource());
+        let may_swap = can_receive && !member.is_denied(&state.route.resource());
         if only_calls {
             return may_swap && !state.is_at_server();
         }
-        let (coverage, present) = (member.coverage(), self.coverage_behind(state));
-        // `Unknown` does not count as better than `Absent`, because an `Absent` HAProxy may be running, with only its
-        // socket path misconfigured.
-        let is_doubtful = coverage == Coverage::Unknown && present == Coverage::Absent;
-        let is_refused = state.route.vip().is_some_and(|vip| report.refused.contains(&vip));
+        let is_refused = state.route.vip().is_some_and(|vip| member.refuses(vip));
         // A member to which the route already leads only lacks the address, for example after a reboot.
         let has_route = state.is_right_for_owner(member.name()) && !mutant::on(Mutant::RepairByChange);
-        coverage < present && !is_doubtful && !is_refused && (may_swap || has_route)
+        self.service_behind(state).gives_way_to(member.service()) && !is_refused && (may_swap || has_route)
     }
 
     /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an
@@ -191,9 +185,7 @@ impl Facts<'_> {
             self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
         };
         let leads_further = |member: &MemberState<'_>| {
-            let hears_more =
-                member.last_report().is_some_and(|report| report.healthy_peers.iter().any(is_beyond_reach));
-            hears_more
+            member.hears().any(is_beyond_reach)
                 && !self.has_just_lost_the_vip(member.name())
                 && self.has_waited(member.name(), outage.is_partial())
         };
@@ -216,7 +208,7 @@ impl Facts<'_> {
             let why = format!("{route} still leads to {to}, which lacks the address");
             return Cause::Unserved.reason(me, &why);
         }
-        let denial = self.local.permissions.denial().filter(|_| self.local.permissions.is_denied(table));
+        let denial = self.local.permissions.denial().filter(|_| self.members.local.is_denied(table));
         let why = match (denial.as_deref().or(state.swap_error), state.read_error) {
             (Some(error), _) => format!("{route} could not be changed: {error}"),
             (None, Some(error)) => format!("{route} could not be read: {error}"),

@@ -3,9 +3,9 @@
 //! A verdict refines [`MemberState::serves`], by which the owner decides. The owner has to act on a doubt, so it assumes
 //! that a silent or ineligible member serves nobody. A verdict claims only what is known, and names the doubt otherwise.
 
-use super::capability::{Access, Coverage};
-use super::members::{MemberState, Members};
+use super::members::{Access, MemberState, Members};
 use super::reachability::PortVerdict;
+use super::service::Service;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Vip};
 
@@ -58,12 +58,12 @@ impl Members<'_> {
             return Verdict::ProxiesDown;
         }
         match member.serves(vip) {
-            Coverage::Nothing if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
-            Coverage::Nothing => Verdict::Ineligible,
+            Service::Nothing if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
+            Service::Nothing => Verdict::Ineligible,
             _ if closure == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
-            Coverage::Full | Coverage::Partial => Verdict::Served,
-            Coverage::Absent => Verdict::NoSocket,
-            Coverage::Unknown => Verdict::Unknown,
+            Service::Full | Service::Partial => Verdict::Served,
+            Service::Absent => Verdict::NoSocket,
+            Service::Unknown => Verdict::Unknown,
         }
     }
 
@@ -82,7 +82,7 @@ impl Members<'_> {
     /// Returns true if `member` would serve every client once it had the VIP. Ignores a drain.
     pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
         let is_voting = member.is_voter && member.is_present();
-        let is_healthy = member.coverage() == Coverage::Full && self.verdict(member, None) == Verdict::Served;
+        let is_healthy = member.service() == Service::Full && self.verdict(member, None) == Verdict::Served;
         is_voting && !member.agreed.witness && is_healthy
     }
 

@@ -2,7 +2,13 @@
 
 use super::world::*;
 use crate::decide::choice::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
+use crate::decide::choice::service::Service;
 use crate::decide::choice::standing::Standing::{self, *};
+
+const SERVING: Standing = Standing::SERVING;
+const UNKNOWN: Standing = Takes(Service::Unknown);
+const PARTIAL: Standing = Takes(Service::Partial);
+const ABSENT: Standing = Takes(Service::Absent);
 
 /// Members a, b, c and so on. Each pool is its number of tables and its local members, and `before` has the first letter
 /// of each table's server, or a dash. `settled` has a capital letter for a member that has just failed.
@@ -38,10 +44,10 @@ const ZONES: &[(usize, &str)] = &[(1, "a"), (4, "b"), (1, "c")];
 
 #[test]
 fn each_table_goes_to_its_zone_and_members_of_a_zone_share() {
-    assert_eq!(assigned(&[Serving; 3], "", ZONES, ""), "abbbbc");
-    assert_eq!(assigned(&[Serving; 3], "", &[(1, "a"), (4, "bc")], ""), "abcbc");
+    assert_eq!(assigned(&[SERVING; 3], "", ZONES, ""), "abbbbc");
+    assert_eq!(assigned(&[SERVING; 3], "", &[(1, "a"), (4, "bc")], ""), "abcbc");
     assert_eq!(
-        assigned(&[Serving; 3], "abc", &[(1, "a"), (1, "")], ""),
+        assigned(&[SERVING; 3], "abc", &[(1, "a"), (1, "")], ""),
         "aa",
         "no member: it stays with the owner"
     );
@@ -49,26 +55,26 @@ fn each_table_goes_to_its_zone_and_members_of_a_zone_share() {
 
 #[test]
 fn a_member_that_returns_gets_half_of_350_tables() {
-    assert_eq!(assigned(&[Serving; 2], "ab", &[(350, "ab")], &"a".repeat(350)), "ab".repeat(175));
+    assert_eq!(assigned(&[SERVING; 2], "ab", &[(350, "ab")], &"a".repeat(350)), "ab".repeat(175));
 }
 
 #[test]
 fn the_tables_of_a_failed_member_are_spread_evenly_and_no_other_moves() {
-    assert_eq!(assigned(&[Serving, Out, Serving], "ac", ZONES, "abbbbc"), "aacacc");
+    assert_eq!(assigned(&[SERVING, Out, SERVING], "ac", ZONES, "abbbbc"), "aacacc");
     assert_eq!(
-        assigned(&[Serving, Out, Serving], "ac", &[(1, "a"), (2, "bc")], "abc"),
+        assigned(&[SERVING, Out, SERVING], "ac", &[(1, "a"), (2, "bc")], "abc"),
         "acc",
         "its own zone comes first"
     );
-    assert_eq!(assigned(&[Serving, Out], "a", ZONES, "abbbbc"), "aaaaaa", "c has left the group");
+    assert_eq!(assigned(&[SERVING, Out], "a", ZONES, "abbbbc"), "aaaaaa", "c has left the group");
 }
 
 #[test]
 fn tables_return_only_to_a_settled_member() {
-    assert_eq!(assigned(&[Serving; 3], "ac", ZONES, "aacacc"), "aacacc");
-    assert_eq!(assigned(&[Serving; 3], "abc", ZONES, "aacacc"), "abbbbc");
+    assert_eq!(assigned(&[SERVING; 3], "ac", ZONES, "aacacc"), "aacacc");
+    assert_eq!(assigned(&[SERVING; 3], "abc", ZONES, "aacacc"), "abbbbc");
     assert_eq!(
-        assigned(&[Out, Serving, Serving], "c", ZONES, "aacacc"),
+        assigned(&[Out, SERVING, SERVING], "c", ZONES, "aacacc"),
         "cbcbcc",
         "unless their substitute fails"
     );
@@ -77,27 +83,27 @@ fn tables_return_only_to_a_settled_member() {
 #[test]
 fn a_member_gets_back_the_elastic_ip_that_it_had() {
     let all = &[(3, "abc")];
-    assert_eq!(assigned(&[Serving; 3], "", all, ""), "abc");
+    assert_eq!(assigned(&[SERVING; 3], "", all, ""), "abc");
     for (standings, meanwhile) in
-        [([Out, Serving, Serving], "bbc"), ([Serving, Out, Serving], "aac"), ([Serving, Serving, Out], "aba")]
+        [([Out, SERVING, SERVING], "bbc"), ([SERVING, Out, SERVING], "aac"), ([SERVING, SERVING, Out], "aba")]
     {
         assert_eq!(assigned(&standings, "", all, "abc"), meanwhile);
-        assert_eq!(assigned(&[Serving; 3], "abc", all, meanwhile), "abc");
+        assert_eq!(assigned(&[SERVING; 3], "abc", all, meanwhile), "abc");
     }
-    assert_eq!(assigned(&[Serving; 4], "abcd", &[(3, "abcd")], "abc"), "abc", "a fourth member moves none");
+    assert_eq!(assigned(&[SERVING; 4], "abcd", &[(3, "abcd")], "abc"), "abc", "a fourth member moves none");
 }
 
 #[test]
 fn a_table_leaves_only_for_a_member_that_is_known_to_be_better() {
     for (own, other, moves) in [
-        (Unknown, Serving, false),
-        (InDoubt, Serving, false),
-        (Partial, Serving, true),
-        (Partial, Unknown, false),
-        (Absent, Serving, true),
-        (Leaving, Unknown, true),
-        (Leaving, Absent, false),
-        (Out, Absent, true),
+        (UNKNOWN, SERVING, false),
+        (InDoubt, SERVING, false),
+        (PARTIAL, SERVING, true),
+        (PARTIAL, UNKNOWN, false),
+        (ABSENT, SERVING, true),
+        (Leaving, UNKNOWN, true),
+        (Leaving, ABSENT, false),
+        (Out, ABSENT, true),
         (Out, Leaving, false),
         (Out, InDoubt, false),
         (Out, Out, false),
@@ -112,10 +118,10 @@ fn a_table_leaves_only_for_a_member_that_is_known_to_be_better() {
 
 #[test]
 fn a_member_that_has_just_failed_is_the_last_choice() {
-    assert_eq!(assigned(&[Serving, Serving, Out], "aB", &[(2, "abc")], "ac"), "aa", "in spite of its load");
-    assert_eq!(assigned(&[Serving, Serving, Out], "aB", &[(1, "bc")], "c"), "a", "in spite of its zone");
+    assert_eq!(assigned(&[SERVING, SERVING, Out], "aB", &[(2, "abc")], "ac"), "aa", "in spite of its load");
+    assert_eq!(assigned(&[SERVING, SERVING, Out], "aB", &[(1, "bc")], "c"), "a", "in spite of its zone");
     assert_eq!(
-        assigned(&[Out, Serving, Out], "B", &[(1, "abc")], "c"),
+        assigned(&[Out, SERVING, Out], "B", &[(1, "abc")], "c"),
         "b",
         "no hold keeps clients unserved"
     );

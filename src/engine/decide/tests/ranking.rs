@@ -28,7 +28,7 @@ const STATES: [State; 9] = [Well, Unknown, Absent, OneVip, Unhealthy, OneTable, 
 const LEAVES: [&str; 9] = [
     ".........", // Well
     ".........", // Unknown
-    ".........", // Absent: the rule about the result applies later
+    "H....H.H.", // Absent
     "I....I.I.", // OneVip
     "HHHH.H.H.", // Unhealthy
     ".........", // OneTable

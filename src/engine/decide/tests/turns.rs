@@ -409,9 +409,7 @@ fn an_owner_whose_haproxy_never_started_leaves_for_a_member_that_has_one() {
             w.peer(other, |p| p.health = theirs.clone());
         }
         w.event(Event::Health(ours.clone().into()));
-        w.run(ms(4_900));
-        assert!(w.transfers().is_empty(), "HAProxy may start a moment after vipd");
-        w.run(ms(200));
+        w.run(if leaves { ms(50) } else { secs(6) });
         assert_eq!(w.transfers().first(), leaves.then_some(&B), "{ours:?}, {theirs:?}");
     }
 }

@@ -33,34 +33,16 @@ fn the_known_healthy_go_before_the_unknown_and_these_before_the_unhealthy() {
 }
 
 #[test]
-fn a_leader_of_unknown_health_stands_back_for_a_known_healthy_member_only() {
-    let mut w = World::new();
-    w.event(in_doubt());
-    w.peer("b", unknown);
-    w.lead(1);
-    assert_eq!((w.claims(), w.transfers()), (0, vec![C]));
-
+fn a_leader_stands_back_only_if_it_is_known_to_serve_less() {
     let dead = Event::Health(Health::Unhealthy("down".into()).into());
     for (health, yields_to) in [(in_doubt(), vec![]), (dead, vec![B])] {
         let mut w = World::new();
         w.event(health);
         w.peer("b", unknown);
-        w.peer("c", ill);
+        w.peer("c", if yields_to.is_empty() { |_: &mut Peer| {} } else { ill });
         w.lead(1);
         assert_eq!((w.claims(), w.transfers()), (usize::from(yields_to.is_empty()), yields_to));
     }
-}
-
-#[test]
-fn a_target_of_unknown_health_waits_for_the_handover_that_chose_it() {
-    let mut w = World::new();
-    w.claimed_by("b", 1, &[]);
-    w.event(in_doubt());
-    w.view.last_index = w.index + 1;
-    w.lead(2);
-    assert_eq!((w.claims(), w.transfers().len()), (0, 0));
-    w.hand_over("b", "a", 1);
-    assert_eq!((w.claims(), w.transfers().len()), (1, 0));
 }
 
 #[test]
@@ -109,6 +91,15 @@ fn a_health_move_goes_at_once_to_another_than_the_one_that_just_lost_ownership()
     w.unhealthy();
     w.run(ms(200));
     assert_eq!(w.transfers(), [C], "b, the better one, lost it a moment ago");
+}
+
+#[test]
+fn an_owner_without_haproxy_does_not_wait_for_the_member_that_just_lost_ownership() {
+    let mut w = World::failed_over();
+    w.peer("c", |peer| peer.reachable = false);
+    w.event(Event::Health(Health::Absent("no socket".into()).into()));
+    w.run(ms(200));
+    assert_eq!(w.transfers(), [B]);
 }
 
 #[test]

@@ -1,0 +1,60 @@
+//! The one grade of a member: what its clients get. The owner, a new leader, the assignment and `status` all compare
+//! members by it.
+
+use crate::decide::Peer;
+use vipd_model::Health;
+
+/// How well a member serves the clients whose packets reach it. Variants are ordered from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Service {
+    /// HAProxy is healthy, or no check is configured.
+    Full,
+    /// The health checks are inconclusive. HAProxy is probably running.
+    Unknown,
+    /// The member serves only some clients. For example, the kernel refuses some of the VIPs, or its HAProxy has more
+    /// proxies down than another member's.
+    Partial,
+    /// HAProxy has probably never started.
+    Absent,
+    /// HAProxy is unhealthy, the kernel refuses every VIP, or the member is not eligible.
+    Nothing,
+}
+
+impl Service {
+    pub fn of(report: &Peer) -> Self {
+        match Self::of_health(&report.health) {
+            _ if report.ineligible.is_some() => Service::Nothing,
+            Service::Nothing if report.serves_some => Service::Partial,
+            service => service,
+        }
+    }
+
+    pub fn of_health(health: &Health) -> Self {
+        match health {
+            Health::Healthy | Health::NotChecked => Service::Full,
+            Health::Unknown(_) => Service::Unknown,
+            Health::Absent(_) => Service::Absent,
+            Health::Unhealthy(_) => Service::Nothing,
+        }
+    }
+
+    /// Returns true if at least some clients are probably served.
+    pub fn is_up(self) -> bool {
+        self < Service::Absent
+    }
+
+    /// Returns true if clients should leave a member with this grade for one with the grade `other`. A doubt moves nobody,
+    /// and only clients that get nothing go to a member that is not known to serve in full.
+    pub fn gives_way_to(self, other: Self) -> bool {
+        match self {
+            Service::Full | Service::Unknown => false,
+            Service::Partial | Service::Absent => other == Service::Full,
+            Service::Nothing => other != Service::Nothing,
+        }
+    }
+
+    /// Returns true if clients that have this grade probably lose nothing at a member with the grade `other`.
+    pub fn is_matched_by(self, other: Self) -> bool {
+        other <= self.max(Service::Unknown)
+    }
+}

@@ -135,14 +135,10 @@ pub enum Mutant {
     RepairWithoutLease,
     /// An owner stays although routes lead to nobody who serves.
     Turns,
-    /// A member that took over but failed to restore service is tried again without a backoff.
-    TurnBackoff,
     /// An owner that reaches no healthy member keeps the VIP, instead of handing over to a voter that reaches one.
     Detour,
     /// An operator's pause stops a failover that is half done.
     FinishInPause,
-    /// A failback that has failed is repeated after `policy.min_hold_s`.
-    FailbackBackoff,
     /// After a planned move has failed, a third member takes the VIP from an owner that is alive.
     GiveBack,
     /// Without a quorum, the last owner does not add its address again after a restart of its host.
@@ -183,8 +179,6 @@ pub enum Mutant {
     SoundObservers,
     /// A member is unreachable although clients complete their handshakes.
     HandshakeVeto,
-    /// A member that becomes unreachable again and again gives up its clients as fast as the first time.
-    FollowingFault,
     /// A kernel that accepts connections keeps the Elastic IPs, even if its HAProxy does not answer.
     AskHaproxy,
 }
@@ -254,10 +248,8 @@ impl Mutant {
         Mutant::DistrustOldRead,
         Mutant::RepairWithoutLease,
         Mutant::Turns,
-        Mutant::TurnBackoff,
         Mutant::Detour,
         Mutant::FinishInPause,
-        Mutant::FailbackBackoff,
         Mutant::GiveBack,
         Mutant::RestoreAddress,
         Mutant::SwapRightRoutes,
@@ -278,7 +270,6 @@ impl Mutant {
         Mutant::LateAssociation,
         Mutant::SoundObservers,
         Mutant::HandshakeVeto,
-        Mutant::FollowingFault,
         Mutant::AskHaproxy,
     ];
 }

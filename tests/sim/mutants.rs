@@ -16,7 +16,7 @@ use crate::gray::findings;
 use crate::harm::{BUDGET, NO_HARM};
 use crate::invariants::associated_once::ASSOCIATED_ONCE;
 use crate::invariants::free_address::FREE_ADDRESS;
-use crate::judge::{AT_REST, SERVED};
+use crate::judge::SERVED;
 use crate::kernels::LEASED_DIRECTIONS;
 use crate::moves;
 use crate::needless_moves;
@@ -144,10 +144,8 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::DistrustOldRead
         | Mutant::RepairWithoutLease
         | Mutant::Turns
-        | Mutant::TurnBackoff
         | Mutant::Detour
         | Mutant::FinishInPause
-        | Mutant::FailbackBackoff
         | Mutant::GiveBack
         | Mutant::RestoreAddress => unreachable!("{mutant:?} has a plan in `gray_case`"),
         Mutant::SwapRightRoutes
@@ -168,8 +166,7 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::LateAssociation
         | Mutant::SoundObservers
         | Mutant::HandshakeVeto
-        | Mutant::AskHaproxy
-        | Mutant::FollowingFault => unreachable!("{mutant:?} has a plan in `harm_case`"),
+        | Mutant::AskHaproxy => unreachable!("{mutant:?} has a plan in `harm_case`"),
         Mutant::OwnerKeepsLimit => {
             (stories::none, &["an owner's address has no limit", "a working owner keeps its address"])
         }
@@ -197,10 +194,8 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::DistrustOldRead => (findings::story_plan(Notice::ThereAndBack), &[SERVED, ROUTED]),
         Mutant::RepairWithoutLease => (findings::story_plan(Notice::OwnerIsDeposed), &[findings::NO_REPAIRS]),
         Mutant::Turns => (findings::failing_swaps(rejected), &[SERVED]),
-        Mutant::TurnBackoff => (findings::futile_turns(), &[AT_REST]),
         Mutant::Detour => (findings::witness_between(), &[SERVED]),
         Mutant::FinishInPause => (findings::half_done_in_pause(), &[SERVED]),
-        Mutant::FailbackBackoff => (findings::failing_failbacks(), &[AT_REST]),
         Mutant::GiveBack => (findings::story_plan(Notice::TransferFails), &[findings::GIVEN_BACK]),
         Mutant::RestoreAddress => (findings::story_plan(Notice::OwnerReboots), &[findings::ADDS_ADDRESS]),
         _ => return None,
@@ -236,7 +231,6 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::LateAssociation => (Story::AssociationIsLate, &[SERVED]),
         Mutant::SoundObservers => (Story::PortIsClosedEverywhere, &[BUDGET]),
         Mutant::HandshakeVeto => (Story::PortIsClosedToMembers, &[NO_HARM, BUDGET]),
-        Mutant::FollowingFault => (Story::ClosureFollowsClients, &[BUDGET]),
         Mutant::AskHaproxy => (Story::HostStalls, &[SERVED]),
         _ => return None,
     };

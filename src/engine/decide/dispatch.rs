@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::choice::strikes::LedgerChange;
 use super::claiming::Claiming;
 use super::fence::lease::Lease;
 use super::membership::Next;
@@ -69,7 +70,15 @@ impl Engine {
         }
         self.raft.last_index = self.raft.last_index.max(index);
         self.routes.on_applied(now.time, &self.ledger, &ledger);
-        self.past_owners.on_applied(now.time, self.raft.term, &self.ledger, &ledger);
+        let failing = self.failing_members();
+        self.strikes.on_applied(&LedgerChange {
+            now: now.time,
+            term: self.raft.term,
+            min_hold: self.settings.tunable.min_hold,
+            known: &self.ledger,
+            newer: &ledger,
+            failing,
+        });
         self.relay.on_applied(now, &ledger, self.settings.relay_limit);
         let routing = self.routing();
         (self.ledger, self.applied) = (ledger, index);
@@ -83,7 +92,7 @@ impl Engine {
         if before.membership != self.raft.membership {
             self.changing.membership_came(now);
             self.transfers.forget_removed(&self.raft);
-            self.past_owners.forget_removed(&self.raft);
+            self.strikes.forget_removed(&self.raft);
         }
         self.addresses.on_term(self.raft.term);
         self.past_leaders.on_raft_changed(&before, &self.raft, now.time, &self.settings);

@@ -1,8 +1,11 @@
 //! Collects the engine state that the decisions in `choice/` need, and exposes their results to `status`.
 
+use std::collections::BTreeMap;
+
 use super::choice::leaving::{Choice, OwnerState, Waits};
 use super::choice::members::{Access, MemberState, Members, Report, is_healthy};
 use super::choice::stranded::{RouteState, Target};
+use super::choice::strikes::Failure;
 use super::choice::{Facts, Local};
 use super::owning::Owning;
 use super::swaps::plan::is_missing;
@@ -28,7 +31,7 @@ impl Engine {
             raft: &self.raft,
             ledger: &self.ledger,
             members: self.members(),
-            past_owners: &self.past_owners,
+            strikes: &self.strikes,
             local,
         }
     }
@@ -112,6 +115,15 @@ impl Engine {
             denied if denied < self.managed_resources().len() => Access::SomeTables,
             _ => Access::NoTable,
         }
+    }
+
+    /// The members that are known not to serve in full, and why.
+    pub(super) fn failing_members(&self) -> BTreeMap<Name, Failure> {
+        let failure = |member: &MemberState<'_>| {
+            let other = self.standings.has_failed(member.name()).then_some(Failure::Other);
+            Some((member.name().clone(), member.has_closed_port().then_some(Failure::ClosedPort).or(other)?))
+        };
+        self.members().iter().filter_map(failure).collect()
     }
 
     /// Returns true if this member could not serve any client, even if every route led here.

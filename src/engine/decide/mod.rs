@@ -94,9 +94,9 @@ pub use vipd_model::route::Fenced;
 
 use crate::ledger::Ledger;
 use address::Addresses;
-use choice::past_owners::PastOwners;
 use choice::reachability::Reachability;
 use choice::standing::Standings;
+use choice::strikes::Strikes;
 use claiming::Claiming;
 use contacts::Contacts;
 use ec2_access::Ec2Access;
@@ -160,7 +160,7 @@ pub struct Engine {
     changing: Changing,
     /// The epoch of this member's claim. Cleared once `Notice::MoveEnded` has been reported for it.
     moving: Option<Epoch>,
-    past_owners: PastOwners,
+    strikes: Strikes,
     silence: Silence,
     standings: Standings,
     zones: Zones,
@@ -216,7 +216,7 @@ impl Engine {
             orders: Orders::default(),
             changing: Changing::new(now.time),
             moving: None,
-            past_owners: PastOwners::default(),
+            strikes: Strikes::default(),
             silence: Silence::default(),
             standings: Standings::default(),
             zones: Zones::default(),

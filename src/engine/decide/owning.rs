@@ -159,7 +159,7 @@ impl Engine {
     /// has changed. The other routes are probably correct already, so they are read first.
     fn first_swaps(&self, now: Time, kind: Kind) -> Swaps {
         let ledger = &self.ledger;
-        let mut swaps = Swaps::new(now, self.past_owners.earlier_move_within(now, MOVE_READ_LAG));
+        let mut swaps = Swaps::new(now, self.routes.earlier_move_within(now, MOVE_READ_LAG));
         let has_moved = matches!(kind, Kind::Failover | Kind::Switchover);
         // The claim doubles as the first intent (the log entry that announces swaps), with serial number 0.
         let intended = ledger.unsettled.iter().filter(|(_, serial)| **serial == 0);

@@ -27,6 +27,8 @@ pub(super) struct Routes {
     /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
     /// move.
     moved: Time,
+    /// When this process learned of the owner's last two changes, the older one first.
+    moves_learned: [Option<Time>; 2],
     /// When this member's last swap finished. The initial value is the process's start time, because vipd may have
     /// swapped a route just before it was restarted.
     swapped: Time,
@@ -47,6 +49,7 @@ impl Routes {
             observed: None,
             wrong: BTreeMap::new(),
             moved: now,
+            moves_learned: [None; 2],
             swapped: now,
             asked: None,
             next: now,
@@ -90,8 +93,18 @@ impl Routes {
             && self.observed_from(self.moved + READ_LAG).is_none()
     }
 
+    /// Returns true if the second-to-last move may have happened less than `span` ago. The ledger's timestamps are not
+    /// used, because they come from the wall clocks of different hosts.
+    pub(super) fn earlier_move_within(&self, now: Time, span: Duration) -> bool {
+        self.moves_learned[0].is_some_and(|learned| now.since(learned) < span)
+    }
+
     /// Marks all earlier reads as outdated if the ledger shows that routes moved between `before` and `after`.
     pub(super) fn on_applied(&mut self, now: Time, before: &Ledger, after: &Ledger) {
+        let last_known = before.last_move().map(|moved| moved.epoch);
+        for _ in after.moves.iter().filter(|moved| Some(moved.epoch) > last_known) {
+            self.moves_learned = [self.moves_learned[1], Some(now)];
+        }
         let progress = |ledger: &Ledger| (ledger.claim.as_ref().map(|c| c.epoch), ledger.is_in_sync());
         let assigned = |ledger: &Ledger| (ledger.assignment.version, ledger.assignment.unconfirmed.len());
         if progress(before) != progress(after) || assigned(before) != assigned(after) {

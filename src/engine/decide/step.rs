@@ -152,8 +152,8 @@ impl Engine {
             // Between a missed handover and its next claim, the owner does not check the routes.
             _ => self.ledger.owner() == Some(&self.settings.me),
         };
-        if self.past_owners.has_failed_turns() && !has_unverified_routes && self.facts().are_all_served() {
-            self.past_owners.on_all_served();
+        if self.strikes.has_failed_turns() && !has_unverified_routes && self.facts().are_all_served() {
+            self.strikes.on_all_served();
         }
     }
 

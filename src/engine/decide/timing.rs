@@ -136,26 +136,21 @@ pub(super) const STOP_RETRY: Duration = Duration::from_millis(100);
 /// serving member. The limit gives the owner time for three attempts to correct the route.
 pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
-/// If a route is stranded, the owner gives another member a *turn* at owning the VIP (`choice/turns.rs`). If the turn
-/// fails, that member is not tried again until this backoff has expired. This backoff applies if no client is being
-/// served anyway.
-pub(super) const FREE_TURN_RETRY: Backoff =
-    Backoff { first: Duration::from_secs(10), longest: Duration::from_secs(3_600) };
+/// How long a member waits for its next *turn* at owning the VIP (`choice/turns.rs`) after its first failure.
+pub(super) const TURN_WAIT: Duration = Duration::from_secs(10);
 
-/// Replaces [`FREE_TURN_RETRY`] if the move would disrupt clients that are still being served, or if the member reports
-/// that it cannot reach EC2. The shorter backoff still applies after a missed handover.
-pub(super) const COSTLY_TURN_RETRY: Backoff = Backoff { first: Duration::from_secs(600), ..FREE_TURN_RETRY };
+/// Replaces [`TURN_WAIT`] after a failed turn, if the next one would move clients that are still being served, or if the
+/// member reports that it cannot reach EC2.
+pub(super) const COSTLY_TURN_WAIT: Duration = Duration::from_secs(600);
 
-/// If a member gets its routes back but loses them again within this time, the failback counts as failed. Losing them
-/// at an operator's request does not count.
+/// A member's strikes (`choice/strikes.rs`) lapse when it has kept its clients for twice its wait, and this much more.
 pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
-/// The minimum backoff after a failed failback. The backoff normally starts at twice `policy.min_hold_s`, but that
-/// setting may be zero.
-pub(super) const FAILBACK_RETRY: Duration = Duration::from_secs(2);
+/// The wait for a return doubles from `policy.min_hold_s`, or from this if that setting is zero.
+pub(super) const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
-/// The maximum backoff after a failed failback. If `policy.min_hold_s` is longer, that setting applies instead.
-pub(super) const FAILBACK_RETRY_LONGEST: Duration = Duration::from_secs(3_600);
+/// No wait grows beyond this.
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(3_600);
 
 const _: () = {
     assert!(ms(ASSOCIATION_TIMEOUT) < ms(MOVE_LIMIT), "a slow association ends within its move");

@@ -167,13 +167,12 @@ impl Engine {
         let Some((name, record)) = self.standings.iter().find(|(name, _)| self.is_in_zone(name, zone)) else {
             return format!("no member runs in {zone}");
         };
-        self.standings.why_not_serving(&self.facts(), name).unwrap_or_else(|| {
-            match record.wait_left(self.now, self.settings.tunable.min_hold) {
-                _ if self.ledger.paused.is_some() => "the group is paused".to_owned(),
-                Some(Duration::ZERO) => format!("{name} serves, but has not been given the table"),
-                Some(left) => format!("it returns to {name} in {} s", left.as_millis().div_ceil(1000)),
-                None => format!("{name} does not serve yet"),
-            }
+        let facts = self.facts();
+        self.standings.why_not_serving(&facts, name).unwrap_or_else(|| match facts.wait_left(name, record) {
+            _ if self.ledger.paused.is_some() => "the group is paused".to_owned(),
+            Some(Duration::ZERO) => format!("{name} serves, but has not been given the table"),
+            Some(left) => format!("it returns to {name} in {} s", left.as_millis().div_ceil(1000)),
+            None => format!("{name} does not serve yet"),
         })
     }
 }

@@ -8,21 +8,8 @@ use super::candidates::TargetFilter;
 use super::leaving::{Choice, HandoverPlan, Waits};
 use super::members::MemberState;
 use super::service::Service;
-use crate::decide::backoff::Backoff;
-use crate::decide::timing::{FAILBACK_RETRY, FAILBACK_RETRY_LONGEST};
 use crate::ledger::{Cause, Reason};
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Time};
-
-/// Returns how long a member must stay fit before routes move back to it. The wait starts at `policy.min_hold_s` and
-/// doubles, up to a limit, with each consecutive failed attempt (`failures`).
-pub(super) fn return_wait(min_hold: Duration, failures: u32) -> Duration {
-    if mutant::on(Mutant::FailbackBackoff) {
-        return min_hold;
-    }
-    let backoff = Backoff { first: (min_hold * 2).max(FAILBACK_RETRY), longest: FAILBACK_RETRY_LONGEST };
-    backoff.after(failures).max(min_hold)
-}
 
 /// The failback target, and the time at which it became fit to take the VIP.
 #[derive(Debug, Default)]
@@ -48,7 +35,7 @@ impl Facts<'_> {
     pub(super) fn failback(&self, timer: &FailbackTimer) -> Choice {
         let Some((to, reason)) = self.preferred_owner() else { return Choice::Keep };
         let Some(since) = timer.started_for(&to) else { return Choice::Keep };
-        let wait = return_wait(self.settings.tunable.min_hold, self.past_owners.failed_failbacks(&to));
+        let wait = self.return_wait(&to);
         match wait.saturating_sub(self.now.since(since)) {
             Duration::ZERO => Choice::Give(HandoverPlan { to, filter: TargetFilter::Fit, reason }),
             left => Choice::Wait(Waits { to, left, reason: reason.text }),

@@ -139,14 +139,6 @@ impl Facts<'_> {
         }
     }
 
-    /// A member that loses the VIP normally waits `policy.min_hold_s` before it can get the VIP back. Returns the
-    /// remaining wait for `name`, if any.
-    pub(super) fn hold_left(&self, name: &Name) -> Option<Duration> {
-        let left =
-            self.settings.tunable.min_hold.saturating_sub(self.now.since(self.past_owners.lost_at(name)?));
-        (!left.is_zero()).then_some(left)
-    }
-
     /// Returns the move that `policy.min_hold_s` is delaying, if any. If several recent owners match `filter`, the
     /// target is the one with the shortest remaining wait.
     fn first_after_min_hold(&self, filter: &TargetFilter) -> Option<Waits> {

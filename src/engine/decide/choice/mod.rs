@@ -11,7 +11,7 @@
 //! | Which member serves each table and Elastic IP? | [`assignment`], with the cost of a move in [`servers`] |
 //! | Does a route lead to no member that serves? | [`stranded`] |
 //! | What does `status` say about a member's clients? | [`verdict`] |
-//! | When did each member lose the VIP, and how many times did its turns or failbacks fail? | [`past_owners`] |
+//! | Which member has failed lately, and how long does it wait? | [`strikes`] |
 //! | Who serves the clients until EC2 has moved a route? | the relay, in `decide/relay_plan/` |
 //!
 //! The *owner* is the leader with a claim. Only the owner changes routes in EC2. A route leads to the owner, unless the
@@ -24,19 +24,19 @@ pub(super) mod elected;
 pub(super) mod failback;
 pub(super) mod leaving;
 pub(super) mod members;
-pub(super) mod past_owners;
 mod poor_links;
 pub(super) mod reachability;
 pub(super) mod servers;
 pub(super) mod service;
 pub(super) mod standing;
 pub(super) mod stranded;
+pub(super) mod strikes;
 pub(super) mod turns;
 pub(super) mod verdict;
 
 use self::members::Members;
-use self::past_owners::PastOwners;
 use self::service::Service;
+use self::strikes::Strikes;
 use super::permissions::Permissions;
 use super::{RaftView, Settings};
 use crate::ledger::Ledger;
@@ -50,7 +50,7 @@ pub struct Facts<'a> {
     pub raft: &'a RaftView,
     pub ledger: &'a Ledger,
     pub members: Members<'a>,
-    pub past_owners: &'a PastOwners,
+    pub strikes: &'a Strikes,
     pub local: Local<'a>,
 }
 

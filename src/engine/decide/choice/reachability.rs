@@ -6,17 +6,15 @@
 //!
 //! - Two *observers* (members that probe) must miss the port for [`UNREACHABLE_LIMIT`], and none may reach it.
 //! - A client's handshake on that port is a veto, and so is a full HAProxy.
-//! - A member that fails again soon after it has got clients backs off, as a failback does. That bounds the moves if the
+//! - A member that fails again soon after it has got clients backs off (`strikes.rs`). That bounds the moves if the
 //!   clients cause the fault.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use super::Facts;
-use super::failback::return_wait;
 use super::members::MemberState;
 use crate::decide::ProbeView;
-use crate::decide::timing::{PROBATION, UNREACHABLE_LIMIT};
+use crate::decide::timing::UNREACHABLE_LIMIT;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{OnUnreachable, PortSet, Time};
 
@@ -82,37 +80,11 @@ struct Suspicion {
     verdict: Option<PortVerdict>,
 }
 
-/// How many times in a row the local member has become unreachable while it had clients.
-#[derive(Clone, Copy, Debug, Default)]
-struct Failures {
-    count: u32,
-    /// When that last happened.
-    last: Time,
-}
-
-impl Failures {
-    /// How long a port must be closed before the member gives up its clients.
-    fn wait(self, facts: &Facts<'_>) -> Duration {
-        if self.count == 0 || !facts.has_clients() || mutant::on(Mutant::FollowingFault) {
-            return Duration::ZERO;
-        }
-        return_wait(facts.settings.tunable.min_hold, self.count)
-    }
-
-    /// The failures are forgotten once the clients could have made the round of all members.
-    fn are_over(self, facts: &Facts<'_>) -> bool {
-        let wait = return_wait(facts.settings.tunable.min_hold, self.count);
-        let round: Duration = facts.members.iter().map(|_| wait).sum();
-        facts.now.since(self.last) > round + PROBATION
-    }
-}
-
 #[derive(Debug, Default)]
 pub struct Reachability {
     suspected: BTreeMap<u16, Suspicion>,
     /// True if at least one other member can connect to one of our service ports.
     has_open_port: bool,
-    failures: Failures,
 }
 
 impl Reachability {
@@ -160,19 +132,10 @@ impl Reachability {
             }
             Some((port, suspicion))
         };
-        let mut next = Self {
+        Self {
             suspected: ports.filter_map(judge).collect(),
             has_open_port: facts.members.answers_probes(facts.me()),
-            failures: self.failures,
-        };
-        if next.has_failed() && !self.has_failed() && facts.has_clients() {
-            next.failures = Failures { count: self.failures.count.saturating_add(1), last: facts.now };
-        } else if next.suspected.values().all(|port| port.confirmed.is_none())
-            && self.failures.are_over(facts)
-        {
-            next.failures = Failures::default();
         }
-        next
     }
 
     fn next_suspicion(&self, facts: &Facts<'_>, port: u16) -> Option<Suspicion> {
@@ -216,7 +179,7 @@ impl Reachability {
             PortVerdict::Unconfirmed
         } else if facts.settings.tunable.on_unreachable != OnUnreachable::Move {
             PortVerdict::Reported
-        } else if self.has_failed() || has_lasted(self.failures.wait(facts)) {
+        } else if self.has_failed() || has_lasted(facts.closed_port_wait()) {
             PortVerdict::Unreachable
         } else {
             PortVerdict::BackingOff
@@ -231,11 +194,5 @@ impl Facts<'_> {
         let reports = self.members.others.iter().filter_map(MemberState::current_report);
         let mut views = reports.flat_map(|report| report.contacts.values()).map(|contact| contact.ports);
         views.any(|ports| ports.open.contains(port))
-    }
-
-    /// Whether a route or an Elastic IP is meant to lead to the local member.
-    fn has_clients(&self) -> bool {
-        let assignment = &self.ledger.assignment;
-        assignment.has_server(self.me()) || (!assignment.is_zonal && self.is_owner())
     }
 }

@@ -64,14 +64,13 @@ impl Facts<'_> {
     pub fn possible_servers(&self, standings: &Standings) -> PossibleServers {
         let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
         for (name, record) in standings.iter() {
-            let is_settled =
-                record.wait_left(self.now, self.settings.tunable.min_hold).is_some_and(|left| left.is_zero());
+            let is_settled = self.wait_left(name, record).is_some_and(|left| left.is_zero());
             let server = PossibleServer {
                 name: name.clone(),
                 standing: record.standing,
                 outlook: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
                 is_settled: is_settled && !self.is_paused(),
-                has_just_failed: record.has_failed() && !is_settled && !mutant::on(Mutant::SettledFirst),
+                has_just_failed: record.has_failed && !is_settled && !mutant::on(Mutant::SettledFirst),
                 has_stalled: record.has_stalled(self.now, self.settings.tunable.min_hold),
                 is_pinned: self.is_paused() && record.stays_in_pause(),
             };

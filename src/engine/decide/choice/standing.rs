@@ -17,13 +17,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Facts;
-use super::failback::return_wait;
 use super::members::MemberState;
 use super::poor_links::PoorLinks;
 use super::service::Service;
 use crate::decide::Role;
 use crate::decide::presence::sync_allowance;
-use crate::decide::timing::{OWNER_WAIT, PROBATION, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
+use crate::decide::timing::{OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
 use crate::ledger::{Cause, Kind};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Health, Name, Routing, Time};
@@ -93,9 +92,8 @@ pub struct StandingRecord {
     is_told_to_leave: bool,
     /// The start of the member's current period of uninterrupted service. A drain does not reset it.
     serving_since: Option<Time>,
-    /// How many times in a row the member has failed soon after getting its resources back. `None` if it has never
-    /// failed.
-    relapses: Option<u32>,
+    /// Whether the member has ever stopped serving because of a fault.
+    pub has_failed: bool,
 }
 
 impl StandingRecord {
@@ -109,7 +107,7 @@ impl StandingRecord {
         stalled_at: None,
         is_told_to_leave: false,
         serving_since: None,
-        relapses: None,
+        has_failed: false,
     };
 
     /// Returns true if the member keeps its routes and new connections while the group is paused. As with single
@@ -120,31 +118,6 @@ impl StandingRecord {
 
     pub fn has_stalled(&self, now: Time, min_hold: Duration) -> bool {
         self.stalled_at.is_some_and(|at| now.since(at) < min_hold)
-    }
-
-    pub fn has_failed(&self) -> bool {
-        self.relapses.is_some()
-    }
-
-    /// Returns how much longer the member must stay healthy before it gets its resources back. Returns `None` if it is
-    /// not serving.
-    pub fn wait_left(&self, now: Time, min_hold: Duration) -> Option<Duration> {
-        Some(self.wait(min_hold).saturating_sub(now.since(self.serving_since?)))
-    }
-
-    fn wait(&self, min_hold: Duration) -> Duration {
-        return_wait(min_hold, self.relapses.unwrap_or_default())
-    }
-
-    fn on_failure(&mut self, now: Time, min_hold: Duration) {
-        let Some(served) = self.serving_since.take().map(|since| now.since(since)) else { return };
-        // Do not count a relapse if the member failed while it was still waiting to get its resources back.
-        let had_returned = served >= self.wait(min_hold);
-        let was_stable = served >= self.wait(min_hold) + PROBATION;
-        self.relapses = Some(match self.relapses {
-            Some(relapses) if !was_stable => relapses.saturating_add(u32::from(had_returned)),
-            Some(_) | None => 0,
-        });
     }
 }
 
@@ -174,6 +147,11 @@ impl Standings {
     /// Returns true if another member is fit to take over the resources of `name`.
     pub fn has_substitute_for(&self, name: &Name) -> bool {
         self.iter().any(|(other, record)| other != name && Standing::Leaving.gives_way_to(record.standing))
+    }
+
+    pub fn has_failed(&self, name: &Name) -> bool {
+        self.get(name)
+            .is_some_and(|record| !record.is_told_to_leave && record.standing.gives_way_to(Standing::SERVING))
     }
 
     /// Computes the updated standings. `deadline` is the end of this member's lease.
@@ -220,6 +198,12 @@ impl Standings {
 }
 
 impl Facts<'_> {
+    /// Returns how much longer `name` must stay healthy before it gets its resources back. Returns `None` if it is not
+    /// serving.
+    pub fn wait_left(&self, name: &Name, record: &StandingRecord) -> Option<Duration> {
+        Some(self.return_wait(name).saturating_sub(self.now.since(record.serving_since?)))
+    }
+
     /// Returns the updated record of `member`. `watched` is how long this leader has had its lease without a gap.
     fn next_record(
         &self,
@@ -256,7 +240,7 @@ impl Facts<'_> {
             Standing::SERVING => record.serving_since = record.serving_since.or(Some(self.now)),
             Standing::InDoubt | Standing::Leaving => {}
             Standing::Takes(Service::Unknown) => record.serving_since = None,
-            Standing::Takes(_) | Standing::Out => record.on_failure(self.now, self.settings.tunable.min_hold),
+            Standing::Takes(_) | Standing::Out => record.has_failed |= record.serving_since.take().is_some(),
         }
         record.is_told_to_leave = member.is_drained || member.is_stopping();
         let standing = match standing {

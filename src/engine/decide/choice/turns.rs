@@ -2,8 +2,8 @@
 //! member a *turn* at restoring the service. This rule looks only at the result, so it also covers causes that no other
 //! rule detects.
 //!
-//! The owner usually cannot know whether the other member will do better. So after each failed turn, a member waits
-//! twice as long for its next one, which stops the VIP from flapping if nobody can serve.
+//! The owner usually cannot know whether the other member will do better. So a failed turn is a strike
+//! (`strikes.rs`), which stops the VIP from flapping if nobody can serve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::leaving::{HandoverPlan, OwnerState};
 use super::members::MemberState;
 use super::service::Service;
 use super::stranded::{RouteState, Target};
-use crate::decide::timing::{COSTLY_TURN_RETRY, FREE_TURN_RETRY, READ_LAG, STRANDED_LIMIT};
+use crate::decide::timing::{READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, RouteKey, Time};
@@ -133,34 +133,18 @@ impl Facts<'_> {
     }
 
     /// Returns a member that could restore a stranded route, and would harm no client that is still served. One to which
-    /// such a route leads comes first, and then the one with the fewest failed turns.
+    /// such a route leads comes first, and then the one with the fewest strikes.
     fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
         self.best_by(&outage.filter(), |member| {
             let name = member.name();
-            let would_harm = outage.is_partial()
-                && (!self.service().is_matched_by(member.service()) || self.has_just_lost_the_vip(name));
+            let would_harm = outage.is_partial() && !self.service().is_matched_by(member.service());
             let would_help =
                 outage.stranded.iter().any(|state| self.could_restore(member, state, outage.only_calls));
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
             let is_costly = outage.moves_working_route(name) || member.lacks_ec2();
-            (would_help && !would_harm && self.has_waited(name, is_costly))
-                .then(|| (!has_route, self.past_owners.failed_turns(name).count()))
+            (would_help && !would_harm && self.may_have_turn(name, is_costly))
+                .then(|| (!has_route, self.strikes_of(name)))
         })
-    }
-
-    /// Returns true if `name` owned the VIP a moment ago, and may still have the fault that ended its ownership. Clients
-    /// are waiting, so a long `policy.min_hold_s` delays a turn no more than a failed turn would.
-    fn has_just_lost_the_vip(&self, name: &Name) -> bool {
-        let wait = self.settings.tunable.min_hold.min(FREE_TURN_RETRY.first);
-        self.past_owners.lost_at(name).is_some_and(|lost| self.now.since(lost) < wait)
-    }
-
-    fn has_waited(&self, name: &Name, is_costly: bool) -> bool {
-        let failed = self.past_owners.failed_turns(name);
-        let backoff = if is_costly { COSTLY_TURN_RETRY } else { FREE_TURN_RETRY };
-        let is_due = failed.as_owner.allow_retry(self.now, backoff)
-            && failed.missed.allow_retry(self.now, FREE_TURN_RETRY);
-        is_due || mutant::on(Mutant::TurnBackoff)
     }
 
     /// Returns true if nothing is known that would keep `member` from restoring this route.
@@ -185,9 +169,7 @@ impl Facts<'_> {
             self.members.get(name).is_some_and(|member| member.is_voter && !member.is_present())
         };
         let leads_further = |member: &MemberState<'_>| {
-            member.hears().any(is_beyond_reach)
-                && !self.has_just_lost_the_vip(member.name())
-                && self.has_waited(member.name(), outage.is_partial())
+            member.hears().any(is_beyond_reach) && self.may_have_turn(member.name(), outage.is_partial())
         };
         self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
     }

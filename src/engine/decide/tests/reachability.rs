@@ -225,7 +225,7 @@ fn a_port_that_has_never_answered_anywhere_is_only_a_warning() {
 fn a_member_that_fails_again_with_its_clients_backs_off_until_it_has_been_steady() {
     let mut w = World::steady().without_others();
     w.sockets_show(&[]);
-    // No other member can take over, so this one keeps its clients.
+    // The others are unhealthy, so only the test moves the VIP.
     let observe = |w: &mut World, closed: &[u16]| {
         for (observer, third) in [("b", "c"), ("c", "b")] {
             w.peer(observer, |peer| {
@@ -243,5 +243,6 @@ fn a_member_that_fails_again_with_its_clients_backs_off_until_it_has_been_steady
             w.run_by(secs(15), ms(100));
         }
         assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
+        w.there_and_back("b");
     }
 }

@@ -342,18 +342,6 @@ fn a_reelected_owner_remembers_missed_turns_while_a_route_is_wrong() {
 }
 
 #[test]
-fn a_missed_handover_does_not_lengthen_the_long_backoff() {
-    let mut w = after_failover();
-    refuse_swaps(&mut w, &["rtb-2"], secs(6));
-    w.lead(w.view.term.0 + 2);
-    refuse_swaps(&mut w, &["rtb-2"], secs(11));
-    c_fails_its_turn(&mut w);
-    let began = w.now;
-    refuse_swaps(&mut w, &["rtb-2"], secs(610));
-    assert_eq!(w.now.since(began).as_secs(), 600);
-}
-
-#[test]
 fn a_turn_is_free_if_the_working_routes_lead_to_its_target() {
     let mut w = after_failover();
     refuse_swaps(&mut w, ALL_TABLES, secs(6));
@@ -547,8 +535,8 @@ fn a_member_that_a_route_leads_to_gets_a_turn_and_waits_if_it_does_not_take_it()
     w.deny.insert(table("rtb-1"));
     w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), false));
     w.peer("c", |p| p.reachable = false);
-    // The first wait is `policy.min_hold_s`.
-    for wait in [10, 10, 20, 40] {
+    // Its failure as the owner is the first strike.
+    for wait in [10, 20, 40] {
         let began = w.now;
         while w.transfers().is_empty() && w.now.since(began) < secs(60) {
             w.run_by(ms(100), ms(100));
@@ -589,12 +577,12 @@ fn a_long_hold_delays_a_turn_by_ten_seconds_at_most() {
 }
 
 #[test]
-fn a_long_hold_delays_a_detour_by_ten_seconds_at_most() {
+fn a_long_hold_delays_no_detour() {
     let mut w = with_long_hold(|p| {
         (p.health, p.healthy_peers) = (Health::Unhealthy("down".into()), [name("c")].into())
     });
     w.unhealthy();
     let claimed = w.now;
     refuse_swaps(&mut w, &[], secs(60));
-    assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 10));
+    assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 5));
 }

@@ -260,8 +260,10 @@ fn a_silent_member_keeps_its_tables_while_only_its_haproxy_listens() {
     for (b_listens, a_listens, targets) in [(true, false, "bbb"), (false, false, "aaa"), (true, true, "aaa")]
     {
         let mut w = World::in_zones();
-        w.event(Event::Health(Health::Absent("no socket".into()).into()));
+        // The owner stays, because b cannot be elected yet.
+        w.reports("b", |peer| peer.quarantined = true);
         w.reports("c", dead);
+        w.event(Event::Health(Health::Absent("no socket".into()).into()));
         w.run(secs(1));
         assert_eq!(w.targets(), "bbb");
         let probed = |listens: bool| Contact {

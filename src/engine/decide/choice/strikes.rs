@@ -1,0 +1,206 @@
+//! The one memory of failure. A member gets a *strike* when it loses its clients because of a fault, or misses a handover.
+//! Each strike doubles the time until it is tried again, so that clients do not go back and forth.
+//!
+//! Every member counts the strikes from the ledger, so the next owner has them too. They are lost on a restart. At worst,
+//! a member is then tried too early.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Facts;
+use crate::decide::RaftView;
+use crate::decide::backoff::Backoff;
+use crate::decide::timing::{COSTLY_TURN_WAIT, LONGEST_WAIT, PROBATION, SHORTEST_WAIT, TURN_WAIT};
+use crate::ledger::{Cause, Ledger, Move};
+use vipd_model::{Name, Term, Time};
+
+/// What a strike was for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Failure {
+    /// The member owned the VIP, and could not restore service (`turns.rs`).
+    Turn,
+    /// The member was the target of a handover, and was not elected.
+    Handover,
+    /// Nobody could connect to a service port (`reachability.rs`).
+    ClosedPort,
+    #[default]
+    Other,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Record {
+    count: u32,
+    last: Failure,
+    /// When the member last lost its clients, for whatever reason, or missed a handover.
+    lost_at: Option<Time>,
+    /// When it got clients again after that.
+    gained_at: Option<Time>,
+}
+
+/// `first` after one strike, and twice as long after each further one.
+fn backoff(first: Duration, strikes: u32) -> Duration {
+    Backoff { first, longest: LONGEST_WAIT }.after(strikes)
+}
+
+fn return_wait(min_hold: Duration, strikes: u32) -> Duration {
+    if strikes > 1 { backoff(min_hold.max(SHORTEST_WAIT), strikes).max(min_hold) } else { min_hold }
+}
+
+impl Record {
+    /// The strikes that still count. They lapse once the member has kept its clients for twice its wait, and
+    /// [`PROBATION`] more. An owner whose turns fail may keep the VIP for longer, without serving anybody.
+    fn strikes(&self, now: Time, min_hold: Duration) -> u32 {
+        let probation = return_wait(min_hold, self.count.saturating_add(1)) + PROBATION;
+        let has_proved = self.gained_at.is_some_and(|at| now.since(at) >= probation);
+        if has_proved && self.last != Failure::Turn { 0 } else { self.count }
+    }
+
+    /// One fault may cost a member the VIP first and its tables next. That is one strike.
+    fn on_loss(&mut self, now: Time, min_hold: Duration, failure: Option<Failure>) {
+        self.count = self.strikes(now, min_hold);
+        let is_new = self.gained_at.take().is_some() || self.count == 0;
+        if let Some(failure) = failure.filter(|_| is_new) {
+            (self.count, self.last) = (self.count.saturating_add(1), failure);
+        }
+        self.lost_at = Some(now);
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Strikes(BTreeMap<Name, Record>);
+
+/// A change of the ledger, and what the local member knows when it learns of it.
+pub struct LedgerChange<'a> {
+    pub now: Time,
+    pub term: Term,
+    pub min_hold: Duration,
+    pub known: &'a Ledger,
+    pub newer: &'a Ledger,
+    /// The members that are known not to serve in full.
+    pub failing: BTreeMap<Name, Failure>,
+}
+
+impl Strikes {
+    pub fn on_applied(&mut self, change: &LedgerChange<'_>) {
+        self.follow_owners(change);
+        let (before, after) = (&change.known.assignment, &change.newer.assignment);
+        if before.version == after.version {
+            return;
+        }
+        for name in before.servers.values().filter(|name| !after.has_server(name)) {
+            if let Some(failure) = change.failing.get(name) {
+                self.of(name).on_loss(change.now, change.min_hold, Some(*failure));
+            }
+        }
+        for name in after.servers.values().filter(|name| !before.has_server(name)) {
+            self.of(name).gained_at.get_or_insert(change.now);
+        }
+    }
+
+    /// Ignores claims from earlier terms, because a member that is starting or catching up cannot tell how long ago they
+    /// were made.
+    fn follow_owners(&mut self, change: &LedgerChange<'_>) {
+        let LedgerChange { now, term, min_hold, known, newer, .. } = *change;
+        let (Some(old), Some(new)) = (&known.claim, &newer.claim) else { return };
+        if new.epoch <= old.epoch || new.term < term {
+            return;
+        }
+        // Several claims may be applied together, so the target may have owned the VIP before the present owner.
+        let moves = || newer.moves.iter().filter(|moved| moved.epoch > old.epoch);
+        if let Some(missed) = known.handover.as_ref().filter(|to| moves().all(|moved| moved.to != to.to)) {
+            let record = self.of(&missed.to);
+            record.count = record.strikes(now, min_hold).saturating_add(1);
+            (record.last, record.lost_at) = (Failure::Handover, Some(now));
+        }
+        for moved in moves().filter(|moved| moved.term >= term) {
+            if let Some(from) = &moved.from {
+                self.of(from).on_loss(now, min_hold, failure_behind(moved, change.failing.get(from)));
+            }
+            self.of(&moved.to).gained_at.get_or_insert(now);
+        }
+    }
+
+    fn of(&mut self, name: &Name) -> &mut Record {
+        self.0.entry(name.clone()).or_default()
+    }
+
+    pub fn has_failed_turns(&self) -> bool {
+        self.0.values().any(|record| record.last == Failure::Turn)
+    }
+
+    /// The next outage will have a new cause, so every member gets its next turn as soon as after any other failure.
+    pub fn on_all_served(&mut self) {
+        let failed = self.0.values_mut().filter(|record| record.last == Failure::Turn);
+        failed.for_each(|record| record.last = Failure::Other);
+    }
+
+    /// Forgets the members that have left the group.
+    pub fn forget_removed(&mut self, view: &RaftView) {
+        self.0.retain(|name, _| view.member(name).is_some());
+    }
+}
+
+/// What the outgoing owner has failed at, if anything. `known` is its present fault.
+fn failure_behind(moved: &Move, known: Option<&Failure>) -> Option<Failure> {
+    match moved.cause() {
+        Some(Cause::Unserved | Cause::Ec2 | Cause::Permission) => Some(Failure::Turn),
+        Some(Cause::Health | Cause::Ineligible) | None => Some(known.copied().unwrap_or_default()),
+        Some(
+            Cause::Operator
+            | Cause::Drain
+            | Cause::Stop
+            | Cause::Membership
+            | Cause::Failback
+            | Cause::Notice,
+        ) => None,
+    }
+}
+
+/// The waits that follow from a member's strikes.
+impl Facts<'_> {
+    fn record(&self, name: &Name) -> Record {
+        let record = self.strikes.0.get(name).copied().unwrap_or_default();
+        Record { count: record.strikes(self.now, self.settings.tunable.min_hold), ..record }
+    }
+
+    pub(super) fn strikes_of(&self, name: &Name) -> u32 {
+        self.record(name).count
+    }
+
+    /// How long `name` has to be fit before clients that are served elsewhere return to it.
+    pub(super) fn return_wait(&self, name: &Name) -> Duration {
+        return_wait(self.settings.tunable.min_hold, self.strikes_of(name))
+    }
+
+    /// If `name` has lost its clients lately, returns how much longer it gets none that are still served.
+    pub(super) fn hold_left(&self, name: &Name) -> Option<Duration> {
+        let left = self.return_wait(name).saturating_sub(self.now.since(self.record(name).lost_at?));
+        (!left.is_zero()).then_some(left)
+    }
+
+    /// Returns true if `name` may have a turn. Clients are waiting, so only a failed turn or handover makes the wait longer
+    /// than [`TURN_WAIT`].
+    pub(super) fn may_have_turn(&self, name: &Name, is_costly: bool) -> bool {
+        let record = self.record(name);
+        let wait = match record.last {
+            Failure::Turn if is_costly => backoff(COSTLY_TURN_WAIT, record.count),
+            Failure::Turn | Failure::Handover => backoff(TURN_WAIT, record.count),
+            Failure::ClosedPort | Failure::Other if is_costly => {
+                TURN_WAIT.min(self.settings.tunable.min_hold)
+            }
+            Failure::ClosedPort | Failure::Other => Duration::ZERO,
+        };
+        record.lost_at.is_none_or(|at| self.now.since(at) >= wait)
+    }
+
+    /// How long the local member keeps its clients although a port is closed. It waits only if that was its last failure
+    /// too, because the clients may then be the cause.
+    pub(super) fn closed_port_wait(&self) -> Duration {
+        match self.record(self.me()) {
+            Record { count: count @ 1.., last: Failure::ClosedPort, gained_at: Some(_), .. } => {
+                return_wait(self.settings.tunable.min_hold, count.saturating_add(1))
+            }
+            _ => Duration::ZERO,
+        }
+    }
+}

@@ -23,8 +23,10 @@ impl PoorLinks {
         let mut links = self.0.clone();
         links.retain(|_, late| facts.now.since(*late) < LINK_PROBATION);
         for member in &facts.members.others {
-            // Without a current report the voter is probably down, which says nothing about the link.
-            if member.is_voter && member.current_report().is_some() && facts.is_late(member, watched) {
+            if member.is_quarantined() {
+                // Its vipd has just started, so it was late because it was down.
+                links.remove(member.name());
+            } else if member.is_voter && member.current_report().is_some() && facts.is_late(member, watched) {
                 links.insert(member.name().clone(), facts.now);
             }
         }

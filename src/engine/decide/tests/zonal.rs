@@ -227,6 +227,16 @@ fn a_leader_with_poor_links_waits_longer_before_it_takes_a_table() {
 }
 
 #[test]
+fn a_restart_makes_no_link_poor() {
+    let mut w = after_c_was_late(ms(100));
+    w.reports("c", |peer| peer.quarantined = true);
+    w.run(ms(300));
+    w.reports("c", |_| {});
+    w.run_with(&[C], ms(400));
+    assert_ne!(w.targets(), "abc");
+}
+
+#[test]
 fn failing_probes_end_the_wait_of_a_leader_with_poor_links() {
     let mut w = after_c_was_late(secs(1));
     w.run_with(&[C], ms(500));

@@ -107,15 +107,15 @@ pub struct Driver<C, N> {
     exit: Option<Exit>,
     /// When the other members' reports have to be evaluated again, because a report has changed or timed out.
     reports_due: vipd_model::Time,
-    /// When the report and the gauges were last updated. `shown_in_quarantine` is the quarantine state at that time.
+    /// When the report was last updated. `shown_in_quarantine` is the quarantine state at that time.
     shown: vipd_model::Time,
     shown_in_quarantine: bool,
-    status_published: vipd_model::Time,
+    state_logged: vipd_model::Time,
     /// The target of the last move that was logged as waiting. Used to avoid logging the same move twice.
     waits_for: Option<Name>,
     without_majority: Lasting,
     /// The members that do not answer, by name.
-    silent: BTreeMap<String, Lasting>,
+    silent: BTreeMap<Name, Lasting>,
     failures: Failures,
     /// Shared with the tasks that renew an address, because they send no event.
     renewals: Arc<Mutex<BTreeMap<Vip, LastingFault>>>,
@@ -181,8 +181,8 @@ fn own(config: &Config, local_host: &LocalHost) -> Member {
 /// have been sent. In contrast, the labels of [`Fenced`] mean that nothing was sent.
 pub const DROPPED: &str = "dropped";
 
-/// How often the report and the gauges are rebuilt while the member is idle, to keep their age fields current. This is
-/// twice per report interval. Rebuilding them is the most expensive part of a tick, so it is not done every time.
+/// How often the report is rebuilt while the member is idle, to keep its age fields current. This is
+/// twice per report interval. Rebuilding it is the most expensive part of a tick, so it is not done every time.
 const SHOW_INTERVAL: Duration = Duration::from_millis(500);
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
@@ -202,7 +202,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             reports_due: clock::now(),
             shown: clock::now(),
             shown_in_quarantine: false,
-            status_published: clock::now(),
+            state_logged: clock::now(),
             waits_for: None,
             without_majority: Lasting::default(),
             silent: BTreeMap::new(),
@@ -265,10 +265,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         if is_news || now.since(self.shown) >= SHOW_INTERVAL || self.is_readiness_outdated(now) {
             self.show();
         }
-        self.publish_status();
+        self.log_state();
     }
 
-    /// Runs one step and carries out its effects. Returns whether the report and the gauges may need an update.
+    /// Runs one step and carries out its effects. Returns whether the report may need an update.
     fn step(&mut self, event: Event) -> bool {
         let now = Now { time: clock::now(), wall: clock::wall() };
         self.lease_low.note(now.time, self.engine.open_permit().map(|p| p.deadline()));
@@ -523,6 +523,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         match query {
             Query::Status(reply) => {
                 let _ = reply.send(self.view().status());
+                None
+            }
+            Query::Gauges(reply) => {
+                let _ = reply.send(self.gauges());
                 None
             }
             Query::History(limit, reply) => {

@@ -1,6 +1,5 @@
 //! A member's metrics, in the Prometheus text format. The gauges of its state are defined in `driver/gauges.rs`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use prometheus::core::Collector;
@@ -57,7 +56,6 @@ pub type Sample = (Vec<String>, f64);
 #[derive(Clone)]
 pub struct Metrics {
     registry: Registry,
-    gauges: Arc<Mutex<Vec<Gauge>>>,
     pub reassignments: IntCounter,
     pub repairs: IntCounter,
     pub address_repairs: IntCounter,
@@ -99,7 +97,6 @@ impl Metrics {
         let build = gauges("vipd_build_info", "The version that runs", &["version"])?;
         build.get_metric_with_label_values(&[env!("CARGO_PKG_VERSION")])?.set(1);
         Ok(Self {
-            gauges: Arc::default(),
             reassignments: counter(
                 "vipd_reassignments_total",
                 "Times that this member, as the owner, gave one member's routes to another",
@@ -174,27 +171,6 @@ impl Metrics {
         }
     }
 
-    /// Replaces all samples of these gauges.
-    pub fn show(&self, gauges: impl Iterator<Item = Gauge>) {
-        let mut shown = self.gauges();
-        for gauge in gauges {
-            match shown.iter_mut().find(|old| old.name == gauge.name) {
-                Some(old) => *old = gauge,
-                None => shown.push(gauge),
-            }
-        }
-    }
-
-    /// The value of a gauge without labels, unless the gauge is absent.
-    #[cfg(vipd_sim)]
-    pub fn gauge(&self, name: &str) -> Option<f64> {
-        self.gauges().iter().find(|gauge| gauge.name == name)?.samples.first().map(|(_, value)| *value)
-    }
-
-    fn gauges(&self) -> MutexGuard<'_, Vec<Gauge>> {
-        self.gauges.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Replaces all ENA metrics. The old values are cleared, because a stale value could hide a full connection
     /// tracking table.
     pub fn conntrack_allowances(&self, allowances: &[ConntrackAllowance]) {
@@ -231,10 +207,10 @@ impl Metrics {
         self.phases.with_label_values(&[phase]).observe(took.as_secs_f64());
     }
 
-    /// Renders all metrics in the Prometheus text format.
-    pub fn text(&self) -> Result<String, MetricsError> {
+    /// Renders all metrics and these gauges in the Prometheus text format.
+    pub fn text(&self, gauges: &[Gauge]) -> Result<String, MetricsError> {
         let shown = Registry::new();
-        for Gauge { name, help, labels, samples } in self.gauges().iter() {
+        for Gauge { name, help, labels, samples } in gauges {
             let gauge = add(&shown, GaugeVec::new(Opts::new(*name, *help), labels))?;
             for (labels, value) in samples {
                 gauge.get_metric_with_label_values(labels)?.set(*value);
@@ -251,12 +227,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gauge_has_only_its_newest_samples() {
+    fn a_gauge_shows_its_samples_in_order_and_is_absent_without_any() {
         let metrics = Metrics::new().expect("metrics");
         let show = |members: &[&str]| {
             let samples = members.iter().map(|member| (vec![(*member).to_owned()], 2.0)).collect();
-            metrics.show(std::iter::once(Gauge { name: "lag", help: "Lag", labels: &["member"], samples }));
-            let text = metrics.text().expect("text");
+            let text = metrics
+                .text(&[Gauge { name: "lag", help: "Lag", labels: &["member"], samples }])
+                .expect("text");
             text.lines().filter(|line| line.contains("lag")).map(str::to_owned).collect::<Vec<_>>().join("; ")
         };
         assert!(show(&["b", "a"]).ends_with(r#"gauge; lag{member="a"} 2; lag{member="b"} 2"#));

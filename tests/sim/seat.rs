@@ -127,6 +127,8 @@ pub struct Living {
     /// When the process started, in true time.
     pub started: Duration,
     metrics: Metrics,
+    /// The gauge `vipd_clients_served` at the last scrape.
+    scraped_verdict: watch::Receiver<Option<bool>>,
     health: watch::Sender<Checkup>,
     config: watch::Sender<InForce>,
     stop: watch::Sender<Option<Stop>>,
@@ -186,6 +188,15 @@ fn config(around: &Around, listed: usize, seat: usize, profile: Profile, routing
         }
     }
     Config::parse(text.as_bytes(), "simulation", None).expect("a configuration")
+}
+
+async fn scrape(member: AdminHandler, verdict: watch::Sender<Option<bool>>) {
+    loop {
+        let gauges = member.gauges().await;
+        let served = gauges.iter().find(|gauge| gauge.name == "vipd_clients_served");
+        verdict.send_replace(served.and_then(|gauge| gauge.samples.first()).map(|(_, value)| *value == 1.0));
+        vipd_runtime::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 impl Seat {
@@ -258,6 +269,8 @@ impl Seat {
             daemon.run(store).await;
             let _ = exits.send((index, life));
         });
+        let (verdict, scraped_verdict) = watch::channel(None);
+        host.spawn(scrape(handler.clone(), verdict));
         // Whoever is asked passes it on in the operator's name.
         let handler = handler.asked_by(Some(&Principal::Local { role: tls::Role::Operator, uid: 0 }));
         self.living = Some(Living {
@@ -265,6 +278,7 @@ impl Seat {
             handler,
             started: true_now(),
             metrics,
+            scraped_verdict,
             health: health_tx,
             config: config_tx,
             stop: stop_tx,
@@ -321,7 +335,7 @@ impl Seat {
     /// Whether its daemon claims that all clients are served. `None` if the daemon does not know, or does not run.
     pub fn claims_clients_served(&self) -> Option<bool> {
         let living = self.living.as_ref().filter(|living| !living.host.is_frozen())?;
-        living.metrics.gauge("vipd_clients_served").map(|value| value == 1.0)
+        *living.scraped_verdict.borrow()
     }
 
     /// Its daemon is told to stop; it hands over first.

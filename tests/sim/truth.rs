@@ -35,8 +35,7 @@ pub struct WrongVerdicts {
 }
 
 impl World {
-    /// Fails the run if any member's verdict stays wrong for too long. Reads the gauge `vipd_clients_served`, because a
-    /// request for the status would wake the member and so change the run.
+    /// Fails the run if any member's verdict stays wrong for too long. It is scraped once a second.
     pub fn check_verdicts(&mut self) {
         if true_now() < self.wrong_verdicts.next_look {
             return;

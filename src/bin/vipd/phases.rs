@@ -225,7 +225,6 @@ impl Daemon {
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let group = watch::Sender::new(None);
         let metrics = Metrics::new()?;
-        metrics.show(vipd_node::driver::gauges::at_start());
         log_queue.count_in(metrics.clone());
         let daemon = Self {
             in_force: watch::Sender::new(InForce::new(Arc::clone(&config))),
@@ -249,7 +248,13 @@ impl Daemon {
     async fn listen(&self, starting: &Starting<Store>) -> anyhow::Result<MetricsProblem> {
         listen::peers(&self.config, &self.transport, starting.service(), starting.lifelines()).await?;
         listen::operators(&self.config, &self.transport, self.handler.clone()).await?;
-        Ok(listen::monitors(&self.config, self.metrics.clone(), self.readiness.subscribe()).await?)
+        Ok(listen::monitors(
+            &self.config,
+            self.metrics.clone(),
+            self.handler.clone(),
+            self.readiness.subscribe(),
+        )
+        .await?)
     }
 
     /// Starts the components that do not depend on the group. This lets `vipctl doctor` examine a member that cannot

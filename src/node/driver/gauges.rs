@@ -1,6 +1,5 @@
-//! Every gauge: its name, its help text, and how its value is read.
+//! Every gauge: its name, its help text, and how its value is read. They are read when they are scraped.
 
-use std::cell::OnceCell;
 use std::time::Duration;
 
 use crate::metrics::{Gauge, Sample};
@@ -19,11 +18,10 @@ pub(super) struct Snapshot<'a> {
     pub(super) lifelines: usize,
     pub(super) lease_lowest: Duration,
     pub(super) credentials: Option<&'a Credentials>,
-    /// The whole status is costly, so it is built only if a gauge reads it.
-    pub(super) status: OnceCell<Status>,
+    pub(super) status: Status,
 }
 
-pub(super) struct Row {
+struct Row {
     name: &'static str,
     help: &'static str,
     read: Read,
@@ -39,8 +37,7 @@ enum Read {
 
 use Read::{Always, ByLabels, IfKnown};
 
-/// The gauges that are updated as soon as this member's state changes.
-pub(super) const AT_ONCE: &[Row] = &[
+const ROWS: &[Row] = &[
     Row { name: "vipd_term", help: "Raft's term", read: Always(|s| s.engine().raft().term.0 as f64) },
     Row {
         name: "vipd_is_leader",
@@ -134,30 +131,26 @@ pub(super) const AT_ONCE: &[Row] = &[
         help: "1 if vipd would not start with the configuration and the TLS files that are on the disk now",
         read: Always(|s| s.view.start_problem.is_some().into()),
     },
-];
-
-/// The gauges that change slowly, or need the whole status.
-pub(super) const EACH_SECOND: &[Row] = &[
     Row {
         name: "vipd_clients_served",
         help: "1 if every route leads to a member that serves, 0 if one does not; absent if this member cannot know",
-        read: IfKnown(|s| Clients::of(s.status()).are_served().map(f64::from)),
+        read: IfKnown(|s| Clients::of(&s.status).are_served().map(f64::from)),
     },
     Row {
         name: "vipd_outage_suspected",
         help: "1 if this member cannot know whether clients are served, but a route probably leads to a member that does not serve",
-        read: Always(|s| s.status().outage_suspected.into()),
+        read: Always(|s| s.status.outage_suspected.into()),
     },
     Row {
         name: "vipd_learner_for_seconds",
         help: "How long a member has been a learner that no change under way makes a voter; 0 where none is, and on all but the leader",
-        read: Always(|s| s.status().members.iter().filter_map(|m| m.learner_for_s).max().unwrap_or(0) as f64),
+        read: Always(|s| s.status.members.iter().filter_map(|m| m.learner_for_s).max().unwrap_or(0) as f64),
     },
     Row {
         name: "vipd_peer_lag_entries",
         help: "Log entries a member is behind the leader",
         read: ByLabels(&["member"], |s| {
-            s.status().members.iter().map(|m| sample([&m.name], m.lag as f64)).collect()
+            s.status.members.iter().map(|m| sample([&m.name], m.lag as f64)).collect()
         }),
     },
     Row {
@@ -249,12 +242,12 @@ pub(super) const EACH_SECOND: &[Row] = &[
 
 /// The gauges of a member that does not belong to a group yet.
 pub fn at_start() -> impl Iterator<Item = Gauge> {
-    let rows = AT_ONCE.iter().chain(EACH_SECOND).filter(|row| matches!(row.read, Always(_)));
+    let rows = ROWS.iter().filter(|row| matches!(row.read, Always(_)));
     rows.map(|&Row { name, help, .. }| Gauge { name, help, labels: &[], samples: vec![sample([], 0.0)] })
 }
 
 impl Row {
-    pub(super) fn read(&self, snapshot: &Snapshot<'_>) -> Gauge {
+    fn read(&self, snapshot: &Snapshot<'_>) -> Gauge {
         let (labels, samples): (&[&str], _) = match self.read {
             Always(read) => (&[], vec![sample([], read(snapshot))]),
             IfKnown(read) => (&[], Vec::from_iter(read(snapshot).map(|value| sample([], value)))),
@@ -269,14 +262,14 @@ impl Snapshot<'_> {
         self.view.engine
     }
 
-    pub(super) fn status(&self) -> &Status {
-        self.status.get_or_init(|| self.view.status())
+    pub(super) fn gauges(&self) -> Vec<Gauge> {
+        ROWS.iter().map(|row| row.read(self)).collect()
     }
 
     /// Returns one sample for each member's relay. Only the owner exports these samples, so that summing the metric
     /// across members does not count a relay twice.
     fn relays(&self, value: fn(&Member, &RelayState) -> Option<f64>) -> Vec<Sample> {
-        let members = self.status().members.iter().filter(|_| self.engine().is_owner());
+        let members = self.status.members.iter().filter(|_| self.engine().is_owner());
         members
             .filter_map(|member| Some(sample([&member.name], value(member, member.relay.as_ref()?)?)))
             .collect()
@@ -284,8 +277,7 @@ impl Snapshot<'_> {
 
     /// Each assigned route, with the name of the member that serves it. Empty unless this member is the owner.
     fn assigned_routes(&self) -> impl Iterator<Item = (&Route, &str)> {
-        let routes =
-            self.status().vips.iter().flat_map(|vip| &vip.routes).filter(|_| self.engine().is_owner());
+        let routes = self.status.vips.iter().flat_map(|vip| &vip.routes).filter(|_| self.engine().is_owner());
         routes.filter_map(|route| Some((route, route.member.as_deref()?)))
     }
 }
@@ -313,7 +305,7 @@ fn host_notices(snapshot: &Snapshot<'_>) -> Vec<Sample> {
 }
 
 fn move_resets(snapshot: &Snapshot<'_>) -> Vec<Sample> {
-    let Status { members, owner, .. } = snapshot.status();
+    let Status { members, owner, .. } = &snapshot.status;
     if !has_relay(members, owner.as_deref()) {
         return Vec::new();
     }
@@ -321,8 +313,7 @@ fn move_resets(snapshot: &Snapshot<'_>) -> Vec<Sample> {
 }
 
 fn routes_in_sync(snapshot: &Snapshot<'_>) -> Vec<Sample> {
-    let routes =
-        snapshot.status().vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
+    let routes = snapshot.status.vips.iter().flat_map(|vip| vip.routes.iter().map(move |route| (vip, route)));
     routes.map(|(vip, route)| sample([&vip.address, &route.route_table], route.in_sync.into())).collect()
 }
 

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use super::Driver;
-use vipd_api::proto;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_engine::decide::{Change, Exit, Notice, Refusal, Waits};
 use vipd_engine::ledger::{Kind, Phases, Reassignment, cause};
 use vipd_model::route::{Outcome, Swap};
-use vipd_model::{Checkup, EniId, Health, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
+use vipd_model::{Checkup, EniId, Health, Member, Name, Observed, Resource, RouteKey, UPGRADE_ADVICE};
 
 /// A problem is logged once this many consecutive checks have found it. The checks run once a second.
 const LASTS: u32 = 3;
@@ -88,7 +87,7 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
 
     /// Logs the loss of quorum, and members that stop responding. Either must persist for [`LASTS`] checks, so that an
     /// ordinary move causes no warning.
-    pub(super) fn log_silence(&mut self, members: &[proto::Member]) {
+    pub(super) fn log_silence(&mut self) {
         match self.without_majority.look(!self.view().has_quorum()) {
             Some(true) => tracing::warn!(
                 "this member has no leader with a majority: vipctl status on another member says whether only this one is cut off"
@@ -96,12 +95,10 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             Some(false) => tracing::info!("there is a leader with a majority again"),
             None => {}
         }
-        let me = self.adapters.config.config.member.as_str();
-        for member in members.iter().filter(|member| member.name != me) {
-            let silence = self.silent.entry(member.name.clone()).or_default();
-            match silence.look(!member.reachable) {
-                Some(true) => tracing::warn!(member = member.name, "the member does not answer"),
-                Some(false) => tracing::info!(member = member.name, "the member answers again"),
+        for (_, Member { name, .. }) in self.engine.raft().members() {
+            match self.silent.entry(name.clone()).or_default().look(!self.engine.is_present(name)) {
+                Some(true) => tracing::warn!(member = name.as_str(), "the member does not answer"),
+                Some(false) => tracing::info!(member = name.as_str(), "the member answers again"),
                 None => {}
             }
         }

@@ -1,17 +1,17 @@
 //! Publishes this member's state: its report to the other members, its responses to health checks, and its gauges.
 
-use std::cell::OnceCell;
 use std::time::Duration;
 
 use super::Driver;
-use super::gauges::{AT_ONCE, EACH_SECOND, Row, Snapshot};
+use super::gauges::Snapshot;
+use crate::metrics::Gauge;
 use crate::rpc::http::Readiness;
 use vipd_cloud::Cloud;
 use vipd_datapath::Interface;
 use vipd_runtime::clock;
 
 impl<C: Cloud, N: Interface> Driver<C, N> {
-    /// Updates the report to the other members, the answers to health checks, and the gauges.
+    /// Updates the report to the other members, and the answers to health checks.
     pub(super) fn publish(&self) {
         self.adapters.group.reports().set(self.view().me());
         let readiness = Readiness {
@@ -25,35 +25,31 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             *old = readiness;
             is_new
         });
-        self.show_gauges(AT_ONCE);
         let stamp = self.stamp();
         self.adapters.stamp.send_if_modified(|old| std::mem::replace(old, stamp) != stamp);
     }
 
-    /// Updates the `EACH_SECOND` gauges, at most once a second. Also logs delayed moves, loss of quorum and
-    /// unresponsive members.
-    pub(super) fn publish_status(&mut self) {
+    /// Logs delayed moves, loss of quorum and unresponsive members, at most once a second.
+    pub(super) fn log_state(&mut self) {
         let now = clock::now();
-        if now.since(self.status_published) < Duration::from_secs(1) {
+        if now.since(self.state_logged) < Duration::from_secs(1) {
             return;
         }
-        self.status_published = now;
+        self.state_logged = now;
         self.log_waiting_move(now);
         self.failures.follow_routes(&self.engine);
         self.measure_move();
-        let members = self.show_gauges(EACH_SECOND).status().members.clone();
-        self.log_silence(&members);
+        self.log_silence();
     }
 
-    fn show_gauges(&self, rows: &[Row]) -> Snapshot<'_> {
+    pub(super) fn gauges(&self) -> Vec<Gauge> {
         let snapshot = Snapshot {
             view: self.view(),
             lifelines: self.adapters.group.lifelines(),
             lease_lowest: self.lease_low.lowest().unwrap_or_default(),
             credentials: self.adapters.credentials.as_deref(),
-            status: OnceCell::new(),
+            status: self.view().status(),
         };
-        self.adapters.metrics.show(rows.iter().map(|row| row.read(&snapshot)));
-        snapshot
+        snapshot.gauges()
     }
 }

@@ -9,6 +9,7 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::delegated;
+use crate::metrics::Gauge;
 use vipd_api::advice::add_too_old;
 use vipd_api::proto;
 use vipd_api::routes;
@@ -28,6 +29,7 @@ use vipd_transport::tls::Principal;
 /// Requests to the driver.
 pub enum Query {
     Status(oneshot::Sender<proto::Status>),
+    Gauges(oneshot::Sender<Vec<Gauge>>),
     History(usize, oneshot::Sender<proto::History>),
     Request {
         what: Requested,
@@ -322,6 +324,11 @@ impl AdminHandler {
         fault!(wait "rpc.query");
         self.queries.send(query(tx)).await.map_err(|_| Failure::stopping())?;
         rx.await.map_err(|_| Failure::stopping())
+    }
+
+    /// Reads this member's gauges. Returns those of a member without a group while it starts or stops.
+    pub async fn gauges(&self) -> Vec<Gauge> {
+        self.ask(Query::Gauges).await.unwrap_or_else(|_| crate::driver::gauges::at_start().collect())
     }
 
     /// Sends a request to this member's engine. With `force`, the VIP may move even if the group is paused.

@@ -15,7 +15,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
-use crate::metrics::{MEDIA_TYPE, Metrics};
+use super::admin_handler::AdminHandler;
+use crate::metrics::{Gauge, MEDIA_TYPE, Metrics};
 use vipd_transport::conn::accept;
 use vipd_transport::conn::limiter::{ConnectionLimiter, ConnectionLimits};
 
@@ -102,13 +103,13 @@ impl Default for Readiness {
 /// - `/in-service`: this member is a voter, has caught up and can serve.
 ///
 /// OPTIONS is handled like GET, because HAProxy's `option httpchk /leader` sends OPTIONS requests.
-pub fn router(metrics: Metrics, readiness: watch::Receiver<Readiness>) -> Router {
+pub fn router(metrics: Metrics, member: AdminHandler, readiness: watch::Receiver<Readiness>) -> Router {
     let (ready, server, in_service) = (readiness.clone(), readiness.clone(), readiness.clone());
     let check =
         |ok: bool| if ok { (StatusCode::OK, "ok\n") } else { (StatusCode::SERVICE_UNAVAILABLE, "no\n") };
     let asked = MethodFilter::GET.or(MethodFilter::OPTIONS);
     Router::new()
-        .route("/metrics", on(asked, move || async move { scrape(&metrics) }))
+        .route("/metrics", on(asked, move || async move { scrape(&metrics, &member.gauges().await) }))
         .route("/livez", on(asked, || async { "ok\n" }))
         .route("/readyz", on(asked, move || async move { check(ready.borrow().ready) }))
         .route("/leader", on(asked, move || async move { check(readiness.borrow().owner) }))
@@ -123,8 +124,8 @@ fn say_why(readiness: &Readiness) -> (StatusCode, String) {
     }
 }
 
-fn scrape(metrics: &Metrics) -> Response {
-    match metrics.text() {
+fn scrape(metrics: &Metrics, gauges: &[Gauge]) -> Response {
+    match metrics.text(gauges) {
         Ok(text) => ([(CONTENT_TYPE, MEDIA_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }
@@ -137,12 +138,17 @@ mod tests {
 
     use super::*;
 
+    fn routes_with(readiness: watch::Receiver<Readiness>) -> Router {
+        let starting = AdminHandler::new(tokio::sync::mpsc::channel(1).0, watch::channel(None).1);
+        router(Metrics::new().unwrap(), starting, readiness)
+    }
+
     #[tokio::test]
     async fn options_and_head_are_answered_as_get() {
         for (owner, wanted) in [(true, StatusCode::OK), (false, StatusCode::SERVICE_UNAVAILABLE)] {
             let (_readiness, seen) =
                 watch::channel(Readiness { ready: true, owner, server: false, not_in_service: None });
-            let routes = router(Metrics::new().unwrap(), seen);
+            let routes = routes_with(seen);
             for method in [Method::GET, Method::HEAD, Method::OPTIONS] {
                 let request = Request::builder().method(&method).uri("/leader").body(Body::empty()).unwrap();
                 let answer = routes.clone().oneshot(request).await.unwrap();
@@ -156,7 +162,7 @@ mod tests {
     #[tokio::test]
     async fn in_service_says_why_not() {
         let (readiness, seen) = watch::channel(Readiness::default());
-        let routes = router(Metrics::new().unwrap(), seen);
+        let routes = routes_with(seen);
         let ask = || async {
             let answer = routes
                 .clone()

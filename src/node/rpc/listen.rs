@@ -179,12 +179,13 @@ pub fn serve_operators_until(listener: TcpListener, transport: &Transport, route
 pub async fn monitors(
     config: &Config,
     metrics: Metrics,
+    member: AdminHandler,
     readiness: watch::Receiver<Readiness>,
 ) -> Result<watch::Receiver<Option<String>>, ListenError> {
     let key = "metrics.listen";
     let (problem, problem_rx) = watch::channel(None);
     let Some(address) = config.metrics_listen else { return Ok(problem_rx) };
-    let routes = router(metrics, readiness);
+    let routes = router(metrics, member, readiness);
     match bind::now(key, address).await {
         Ok(listener) => drop(tokio::spawn(http::serve(listener, routes))),
         Err(error) if error.is_busy() => {

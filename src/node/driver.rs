@@ -221,24 +221,26 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
         self.step(Event::Addresses(present));
         self.show();
         let mut updates = inputs.updates(&self.adapters.group);
+        let mut wake = self.engine.wake(clock::now());
         loop {
             self.adapters.pulse.turn();
-            let wake = self.engine.wake(clock::now());
             let event = tokio::select! {
                 biased;
                 Some(event) = inputs.events.recv() => event,
                 Some(update) = updates.next() => self.update(update),
+                // No number of queries may delay a tick.
+                () = runtime::sleep(wake.since(clock::now())) => Event::Tick,
                 Some(query) = inputs.queries.recv() => match self.query(query) {
                     Some(event) => event,
                     None => continue,
                 },
-                () = runtime::sleep(wake.since(clock::now())) => Event::Tick,
             };
             fault!(wait "loop.event");
             self.handle(event);
             if let Some(exit) = self.exit {
                 return log::exit(exit);
             }
+            wake = self.engine.wake(clock::now());
         }
     }
 
@@ -253,15 +255,20 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             return;
         }
         let now = clock::now();
+        let mut events = Vec::new();
         let mut is_news = !matches!(event, Event::Tick);
         if now >= self.reports_due {
             let silences = self.heard.values().map(|(at, _)| *at + REPORT_TIMEOUT);
             self.reports_due = silences.filter(|at| *at > now).min().unwrap_or(vipd_model::Time::MAX);
-            for report in self.peers() {
-                is_news |= self.step(report);
-            }
+            events = self.peers();
         }
-        is_news |= self.step(event);
+        // A report's step does all that a tick would do.
+        if is_news || events.is_empty() {
+            events.push(event);
+        }
+        for event in events {
+            is_news |= self.step(event);
+        }
         if is_news || now.since(self.shown) >= SHOW_INTERVAL || self.is_readiness_outdated(now) {
             self.show();
         }

@@ -113,7 +113,7 @@ use relay_plan::Relay;
 use routes::Routes;
 use silence::Silence;
 use stop::Stopping;
-use timing::{BUSY_TICK, IDLE_TICK};
+use timing::{BUSY_TICK, IDLE_TICK, REST_TICK};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{
     Checkup, Disk, Epoch, Health, HostNotice, Incarnation, Ineligible, Name, Routing, Term, Time, Vip,
@@ -232,7 +232,12 @@ impl Engine {
             Stage::Claiming(claiming) if claiming.claim_at() > now => {
                 claiming.claim_at().min(now + BUSY_TICK)
             }
-            _ => now + if self.is_busy() { BUSY_TICK } else { IDLE_TICK },
+            _ if self.is_busy() => now + BUSY_TICK,
+            // An owner that gets no more answers has to show at once that its lease has ended.
+            _ if self.is_at_rest() => {
+                (now + REST_TICK).min(self.published.map_or(Time::MAX, |permit| permit.deadline()))
+            }
+            _ => now + IDLE_TICK,
         }
     }
 

@@ -93,6 +93,11 @@ impl Routes {
             && self.observed_from(self.moved + READ_LAG).is_none()
     }
 
+    /// Returns true if the last move is so old that reads show it.
+    pub(super) fn have_rested(&self, now: Time) -> bool {
+        now.since(self.moved) >= READ_LAG
+    }
+
     /// Returns true if the second-to-last move may have happened less than `span` ago. The ledger's timestamps are not
     /// used, because they come from the wall clocks of different hosts.
     pub(super) fn earlier_move_within(&self, now: Time, span: Duration) -> bool {

@@ -6,10 +6,10 @@
 use super::choice::standing::Standings;
 use super::relay_plan::Situation;
 use super::stop::STOP_REQUEST;
-use super::timing::{BUSY_TICK, RELEASE_READ_DELAY};
+use super::timing::{BUSY_TICK, RELEASE_READ_DELAY, REST_TICK};
 use super::zones::Zones;
-use super::{Answer, Effect, Engine, Event, Notice, Now, Refusal, RequestId, Stage};
-use vipd_model::{Routing, Time};
+use super::{Answer, Effect, Engine, Event, Notice, Now, Peer, Refusal, RequestId, Stage};
+use vipd_model::{Incarnation, Routing, Time};
 
 impl Engine {
     /// Processes one event and returns the actions that follow from it.
@@ -37,6 +37,9 @@ impl Engine {
         if !is_routine {
             self.passed = now.time;
             self.run_passes(now, is_heartbeat, is_report, &mut out);
+        } else if let Some(deadline) = self.lease_deadline() {
+            self.lease_end = Some(deadline);
+            self.standings.on_lease_renewed(now.time, deadline);
         }
         // Compute the permit last, but put its effect first, because the gate must be open before this step's swaps are
         // sent.
@@ -48,16 +51,33 @@ impl Engine {
         out
     }
 
-    /// Returns true if the passes can be skipped: they have just run, and `event` only renews an idle owner's lease.
-    /// The responses to a heartbeat arrive together, so it is enough to run the passes for the first response.
+    /// Returns true if the passes can be skipped: none is due, and `event` only renews the lease of an owner that every
+    /// member answers in time. A member that is late has to be watched closely, because it may be lost.
     fn is_routine(&self, event: &Event) -> bool {
         let Event::Acknowledged { from, .. } = event else { return false };
-        let is_punctual = |sent: Time| self.now.since(sent) < self.settings.election_max / 2;
+        let is_punctual = |id: &Incarnation| {
+            let sent = self.lease.acknowledged(*id);
+            *id == self.settings.my_incarnation
+                || sent.is_some_and(|sent| self.now.since(sent) < self.settings.election_max / 2)
+        };
+        let is_resting = self.is_at_rest() && self.raft.nodes.keys().all(is_punctual);
         matches!(self.stage, Stage::Owning(_))
-            && self.now.since(self.passed) < BUSY_TICK
+            && self.now.since(self.passed) < if is_resting { REST_TICK } else { BUSY_TICK }
             && !self.is_busy()
             && self.published.is_some()
-            && self.lease.acknowledged(*from).is_some_and(is_punctual)
+            && is_punctual(from)
+    }
+
+    /// Returns true if nothing is wrong or under way. Every timer that runs then takes seconds.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let is_sound = |peer: &Peer| peer.reachable && !peer.health.is_unhealthy();
+        self.ledger.is_in_sync()
+            && self.routes.have_rested(self.now)
+            && self.raft.leader.is_some()
+            && self.stopping.is_none()
+            && !self.health().is_unhealthy()
+            && !self.reachability.is_suspecting()
+            && self.peers.values().all(is_sound)
     }
 
     fn run_passes(&mut self, now: Now, is_heartbeat: bool, is_report: bool, out: &mut Vec<Effect>) {

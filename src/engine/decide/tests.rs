@@ -25,6 +25,7 @@ mod reaching;
 mod recall;
 mod reload;
 mod repairs;
+mod rest;
 mod servers;
 mod shared_failure;
 mod silence;

@@ -7,9 +7,10 @@ pub(super) use vipd_model::CANDIDATE_STAGGER;
 use vipd_model::route::{ASSOCIATION_TIMEOUT, READ_DEADLINE};
 
 /// The intervals at which the engine steps when no event arrives. `BUSY_TICK` applies while the engine is waiting for
-/// something, and `IDLE_TICK` otherwise.
+/// something, `REST_TICK` while nothing is wrong or under way, and `IDLE_TICK` otherwise.
 pub(super) const BUSY_TICK: Duration = Duration::from_millis(10);
 pub(super) const IDLE_TICK: Duration = Duration::from_millis(100);
+pub(super) const REST_TICK: Duration = Duration::from_millis(250);
 
 // Reports between members
 
@@ -31,6 +32,10 @@ pub(super) const LINK_PROBATION: Duration = Duration::from_secs(10);
 
 const _: () = {
     assert!(ms(REPORT_TIMEOUT) >= 2 * ms(REPORT_INTERVAL) + ms(REPORT_DEADLINE), "one report may get lost");
+    assert!(
+        ms(REPORT_EXPIRING) + ms(REST_TICK) < ms(REPORT_TIMEOUT),
+        "a leader at rest asks the others in time"
+    );
 };
 
 // Elections and claims

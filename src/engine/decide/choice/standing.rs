@@ -154,6 +154,13 @@ impl Standings {
             .is_some_and(|record| !record.is_told_to_leave && record.standing.gives_way_to(Standing::SERVING))
     }
 
+    /// Notes a renewal of the lease between two updates, so that the next one does not take it for a gap.
+    pub fn on_lease_renewed(&mut self, now: Time, deadline: Time) {
+        if let Some((_, until)) = self.lease.as_mut().filter(|(_, until)| now < *until) {
+            *until = deadline;
+        }
+    }
+
     /// Computes the updated standings. `deadline` is the end of this member's lease.
     pub fn next(&self, facts: &Facts<'_>, deadline: Option<Time>) -> Self {
         let now = facts.now;

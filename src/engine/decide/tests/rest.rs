@@ -1,0 +1,57 @@
+//! When the engine works although no input has changed.
+
+use super::world::*;
+use crate::decide::*;
+
+/// How often the passes run while the others acknowledge every 20 ms for a second.
+fn passes(w: &mut World, acknowledging: &[vipd_model::Incarnation]) -> usize {
+    let mut times = std::collections::BTreeSet::new();
+    for _ in 0..50 {
+        w.now = w.now + ms(20);
+        acknowledging.iter().for_each(|id| drop(w.acknowledge_by(*id)));
+        times.insert(w.engine.passed);
+    }
+    times.len()
+}
+
+#[test]
+fn heartbeats_cause_few_passes_until_a_member_is_late() {
+    let mut w = World::steady();
+    assert!(passes(&mut w, &[B, C]) <= 5);
+    assert!(passes(&mut w, &[B]) >= 45);
+}
+
+#[test]
+fn an_owner_at_rest_notices_a_lost_member_as_soon_as_ever() {
+    for rested in 12..25 {
+        let mut w = World::in_zones();
+        w.run(secs(1));
+        for step in 0..rested + 13 {
+            w.now = w.now + ms(20);
+            w.acknowledge_by(C);
+            if step < rested {
+                w.acknowledge_by(B);
+            }
+        }
+        w.apply_all();
+        assert!(!w.ledger.assignment.has_server(&name("b")), "260 ms after {rested} heartbeats");
+    }
+}
+
+#[test]
+fn an_owner_at_rest_wakes_when_its_lease_ends() {
+    let w = World::steady();
+    assert_eq!(Some(w.engine.wake(w.now)), w.gate.map(|permit| permit.deadline()));
+}
+
+#[test]
+fn a_follower_wakes_sooner_while_something_is_wrong() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.moved(true);
+    w.follow(1, Some(B));
+    w.settle();
+    assert_eq!(w.engine.wake(w.now).since(w.now), timing::REST_TICK);
+    w.peer("c", |peer| peer.reachable = false);
+    assert_eq!(w.engine.wake(w.now).since(w.now), timing::IDLE_TICK);
+}

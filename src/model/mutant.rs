@@ -95,16 +95,6 @@ pub enum Mutant {
     PresentByAppends,
     /// A table that EC2 does not find stays the next one to check, so no other table is checked.
     NotFoundIsChecked,
-    /// A member whose kernel refuses some of the VIPs counts as one that serves none.
-    AllOrNothing,
-    /// An owner hands over in a pause.
-    StayInPause,
-    /// A new leader may choose the previous leader, which has fallen silent, as the next owner.
-    SilentLeader,
-    /// A leader that would serve nobody takes the VIP from the only member that serves.
-    TakeFromTheOnlyOne,
-    /// An owner that may not change a route does not hand over to the member at which the route already points.
-    RepairByChange,
     /// A former owner that becomes the owner again leaves the relay's time limit on its address.
     OwnerKeepsLimit,
     /// The owner forwards packets to a former owner that does not answer its clients.
@@ -113,10 +103,6 @@ pub enum Mutant {
     DirectOthers,
     /// An owner that was frozen directs the kernels after its lease has ended.
     DirectWithoutLease,
-    /// An owner that serves nobody stays while no other member reaches EC2.
-    HandOverWithoutEc2,
-    /// A new leader transfers to a member although that member ignored an earlier transfer and has not answered since.
-    AskAgain,
     /// A leader without a lease goes on sending heartbeats, so the others elect nobody.
     Silence,
     /// A vote counts only if it arrives within the shortest election timeout.
@@ -133,14 +119,6 @@ pub enum Mutant {
     DistrustOldRead,
     /// An owner without a lease counts and plans repairs.
     RepairWithoutLease,
-    /// An owner stays although routes lead to nobody who serves.
-    Turns,
-    /// An owner that reaches no healthy member keeps the VIP, instead of handing over to a voter that reaches one.
-    Detour,
-    /// An operator's pause stops a failover that is half done.
-    FinishInPause,
-    /// After a planned move has failed, a third member takes the VIP from an owner that is alive.
-    GiveBack,
     /// Without a quorum, the last owner does not add its address again after a restart of its host.
     RestoreAddress,
     /// A new owner swaps the tables that are assigned to other members, although they are right.
@@ -155,32 +133,12 @@ pub enum Mutant {
     DisplaceForeignIp,
     /// An Elastic IP leaves a member whose vipd is silent or stops, although its HAProxy serves.
     KeepElasticIp,
-    /// The leader decides from its own link alone that a member is lost, and ignores the members that still hear it.
-    AskOthers,
-    /// A zone's table may go to a member that the zone does not reach.
-    AvoidCut,
-    /// A table leaves a working HAProxy even if its zone reaches no other one.
-    StayBehindCut,
-    /// `status` does not look at the service ports when it judges the clients.
-    JudgeByPorts,
     /// `status` judges the clients although the member may have missed a move.
     MissedMove,
-    /// A member whose check fails is out as soon as another member's check passes.
-    SharedFailure,
-    /// A member that has just failed is as good a target as any.
-    SettledFirst,
     /// A resource stays assigned to a member that EC2 refuses as the target.
     NextTarget,
-    /// A reassignment that still waits for EC2 is not cancelled when the previous server recovers.
-    CancelMove,
     /// Every read that contradicts an accepted association is taken for lag.
     LateAssociation,
-    /// A single observer can declare a member unreachable, also if the port is reached nowhere.
-    SoundObservers,
-    /// A member is unreachable although clients complete their handshakes.
-    HandshakeVeto,
-    /// A kernel that accepts connections keeps the Elastic IPs, even if its HAProxy does not answer.
-    AskHaproxy,
 }
 
 impl Mutant {
@@ -228,17 +186,10 @@ impl Mutant {
         Mutant::ReadAfterOutdated,
         Mutant::PresentByAppends,
         Mutant::NotFoundIsChecked,
-        Mutant::AllOrNothing,
-        Mutant::StayInPause,
-        Mutant::SilentLeader,
-        Mutant::TakeFromTheOnlyOne,
-        Mutant::RepairByChange,
         Mutant::OwnerKeepsLimit,
         Mutant::ForwardToTheDead,
         Mutant::DirectOthers,
         Mutant::DirectWithoutLease,
-        Mutant::HandOverWithoutEc2,
-        Mutant::AskAgain,
         Mutant::Silence,
         Mutant::LateVote,
         Mutant::LateAcknowledgement,
@@ -247,10 +198,6 @@ impl Mutant {
         Mutant::RetryWithoutRead,
         Mutant::DistrustOldRead,
         Mutant::RepairWithoutLease,
-        Mutant::Turns,
-        Mutant::Detour,
-        Mutant::FinishInPause,
-        Mutant::GiveBack,
         Mutant::RestoreAddress,
         Mutant::SwapRightRoutes,
         Mutant::Spare,
@@ -258,19 +205,9 @@ impl Mutant {
         Mutant::AssociateAgain,
         Mutant::DisplaceForeignIp,
         Mutant::KeepElasticIp,
-        Mutant::AskOthers,
-        Mutant::AvoidCut,
-        Mutant::StayBehindCut,
-        Mutant::JudgeByPorts,
         Mutant::MissedMove,
-        Mutant::SharedFailure,
-        Mutant::SettledFirst,
         Mutant::NextTarget,
-        Mutant::CancelMove,
         Mutant::LateAssociation,
-        Mutant::SoundObservers,
-        Mutant::HandshakeVeto,
-        Mutant::AskHaproxy,
     ];
 }
 

@@ -14,10 +14,10 @@ use crate::seat::{TABLES, eni};
 use crate::stories::{Broken, Death, Failover, Notice, PROBES_TAKE, none};
 use crate::world::{LOOK_EVERY, Plan, World};
 
-pub const PAUSED: &str = "in a pause nothing moves";
+const PAUSED: &str = "in a pause nothing moves";
 const STAYS_WITHOUT_EC2: &str = "an owner that needs no call stays without EC2";
-pub const ALONE: &str = "the only member that serves keeps the VIP";
-pub const SILENT: &str = "the VIP is not offered to a lost host";
+const ALONE: &str = "the only member that serves keeps the VIP";
+const SILENT: &str = "the VIP is not offered to a lost host";
 const FIRST: &str = "followers agree who asks for votes first";
 /// The members hear of each other once a second.
 const HEARD_OF: Duration = Duration::from_secs(2);

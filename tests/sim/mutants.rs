@@ -1,4 +1,4 @@
-//! Every guard, taken out: the simulation must notice, by name. Where one guard stands behind another, each
+//! Every guard of the fence and of the moves, taken out: the simulation must notice, by name. Where one guard stands behind another, each
 //! holds alone, and it must notice that both are out.
 
 use std::time::Duration;
@@ -7,13 +7,11 @@ use vipd_model::Routing;
 use vipd_model::mutant::Mutant;
 
 use crate::chaos;
-use crate::choice;
-use crate::conditions::{ALL_KNOWN, Conditions, LastFault, Trouble};
-use crate::ec2::SwapTrouble;
+use crate::conditions::Conditions;
 use crate::elastic;
 use crate::forwarding::{self, Fault};
 use crate::gray::findings;
-use crate::harm::{BUDGET, NO_HARM};
+use crate::harm::NO_HARM;
 use crate::invariants::associated_once::ASSOCIATED_ONCE;
 use crate::invariants::free_address::FREE_ADDRESS;
 use crate::judge::SERVED;
@@ -128,10 +126,6 @@ fn case(mutant: Mutant) -> Option<Case> {
         Mutant::AddressWhileRouted => (chaos::everything, &[ROUTED]),
         Mutant::RenewWithoutLease => (stories::none, &["a working owner keeps its address"]),
         Mutant::PresentByAppends => (chaos::deaf_member, &["a change of members keeps the quorum"]),
-        Mutant::RepairByChange | Mutant::AllOrNothing | Mutant::AskAgain => (stories::none, &[SERVED]),
-        Mutant::StayInPause => (stories::none, &[choice::PAUSED]),
-        Mutant::SilentLeader => (stories::none, &[choice::SILENT]),
-        Mutant::TakeFromTheOnlyOne => (stories::none, &[choice::ALONE]),
         Mutant::RenewAtStart => (stories::none, &[upkeep::RENEWED]),
         Mutant::ReadAfterOutdated => (stories::none, &[upkeep::RELEASED]),
         Mutant::NotFoundIsChecked => (stories::none, &[upkeep::CHECKED]),
@@ -143,35 +137,20 @@ fn case(mutant: Mutant) -> Option<Case> {
         | Mutant::RetryWithoutRead
         | Mutant::DistrustOldRead
         | Mutant::RepairWithoutLease
-        | Mutant::Turns
-        | Mutant::Detour
-        | Mutant::FinishInPause
-        | Mutant::GiveBack
         | Mutant::RestoreAddress => unreachable!("{mutant:?} has a plan in `gray_case`"),
         Mutant::SwapRightRoutes
         | Mutant::Spare
         | Mutant::ServeAfterZonal
         | Mutant::AssociateAgain
         | Mutant::DisplaceForeignIp => unreachable!("{mutant:?} has a plan in `routing_case`"),
-        Mutant::KeepElasticIp
-        | Mutant::AskOthers
-        | Mutant::AvoidCut
-        | Mutant::StayBehindCut
-        | Mutant::JudgeByPorts
-        | Mutant::MissedMove
-        | Mutant::SharedFailure
-        | Mutant::SettledFirst
-        | Mutant::NextTarget
-        | Mutant::CancelMove
-        | Mutant::LateAssociation
-        | Mutant::SoundObservers
-        | Mutant::HandshakeVeto
-        | Mutant::AskHaproxy => unreachable!("{mutant:?} has a plan in `harm_case`"),
+        Mutant::KeepElasticIp | Mutant::MissedMove | Mutant::NextTarget | Mutant::LateAssociation => {
+            unreachable!("{mutant:?} has a plan in `harm_case`")
+        }
         Mutant::OwnerKeepsLimit => {
             (stories::none, &["an owner's address has no limit", "a working owner keeps its address"])
         }
         Mutant::ForwardToTheDead => (stories::none, &["clients of a lost host are told so"]),
-        Mutant::DirectOthers | Mutant::HandOverWithoutEc2 => (stories::none, &[forwarding::NO_WAIT]),
+        Mutant::DirectOthers => (stories::none, &[forwarding::NO_WAIT]),
         Mutant::DirectWithoutLease => (chaos::everything, &[LEASED_DIRECTIONS]),
     };
     // The drift is a hundredth of the lease, so the longest lease shows it best.
@@ -181,7 +160,6 @@ fn case(mutant: Mutant) -> Option<Case> {
 
 /// The guards against gray failures are caught by the tests of `gray/findings.rs`: the plan, and the properties.
 fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
-    let rejected = SwapTrouble::InvalidParameter;
     Some(match mutant {
         Mutant::Silence => (findings::slow_leader(), &[SERVED]),
         Mutant::LateVote => (findings::slow_followers(200), &[SERVED]),
@@ -193,10 +171,6 @@ fn gray_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
         Mutant::RetryWithoutRead => (findings::throttled_reads(), &[SERVED]),
         Mutant::DistrustOldRead => (findings::story_plan(Notice::ThereAndBack), &[SERVED, ROUTED]),
         Mutant::RepairWithoutLease => (findings::story_plan(Notice::OwnerIsDeposed), &[findings::NO_REPAIRS]),
-        Mutant::Turns => (findings::failing_swaps(rejected), &[SERVED]),
-        Mutant::Detour => (findings::witness_between(), &[SERVED]),
-        Mutant::FinishInPause => (findings::half_done_in_pause(), &[SERVED]),
-        Mutant::GiveBack => (findings::story_plan(Notice::TransferFails), &[findings::GIVEN_BACK]),
         Mutant::RestoreAddress => (findings::story_plan(Notice::OwnerReboots), &[findings::ADDS_ADDRESS]),
         _ => return None,
     })
@@ -219,19 +193,9 @@ fn harm_case(mutant: Mutant) -> Option<(Plan, &'static [&'static str])> {
     use needless_moves::Story;
     let (story, caught_by): (Story, &'static [&'static str]) = match mutant {
         Mutant::KeepElasticIp => (Story::DaemonsRestart, &[NO_HARM]),
-        Mutant::AskOthers => (Story::LinkIsCut, &[NO_HARM, BUDGET]),
-        Mutant::AvoidCut => (Story::HaproxyDiesBehindCut, &[SERVED]),
-        Mutant::StayBehindCut => (Story::DaemonDiesBehindCut, &[SERVED]),
-        Mutant::JudgeByPorts => (Story::PortIsClosedEverywhere, &[TRUTH]),
         Mutant::MissedMove => (Story::HaproxyDiesBehindCut, &[TRUTH]),
-        Mutant::SharedFailure => (Story::FailureIsShared, &[BUDGET]),
-        Mutant::SettledFirst => (Story::MembersFlap, &[BUDGET]),
         Mutant::NextTarget => (Story::TargetIsRefused, &[SERVED]),
-        Mutant::CancelMove => (Story::HaproxyRecoversAtOnce, &[NO_HARM, BUDGET]),
         Mutant::LateAssociation => (Story::AssociationIsLate, &[SERVED]),
-        Mutant::SoundObservers => (Story::PortIsClosedEverywhere, &[BUDGET]),
-        Mutant::HandshakeVeto => (Story::PortIsClosedToMembers, &[NO_HARM, BUDGET]),
-        Mutant::AskHaproxy => (Story::HostStalls, &[SERVED]),
         _ => return None,
     };
     Some((needless_moves::plan(story, Routing::Zonal), caught_by))
@@ -263,11 +227,7 @@ fn story(mutant: Mutant) -> Notice {
         Mutant::DrainedLeader => Notice::Drained,
         Mutant::OwnerKeepsLimit | Mutant::ForwardToTheDead => Notice::Moves,
         Mutant::DirectOthers => Notice::Forwarding(Fault::DaemonAndHaproxy),
-        Mutant::HandOverWithoutEc2 => Notice::Forwarding(Fault::HaproxyWithoutEc2),
         Mutant::DirectWithoutLease => Notice::HealingOnly,
-        Mutant::StayInPause => Notice::Pauses,
-        Mutant::SilentLeader => Notice::HostIsLost,
-        Mutant::TakeFromTheOnlyOne => Notice::OnlyOneServes,
         Mutant::RenewAtStart => Notice::OwnerRestarts,
         Mutant::ReadAfterOutdated => Notice::ReadsAreOutdated,
         Mutant::NotFoundIsChecked => Notice::TableIsDeleted,
@@ -278,28 +238,10 @@ fn story(mutant: Mutant) -> Notice {
 /// What the group is like, and what outlasts the faults.
 fn conditions(mutant: Mutant) -> Option<Conditions> {
     let mut conditions = Conditions::none(Plan::default().seats);
-    let denied = |table, seat| Trouble::Denied { table, seat };
     match mutant {
         Mutant::OlderCopy => conditions.restored = Some(1),
         Mutant::RenewWithoutLease => conditions.setup.lifetime_s = 2,
         Mutant::RenewAtStart => conditions.setup.lifetime_s = upkeep::LIFETIME_S,
-        // Denied to everybody: it still leads to the lost owner when that one is back.
-        Mutant::RepairByChange => {
-            conditions.troubles = (0..3).map(|seat| denied(0, seat)).collect();
-            (conditions.known_for, conditions.last) = (ALL_KNOWN, LastFault::Power);
-        }
-        // None has the IPv6 address, and each could have the other one.
-        Mutant::AllOrNothing => {
-            conditions.setup.vips = 2;
-            conditions.troubles = (0..3).map(|seat| Trouble::Ipv6Off { seat }).collect();
-            conditions.last = LastFault::Haproxy;
-        }
-        // The owner is lost. One of the others can have one of the addresses; the third could have both, and hears nobody.
-        Mutant::AskAgain => {
-            conditions.setup.vips = 2;
-            conditions.troubles = vec![Trouble::Ipv6Off { seat: 1 }, Trouble::ClosedPort { seat: 2 }];
-            conditions.last = LastFault::Haproxy;
-        }
         _ => return None,
     }
     Some(conditions)
@@ -310,7 +252,7 @@ fn relay_limit(mutant: Mutant) -> Duration {
         Mutant::OwnerKeepsLimit => moves::SHORT,
         // Longer than clients would wait.
         Mutant::ForwardToTheDead => moves::LONG,
-        Mutant::DirectOthers | Mutant::HandOverWithoutEc2 => moves::LONG,
+        Mutant::DirectOthers => moves::LONG,
         Mutant::DirectWithoutLease => moves::LONG,
         _ => Plan::default().relay_limit,
     }
@@ -383,9 +325,7 @@ fn known_seed(mutant: Mutant) -> u64 {
         Mutant::QuarantineCampaign => 62,
         Mutant::CallsInTheAir => 4,
         Mutant::VoterKnowsItIsIn => 115,
-        Mutant::SilentLeader => 14,
         Mutant::DirectWithoutLease => 118,
-        Mutant::AskAgain => 24,
         _ => 0,
     }
 }

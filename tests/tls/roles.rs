@@ -228,10 +228,7 @@ pub async fn listeners(pki: &Pki) -> Listeners {
     let (handler, kept) = handler();
     listen::operators(&config, &transport, handler).await.unwrap();
     let (stands, standing) = tokio::sync::watch::channel(Default::default());
-    let starting = vipd_node::rpc::admin_handler::AdminHandler::new(
-        tokio::sync::mpsc::channel(1).0,
-        tokio::sync::watch::channel(None).1,
-    );
+    let (starting, _) = member::handler();
     listen::monitors(&config, Metrics::new().unwrap(), starting, standing).await.unwrap();
     Listeners { peer, operators, socket, metrics, _dir: dir, _kept: Box::new((kept, stands, member)) }
 }

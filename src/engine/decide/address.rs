@@ -419,7 +419,6 @@ impl Engine {
             && !self.health().is_unhealthy()
             && (self.why_unreachable().is_none() || self.reachability.has_open_port())
             && (self.settings.vips.is_empty() || !self.settings.vips.iter().all(|vip| self.is_refused(vip)))
-            && !mutant::on(Mutant::AllOrNothing)
     }
 
     fn is_refused(&self, vip: &Vip) -> bool {

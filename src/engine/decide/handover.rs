@@ -76,7 +76,7 @@ impl Transfers {
     /// Returns true if `id` never responded to a transfer that we triggered before `term`. A transfer in `term` itself
     /// does not count, because `id` may simply have been in its startup quarantine.
     pub(super) fn were_ignored_by(&self, id: Incarnation, term: Term) -> bool {
-        self.asked.contains(&id) && !self.were_triggered_in(term) && !mutant::on(Mutant::AskAgain)
+        self.asked.contains(&id) && !self.were_triggered_in(term)
     }
 
     /// Records that `id` has responded, by becoming the leader or by acknowledging an append.

@@ -165,8 +165,7 @@ impl PastLeaders {
     /// Returns true if `id` is a former leader that fell silent less than `REPORT_TIMEOUT` ago. Its last report may
     /// then still make it look reachable.
     fn fell_silent(&self, id: Incarnation, now: Time) -> bool {
-        let is_known = self.silent.is_some_and(|(silent, at)| silent == id && now.since(at) < REPORT_TIMEOUT);
-        is_known && !mutant::on(Mutant::SilentLeader)
+        self.silent.is_some_and(|(silent, at)| silent == id && now.since(at) < REPORT_TIMEOUT)
     }
 
     /// Returns true if this member, once elected, should give the VIP back to the owner from before the restart.

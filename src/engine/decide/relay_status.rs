@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::timing::{ADDRESS_LINGER, CUT_OFF_GRACE};
 use super::{Engine, RelayReport};
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Routing, Time};
 
 /// The relay state of one member, as seen by the local member.
@@ -177,10 +176,7 @@ impl Engine {
         let is_linked = |name: &Name| *name == self.settings.me || self.relay.reaches(&self.peers, name);
         let entry = self.ledger.last_routed();
         let takes_part = !self.settings.relay_limit.is_zero() && self.relay.view().problem.is_none();
-        takes_part
-            && is_linked(name)
-            && entry.is_some_and(is_linked)
-            && !mutant::on(Mutant::HandOverWithoutEc2)
+        takes_part && is_linked(name) && entry.is_some_and(is_linked)
     }
 
     /// Returns the member to which `host` forwards new connections, as far as we know. If vipd on `host` is silent, we

@@ -5,7 +5,6 @@ use super::candidates::TargetFilter;
 use super::members::MemberState;
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
 use crate::ledger::{Cause, Handover};
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Term, Time};
 
 /// The election that made the local member the leader.
@@ -138,7 +137,7 @@ impl Facts<'_> {
         let (me, handover) = (self.me(), self.ledger.handover.as_ref()?);
         let gains_nothing = matches!(handover.cause(), Cause::Failback | Cause::Operator);
         let is_bystander = handover.from != *me && handover.to != *me;
-        let is_new = election.gave_back != Some(handover.term) && !mutant::on(Mutant::GiveBack);
+        let is_new = election.gave_back != Some(handover.term);
         let is_failed = gains_nothing && is_bystander && is_new && self.served_last(&handover.from);
         self.members.get(&handover.from).filter(|owner| is_failed && owner.is_voter)
     }
@@ -163,8 +162,7 @@ impl Facts<'_> {
     /// over. The previous owner does not need access to EC2, because the routes already lead to it.
     fn owner_serves_alone(&self) -> Option<Name> {
         let nobody_else = (self.serves_nobody() || self.local.ineligible.is_some())
-            && self.best(&TargetFilter::Fit).is_none()
-            && !mutant::on(Mutant::TakeFromTheOnlyOne);
+            && self.best(&TargetFilter::Fit).is_none();
         let owner = self.ledger.owner().filter(|owner| nobody_else && self.can_own_soon(owner))?;
         self.served_last(owner).then(|| owner.clone())
     }
@@ -183,8 +181,6 @@ impl Facts<'_> {
             let reports = self.members.other(owner).is_some_and(|owner| owner.current_report().is_some());
             self.served_last(owner) && (may_restart || reports)
         };
-        self.serves_nobody()
-            && self.ledger.owner().is_some_and(is_expected)
-            && !mutant::on(Mutant::TakeFromTheOnlyOne)
+        self.serves_nobody() && self.ledger.owner().is_some_and(is_expected)
     }
 }

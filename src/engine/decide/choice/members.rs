@@ -6,7 +6,6 @@ use std::ops::Deref;
 use super::service::Service;
 use crate::decide::timing::REPORT_DEADLINE;
 use crate::decide::{Contact, Peer};
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{DiskProblem, HostNotice, Member, Name, NoticeUrgency, Resource, Time, Vip};
 
 /// Which route tables a member can change. Variants are ordered from best to worst.
@@ -245,8 +244,7 @@ impl<'a> Members<'a> {
 
     /// Returns true if some member has asked the HAProxy of `name` in vain, and none gets answers from it.
     pub fn has_silent_haproxy(&self, name: &Name) -> bool {
-        let best = self.contacts_with(name).filter_map(|contact| contact.haproxy_answers).max();
-        best == Some(false) && !mutant::on(Mutant::AskHaproxy)
+        self.contacts_with(name).filter_map(|contact| contact.haproxy_answers).max() == Some(false)
     }
 
     /// Returns the other members that are sending reports, are healthy, and are eligible to own the VIP.

@@ -40,7 +40,6 @@ use self::strikes::Strikes;
 use super::permissions::Permissions;
 use super::{RaftView, Settings};
 use crate::ledger::Ledger;
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Health, Ineligible, Name, Time};
 
 /// All inputs to the decisions in this module.
@@ -98,6 +97,6 @@ impl Facts<'_> {
 
     /// Returns true if an operator has paused automatic moves of the VIP.
     pub fn is_paused(&self) -> bool {
-        self.ledger.paused.is_some() && !mutant::on(Mutant::StayInPause)
+        self.ledger.paused.is_some()
     }
 }

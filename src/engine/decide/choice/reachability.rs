@@ -15,7 +15,6 @@ use super::Facts;
 use super::members::MemberState;
 use crate::decide::ProbeView;
 use crate::decide::timing::UNREACHABLE_LIMIT;
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{OnUnreachable, PortSet, Time};
 
 /// The verdict on a service port that the other members cannot reach. The variants are ordered from worst to best.
@@ -155,7 +154,6 @@ impl Reachability {
         } else {
             observers >= 2 && facts.do_others_reach(port)
         };
-        let is_confirmed = is_confirmed || mutant::on(Mutant::SoundObservers);
         Some(Suspicion {
             confirmed: is_confirmed.then(|| suspicion.confirmed.unwrap_or(facts.now)),
             has_answered: suspicion.has_answered
@@ -173,7 +171,7 @@ impl Reachability {
         is_busy: bool,
     ) -> PortVerdict {
         let has_lasted = |time| suspicion.confirmed.is_some_and(|since| facts.now.since(since) >= time);
-        if has_handshakes && !mutant::on(Mutant::HandshakeVeto) {
+        if has_handshakes {
             PortVerdict::Vetoed
         } else if !has_lasted(UNREACHABLE_LIMIT) || is_busy {
             PortVerdict::Unconfirmed

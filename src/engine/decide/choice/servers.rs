@@ -70,7 +70,7 @@ impl Facts<'_> {
                 standing: record.standing,
                 outlook: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
                 is_settled: is_settled && !self.is_paused(),
-                has_just_failed: record.has_failed && !is_settled && !mutant::on(Mutant::SettledFirst),
+                has_just_failed: record.has_failed && !is_settled,
                 has_stalled: record.has_stalled(self.now, self.settings.tunable.min_hold),
                 is_pinned: self.is_paused() && record.stays_in_pause(),
             };
@@ -183,7 +183,7 @@ impl Facts<'_> {
             // If the vipd of `local` is down, only the probes of its service ports can show the broken link.
             let is_alive = self.members.is_still_heard(local)
                 || (contact.ports.are_all_closed() && self.is_reached_by_probes(local));
-            contact.is_missed && contact.serves.is_none() && is_alive && !mutant::on(Mutant::AvoidCut)
+            contact.is_missed && contact.serves.is_none() && is_alive
         })
     }
 
@@ -191,9 +191,7 @@ impl Facts<'_> {
     /// alone says too little about the clients' path to rule a member out.
     fn is_out_of_reach(&self, name: &Name, locals: &[Name]) -> bool {
         let has_path = |local: &Name| self.members.contact(name, local).ports.is_any_open();
-        self.is_cut_off_from(name, locals)
-            && !locals.iter().any(has_path)
-            && !mutant::on(Mutant::StayBehindCut)
+        self.is_cut_off_from(name, locals) && !locals.iter().any(has_path)
     }
 
     /// Returns true if a member that is still present reaches a service port of `name`. An observer that was lost
@@ -274,8 +272,7 @@ impl Facts<'_> {
 fn start<'a>(members: &[PossibleServer], state: &'a ResourceState) -> Option<&'a Name> {
     let has_stalled = |name: &Name| members.iter().any(|member| member.name == *name && member.has_stalled);
     let has_recovered = |at: &&Name| serves(members, at) && !has_stalled(at);
-    let recovered = state.still_at.as_ref().filter(has_recovered).filter(|_| !mutant::on(Mutant::CancelMove));
-    recovered.or(state.server.as_ref())
+    state.still_at.as_ref().filter(has_recovered).or(state.server.as_ref())
 }
 
 fn serves(members: &[PossibleServer], name: &Name) -> bool {

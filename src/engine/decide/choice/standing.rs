@@ -24,7 +24,6 @@ use crate::decide::Role;
 use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
 use crate::ledger::{Cause, Kind};
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Health, Name, Routing, Time};
 
 /// What a member is good for in the assignment. The best comes first.
@@ -284,8 +283,7 @@ impl Facts<'_> {
                 may_serve && other.name() != member.name() && other.service().is_up()
             };
             let another_passes = self.members.iter().any(passes);
-            let is_unchanged =
-                |(passed, _): &(bool, Time)| *passed == another_passes || mutant::on(Mutant::SharedFailure);
+            let is_unchanged = |(passed, _): &(bool, Time)| *passed == another_passes;
             record.failing.filter(is_unchanged).unwrap_or((another_passes, self.now))
         });
         record.may_share_failure =
@@ -329,8 +327,7 @@ impl Facts<'_> {
     /// Returns whether `member` is serving, according to the members that can still reach it. If they disagree, returns
     /// `Some(false)`. Returns `None` if nobody has heard from `member` since it was reported missing.
     fn heard_by_others(&self, member: &MemberState<'_>) -> Option<bool> {
-        let answers = self.members.contacts_with(member.name()).filter_map(|contact| contact.serves);
-        answers.min().filter(|_| !mutant::on(Mutant::AskOthers))
+        self.members.contacts_with(member.name()).filter_map(|contact| contact.serves).min()
     }
 
     /// Returns how long `member` may go without acknowledging an append. The timeout is longer than a lease, so that a

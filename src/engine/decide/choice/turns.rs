@@ -16,7 +16,6 @@ use super::service::Service;
 use super::stranded::{RouteState, Target};
 use crate::decide::timing::{READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, RouteKey, Time};
 
 /// An outage, as the owner sees it.
@@ -80,7 +79,7 @@ impl Facts<'_> {
             let patience = if state.may_be_right { READ_LAG } else { STRANDED_LIMIT };
             !state.needs_read && tenure.stranded.has_run(&state.route, self.now, patience)
         });
-        if outage.stranded.is_empty() || mutant::on(Mutant::Turns) {
+        if outage.stranded.is_empty() {
             return None;
         }
         // Skip routes that already lead to their assigned server on another host, because a turn would not move them.
@@ -107,9 +106,8 @@ impl Facts<'_> {
         let (mut stranded, served): (Vec<_>, Vec<_>) =
             routes.iter().partition(|state| self.is_stranded(state));
         if self.is_paused() {
-            let is_half_done = (self.ledger.is_out_of_sync()
-                || !self.ledger.assignment.unconfirmed.is_empty())
-                && !mutant::on(Mutant::FinishInPause);
+            let is_half_done =
+                (self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty());
             stranded.retain(|state| is_half_done && !state.is_at_server());
         }
         let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
@@ -157,7 +155,7 @@ impl Facts<'_> {
         }
         let is_refused = state.route.vip().is_some_and(|vip| member.refuses(vip));
         // A member to which the route already leads only lacks the address, for example after a reboot.
-        let has_route = state.is_right_for_owner(member.name()) && !mutant::on(Mutant::RepairByChange);
+        let has_route = state.is_right_for_owner(member.name());
         self.service_behind(state).gives_way_to(member.service()) && !is_refused && (may_swap || has_route)
     }
 
@@ -171,7 +169,7 @@ impl Facts<'_> {
         let leads_further = |member: &MemberState<'_>| {
             member.hears().any(is_beyond_reach) && self.may_have_turn(member.name(), outage.is_partial())
         };
-        self.best_where(&TargetFilter::Voter, leads_further).filter(|_| !mutant::on(Mutant::Detour))
+        self.best_where(&TargetFilter::Voter, leads_further)
     }
 
     /// Explains why the route is stranded. The ledger stores the result as the reason for the turn. If the route needs

@@ -6,7 +6,6 @@
 use super::members::{Access, MemberState, Members};
 use super::reachability::PortVerdict;
 use super::service::Service;
-use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Vip};
 
 /// Whether a member serves the clients whose packets reach it and, if not, why.
@@ -46,8 +45,7 @@ impl Members<'_> {
         let Some(report) = member.current_report().filter(|_| !self.has_vanished(member)) else {
             return Verdict::Silent;
         };
-        let closure = report.closure.filter(|_| !mutant::on(Mutant::JudgeByPorts));
-        if closure.is_some_and(|closure| closure < PortVerdict::Unconfirmed) {
+        if report.closure.is_some_and(|closure| closure < PortVerdict::Unconfirmed) {
             return Verdict::PortClosed;
         }
         let is_refused = vip.is_some_and(|vip| report.refused.contains(&vip));
@@ -60,7 +58,7 @@ impl Members<'_> {
         match member.serves(vip) {
             Service::Nothing if vip.is_some() && !report.has_addresses => Verdict::NoAddress,
             Service::Nothing => Verdict::Ineligible,
-            _ if closure == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
+            _ if report.closure == Some(PortVerdict::Unconfirmed) => Verdict::PortInDoubt,
             Service::Full | Service::Partial => Verdict::Served,
             Service::Absent => Verdict::NoSocket,
             Service::Unknown => Verdict::Unknown,

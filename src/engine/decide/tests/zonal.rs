@@ -328,6 +328,25 @@ fn a_table_returns_after_min_hold_and_later_after_each_relapse() {
 }
 
 #[test]
+fn a_member_that_has_just_failed_is_the_last_choice_even_in_its_own_zone() {
+    for (healthy_for, targets) in [(secs(1), "aaa"), (secs(11), "abb")] {
+        let mut w = World::zonal_with(|setup| {
+            setup.members[2].zone = Some("zb".into());
+            setup.tunable.table_zones.insert(table("rtb-3"), Some(name("zb")));
+        });
+        w.lead(1);
+        w.settle();
+        w.reports("b", dead);
+        w.run(ms(20));
+        w.reports("b", |_| {});
+        w.run(healthy_for);
+        w.reports("c", dead);
+        w.run(ms(20));
+        assert_eq!(w.targets(), targets, "{healthy_for:?}");
+    }
+}
+
+#[test]
 fn a_failure_that_may_be_shared_moves_nothing() {
     let mut w = World::in_zones();
     w.reports("b", |peer| (peer.health, peer.failure_spread) = (Health::Unhealthy("503".into()), secs(3)));

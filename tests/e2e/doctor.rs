@@ -124,20 +124,18 @@ fn fault_26_a_doctor_whose_calls_to_ec2_hang_tells_the_rest_in_time() {
 /// The role may read, and lacks ReplaceRoute alone.
 #[test]
 #[ignore = "release: it checks one more finding of the doctor"]
-fn fault_38_an_owner_that_may_read_and_not_replace_hands_over_to_one_that_may() {
+fn fault_38_a_member_that_may_read_and_not_replace_is_told_what_to_add() {
     let lab = Lab::up("denyone");
     let first = lab.steady();
     lab.ok(&["ec2", "deny", "ReplaceRoute", "--member", &first]);
-    let ask = others(&first)[0];
-    let second = until("another member owns", REHEARSED, || {
-        let status = lab.status(ask)?;
-        let owner = status.owner.clone().unwrap_or_default();
-        holds(owner != first, || format!("{status:?}")).map(|()| owner)
+    let second = others(&first)[0].to_owned();
+    let status = until("the owner knows", REHEARSED, || {
+        let status = lab.status(&second)?;
+        holds(status.has("permission-denied", &first), || format!("{status:?}")).map(|()| status)
     });
-    lab.routes_come_to(&second);
+    assert_eq!(status.owner.as_ref(), Some(&first), "its routes are right");
+    assert_eq!(lab.vipctl_json(&second, &["transfer-leader", "--to", &second]).0, 0);
     lab.client_reaches(&second);
-    let reason = lab.status(ask).unwrap().last_move.unwrap()["reason"].as_str().unwrap().to_owned();
-    assert!(reason.contains("may not change every route: not allowed to call ec2:ReplaceRoute"), "{reason}");
     let denied =
         |c: &crate::calls::Call| c.is_of(&first) && c.dry_run && c.outcome == "UnauthorizedOperation";
     assert!(lab.calls().iter().any(denied));

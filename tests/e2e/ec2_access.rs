@@ -2,10 +2,9 @@
 
 use vip_lab::spec::EC2_ADDRESS;
 
-use crate::clients::Expect as _;
-use crate::lab::{BOUND, Lab, MEMBERS, holds, until};
-use crate::relay::end_later;
+use crate::lab::{BOUND, Lab, PATIENT_CHECK, VIP, holds, until};
 use crate::status::others;
+use crate::zonal::client;
 
 /// The owner reads every 10 s when all is well, and one failure is none.
 const NOTICED: std::time::Duration = BOUND.saturating_add(BOUND);
@@ -23,39 +22,22 @@ fn another_owns(lab: &Lab, first: &str) -> String {
 
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]
-fn fault_26_an_owner_cut_off_from_ec2_hands_over_and_stays_where_nobody_reaches_it() {
-    let lab = Lab::up("noec2");
-    let first = lab.relay_is_ready();
-    let clients = lab.clients(50);
+fn fault_26_an_owner_cut_off_from_ec2_stays_until_a_route_needs_a_call() {
+    let (lab, first) = Lab::zonal("noec2", &PATIENT_CHECK);
+    let [lost, second] = others(&first)[..] else { unreachable!() };
+    let epoch = lab.status(&first).unwrap().epoch;
     lab.ok(&["cut", &first, "--from", "ec2"]);
-    let second = another_owns(&lab, &first);
-    end_later(clients).assert_none_broke("the owner does not reach EC2");
-    let moved = lab.status(&second).unwrap().last_move.unwrap();
-    assert_eq!(moved["kind"], "switchover", "{moved}");
-    assert!(moved["reason"].as_str().unwrap().contains("does not reach EC2"), "{moved}");
-    let epoch = lab.status(&second).unwrap().epoch;
-
-    for member in others(&first) {
-        lab.ok(&["cut", member, "--from", "ec2"]);
-    }
-    let status = until("everybody says so", NOTICED + BOUND, || {
-        let status = lab.status(&second)?;
-        let says = |m: &str| status.has("ec2-unreachable", m);
-        holds(MEMBERS.into_iter().all(says), || format!("{status:?}")).map(|()| status)
+    let status = until("it says so", NOTICED + BOUND, || {
+        let status = lab.status(second)?;
+        holds(status.has("ec2-unreachable", &first), || format!("{status:?}")).map(|()| status)
     });
-    assert_eq!(
-        (status.owner.as_deref(), status.epoch),
-        (Some(second.as_str()), epoch),
-        "it stays: {status:?}"
-    );
-    assert_eq!(status.state, "degraded");
-    lab.client_reaches(&second);
+    assert_eq!((status.owner.as_deref(), status.epoch), (Some(first.as_str()), epoch), "{status:?}");
+    lab.ok(&["cut", lost]);
+    until("the lost member's zone is served", BOUND * 2, || {
+        lab.get(&client(lost), &format!("{VIP}:8080"), "/")
+    });
+    assert_eq!(lab.status(second).unwrap().owner.as_deref(), Some(second));
     lab.ok(&["heal", "all"]);
-    let status = until("all is well again", NOTICED + BOUND, || {
-        let status = lab.status(&second)?;
-        holds(status.state == "steady", || format!("{status:?}")).map(|()| status)
-    });
-    assert_eq!((status.owner.as_deref(), status.epoch), (Some(second.as_str()), epoch), "no ping-pong");
     lab.assert_fenced();
 }
 
@@ -73,30 +55,6 @@ fn fault_26_a_member_comes_to_judge_although_ec2_hangs() {
     assert!(status.leader.as_deref() == Some(&first), "{status:?}");
     lab.logs(member, "EC2 did not answer within 2 s");
     lab.ok(&["ec2", "clear", "hang"]);
-}
-
-#[test]
-#[ignore = "release: the simulation or a unit test proves the same decision"]
-fn fault_26_a_paused_group_stays_with_an_owner_cut_off_from_ec2() {
-    let lab = Lab::up("noec2paused");
-    let first = lab.steady();
-    let epoch = lab.status(&first).unwrap().epoch;
-    let ask = others(&first)[0];
-    assert_eq!(lab.vipctl_json(ask, &["pause"]).0, 0);
-    lab.ok(&["cut", &first, "--from", "ec2"]);
-    let status = until("it says so", NOTICED + BOUND, || {
-        let status = lab.status(ask)?;
-        holds(status.has("ec2-unreachable", &first), || format!("{status:?}")).map(|()| status)
-    });
-    assert_eq!((status.owner.as_deref(), status.epoch), (Some(first.as_str()), epoch), "{status:?}");
-    lab.client_reaches(&first);
-    // What it would have done all the while.
-    assert_eq!(lab.vipctl_json(ask, &["resume"]).0, 0);
-    let second = another_owns(&lab, &first);
-    let moved = lab.status(&second).unwrap().last_move.unwrap();
-    assert!(moved["reason"].as_str().unwrap().contains("does not reach EC2"), "{moved}");
-    lab.ok(&["heal", "all"]);
-    lab.assert_fenced();
 }
 
 /// Its own looks fail for half a minute before it says so.

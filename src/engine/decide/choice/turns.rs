@@ -106,8 +106,7 @@ impl Facts<'_> {
         let (mut stranded, served): (Vec<_>, Vec<_>) =
             routes.iter().partition(|state| self.is_stranded(state));
         if self.is_paused() {
-            let is_half_done =
-                (self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty());
+            let is_half_done = self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty();
             stranded.retain(|state| is_half_done && !state.is_at_server());
         }
         let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));

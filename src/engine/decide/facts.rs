@@ -72,7 +72,6 @@ impl Engine {
             acknowledged: self.lease.acknowledged(id),
             acknowledges: self.has_acknowledged(id),
             has_answered: self.has_answered(id),
-            would_get_packets: self.would_get_packets(name),
             forwards: self.forwarding_target(name).is_some(),
             can_receive_elastic_ips: self.can_receive_elastic_ips(name),
             knows_private_ips: self.elastic_ips().iter().any(|ip| self.private_ip(name, ip).is_some()),

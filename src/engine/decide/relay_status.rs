@@ -170,15 +170,6 @@ impl Engine {
         is_unrouted && is_counted && self.relays_until(now).is_some() && self.has_limited_addresses()
     }
 
-    /// Returns true if `name`, as the new owner, would receive client packets even without a route change. That is the
-    /// case if the routes point at a host that can forward to `name`.
-    pub(super) fn would_get_packets(&self, name: &Name) -> bool {
-        let is_linked = |name: &Name| *name == self.settings.me || self.relay.reaches(&self.peers, name);
-        let entry = self.ledger.last_routed();
-        let takes_part = !self.settings.relay_limit.is_zero() && self.relay.view().problem.is_none();
-        takes_part && is_linked(name) && entry.is_some_and(is_linked)
-    }
-
     /// Returns the member to which `host` forwards new connections, as far as we know. If vipd on `host` is silent, we
     /// assume that the host forwards only while a leader sends directions to its kernel. With single routing, that
     /// leader must also be the forwarding target.

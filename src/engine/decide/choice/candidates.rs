@@ -212,8 +212,8 @@ impl Facts<'_> {
     fn tolerates(&self, filter: &TargetFilter, member: &MemberState<'_>, objection: &Refusal) -> bool {
         use TargetFilter::{Any, Better, Caller, Named, Owner, Turn};
         let needs_no_access = match filter {
-            // Forwarding makes clients depend on two hosts, so it will do only if they get nothing here.
-            Better => self.serves_nobody() && member.would_get_packets,
+            // Its calls may work although its reads fail, and forwarding may reach it without any call.
+            Better => self.serves_nobody(),
             _ => matches!(filter, Any | Owner(_) | Turn | Caller),
         };
         match objection {

@@ -38,9 +38,6 @@ pub struct MemberState<'a> {
     /// True if the member has really acknowledged an append recently. Unlike `acknowledges`, this requires an actual
     /// response even just after an election.
     pub has_answered: bool,
-    /// True if forwarding would deliver the clients' packets to this member if it became the owner, even with no route
-    /// change.
-    pub would_get_packets: bool,
     /// True if the member's host forwards new connections to another member.
     pub forwards: bool,
     pub can_receive_elastic_ips: bool,

@@ -255,20 +255,14 @@ fn a_follower_that_cannot_serve_relies_on_a_silent_owners_haproxy() {
 }
 
 #[test]
-fn an_owner_that_serves_nobody_hands_over_without_ec2_if_it_can_forward() {
-    for (silence, hands_over) in [(ms(0), true), (secs(3), false)] {
-        let mut w = owner();
-        w.peer("c", |p| p.reachable = false);
-        w.peer("b", |p| {
-            takes_part(p);
-            p.cut_off = Some("timed out".into());
-        });
-        w.finds(silent("b", silence));
-        assert!(w.engine.unfit(&name("b")).is_some() && !w.engine.is_handing_over());
-        w.unhealthy();
-        w.apply_all();
-        assert_eq!(w.transfers() == [B], hands_over);
-    }
+fn an_owner_that_serves_nobody_hands_over_without_ec2() {
+    let mut w = owner();
+    w.peer("c", |p| p.reachable = false);
+    w.peer("b", |p| p.cut_off = Some("timed out".into()));
+    assert!(w.engine.unfit(&name("b")).is_some() && !w.engine.is_handing_over());
+    w.unhealthy();
+    w.apply_all();
+    assert_eq!(w.transfers(), [B]);
 }
 
 /// Another move would change no route, and would start `relay.limit_s` for the connections that are served here.

@@ -30,7 +30,7 @@ const LEAVES: [&str; 9] = [
     ".........", // Unknown
     "H....H.H.", // Absent
     "I....I.I.", // OneVip
-    "HHHH.H.H.", // Unhealthy
+    "HHHH.HHH.", // Unhealthy
     ".........", // OneTable
     ".........", // CutOff
     ".........", // SlowDisk

@@ -87,14 +87,6 @@ fn fault_54_no_move_on_purpose_goes_to_a_member_that_is_cut_off_from_ec2() {
     w.unhealthy();
     w.until(|w| !w.transfers().is_empty());
     assert_eq!(w.transfers(), [C], "b has the higher priority");
-    let mut w = World::steady();
-    w.peer("b", cut_off);
-    w.peer("c", cut_off);
-    w.unhealthy();
-    w.run(ms(4_900));
-    assert!(w.open() && w.transfers().is_empty(), "the routes would probably stay here");
-    w.run(ms(200));
-    assert_eq!(w.transfers(), [C], "nobody is served, and EC2 may still accept its swaps");
     // It loses EC2 while the handover is on its way to the log.
     let mut w = World::steady();
     w.ask(1, Some("b"), TransferMode::Do);

@@ -63,6 +63,8 @@ pub enum Story {
     PortIsClosedToMembers,
     ClosureFollowsClients,
     HostShutsDown,
+    HostShutsDownBesideOwnerWithoutEc2,
+    DaemonKeepsCrashing,
     RestartsOverlap,
     ServerRestartsLast,
     DirectoryIsEmptied,
@@ -72,7 +74,7 @@ pub enum Story {
 }
 
 impl Story {
-    const ALL: [Self; 32] = [
+    const ALL: [Self; 34] = [
         Self::LinkIsCut,
         Self::LinkIsPoor,
         Self::OwnersLinksAreLossy,
@@ -99,6 +101,8 @@ impl Story {
         Self::PortIsClosedToMembers,
         Self::ClosureFollowsClients,
         Self::HostShutsDown,
+        Self::HostShutsDownBesideOwnerWithoutEc2,
+        Self::DaemonKeepsCrashing,
         Self::RestartsOverlap,
         Self::ServerRestartsLast,
         Self::DirectoryIsEmptied,
@@ -113,6 +117,8 @@ impl Story {
             | Self::HaproxyDiesBehindCut
             | Self::DaemonDiesBehindCut
             | Self::HaproxyRecoversAtOnce
+            | Self::HostShutsDownBesideOwnerWithoutEc2
+            | Self::DaemonKeepsCrashing
             | Self::OnlyTheUnhealthyCalls => &[Routing::Zonal],
             _ => &[Routing::Single, Routing::Zonal],
         };
@@ -375,6 +381,22 @@ impl World {
                 Ok((6, 3))
             }
             Story::HostShutsDown => self.host_shuts_down(victim).await,
+            Story::HostShutsDownBesideOwnerWithoutEc2 => {
+                self.around.ec2.lose_for_long(owner);
+                self.wait(20).await;
+                self.host_shuts_down(others(owner)[0]).await
+            }
+            Story::DaemonKeepsCrashing => {
+                let seat = others(owner)[0];
+                for _ in 0..6 {
+                    self.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
+                    self.wait(1).await;
+                    self.act(Act::Start { seat });
+                    self.wait(14).await;
+                }
+                // The table returns after the first crash. Then it waits longer than vipd runs, until the last one.
+                self.expect_no_reset((4, 0))
+            }
             // The member that restarts has no report of the victim, and may be elected.
             Story::RestartsOverlap => {
                 let other = others(victim)[self.rng.random_range(0..2)];
@@ -718,6 +740,12 @@ fn the_backoff_bounds_the_moves_if_a_fault_follows_the_clients() {
 #[test]
 fn a_host_that_shuts_down_fails_no_new_connection() {
     holds(Story::HostShutsDown);
+    holds(Story::HostShutsDownBesideOwnerWithoutEc2);
+}
+
+#[test]
+fn a_table_stays_away_from_a_vipd_that_keeps_crashing() {
+    holds(Story::DaemonKeepsCrashing);
 }
 
 #[test]

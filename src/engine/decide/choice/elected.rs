@@ -90,7 +90,7 @@ impl Facts<'_> {
         })
     }
 
-    /// Returns true if `member` must be skipped because it lost the VIP less than `policy.min_hold_s` ago. This applies
+    /// Returns true if `member` must be skipped because it lost the VIP lately. This applies
     /// only if we are the re-elected owner and still serve clients. If we are not the owner, this is a failover, which
     /// must not be delayed.
     fn is_held_back(&self, member: &MemberState<'_>) -> bool {

@@ -35,7 +35,7 @@ pub enum Choice {
     Give(HandoverPlan),
 }
 
-/// A move that is being delayed by `policy.min_hold_s`.
+/// A move that is being delayed, because its target has lost its clients lately (`strikes.rs`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Waits {
     pub to: Name,
@@ -76,7 +76,7 @@ impl Facts<'_> {
     }
 
     /// Rule 1: returns the handover to a better member, if there is one. To keep the VIP from flapping, members that
-    /// lost it within `policy.min_hold_s` are normally skipped. They are used as a last resort if this owner serves no
+    /// lost it lately are normally skipped. They are used as a last resort if this owner serves no
     /// clients, is ineligible, or cannot add the VIP to its interface.
     fn for_better_member(&self, filter: &TargetFilter) -> Option<HandoverPlan> {
         let cannot_wait = !self.service().is_up()
@@ -84,17 +84,17 @@ impl Facts<'_> {
             || self.local.address_problem.is_some();
         let to = self.best_by(filter, |member| {
             let is_recent = self.hold_left(member.name()).is_some();
-            (cannot_wait || !is_recent).then_some(is_recent)
+            (cannot_wait || !is_recent).then(|| (member.merit(), is_recent))
         });
         Some(HandoverPlan { reason: self.why_not_serving(), to: to?, filter: filter.clone() })
     }
 
     /// Rule 3: returns a handover if AWS is about to take this host down. The target must not be worse than this owner,
-    /// or rule 1 would hand the VIP back. `policy.min_hold_s` applies unless the host has only minutes left.
+    /// or rule 1 would hand the VIP back. A recent owner is skipped unless the host has only minutes left.
     fn before_the_host_leaves(&self) -> Option<HandoverPlan> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
         let to = self.best_by(&TargetFilter::Fit, |member| {
-            let is_no_worse = self.service().is_matched_by(member.service());
+            let is_no_worse = self.service().is_matched_by(member.service()) && !self.is_denied_more(member);
             let is_recent = self.hold_left(member.name()).is_some();
             let may_move = !is_recent || notice.outlook() == NoticeUrgency::Imminent;
             (member.outlook() < notice.outlook() && is_no_worse && may_move)
@@ -139,7 +139,7 @@ impl Facts<'_> {
         }
     }
 
-    /// Returns the move that `policy.min_hold_s` is delaying, if any. If several recent owners match `filter`, the
+    /// Returns the move that the wait of a recent owner is delaying, if any. If several recent owners match `filter`, the
     /// target is the one with the shortest remaining wait.
     fn first_after_min_hold(&self, filter: &TargetFilter) -> Option<Waits> {
         let targets = self.members.others.iter().filter(|member| self.is_target(member, filter));

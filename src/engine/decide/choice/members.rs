@@ -1,5 +1,5 @@
 //! The current state of every member. The local member is represented in the same way as the others, using its own
-//! report. The rules that move clients ask a [`MemberState`], and read no report themselves.
+//! report. The rules ask a [`MemberState`]. They read a report only to time its arrival, or to quote it in a message.
 
 use std::ops::Deref;
 

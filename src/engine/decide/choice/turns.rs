@@ -100,27 +100,38 @@ impl Facts<'_> {
         })
     }
 
-    /// Collects the stranded routes that can justify a turn. During a pause, this includes only the routes of an
+    /// Collects the routes that can justify a turn. During a pause, this includes only the routes of an
     /// unfinished move, because a pause must not freeze a move halfway.
     fn outage<'a>(&self, routes: &'a [RouteState<'a>]) -> Outage<'a> {
-        let (mut stranded, served): (Vec<_>, Vec<_>) =
-            routes.iter().partition(|state| self.is_stranded(state));
+        let has_abler = |state| self.members.healthy().any(|member| self.is_abler(member, state));
+        // If forwarding keeps a route working, failed reads and throttled swaps are no reason for a turn. The other members
+        // probably have the same trouble with EC2.
+        let can_wait = |state: &RouteState<'_>| {
+            self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)
+        };
+        let needs_turn = |state| (self.is_stranded(state) && !can_wait(state)) || has_abler(state);
+        let mut stranded: Vec<_> = routes.iter().filter(|state| needs_turn(*state)).collect();
         if self.is_paused() {
             let is_half_done = self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty();
             stranded.retain(|state| is_half_done && !state.is_at_server());
         }
-        let forwarded = stranded.iter().filter(|state| self.is_forwarded(state));
-        let working = served.iter().chain(forwarded).filter(|state| state.follows_owner).copied().collect();
-        // If forwarding keeps a route working, do not start a turn because of failed reads or throttled swaps. The other
-        // members probably have the same trouble with EC2, unless one has had an answer since.
-        let has_answer =
-            |member| self.local.ec2_lost_at.is_some_and(|at| MemberState::has_reached_ec2_since(member, at));
-        if !self.members.healthy().any(has_answer) {
-            stranded.retain(|state| {
-                !(self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled))
-            });
-        }
+        let works = |state: &&RouteState<'_>| !self.is_stranded(state) || self.is_forwarded(state);
+        let working = routes.iter().filter(works).filter(|state| state.follows_owner).collect();
         Outage { stranded, working, only_calls: self.only_calls(routes) }
+    }
+
+    /// Returns true if the route needs a change that we cannot make, and `member` probably can. That is worth a turn even
+    /// while the route's clients are served, because their member may be about to go.
+    fn is_abler(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
+        let resource = state.route.resource();
+        let has_more_access = match self.local.ec2_lost_at {
+            Some(lost) => member.has_reached_ec2_since(lost),
+            None => self.members.local.is_denied(&resource) && !member.lacks_ec2(),
+        };
+        !state.is_at_server()
+            && has_more_access
+            && !member.is_denied(&resource)
+            && !self.is_denied_more(member)
     }
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
@@ -138,7 +149,8 @@ impl Facts<'_> {
             let would_help =
                 outage.stranded.iter().any(|state| self.could_restore(member, state, outage.only_calls));
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
-            let is_costly = outage.moves_working_route(name) || member.lacks_ec2();
+            let is_abler = outage.stranded.iter().any(|state| self.is_abler(member, state));
+            let is_costly = (outage.moves_working_route(name) || member.lacks_ec2()) && !is_abler;
             (would_help && !would_harm && self.may_have_turn(name, is_costly))
                 .then(|| (!has_route, self.strikes_of(name)))
         })
@@ -155,7 +167,9 @@ impl Facts<'_> {
         let is_refused = state.route.vip().is_some_and(|vip| member.refuses(vip));
         // A member to which the route already leads only lacks the address, for example after a reboot.
         let has_route = state.is_right_for_owner(member.name());
-        self.service_behind(state).gives_way_to(member.service()) && !is_refused && (may_swap || has_route)
+        let is_better =
+            self.service_behind(state).gives_way_to(member.service()) || self.is_abler(member, state);
+        is_better && !is_refused && (may_swap || has_route)
     }
 
     /// If we have lost contact with a healthy member, looks for a voter that can still reach it, to use as an

@@ -279,7 +279,10 @@ fn what_is_denied_to_all_alike_forbids_no_planned_move() {
 fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it() {
     for b_serves in [false, true] {
         let mut w = World::steady();
-        w.peer("b", |p| (p.reachable, p.eni, p.has_addresses) = (b_serves, Some(eni("eni-b")), true));
+        w.peer("b", |p| {
+            (p.reachable, p.eni, p.has_addresses) = (b_serves, Some(eni("eni-b")), true);
+            p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
+        });
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
         denied(&mut w, "rtb-2");
         let why = "not allowed".to_owned();

@@ -43,6 +43,15 @@ fn fault_26_a_new_owner_cut_off_from_ec2_gives_its_turn_to_one_that_reaches_it()
 }
 
 #[test]
+fn an_unhealthy_owner_prefers_a_recent_owner_to_a_member_without_ec2() {
+    let mut w = World::failed_over();
+    w.peer("c", |p| p.cut_off = Some("no way".into()));
+    w.unhealthy();
+    w.run(ms(200));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
 fn fault_26_one_failed_look_and_an_answer_that_refuses_move_nothing() {
     let mut w = World::steady();
     let throttled = CloudError::Throttled { action: "DescribeRouteTables" };

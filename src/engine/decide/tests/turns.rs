@@ -434,6 +434,18 @@ fn a_pause_does_not_hold_a_failover_that_is_half_done() {
 }
 
 #[test]
+fn a_denied_owner_soon_returns_its_turn_to_a_member_with_the_permission() {
+    let mut w = after_failover();
+    refuse_swaps(&mut w, &["rtb-2"], secs(6));
+    w.forget();
+    c_fails_its_turn(&mut w);
+    w.deny.insert(table("rtb-2"));
+    w.hands.swap = true;
+    w.run(secs(11));
+    assert_eq!(w.transfers().first(), Some(&C));
+}
+
+#[test]
 fn a_pause_holds_an_owner_to_which_the_routes_lead() {
     let mut w = World::steady();
     w.apply(Term(2), &Command::Pause { at: WallMs(1) });
@@ -533,7 +545,7 @@ fn a_detour_does_not_lead_back_to_a_member_that_has_just_made_one() {
 fn a_member_that_a_route_leads_to_gets_a_turn_and_waits_if_it_does_not_take_it() {
     let mut w = after_failover();
     w.deny.insert(table("rtb-1"));
-    w.peer("b", |p| (p.eni, p.has_addresses) = (Some(eni("eni-b")), false));
+    w.peer("b", |p| (p.eni, p.denied) = (Some(eni("eni-b")), [(table("rtb-1"), "no".into())].into()));
     w.peer("c", |p| p.reachable = false);
     // Its failure as the owner is the first strike.
     for wait in [10, 20, 40] {

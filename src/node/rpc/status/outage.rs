@@ -158,8 +158,7 @@ impl View<'_> {
             (Some(Alternative::Held(step)), _) => outage.then(&step),
             (_, Some(name)) => outage
                 .then(&format!("{name} reaches EC2, but an operator has drained it: vipctl undrain {name}")),
-            // The operator need not move the VIP: the engine automatically hands over to a member with better access to
-            // EC2.
+            // The operator need not move the VIP, because another member gets a turn within seconds.
             (Some(Alternative::Free(_)) | None, None) => outage,
         }
     }

@@ -1,8 +1,8 @@
 //! The one memory of failure. A member gets a *strike* when it loses its clients because of a fault, or misses a handover.
 //! Each strike doubles the time until it is tried again, so that clients do not go back and forth.
 //!
-//! Every member counts the strikes from the ledger, so the next owner has them too. They are lost on a restart. At worst,
-//! a member is then tried too early.
+//! Every member counts the strikes from the ledger, so the next owner has them too. It may lack some, because it has
+//! restarted, or has learned of a fault only after the move. At worst, a member is then tried too early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,12 +47,12 @@ fn return_wait(min_hold: Duration, strikes: u32) -> Duration {
 }
 
 impl Record {
-    /// The strikes that still count. They lapse once the member has kept its clients for twice its wait, and
-    /// [`PROBATION`] more. An owner whose turns fail may keep the VIP for longer, without serving anybody.
+    /// The strikes that still count. They lapse when the member has neither lost nor regained its clients for twice its
+    /// wait, and [`PROBATION`] more. Failed turns count for as long as the outage lasts.
     fn strikes(&self, now: Time, min_hold: Duration) -> u32 {
         let probation = return_wait(min_hold, self.count.saturating_add(1)) + PROBATION;
-        let has_proved = self.gained_at.is_some_and(|at| now.since(at) >= probation);
-        if has_proved && self.last != Failure::Turn { 0 } else { self.count }
+        let have_lapsed = self.lost_at.max(self.gained_at).is_some_and(|at| now.since(at) >= probation);
+        if have_lapsed && self.last != Failure::Turn { 0 } else { self.count }
     }
 
     /// One fault may cost a member the VIP first and its tables next. That is one strike.
@@ -63,6 +63,20 @@ impl Record {
             (self.count, self.last) = (self.count.saturating_add(1), failure);
         }
         self.lost_at = Some(now);
+    }
+
+    fn on_missed_handover(&mut self, now: Time, min_hold: Duration) {
+        self.count = self.strikes(now, min_hold).saturating_add(1);
+        (self.last, self.lost_at) = (Failure::Handover, Some(now));
+    }
+
+    fn on_gain(&mut self, now: Time, min_hold: Duration) {
+        self.count = self.strikes(now, min_hold);
+        self.gained_at.get_or_insert(now);
+    }
+
+    fn has_failed_to_take_over(&self) -> bool {
+        matches!(self.last, Failure::Turn | Failure::Handover)
     }
 }
 
@@ -87,13 +101,15 @@ impl Strikes {
         if before.version == after.version {
             return;
         }
-        for name in before.servers.values().filter(|name| !after.has_server(name)) {
-            if let Some(failure) = change.failing.get(name) {
-                self.of(name).on_loss(change.now, change.min_hold, Some(*failure));
+        for (resource, to) in &after.servers {
+            let from = before.servers.get(resource);
+            if from == Some(to) {
+                continue;
             }
-        }
-        for name in after.servers.values().filter(|name| !before.has_server(name)) {
-            self.of(name).gained_at.get_or_insert(change.now);
+            if let Some((from, failure)) = from.and_then(|from| change.failing.get_key_value(from)) {
+                self.of(from).on_loss(change.now, change.min_hold, Some(*failure));
+            }
+            self.of(to).on_gain(change.now, change.min_hold);
         }
     }
 
@@ -108,15 +124,13 @@ impl Strikes {
         // Several claims may be applied together, so the target may have owned the VIP before the present owner.
         let moves = || newer.moves.iter().filter(|moved| moved.epoch > old.epoch);
         if let Some(missed) = known.handover.as_ref().filter(|to| moves().all(|moved| moved.to != to.to)) {
-            let record = self.of(&missed.to);
-            record.count = record.strikes(now, min_hold).saturating_add(1);
-            (record.last, record.lost_at) = (Failure::Handover, Some(now));
+            self.of(&missed.to).on_missed_handover(now, min_hold);
         }
         for moved in moves().filter(|moved| moved.term >= term) {
             if let Some(from) = &moved.from {
                 self.of(from).on_loss(now, min_hold, failure_behind(moved, change.failing.get(from)));
             }
-            self.of(&moved.to).gained_at.get_or_insert(now);
+            self.of(&moved.to).on_gain(now, min_hold);
         }
     }
 
@@ -125,12 +139,12 @@ impl Strikes {
     }
 
     pub fn has_failed_turns(&self) -> bool {
-        self.0.values().any(|record| record.last == Failure::Turn)
+        self.0.values().any(Record::has_failed_to_take_over)
     }
 
     /// The next outage will have a new cause, so every member gets its next turn as soon as after any other failure.
     pub fn on_all_served(&mut self) {
-        let failed = self.0.values_mut().filter(|record| record.last == Failure::Turn);
+        let failed = self.0.values_mut().filter(|record| record.has_failed_to_take_over());
         failed.for_each(|record| record.last = Failure::Other);
     }
 
@@ -201,6 +215,50 @@ impl Facts<'_> {
                 return_wait(self.settings.tunable.min_hold, count.saturating_add(1))
             }
             _ => Duration::ZERO,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The wait for a return, in seconds, after these events. The member `F`ails, fails its `T`urn, `M`isses a handover,
+    /// is `D`rained or `G`ains clients. A dot is ten seconds.
+    fn wait_after(events: &str) -> u64 {
+        let (mut record, mut now, min_hold) =
+            (Record::default(), Time::from_millis(0), Duration::from_secs(10));
+        for event in events.chars() {
+            match event {
+                'F' => record.on_loss(now, min_hold, Some(Failure::Other)),
+                'T' => record.on_loss(now, min_hold, Some(Failure::Turn)),
+                'D' => record.on_loss(now, min_hold, None),
+                'M' => record.on_missed_handover(now, min_hold),
+                'G' => record.on_gain(now, min_hold),
+                _ => now = now + Duration::from_secs(10),
+            }
+        }
+        return_wait(min_hold, record.strikes(now, min_hold)).as_secs()
+    }
+
+    #[test]
+    fn each_failure_in_a_row_doubles_the_wait() {
+        for (events, wait) in [
+            ("GF", 10),
+            ("GFF", 10),
+            ("GF.GF", 20),
+            ("GF.GF..GF", 40),
+            ("GF.GD.GD", 10),
+            ("GF.G.......F", 20),
+            ("GF.G........F", 10),
+            ("GF........GF", 10),
+            ("GF.GF..........", 10),
+            ("G..........M.M", 20),
+            ("GF.M", 20),
+            ("GT....................GT", 20),
+            ("GFGFGFGFGFGFGFGFGFGFGFGF", 3_600),
+        ] {
+            assert_eq!(wait_after(events), wait, "{events}");
         }
     }
 }

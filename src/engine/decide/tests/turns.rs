@@ -370,7 +370,7 @@ fn claims_that_are_applied_together_show_no_missed_handover() {
 }
 
 #[test]
-fn failed_turns_are_forgotten_once_clients_are_served() {
+fn a_failed_turn_delays_no_turn_in_the_next_outage() {
     let mut w = after_failover();
     refuse_swaps(&mut w, &["rtb-2"], secs(6));
     c_fails_its_turn(&mut w);

@@ -15,7 +15,7 @@ RELEASE=("${DEFAULT[@]}" slow-e2e benchmarks dependencies fuzz)
 # These test targets need root or moto.
 ADAPTERS=(health lab model net relay)
 # The step `units` runs every test target that is not listed here, so a new target cannot be forgotten.
-ELSEWHERE=("${ADAPTERS[@]}" e2e pack sim)
+ELSEWHERE=("${ADAPTERS[@]}" e2e pack sim fence)
 
 step_tools() {
     if ((EUID != 0)); then

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the simulation (docs/SIMULATION.md).
-#   ./cluster/scripts/sim.sh                    the default tier: some seeds, each story, and the mutants that are caught at once
+#   ./cluster/scripts/sim.sh                    the default tier: some seeds, each story, the mutants that are caught at once, and
+#                                       the fence's model
 #   ./cluster/scripts/sim.sh --search MINUTES [FROM]   searches for violations, on all cores
 #   ./cluster/scripts/sim.sh --figures SEEDS [FAULT]   what the clients lose in the search's first seeds, or in the first with
 #                                       that fault, such as "slow disk": run it before and after a change of a rule
@@ -9,6 +10,7 @@
 #                                       TEST as that test runs it, which then fails because of the faults that it counts
 #                                       over many seeds
 #   ./cluster/scripts/sim.sh --mutants [NAME]   removes each guard, or only this one; prints which property notices it
+#   ./cluster/scripts/sim.sh --fence [large]    checks the fence's model; prints the states, and what breaks without each guard
 #   ./cluster/scripts/sim.sh --build            only builds it
 # `./cluster/test.sh release simulation` runs the release tier.
 # VIPD_SIM_SHOWN: how many failing seeds are listed (10). VIPD_SIM_WITHIN: how many seeds a mutant may take (1 000).
@@ -28,8 +30,12 @@ optimized() {
 }
 
 case "${1:-}" in
-"") if [[ "${VIPD_TIER:-}" == release ]]; then optimized; else quick; fi ;;
---build) quick --no-run ;;
+"") if [[ "${VIPD_TIER:-}" == release ]]; then optimized --test fence --no-fail-fast; else quick --test fence --no-fail-fast; fi ;;
+--build) quick --test fence --no-run ;;
+--fence)
+    options=(--workspace --test fence)
+    quick -- --nocapture --test-threads=1 ${2:+--ignored}
+    ;;
 --seed)
     export VIPD_SIM_SEED="${2:?a seed}"
     if [ -n "${3:-}" ]; then quick -- "$3" --include-ignored --nocapture; else quick -- replay --ignored --exact --nocapture; fi
@@ -49,7 +55,7 @@ case "${1:-}" in
     optimized -- mutants:: --include-ignored --nocapture
     ;;
 *[!0-9]*)
-    echo "error: \"$1\" is neither a number of seeds nor --search, --figures, --seed, --mutants or --build" >&2
+    echo "error: \"$1\" is neither a number of seeds nor --search, --figures, --seed, --mutants, --fence or --build" >&2
     echo "next: ./cluster/scripts/sim.sh --search 10, or ./cluster/scripts/sim.sh --seed 7" >&2
     exit 2
     ;;

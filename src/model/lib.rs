@@ -43,7 +43,7 @@ pub const CANDIDATE_STAGGER: Duration = Duration::from_millis(8);
 
 /// An instant on `CLOCK_BOOTTIME`, which keeps running while the machine is suspended (clock_gettime(2)). Only
 /// `clock.rs` reads this clock. Instants from different machines or different boots cannot be compared.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Time(Duration);
 
 impl Time {
@@ -100,17 +100,17 @@ impl WallMs {
 
 /// A Raft term (Raft paper, section 5.1). vipd uses openraft's `leader_id_std` mode, in which a term has at most one
 /// leader.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Term(pub u64);
 
 /// The log index of a claim. A later claim always has a higher epoch.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
 /// A member's random Raft id, which is tied to its data directory. If the directory is wiped, the member gets a new id.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u64);
 

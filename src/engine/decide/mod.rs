@@ -80,6 +80,7 @@ pub use event::{
     Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
     RequestedBy, Role, TransferMode, WhilePaused,
 };
+pub use fence::lease::Lease;
 pub use fence::permit::{Gate, Permit};
 pub use fence::promise::{AppendVerdict, Promise};
 pub use membership::{Change, MEMBERS_MAX, MemberChange};
@@ -101,7 +102,6 @@ use claiming::Claiming;
 use contacts::Contacts;
 use ec2_access::Ec2Access;
 use elastic::PrivateIps;
-use fence::lease::Lease;
 use handover::{HandingOver, Transfers};
 use host_notices::HostNotices;
 use membership::Changing;

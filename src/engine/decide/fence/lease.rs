@@ -12,7 +12,7 @@ use vipd_model::{Incarnation, Term, Time};
 /// When a voter acknowledges an append sent at time `s`, it may promise not to vote for anyone else for a duration `g`.
 /// The promise lasts at least until `s + g`, because the voter starts its timer only after the append arrives. The
 /// leader relies on only 99 % of `g`, to allow for clock drift.
-#[derive(Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Lease {
     term: Term,
     since: Time,

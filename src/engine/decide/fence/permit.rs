@@ -10,7 +10,7 @@ use vipd_model::{Epoch, Term, Time};
 /// Proof that this member may act as the owner. When the permit was created, the member was the leader of `term` with a
 /// valid lease, and its claim `epoch` was the latest one applied. Taking a route or an address requires a permit.
 /// Giving one up does not.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Permit {
     term: Term,
     epoch: Epoch,

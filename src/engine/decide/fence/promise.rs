@@ -10,7 +10,7 @@ use vipd_model::{Term, Time};
 /// Two events release the promise early. One is a transfer by the leader itself. The other is the death of the leader's
 /// process, if both the candidate *and* the voter have seen it. Because both must agree, one member cannot win votes by
 /// mistaking a live leader for dead.
-#[derive(Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Promise {
     /// The latest term in which this member acknowledged an append. The resulting promise expires at `until`.
     term: Term,

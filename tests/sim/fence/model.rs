@@ -1,0 +1,438 @@
+//! Three members around the shipped `Lease`, `Promise`, `Permit` and `Gate`.
+//!
+//! Raft is reduced to its guarantees: a member's term is on disk and never falls, it votes once in a term, and a majority
+//! elects and commits. Each step names the shipped code whose calls it restates.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use vipd_engine::decide::{AppendVerdict, Gate, Lease, Permit, Promise};
+use vipd_model::mutant::{self, Mutant};
+use vipd_model::{Epoch, Incarnation, Term, Time};
+
+/// Half of the second for which a member believes that a leader has died, so that this time can end within the bounds.
+const LEASE: Duration = Duration::from_millis(500);
+const MARGIN: Duration = Duration::from_millis(25);
+
+pub type Seat = usize;
+pub const SEATS: [Seat; 3] = [0, 1, 2];
+
+/// How far the checker goes.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    pub terms: u64,
+    /// Time passes in ticks, and any number of steps fit between two of them.
+    pub ticks: u32,
+    pub ticks_per_lease: u32,
+    pub crashes: u8,
+    pub transfers: u8,
+    /// How many members may take a living leader for dead.
+    pub false_ends: usize,
+    /// By how much the clocks that measure promises are faster than those that measure leases.
+    pub drift_percent: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Message {
+    Heartbeat { from: Seat, term: Term, sent: u32 },
+    Acknowledgement { from: Seat, term: Term, sent: u32 },
+    VoteRequest { from: Seat, term: Term, ended: Term, is_transfer: bool },
+    Vote { from: Seat, to: Seat, term: Term, ended: Term },
+    Transfer { from: Seat, to: Seat, term: Term },
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Step {
+    Tick,
+    Receive(Seat, Message),
+    Campaign(Seat),
+    /// The target of a transfer campaigns.
+    TakeOver(Seat),
+    /// A refusal tells the member of a higher term.
+    LearnTerm(Seat),
+    ApplyClaim(Seat),
+    Transfer {
+        from: Seat,
+        to: Seat,
+    },
+    Restart(Seat),
+    /// The member's lifeline to its leader ends.
+    SeeEnd(Seat),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+enum Role {
+    #[default]
+    Follower,
+    Candidate {
+        is_transfer: bool,
+    },
+    Leader,
+}
+
+/// What the engine knows of the last term that its member has won. The engine may learn arbitrarily late that Raft has
+/// stepped down, so here it never does.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct Reign {
+    term: Term,
+    lease: Lease,
+    is_transferred: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+struct Member {
+    term: Term,
+    role: Role,
+    promise: Promise,
+    quarantined_until: Time,
+    reign: Option<Reign>,
+    /// What the gate was last told.
+    permit: Option<Permit>,
+    voted: Term,
+    /// The terms that this process has won. A call from each of them may still wait for its socket.
+    led: BTreeSet<Term>,
+}
+
+impl Member {
+    fn gate(&self) -> Gate {
+        let gate = Gate::new(MARGIN);
+        gate.set(self.permit);
+        gate.voted(self.voted);
+        gate
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct World {
+    tick: u32,
+    members: [Member; 3],
+    /// A message stays here after its delivery. So it can arrive at any time, any number of times, or never.
+    network: BTreeSet<Message>,
+    /// The terms whose leader's process has really ended.
+    dead: BTreeSet<Term>,
+    pub committed: BTreeSet<Epoch>,
+    /// The highest epoch with which a call could have left so far.
+    pub highest_call: Epoch,
+    crashes: u8,
+    transfers: u8,
+    /// The members that have taken a living leader for dead.
+    mistaken: BTreeSet<Seat>,
+}
+
+fn id(seat: Seat) -> Incarnation {
+    Incarnation(seat as u64)
+}
+
+/// A later term's claim has a higher index in the log.
+fn epoch_of(term: Term) -> Epoch {
+    Epoch(term.0)
+}
+
+fn deadline(lease: &Lease, leader: Seat) -> Option<Time> {
+    lease.deadline(id(leader), &[SEATS.map(id).into()])
+}
+
+/// Whether the gate would let a call pass under a lease with this deadline.
+fn is_usable(deadline: Option<Time>, now: Time) -> bool {
+    let (gate, permit) =
+        (Gate::new(MARGIN), deadline.map(|deadline| Permit::for_tests(Term(0), Epoch(0), deadline)));
+    gate.set(permit);
+    permit.is_some_and(|permit| gate.check(&permit, now).is_ok())
+}
+
+/// Whether an acknowledgement of the heartbeat from the tick `sent` can still give a lease.
+fn is_fresh(bounds: &Bounds, sent: u32, now: Time) -> bool {
+    let mut lease = Lease::default();
+    lease.acknowledge(Term(0), id(1), bounds.slow(sent), LEASE);
+    is_usable(deadline(&lease, 0), now) || mutant::on(Mutant::SendTime)
+}
+
+/// Every promise is measured by the fastest clock and every lease by the slowest, which is worse than any real group.
+impl Bounds {
+    fn fast(&self, tick: u32) -> Time {
+        Time::default() + LEASE * tick / self.ticks_per_lease
+    }
+
+    fn slow(&self, tick: u32) -> Time {
+        Time::default() + LEASE * tick / self.ticks_per_lease * 100 / (100 + self.drift_percent)
+    }
+}
+
+impl World {
+    /// The first member has just been elected.
+    pub fn start() -> Self {
+        let mut world = Self::default();
+        world.members.iter_mut().for_each(|member| member.term = Term(1));
+        world.win(0);
+        world.send_heartbeats();
+        world
+    }
+
+    /// The first member owns the VIP, and both others are bound to it.
+    pub fn established(bounds: &Bounds) -> Self {
+        let (term, sent) = (Term(1), 0);
+        let heartbeat = Message::Heartbeat { from: 0, term, sent };
+        let acknowledgement = Message::Acknowledgement { from: 1, term, sent };
+        let steps = [
+            Step::Receive(1, heartbeat),
+            Step::Receive(2, heartbeat),
+            Step::Receive(0, acknowledgement),
+            Step::ApplyClaim(0),
+        ];
+        steps
+            .into_iter()
+            .try_fold(Self::start(), |world, step| world.after(bounds, step))
+            .expect("possible steps")
+    }
+
+    /// The epochs with which a call of this member can leave now (`vpc/fenced_body.rs`).
+    pub fn calls(&self, bounds: &Bounds, seat: Seat) -> impl Iterator<Item = Epoch> {
+        let (gate, now) = (self.members[seat].gate(), bounds.slow(self.tick));
+        let permits =
+            self.members[seat].led.iter().map(|term| Permit::for_tests(*term, epoch_of(*term), Time::MAX));
+        permits.filter(move |permit| gate.check(permit, now).is_ok()).map(|permit| permit.epoch())
+    }
+
+    /// A member that takes no step is paused or down.
+    pub fn steps(&self, steps: &mut Vec<Step>) {
+        steps.push(Step::Tick);
+        for seat in SEATS {
+            let own = [
+                Step::Campaign,
+                Step::TakeOver,
+                Step::LearnTerm,
+                Step::ApplyClaim,
+                Step::Restart,
+                Step::SeeEnd,
+            ];
+            steps.extend(own.map(|step| step(seat)));
+            steps.extend(
+                SEATS.into_iter().filter(|to| *to != seat).map(|to| Step::Transfer { from: seat, to }),
+            );
+            let is_for_seat = |message: &&Message| self.is_for(seat, **message);
+            steps
+                .extend(self.network.iter().filter(is_for_seat).map(|message| Step::Receive(seat, *message)));
+        }
+    }
+
+    /// Whether `message` can still have an effect on the member. Raft refuses heartbeats and votes of past terms. Old
+    /// acknowledgements and transfers reach the fence.
+    fn is_for(&self, seat: Seat, message: Message) -> bool {
+        let member = &self.members[seat];
+        match message {
+            Message::Heartbeat { from, term, .. } => from != seat && term >= member.term,
+            Message::Transfer { from, .. } => from != seat,
+            Message::Acknowledgement { term, .. } => member.led.contains(&term),
+            Message::VoteRequest { from, term, .. } => from != seat && term > member.term,
+            Message::Vote { to, term, .. } => {
+                to == seat && term == member.term && matches!(member.role, Role::Candidate { .. })
+            }
+        }
+    }
+
+    /// Returns `None` if `step` cannot happen.
+    pub fn after(&self, bounds: &Bounds, step: Step) -> Option<Self> {
+        let mut next = self.clone();
+        match step {
+            Step::Tick => next.pass_time(bounds)?,
+            Step::Receive(seat, message) => next.receive(bounds, seat, message)?,
+            Step::Campaign(seat) => next.campaign(bounds, seat, false)?,
+            Step::TakeOver(seat) => next.take_over(bounds, seat)?,
+            Step::LearnTerm(seat) => next.learn_term(seat)?,
+            Step::ApplyClaim(seat) => next.apply_claim(seat)?,
+            Step::Transfer { from, to } => next.transfer(bounds, from, to)?,
+            Step::Restart(seat) => next.restart(bounds, seat)?,
+            Step::SeeEnd(seat) => next.see_end(bounds, seat)?,
+        }
+        next.send_heartbeats();
+        let mut network = std::mem::take(&mut next.network);
+        network.retain(|message| SEATS.into_iter().any(|seat| next.is_for(seat, *message)));
+        let calls = SEATS.into_iter().flat_map(|seat| next.calls(bounds, seat));
+        Some(Self { highest_call: calls.fold(self.highest_call, Epoch::max), network, ..next })
+    }
+
+    /// Forgets what has expired for good, so that states which differ only in that count as one. The shipped gate decides
+    /// what has expired.
+    fn pass_time(&mut self, bounds: &Bounds) -> Option<()> {
+        self.tick = Some(self.tick + 1).filter(|tick| *tick <= bounds.ticks)?;
+        let now = bounds.slow(self.tick);
+        for (seat, member) in self.members.iter_mut().enumerate() {
+            member.permit.take_if(|permit| !is_usable(Some(permit.deadline()), now));
+            if let Some(reign) =
+                member.reign.as_mut().filter(|reign| !is_usable(deadline(&reign.lease, seat), now))
+            {
+                reign.lease = Lease::begin(reign.term, Time::default());
+            }
+        }
+        let is_fresh = |sent| is_fresh(bounds, sent, now);
+        let aged = |message: Message| match message {
+            // An old heartbeat still binds its receiver, but nobody cares how old it is.
+            Message::Heartbeat { from, term, sent } if !is_fresh(sent) => {
+                Some(Message::Heartbeat { from, term, sent: 0 })
+            }
+            Message::Acknowledgement { sent, .. } if !is_fresh(sent) => None,
+            message => Some(message),
+        };
+        self.network = std::mem::take(&mut self.network).into_iter().filter_map(aged).collect();
+        Some(())
+    }
+
+    fn send_heartbeats(&mut self) {
+        for (from, member) in
+            self.members.iter().enumerate().filter(|(_, member)| member.role == Role::Leader)
+        {
+            self.network.insert(Message::Heartbeat { from, term: member.term, sent: self.tick });
+        }
+    }
+
+    /// `raft/serve.rs`, and for the answers `raft/network.rs`.
+    fn receive(&mut self, bounds: &Bounds, seat: Seat, message: Message) -> Option<()> {
+        let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
+        match message {
+            Message::Heartbeat { term, sent, .. } => {
+                match member.promise.hear(term, now) {
+                    AppendVerdict::Heard => {}
+                    AppendVerdict::Ended => return None,
+                    AppendVerdict::Lives => member.quarantined_until = now + LEASE + MARGIN,
+                }
+                (member.term, member.role) = (term, Role::Follower);
+                if member.promise.acknowledge(term, now + LEASE)
+                    && is_fresh(bounds, sent, bounds.slow(self.tick))
+                {
+                    self.network.insert(Message::Acknowledgement { from: seat, term, sent });
+                }
+            }
+            Message::Acknowledgement { from, term, sent } => {
+                let sent = if mutant::on(Mutant::SendTime) { self.tick } else { sent };
+                member.reign.as_mut()?.lease.acknowledge(term, id(from), bounds.slow(sent), LEASE);
+                self.publish_permit(seat)?;
+            }
+            Message::VoteRequest { from, term, ended, is_transfer } => {
+                let is_quarantined = now < member.quarantined_until && !mutant::on(Mutant::QuarantineVote);
+                let leads = member.gate().current().is_some_and(|permit| now < permit.deadline());
+                if is_quarantined || leads || !(is_transfer || member.promise.may_vote(now, ended)) {
+                    return None;
+                }
+                (member.term, member.role, member.voted) = (term, Role::Follower, term);
+                member.promise.vote(term);
+                self.network.insert(Message::Vote {
+                    from: seat,
+                    to: from,
+                    term,
+                    ended: member.promise.ended_term(now),
+                });
+            }
+            Message::Vote { ended, .. } => {
+                let counts = member.role == Role::Candidate { is_transfer: true }
+                    || member.promise.may_vote(now, ended);
+                counts.then(|| self.win(seat))?;
+            }
+            Message::Transfer { term, .. } => {
+                (now >= member.quarantined_until).then(|| member.promise.release(term))?
+            }
+        }
+        Some(())
+    }
+
+    /// `raft/takeover.rs`.
+    fn take_over(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
+        let term = self.members[seat].term;
+        SEATS
+            .into_iter()
+            .find(|from| self.network.contains(&Message::Transfer { from: *from, to: seat, term }))?;
+        self.campaign(bounds, seat, true)
+    }
+
+    /// A leader steps down then, and its gate does not hear of it.
+    fn learn_term(&mut self, seat: Seat) -> Option<()> {
+        let own = self.members[seat].term;
+        let term = self.members.iter().map(|member| member.term).filter(|term| *term > own).min()?;
+        (self.members[seat].term, self.members[seat].role) = (term, Role::Follower);
+        Some(())
+    }
+
+    /// `raft/network.rs`. Without pre-votes and timeouts, a member campaigns whenever it may.
+    fn campaign(&mut self, bounds: &Bounds, seat: Seat, is_transfer: bool) -> Option<()> {
+        let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
+        let is_quarantined = now < member.quarantined_until && !mutant::on(Mutant::QuarantineCampaign);
+        let is_free = is_transfer || member.promise.may_ask(now);
+        if is_quarantined || !is_free || member.role == Role::Leader || member.term.0 == bounds.terms {
+            return None;
+        }
+        let term = Term(member.term.0 + 1);
+        (member.term, member.role) = (term, Role::Candidate { is_transfer });
+        member.promise.vote(term);
+        self.network.insert(Message::VoteRequest {
+            from: seat,
+            term,
+            ended: member.promise.ended_term(now),
+            is_transfer,
+        });
+        Some(())
+    }
+
+    /// The gate keeps the permit of an earlier term until the engine has a new one.
+    fn win(&mut self, seat: Seat) {
+        let member = &mut self.members[seat];
+        let (term, lease) = (member.term, Lease::begin(member.term, Time::default()));
+        member.reign = Some(Reign { term, lease, is_transferred: false });
+        member.role = Role::Leader;
+        member.led.insert(term);
+    }
+
+    /// The claim is committed once another member has acknowledged the leader.
+    fn apply_claim(&mut self, seat: Seat) -> Option<()> {
+        let reign = self.members[seat].reign.as_ref()?;
+        SEATS.into_iter().find_map(|voter| reign.lease.acknowledged(id(voter)))?;
+        self.committed.insert(epoch_of(reign.term));
+        self.publish_permit(seat)
+    }
+
+    /// `Engine::permit`.
+    fn publish_permit(&mut self, seat: Seat) -> Option<()> {
+        let member = &mut self.members[seat];
+        let Reign { term, ref lease, is_transferred } = *member.reign.as_ref()?;
+        let has_claim = self.committed.contains(&epoch_of(term));
+        let may_own =
+            (has_claim || mutant::on(Mutant::OwnClaim)) && (!is_transferred || mutant::on(Mutant::SpentTerm));
+        let deadline = deadline(lease, seat).filter(|_| may_own);
+        member.permit = deadline.map(|deadline| Permit::for_tests(term, epoch_of(term), deadline));
+        Some(())
+    }
+
+    /// `engine/decide/handover.rs`.
+    fn transfer(&mut self, bounds: &Bounds, from: Seat, to: Seat) -> Option<()> {
+        let member = &mut self.members[from];
+        let reign = member
+            .reign
+            .as_mut()
+            .filter(|_| member.role == Role::Leader && self.transfers < bounds.transfers)?;
+        reign.is_transferred = true;
+        if !mutant::on(Mutant::ClosedBeforeTransfer) {
+            member.permit = None;
+        }
+        self.network.insert(Message::Transfer { from, to, term: reign.term });
+        self.transfers += 1;
+        Some(())
+    }
+
+    /// Only the term is on disk (`raft/quarantine.rs`).
+    fn restart(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
+        self.crashes = Some(self.crashes + 1).filter(|crashes| *crashes <= bounds.crashes)?;
+        let (term, quarantined_until) = (self.members[seat].term, bounds.fast(self.tick) + LEASE + MARGIN);
+        let crashed = std::mem::replace(
+            &mut self.members[seat],
+            Member { term, quarantined_until, ..Member::default() },
+        );
+        self.dead.extend(crashed.led);
+        Some(())
+    }
+
+    /// `raft/lifeline.rs`.
+    fn see_end(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
+        let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
+        self.mistaken.extend((!self.dead.contains(&member.term)).then_some(seat));
+        let may_see = self.mistaken.len() <= bounds.false_ends && now >= member.quarantined_until;
+        (may_see && member.promise.see_end(member.term, now)).then_some(())
+    }
+}

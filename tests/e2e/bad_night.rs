@@ -99,7 +99,7 @@ fn a_zone_and_its_nat_gateway_are_lost(lab: &Lab, owner: &str) -> String {
     until("the advice has ended the outage", BOUND, || lab.vip_answers());
     let since = Instant::now();
     while since.elapsed() < LONGER_THAN_A_TURN {
-        lab.vip_answers().expect("the rescue lasts");
+        assert_eq!(lab.vip_answers().err(), None, "the rescue lasts");
         std::thread::sleep(Duration::from_millis(200));
     }
     lab.recovers()

@@ -284,12 +284,9 @@ fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it()
             p.denied = [(table("rtb-2"), "not allowed".to_owned())].into();
         });
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
-        denied(&mut w, "rtb-2");
-        let why = "not allowed".to_owned();
         // c may change rtb-2, and not rtb-1.
-        w.peer("c", |p| {
-            p.denied = [(table("rtb-1"), why)].into();
-        });
+        w.peer("c", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
+        denied(&mut w, "rtb-2");
         w.run(secs(20));
         assert_eq!(w.transfers().first().copied(), (!b_serves).then_some(C), "b serves: {b_serves}");
     }

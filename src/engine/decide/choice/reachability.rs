@@ -6,8 +6,8 @@
 //!
 //! - Two *observers* (members that probe) must miss the port for [`UNREACHABLE_LIMIT`], and none may reach it.
 //! - A client's handshake on that port is a veto, and so is a full HAProxy.
-//! - A member that fails again soon after it has got clients backs off (`strikes.rs`). That bounds the moves if the
-//!   clients cause the fault.
+//! - A member that fails again soon after it has got clients backs off if another member has failed too (`strikes.rs`).
+//!   That bounds the moves if the clients cause the fault.
 
 use std::collections::BTreeMap;
 

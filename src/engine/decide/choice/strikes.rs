@@ -207,11 +207,12 @@ impl Facts<'_> {
         record.lost_at.is_none_or(|at| self.now.since(at) >= wait)
     }
 
-    /// How long the local member keeps its clients although a port is closed. It waits only if that was its last failure
-    /// too, because the clients may then be the cause.
+    /// How long the local member keeps its clients although a port is closed. It waits only if the clients may be the
+    /// cause: that was its last failure too, and another member has failed lately as well.
     pub(super) fn closed_port_wait(&self) -> Duration {
+        let is_shared = self.members.others.iter().any(|other| self.strikes_of(other.name()) > 0);
         match self.record(self.me()) {
-            Record { count: count @ 1.., last: Failure::ClosedPort, gained_at: Some(_), .. } => {
+            Record { count: count @ 1.., last: Failure::ClosedPort, gained_at: Some(_), .. } if is_shared => {
                 return_wait(self.settings.tunable.min_hold, count.saturating_add(1))
             }
             _ => Duration::ZERO,

@@ -2,6 +2,7 @@
 
 use super::world::*;
 use crate::decide::*;
+use crate::ledger::Cause;
 use vipd_model::*;
 
 const BOTH: &[u16] = &[80, 443];
@@ -222,7 +223,7 @@ fn a_port_that_has_never_answered_anywhere_is_only_a_warning() {
 }
 
 #[test]
-fn a_member_that_fails_again_with_its_clients_backs_off_until_it_has_been_steady() {
+fn a_member_that_fails_again_backs_off_only_if_another_has_failed_with_its_clients_too() {
     let mut w = World::steady().without_others();
     w.sockets_show(&[]);
     // The others are unhealthy, so only the test moves the VIP.
@@ -234,15 +235,21 @@ fn a_member_that_fails_again_with_its_clients_backs_off_until_it_has_been_steady
             });
         }
     };
-    for (steady_for, backs_off) in [(secs(1), false), (secs(1), true), (secs(200), false)] {
+    // How long the port stays open, whether the member then backs off, and why the VIP comes back afterwards.
+    for (steady_for, backs_off, return_cause) in [
+        (secs(100), false, Cause::Stop),
+        (secs(1), false, Cause::Health),
+        (secs(1), true, Cause::Health),
+        (secs(400), false, Cause::Health),
+    ] {
         observe(&mut w, &[]);
         w.run_by(steady_for, ms(100));
         observe(&mut w, BOTH);
         if backs_off {
             assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::BackingOff));
-            w.run_by(secs(15), ms(100));
+            w.run_by(secs(35), ms(100));
         }
         assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
-        w.there_and_back("b");
+        w.there_and_back_for(Some(return_cause), "b");
     }
 }

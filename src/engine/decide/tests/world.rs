@@ -279,12 +279,16 @@ impl World {
     }
 
     pub fn hand_over(&mut self, from: &str, to: &str, term: u64) -> Vec<Effect> {
+        self.hand_over_for(None, from, to, term)
+    }
+
+    fn hand_over_for(&mut self, cause: Option<Cause>, from: &str, to: &str, term: u64) -> Vec<Effect> {
         let handover = Command::Handover {
             from: name(from),
             to: name(to),
             term: Term(term),
             reason: "asked".into(),
-            cause: None,
+            cause,
             at: WallMs(0),
         };
         self.apply(Term(term), &handover)
@@ -292,6 +296,11 @@ impl World {
 
     /// `who` leads, claims, swaps and hands back at once; this member leads again.
     pub fn there_and_back(&mut self, who: &str) {
+        self.there_and_back_for(None, who);
+    }
+
+    /// The same, with the cause for which `who` hands back.
+    pub fn there_and_back_for(&mut self, cause: Option<Cause>, who: &str) {
         let (id, term) = (self.settings.members.iter().position(|m| m.name == name(who)), self.view.term.0);
         let id = id.map(|at| Incarnation(at as u64 + 1));
         self.follow(term + 1, id);
@@ -299,7 +308,7 @@ impl World {
         self.moved(true);
         self.cloud.routes.values_mut().for_each(|to| *to = at(&format!("eni-{who}")));
         let me = self.settings.me.clone();
-        self.hand_over(who, me.as_str(), term + 1);
+        self.hand_over_for(cause, who, me.as_str(), term + 1);
         self.lead(term + 2);
     }
 

@@ -41,6 +41,20 @@ fn fault_26_an_owner_cut_off_from_ec2_stays_until_a_route_needs_a_call() {
     lab.assert_fenced();
 }
 
+#[test]
+fn a_drain_succeeds_although_another_member_has_to_take_over_to_change_the_route() {
+    let (lab, first) = Lab::zonal("noec2drain", &PATIENT_CHECK);
+    let [drained, third] = others(&first)[..] else { unreachable!() };
+    lab.ok(&["cut", &first, "--from", "ec2"]);
+    lab.ok(&["vipctl", third, "--", "drain", drained]);
+    assert_ne!(lab.status(third).unwrap().owner, Some(first));
+    lab.ok(&["stop", drained, "--only", "haproxy"]);
+    until("the drained member's zone is served", BOUND, || {
+        lab.get(&client(drained), &format!("{VIP}:8080"), "/")
+    });
+    lab.assert_fenced();
+}
+
 /// Whatever an attempt may take: a leader that does not judge yet would leave the VIP to nobody.
 #[test]
 #[ignore = "release: the simulation or a unit test proves the same decision"]

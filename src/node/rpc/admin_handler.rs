@@ -22,8 +22,8 @@ use vipd_engine::decide::{
 use vipd_engine::ledger::Reason;
 use vipd_model::{Epoch, Member, Name, USUAL_PRIORITY, truncate};
 use vipd_raft::{self as raft, Group, Unanswered, Who};
-use vipd_runtime::fault;
 use vipd_runtime::log_limit::Refusals;
+use vipd_runtime::{self as runtime, fault};
 use vipd_transport::tls::Principal;
 
 /// Requests to the driver.
@@ -106,6 +106,9 @@ impl From<Failure> for tonic::Status {
 
 /// How long to wait for the leader's view of the group, before this member answers with its own view.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1000);
+
+/// How long to wait for the next leader, if the last one may be handing over.
+const HANDOVER_WAIT: Duration = Duration::from_millis(250);
 
 /// The timeout for a member's self-examination. It allows for three rounds of EC2 calls at one second each, plus the
 /// checks of local files.
@@ -397,8 +400,19 @@ impl AdminHandler {
     }
 
     /// Applies an operator's order, such as a drain or a pause. The order is durable once the leader has written it to
-    /// the log.
+    /// the log. The leadership may move while a drain waits for the routes. Repeating an order does no harm, so the next
+    /// leader is then asked.
     pub async fn order(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, Failure> {
+        match self.order_at_leader(request.clone()).await {
+            Err(failure) if failure == Failure::no_leader() => {
+                runtime::sleep(HANDOVER_WAIT).await;
+                self.order_at_leader(request).await
+            }
+            result => result,
+        }
+    }
+
+    async fn order_at_leader(&self, request: proto::OrderRequest) -> Result<proto::StandingOrders, Failure> {
         match self.order_here(&request).await {
             Err(Undone::NotLeader) => {}
             Err(Undone::Failed(failure)) => return Err(failure),

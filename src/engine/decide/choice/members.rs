@@ -108,7 +108,7 @@ impl<'a> MemberState<'a> {
         self.current_report().filter(has_address).map_or(Service::Nothing, Service::of)
     }
 
-    /// Sorts the members as targets for clients that have to move, best first. One that can change no route comes last.
+    /// Sorts the members as targets for clients that have to move, best first. A member without any access comes last.
     pub fn merit(&self) -> Merit {
         let can_get_clients = self.access != Access::NoTable && self.service() != Service::Nothing;
         (!can_get_clients, self.service(), self.access)

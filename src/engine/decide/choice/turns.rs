@@ -140,7 +140,7 @@ impl Facts<'_> {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
 
-    /// Returns a member that could restore a stranded route, and would harm no client that is still served. One to which
+    /// Returns a member that could restore a stranded route, and would harm no client that is still served. A member to which
     /// such a route leads comes first, and then the one with the fewest strikes.
     fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
         self.best_by(&outage.filter(), |member| {

@@ -34,6 +34,7 @@ locals {
       crl_pem    = var.crl_pem == null ? "" : trimspace(var.crl_pem)
       secret_arn = coalesce(member.secret_arn, "none")
       group      = lookup(local.group_names, name, "")
+      setup      = base64encode(var.setup_script)
       wait_s     = var.termination_wait_s
     })
   }

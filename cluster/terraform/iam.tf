@@ -5,7 +5,9 @@ data "aws_partition" "here" {}
 locals {
   # ReplaceRoute, and CreateRoute where vipd.toml asks for it.
   change = var.create_missing ? ["ec2:ReplaceRoute", "ec2:CreateRoute"] : ["ec2:ReplaceRoute"]
-  where  = "${data.aws_region.here.id}:${data.aws_caller_identity.here.account_id}"
+  # The endpoint is ec2.REGION.amazonaws.com. Provider 5 lacks the attribute region, and 6 deprecates id and name.
+  region = split(".", data.aws_region.here.endpoint)[1]
+  where  = "${local.region}:${data.aws_caller_identity.here.account_id}"
   arn    = "arn:${data.aws_partition.here.partition}:ec2:${local.where}"
 }
 

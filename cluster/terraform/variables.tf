@@ -169,8 +169,15 @@ variable "additional_security_group_ids" {
 }
 
 variable "ami_id" {
-  description = "Debian 12 or newer, amd64 or arm64, with a vipd of that architecture. With start_vipd or auto_scaling, the image has HAProxy with its configuration, vipd and the AWS CLI installed, and no data directory of vipd."
+  description = "Debian 12 or newer, amd64 or arm64, with a vipd of that architecture. With start_vipd or auto_scaling, the image has no data directory of vipd, and either it or setup_script provides HAProxy with its configuration, vipd and the AWS CLI."
   type        = string
+}
+
+variable "setup_script" {
+  description = "With start_vipd or auto_scaling: a script that runs as root before vipd is configured, for instance to install the packages on a stock image. If it fails, vipd is not started. It becomes part of the user data, so put no secret into it."
+  type        = string
+  default     = ""
+  nullable    = false
 }
 
 variable "instance_type" {

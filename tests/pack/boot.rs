@@ -14,9 +14,13 @@ secretsmanager) test -e /root/role || { touch /root/role; exit 254; }; cat /root
 esac
 "#;
 
+/// The module's `setup_script`. The boot cannot succeed unless it has run first.
+const SETUP: &str = "#!/bin/sh\ninstall -m 0755 '/root/aws' /usr/local/bin/aws\n";
+
 /// As Terraform fills the template in.
-fn script(vipd_toml: &str, ca: &str) -> String {
+fn script(setup_base64: &str, vipd_toml: &str, ca: &str) -> String {
     let values = [
+        ("setup", setup_base64),
         ("vipd_toml", vipd_toml),
         ("ca_pem", ca),
         ("crl_pem", "two\nlines"),
@@ -34,13 +38,14 @@ fn script(vipd_toml: &str, ca: &str) -> String {
     text
 }
 
-/// Runs the script on a host that has what the image has: HAProxy, vipd, the AWS CLI. `pair`: certificate and key.
+/// Runs the script on a host that has HAProxy and vipd, and lacks the AWS CLI. `pair`: certificate and key.
 pub fn boot(host: &Booted, vipd_toml: &str, ca: &str, pair: &str) {
-    host.put("/usr/local/bin/aws", AWS.as_bytes());
-    host.ok(&["chmod", "+x", "/usr/local/bin/aws"]);
+    host.put("/root/aws", AWS.as_bytes());
+    host.put("/root/setup", SETUP.as_bytes());
+    let setup = host.ok(&["base64", "--wrap=0", "/root/setup"]);
     host.put("/root/secret", pair.as_bytes());
     host.put("/var/lib/cloud/data/instance-id", b"i-0new\n");
-    host.put("/root/boot.sh", script(vipd_toml, ca).as_bytes());
+    host.put("/root/boot.sh", script(&setup, vipd_toml, ca).as_bytes());
     host.ok(&["timeout", "90", "bash", "/root/boot.sh"]);
     // Not before the member was in service: the script ends with this call.
     let asked = host.ok(&["cat", "/root/aws.log"]);

@@ -120,5 +120,6 @@ fn vipd_takes_the_file_that_terraform_writes() {
         assert_eq!(config.aws.route_tables.len(), if all { 0 } else { 2 });
         assert_eq!((config.aws.route_table_tag.is_some(), config.aws.create_missing), (all, all));
         assert_eq!(config.tls.crl.is_some(), all);
+        assert_eq!(config.health.http, None, "an operator's haproxy.cfg need not have a health page");
     }
 }

@@ -117,6 +117,8 @@ def check_single_owner(edge: dict[str, Any]) -> None:
     data = ec2.describe_instance_attribute(InstanceId=booted["InstanceId"], Attribute="userData")
     script = base64.b64decode(data["UserData"]["Value"]).decode()
     assert 'member = "booted"' in script and "systemctl enable --now vipd" in script and "group=''" in script, script
+    assert base64.b64encode(b"echo 'set up'").decode() in script, script
+    assert all(":ec2:eu-west-1:" in table for table in statements["Swap"][1]), statements
     assert booted["IamInstanceProfile"] != bare["IamInstanceProfile"], "only its own host may read a member's key"
     volume = ec2.describe_volumes(VolumeIds=[booted["BlockDeviceMappings"][0]["Ebs"]["VolumeId"]])["Volumes"][0]
     assert volume["Encrypted"] and tags(volume)["team"] == "edge", volume

@@ -63,6 +63,7 @@ module "vipd" {
   ami_id           = "ami-03cf127a"
   root_device_name = "/dev/sda1"
   ca_pem           = "the CA"
+  setup_script     = "echo 'set up'"
   route_tables     = { clients = aws_route_table.clients.id }
   tags             = { team = "edge" }
   members = {

@@ -322,7 +322,7 @@ fn known_seed(mutant: Mutant) -> u64 {
         Mutant::VoteShutsGate => 121,
         Mutant::Margin => 149,
         Mutant::GrantedLength => 134,
-        Mutant::QuarantineCampaign => 62,
+        Mutant::QuarantineCampaign => 108,
         Mutant::CallsInTheAir => 4,
         Mutant::VoterKnowsItIsIn => 115,
         Mutant::DirectWithoutLease => 118,

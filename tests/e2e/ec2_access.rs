@@ -46,7 +46,7 @@ fn a_drain_succeeds_although_another_member_has_to_take_over_to_change_the_route
     let (lab, first) = Lab::zonal("noec2drain", &PATIENT_CHECK);
     let [drained, third] = others(&first)[..] else { unreachable!() };
     lab.ok(&["cut", &first, "--from", "ec2"]);
-    lab.ok(&["vipctl", third, "--", "drain", drained]);
+    lab.ok(&["vipctl", third, "--", "drain", drained, "--wait", "40s"]);
     assert_ne!(lab.status(third).unwrap().owner, Some(first));
     lab.ok(&["stop", drained, "--only", "haproxy"]);
     until("the drained member's zone is served", BOUND, || {

@@ -50,11 +50,13 @@ impl View<'_> {
         };
         let server = ledger.server_of(&key.resource());
         let wanted = server.and_then(|server| self.destination(key, server));
-        let in_sync = observed.zip(wanted).is_some_and(|(observed, wanted)| observed.leads_to(key, &wanted));
-        // Show an out-of-sync route as unknown if our data is stale: reads are failing, and none has succeeded since
-        // the latest move.
-        let is_outdated =
-            !in_sync && self.engine.read_error().is_some() && !self.engine.is_observed_current();
+        let was_in_sync =
+            observed.zip(wanted).is_some_and(|(observed, wanted)| observed.leads_to(key, &wanted));
+        // Our data is stale if reads are failing, and none has succeeded since the latest move. Show the route as unknown
+        // then, unless it was in sync and no swap has failed.
+        let is_stale = self.engine.read_error().is_some() && !self.engine.is_observed_current();
+        let is_outdated = is_stale && (!was_in_sync || self.engine.route_error(key).is_some());
+        let in_sync = was_in_sync && !is_outdated;
         let (state, target) = if is_outdated { (RouteState::Unknown, None) } else { (state, target) };
         let adoption = self.engine.pending_server(key).map(|member| {
             format!(

@@ -124,7 +124,11 @@ async fn init_says_what_is_missing_and_writes_nothing() {
     assert!(machine.refusal(&[&HOSTS[..2], &OFFLINE]).await.contains("--witness"));
     assert!(machine.refusal(&[&HOSTS]).await.contains("--offline"));
     assert!(machine.refusal(&[&HOSTS, &OFFLINE[..3]]).await.contains("--route-table"));
-    assert!(machine.refusal(&[&HOSTS, &OFFLINE, &["--port", "80"]]).await.contains("--clients"));
+    let without_clients = machine.refusal(&[&HOSTS, &OFFLINE, &["--port", "80"]]).await;
+    assert!(
+        without_clients.contains("--clients") && !without_clients.contains("Elastic IP"),
+        "{without_clients}"
+    );
     assert!(machine.refusal(&[&HOSTS, &HOSTS[..1], &OFFLINE]).await.contains("vipd would refuse"));
     assert!(machine.refusal(&[&["lb.example.com"]]).await.contains("private IPv4 address"));
     let machine = machine.has_vpcs(&["vpc-1", "vpc-2"], "abc", "0.0.0.0/0");

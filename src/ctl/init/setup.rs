@@ -385,11 +385,11 @@ impl Setup {
             ));
         }
         if let Some((key, option)) = self.missing() {
-            return Err(Fault::new(
-                key,
-                format!("{key} is empty, and {option} is missing"),
-                "add one of the two. A group with only Elastic IPs has neither VIPs nor route tables",
-            ));
+            let next = match key {
+                "setup.clients" => "add one of the two. Your clients are usually in the VPC's CIDR",
+                _ => "add one of the two. A group with only Elastic IPs has neither VIPs nor route tables",
+            };
+            return Err(Fault::new(key, format!("{key} is empty, and {option} is missing"), next));
         }
         let configs = self.group.hosts.iter().map(|host| self.configuration(host));
         let configs = configs.collect::<Result<Vec<_>, _>>()?;

@@ -221,7 +221,7 @@ impl Bed {
             Fault::OwnerKilled | Fault::HaproxyKilled | Fault::Ec2Down => {
                 self.haproxy(member, Request::Start)
             }
-            Fault::HaproxyFrozen => self.haproxy(member, Request::Continue),
+            Fault::HaproxyFrozen | Fault::HostFrozen => self.haproxy(member, Request::Continue),
             Fault::ZoneCut => self.ask(&Request::Heal { member: member.into() }).map(drop),
             Fault::OwnerFrozen
             | Fault::Transfer

@@ -25,6 +25,8 @@ pub enum Fault {
     ZoneCut,
     /// Its daemon is frozen (SIGSTOP), and HAProxy lives.
     OwnerFrozen,
+    /// Its daemon and its HAProxy are frozen (SIGSTOP), as on a host that swaps. Its kernel still accepts connections.
+    HostFrozen,
     /// There is no fault: an operator asks for a move.
     Transfer,
     /// Its daemon is stopped (SIGTERM), and HAProxy lives.
@@ -51,12 +53,13 @@ impl Fault {
     ];
 
     /// The faults that are measured with routes that take effect late.
-    pub const WITH_LAG: [Self; 9] = [
+    pub const WITH_LAG: [Self; 10] = [
         Self::BareTransfer,
         Self::Transfer,
         Self::HaproxyKilled,
         Self::OwnerKilled,
         Self::HaproxyFrozen,
+        Self::HostFrozen,
         Self::Ec2Down,
         Self::DaemonKilled,
         Self::OwnerFrozen,
@@ -75,6 +78,7 @@ impl Fault {
             Self::HaproxyFrozen => "HAProxy frozen",
             Self::ZoneCut => "owner's zone cut off",
             Self::OwnerFrozen => "owner's daemon frozen",
+            Self::HostFrozen => "owner's daemon and HAProxy frozen",
             Self::Transfer => "planned move",
             Self::BareTransfer => "planned move, no connection open",
             Self::Sigterm => "owner's daemon stopped (SIGTERM)",
@@ -215,7 +219,7 @@ impl Group {
     }
 
     fn with_elastic_ip(system: System) -> Self {
-        let faults = [Fault::Transfer, Fault::HaproxyKilled, Fault::ZoneCut];
+        let faults = [Fault::Transfer, Fault::HaproxyKilled, Fault::HostFrozen, Fault::ZoneCut];
         Self { layout: Layout::ElasticIp, ..Self::with_lag(system, SHORT_LAG_MS, &faults) }
     }
 

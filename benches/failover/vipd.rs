@@ -44,6 +44,9 @@ impl Daemons for Vipd {
             Fault::HaproxyFrozen => bed.haproxy(owner, Request::Freeze),
             Fault::ZoneCut => bed.cut(owner),
             Fault::OwnerFrozen => bed.one(owner, Program::Vipd, Request::Freeze),
+            Fault::HostFrozen => {
+                bed.ask(&Request::Freeze(Target { member: owner.into(), only: None })).map(drop)
+            }
             Fault::Transfer | Fault::BareTransfer => {
                 vipctl(bed, &["transfer-leader", "--wait", "10s"]).map(drop)
             }
@@ -58,7 +61,7 @@ impl Daemons for Vipd {
             Fault::OwnerKilled | Fault::DaemonKilled | Fault::Sigterm => {
                 bed.one(owner, Program::Vipd, Request::Start)
             }
-            Fault::OwnerFrozen => bed.one(owner, Program::Vipd, Request::Continue),
+            Fault::OwnerFrozen | Fault::HostFrozen => bed.one(owner, Program::Vipd, Request::Continue),
             Fault::HaproxyKilled
             | Fault::Ec2Down
             | Fault::HaproxyFrozen

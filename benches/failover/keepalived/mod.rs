@@ -192,6 +192,10 @@ impl Daemons for Keepalived {
             Fault::HaproxyFrozen => bed.haproxy(owner, Request::Freeze),
             Fault::ZoneCut => bed.cut(owner),
             Fault::OwnerFrozen => self.signal(bed, owner, Signal::STOP),
+            Fault::HostFrozen => {
+                self.signal(bed, owner, Signal::STOP)?;
+                bed.haproxy(owner, Request::Freeze)
+            }
             Fault::Transfer | Fault::BareTransfer => self.drain(bed, owner, "1"),
             Fault::Sigterm => self.stop(bed, owner),
         }
@@ -202,7 +206,7 @@ impl Daemons for Keepalived {
     fn bring_back(&mut self, bed: &Bed, fault: Fault, owner: &str) -> anyhow::Result<()> {
         match fault {
             Fault::OwnerKilled | Fault::DaemonKilled | Fault::Sigterm => self.spawn(bed, owner),
-            Fault::OwnerFrozen | Fault::ZoneCut => {
+            Fault::OwnerFrozen | Fault::HostFrozen | Fault::ZoneCut => {
                 self.kill(bed, owner)?;
                 self.spawn(bed, owner)
             }

@@ -15,7 +15,7 @@ use crate::world::World;
 
 const IN_TIME: &str = "one fault costs no more than the manual says";
 
-/// PERFORMANCE.md: new connections fail for about 40 ms if a process dies. The meter looks every 20 ms, and a call takes up to 50.
+/// PERFORMANCE.md: new connections fail for about 45 ms if a process dies. The meter looks every 20 ms, and a call takes up to 50.
 const HANDOVER_TAKES: Duration = Duration::from_millis(150);
 
 /// CHOICE.md: an Elastic IP leaves a host that stalls about 0.7 seconds later than a route.

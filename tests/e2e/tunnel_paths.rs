@@ -51,11 +51,11 @@ fn a_former_owner_serves_itself_if_forwarded_clients_get_no_response() {
     let first = lab.relay_is_ready();
     let to = others(&first)[0];
     lab.ok(&["security-groups", "track", "--inbound", "any", "--outbound", "opening"]);
-    // EC2 refuses the client's table, so the route stays.
+    // EC2 refuses the client's table, so the route stays. After five seconds the VIP returns to where that route leads.
     lab.ok(&["ec2", "deny", "ReplaceRoute", "--table", "rtb-0a"]);
     let answers = std::thread::scope(|scope| {
         let clients = scope.spawn(|| lab.patient_clients(200));
-        lab.vipctl(&first, &["transfer-leader", "--to", to, "--timeout", "1s"]);
+        lab.vipctl(&first, &["transfer-leader", "--to", to, "--wait", "1s"]);
         let said = format!("the clients that {first} forwarded got no response; {first} serves them itself");
         let status =
             lab.says(to, "status says why", |s| s.problems.iter().any(|problem| problem.starts_with(&said)));
@@ -80,7 +80,7 @@ fn nothing_is_forwarded_through_an_outbound_firewall_that_lets_only_the_tunnel_o
         s.member(to).resets_connections.as_ref().is_some_and(|why| why.contains("the interface vipd7400"))
     });
     lab.ok(&["ec2", "deny", "ReplaceRoute", "--table", "rtb-0a"]);
-    lab.vipctl(&first, &["transfer-leader", "--to", to, "--timeout", "1s"]);
+    lab.vipctl(&first, &["transfer-leader", "--to", to, "--wait", "1s"]);
     lab.says(to, "it owns the VIP", |s| s.owner.as_deref() == Some(to));
     let answers = lab.patient_clients(40);
     assert!(answers.iter().all(|answer| answer.as_ref() == Ok(&first)), "{answers:?}");

@@ -1,6 +1,7 @@
 //! Types the commands of docs/TUTORIAL.md, and compares their output with the page.
 
 use std::process::Command;
+use std::time::Duration;
 
 use crate::lab::{BOUND, Lab, holds, programs, text, until};
 use crate::machine;
@@ -59,9 +60,13 @@ fn the_tutorial_shows_what_the_programs_print() {
             exports += &format!("; {command}");
             continue;
         }
+        // The cluster allows one transfer a second, and no reader types faster than that.
+        if command.contains("transfer-leader") {
+            std::thread::sleep(Duration::from_secs(1));
+        }
         // The reader repeats a command that only looks, until the cluster has reacted.
         let only_looks = ["status", "history", "curl"].iter().any(|word| command.contains(word));
-        until(&command, if only_looks { BOUND * 2 } else { std::time::Duration::ZERO }, || {
+        until(&command, if only_looks { BOUND * 2 } else { Duration::ZERO }, || {
             let script = format!("exec 2>&1; {exports}; timeout 60 {command}");
             let output = Command::new("sh").args(["-c", &script]).output().unwrap();
             let printed = text(&output.stdout);

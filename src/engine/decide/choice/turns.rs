@@ -198,7 +198,7 @@ impl Facts<'_> {
             format!("the route in {table}")
         };
         if state.is_right_for_owner(to) {
-            let why = format!("{route} still leads to {to}, which lacks the address");
+            let why = format!("{route} still leads to {to}");
             return Cause::Unserved.reason(me, &why);
         }
         let denial = self.local.permissions.denial().filter(|_| self.members.local.is_denied(table));

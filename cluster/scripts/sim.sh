@@ -9,6 +9,8 @@
 #   ./cluster/scripts/sim.sh --seed N [TEST]    the transcript of one seed, and after a violation what each member reports; with
 #                                       TEST as that test runs it, which then fails because of the faults that it counts
 #                                       over many seeds
+#   ./cluster/scripts/sim.sh --routine [TEXT]   the whole table of routine work, or the cells whose name contains TEXT; for one
+#                                       cell also its transcript. With UPDATE_EXPECT=1 it writes the table's outcomes anew
 #   ./cluster/scripts/sim.sh --mutants [NAME]   removes each guard, or only this one; prints which property notices it
 #   ./cluster/scripts/sim.sh --fence [large]    checks the fence's model; prints the states, and what breaks without each guard
 #   ./cluster/scripts/sim.sh --build            only builds it
@@ -40,6 +42,11 @@ case "${1:-}" in
     export VIPD_SIM_SEED="${2:?a seed}"
     if [ -n "${3:-}" ]; then quick -- "$3" --include-ignored --nocapture; else quick -- replay --ignored --exact --nocapture; fi
     ;;
+--routine)
+    export VIPD_SIM_CELL="${2:-}"
+    if [ -n "${2:-}" ]; then test=replay; else test=the_whole_table_holds; fi
+    quick -- "routine::$test" --ignored --exact --nocapture
+    ;;
 --search)
     export VIPD_SIM_MINUTES="${2:?a number of minutes}" VIPD_SIM_FROM="${3:-0}"
     optimized -- search::finds_nothing --ignored --exact --nocapture
@@ -55,7 +62,7 @@ case "${1:-}" in
     optimized -- mutants:: --include-ignored --nocapture
     ;;
 *[!0-9]*)
-    echo "error: \"$1\" is neither a number of seeds nor --search, --figures, --seed, --mutants, --fence or --build" >&2
+    echo "error: \"$1\" is neither a number of seeds nor --search, --figures, --seed, --routine, --mutants, --fence or --build" >&2
     echo "next: ./cluster/scripts/sim.sh --search 10, or ./cluster/scripts/sim.sh --seed 7" >&2
     exit 2
     ;;

@@ -44,7 +44,7 @@ impl Service<'_> {
     }
 
     /// Where to probe the lowest [`PORTS_MAX`] service ports: at one own address for each IP version that clients use.
-    pub(super) fn addresses(&self, wanted: &Wanted, peer: IpAddr, network: &Network) -> Vec<SocketAddr> {
+    pub fn addresses(&self, wanted: &Wanted, peer: IpAddr, network: &Network) -> Vec<SocketAddr> {
         // The secondary addresses come first, because the clients of an Elastic IP arrive there.
         let all = wanted.private_ips.iter().chain([&peer]).chain(&network.addresses).copied();
         let own: Vec<IpAddr> = all.filter(|ip| is_of_a_host(ip) && !self.is_vip(*ip)).collect();

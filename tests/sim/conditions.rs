@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use vipd_model::Routing;
+use vipd_model::{OnUnreachable, Routing};
 
 use crate::budget::{Faults, Part};
 use crate::chaos::{Act, Schedule};
@@ -36,6 +36,10 @@ pub struct Setup {
     pub elastic_ips: usize,
     /// The member that has a foreign Elastic IP on its first secondary address.
     pub occupied: Option<usize>,
+    /// `policy.on_unreachable`.
+    pub on_unreachable: OnUnreachable,
+    /// Whether `health.service_ports` names both ports, even where HAProxy binds only the first.
+    pub names_ports: bool,
 }
 
 impl Setup {
@@ -53,6 +57,8 @@ impl Setup {
             min_hold_s: 10,
             elastic_ips: 0,
             occupied: None,
+            on_unreachable: OnUnreachable::Move,
+            names_ports: false,
         }
     }
 

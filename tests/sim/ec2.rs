@@ -124,7 +124,17 @@ const PAST: usize = 64;
 /// How long after EC2's answer packets follow an association, in milliseconds.
 const ASSOCIATION_LAG_MS: std::ops::RangeInclusive<u64> = 1_000..=4_000;
 
+/// A fourth route table, which operators add or remove. It has no clients, and [`Ec2::routes`] leaves it out.
+pub const SPARE_TABLE: &str = "rtb-0d";
+
+pub fn spare_route() -> RouteKey {
+    route(SPARE_TABLE, crate::seat::VIPS[0])
+}
+
 struct Account {
+    /// Where the route in [`SPARE_TABLE`] points, and the members whose file lists that table.
+    spare_target: Observed,
+    spare_listed_by: BTreeSet<usize>,
     subnets: SubnetZones,
     /// The address with which a foreign Elastic IP is associated.
     foreign_ip: Option<Destination>,
@@ -199,6 +209,8 @@ impl Ec2 {
         let tables: BTreeSet<_> = routes.keys().filter_map(table_of).cloned().collect();
         referee.routes_begin(&routes);
         let account = Account {
+            spare_target: Observed::Active(Some("eni-0f".parse().expect("an ENI's id"))),
+            spare_listed_by: BTreeSet::new(),
             subnets,
             foreign_ip: None,
             associated_at: BTreeMap::new(),
@@ -250,6 +262,16 @@ impl Ec2 {
 
     pub fn routes(&self) -> RouteMap {
         self.lock().routes.clone()
+    }
+
+    pub fn spare_target(&self) -> Observed {
+        self.lock().spare_target.clone()
+    }
+
+    pub fn show_spare_table(&self, seat: usize, is_listed: bool) {
+        let seats = &mut self.lock().spare_listed_by;
+        seats.retain(|other| *other != seat);
+        seats.extend(is_listed.then_some(seat));
     }
 
     /// Where packets really go.
@@ -398,6 +420,10 @@ impl Ec2 {
     /// Changes one route: by a call, or by somebody's hand.
     pub fn set(&self, route: &RouteKey, eni: &EniId) {
         let mut a = self.lock();
+        if route.id() == SPARE_TABLE {
+            a.spare_target = Observed::Active(Some(eni.clone()));
+            return;
+        }
         let before = a.routes.clone();
         a.past.push_back((true_now(), before));
         while a.past.len() > PAST {
@@ -745,7 +771,7 @@ impl SimCloud {
 
 impl Cloud for SimCloud {
     async fn read_routes(&self, _: &[EniId], _: Stamp) -> Result<ObservedRoutes, CloudError> {
-        let tables = self.ec2.lock().tables.clone();
+        let mut tables = self.ec2.lock().tables.clone();
         let pages = if self.ec2.lock().many_pages { PAGES } else { 1 };
         let mut routes = RouteMap::new();
         for page in 0..pages {
@@ -764,6 +790,10 @@ impl Cloud for SimCloud {
         self.ec2.has_shown(self.seat, &routes);
         self.ec2.lock().have_read.insert(self.seat);
         self.ec2.referee.has_read(self.seat, &routes);
+        if self.ec2.lock().spare_listed_by.contains(&self.seat) {
+            tables.extend(table_of(&spare_route()).cloned());
+            routes.insert(spare_route(), self.ec2.spare_target());
+        }
         let absent = self.ec2.lock().deleted.clone();
         let mut observed =
             ObservedRoutes { routes, tables, absent, elastic_ip_error, ..ObservedRoutes::default() };
@@ -779,7 +809,14 @@ impl Cloud for SimCloud {
 
     async fn read_zones(&self, _: Stamp) -> Result<SubnetZones, CloudError> {
         self.page(1).await?;
-        Ok(self.ec2.lock().subnets.clone())
+        let account = self.ec2.lock();
+        let mut subnets = account.subnets.clone();
+        if account.spare_listed_by.contains(&self.seat) {
+            // The spare table is in the zone of the second one.
+            let zones = subnets.values().nth(1).cloned().unwrap_or_default();
+            subnets.insert(SPARE_TABLE.parse().expect("a table's id"), zones);
+        }
+        Ok(subnets)
     }
 
     async fn swap(&self, swap: Swap, permit: Permit, gate: Arc<Gate>) -> Outcome {

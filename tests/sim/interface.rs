@@ -36,6 +36,8 @@ struct Kernel {
     is_deaf: bool,
     /// The listening program stands still, and the kernel goes on.
     is_stalled: bool,
+    /// The listening program is at its `maxconn`, so new connections wait in the kernel.
+    is_full: bool,
     /// The living daemon's view, made anew for each life.
     shown: Option<watch::Sender<BTreeSet<Vip>>>,
     /// When an address was last added.
@@ -123,6 +125,14 @@ impl SimInterface {
 
     pub fn is_stalled(&self) -> bool {
         self.lock().is_stalled
+    }
+
+    pub fn fill(&self) {
+        self.lock().is_full = true;
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.lock().is_full
     }
 
     pub fn refuses(&self, vip: Vip) -> bool {

@@ -447,7 +447,7 @@ impl World {
 
     /// Waits until the members have listed the new port, and have probed it.
     async fn add_second_port(&mut self) {
-        self.around.firewalls.add_second_port();
+        (0..3).for_each(|seat| self.around.firewalls.set_second_port(seat, true));
         self.wait(35).await;
     }
 

@@ -7,14 +7,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use vipd_net::ports::{Clients, Prober};
-use vipd_net::service::Wanted;
+use vipd_net::service::{Bind, Service, Wanted};
+use vipd_net::survey::{Listener, Network};
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
 
 use crate::interface::SimInterface;
+use crate::seat::VIPS;
 use crate::wires::Wires;
 
-const SERVICE_PORT: u16 = 443;
+pub const SERVICE_PORT: u16 = 443;
 pub const SECOND_PORT: u16 = 8443;
 
 /// Whose connections a firewall drops.
@@ -28,7 +30,8 @@ pub enum Source {
 struct Rules {
     /// The seat, the port, and whose connections are dropped.
     closed: BTreeSet<(usize, u16, Source)>,
-    has_second_port: bool,
+    /// The seats whose HAProxy binds [`SECOND_PORT`] too.
+    with_second_port: BTreeSet<usize>,
 }
 
 /// The hosts' service ports and their firewalls. Cheap to clone.
@@ -40,13 +43,15 @@ impl Firewalls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Every HAProxy gets [`SECOND_PORT`] as well, and clients use it.
-    pub fn add_second_port(&self) {
-        self.rules().has_second_port = true;
+    /// Adds [`SECOND_PORT`] to the HAProxy of `seat`, or removes it. Clients use that port where it exists.
+    pub fn set_second_port(&self, seat: usize, is_bound: bool) {
+        let seats = &mut self.rules().with_second_port;
+        seats.retain(|other| *other != seat);
+        seats.extend(is_bound.then_some(seat));
     }
 
-    fn ports(&self) -> impl Iterator<Item = u16> + use<> {
-        [SERVICE_PORT].into_iter().chain(self.rules().has_second_port.then_some(SECOND_PORT))
+    pub fn ports_of(&self, seat: usize) -> impl Iterator<Item = u16> + use<> {
+        [SERVICE_PORT].into_iter().chain(self.rules().with_second_port.contains(&seat).then_some(SECOND_PORT))
     }
 
     pub fn close(&self, seat: usize, to: impl IntoIterator<Item = Source>) {
@@ -63,10 +68,10 @@ impl Firewalls {
 
     /// Whether `source` reaches every port.
     pub fn admits(&self, seat: usize, source: Source) -> bool {
-        self.ports().all(|port| self.admits_to(seat, port, source))
+        self.ports_of(seat).all(|port| self.admits_to(seat, port, source))
     }
 
-    fn admits_to(&self, seat: usize, port: u16, source: Source) -> bool {
+    pub fn admits_to(&self, seat: usize, port: u16, source: Source) -> bool {
         !self.rules().closed.contains(&(seat, port, source))
     }
 }
@@ -85,9 +90,14 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
 }
 
 impl Prober for SimProber {
-    async fn own_ports(&self, _: Wanted) -> Vec<SocketAddr> {
-        let ports = self.firewalls.ports().filter(|_| self.interfaces[self.seat].has_listener());
-        ports.map(|port| SocketAddr::from(([10, 0, self.seat as u8, 10], port))).collect()
+    async fn own_ports(&self, wanted: Wanted) -> Vec<SocketAddr> {
+        let ports = || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
+        let binds: Vec<Bind> = ports().map(|port| Bind { ip: None, ports: port..=port }).collect();
+        let listener = |port| Listener { address: ([0; 4], port).into(), v6only: false, interface: None };
+        let network = Network { listeners: ports().map(listener).collect(), ..Network::default() };
+        let vips = [VIPS[0].parse().expect("a VIP")];
+        let service = Service { vips: &vips, has_elastic_ips: false, binds: &binds };
+        service.addresses(&wanted, [10, 0, self.seat as u8, 10].into(), &network)
     }
 
     async fn is_open(&self, address: SocketAddr) -> bool {
@@ -100,14 +110,15 @@ impl Prober for SimProber {
             return pending().await;
         };
         runtime::sleep(there + back).await;
-        self.interfaces[to].has_listener()
+        self.interfaces[to].has_listener() && self.firewalls.ports_of(to).any(|port| port == address.port())
     }
 
     async fn is_answered(&self, address: SocketAddr, patience: Duration) -> Option<bool> {
         let mut is_connected = false;
         let ask = async {
             is_connected = self.is_open(address).await;
-            while is_connected && self.interfaces[seat_at(address)?].is_stalled() {
+            let host = &self.interfaces[seat_at(address)?];
+            while is_connected && (host.is_stalled() || host.is_full()) {
                 runtime::sleep(patience / 10).await;
             }
             // The answer needs another round trip.
@@ -123,6 +134,6 @@ impl Prober for SimProber {
         let has_clients = !self.interfaces[self.seat].present().is_empty();
         let is_used = |port: &u16| has_clients && self.firewalls.admits_to(self.seat, *port, Source::Clients);
         let newest = SocketAddr::from(([192, 0, 2, 1], true_now().as_millis() as u16));
-        Some(self.firewalls.ports().filter(is_used).map(|port| (port, [newest].into())).collect())
+        Some(self.firewalls.ports_of(self.seat).filter(is_used).map(|port| (port, [newest].into())).collect())
     }
 }

@@ -29,12 +29,13 @@ use vipd_transport::tls::{self, Principal};
 use crate::clients::Clients;
 use crate::conditions::Setup;
 use crate::disk::{Disk, Unsaved};
-use crate::ec2::Ec2;
+use crate::ec2::{Ec2, SPARE_TABLE};
 use crate::elastic::private_ip;
+use crate::haproxy::Backends;
 use crate::interface::SimInterface;
 use crate::kernels::Kernels;
 use crate::layout::Layout;
-use crate::ports::{Firewalls, SimProber};
+use crate::ports::{Firewalls, SECOND_PORT, SERVICE_PORT, SimProber};
 use crate::referee::{Life, Referee};
 use crate::wires::Wires;
 
@@ -55,11 +56,6 @@ pub const KILLED: &str = "killed";
 /// Why an HAProxy is unhealthy whose check answers "no". The members notice such a cause up to [`SPREAD`] apart.
 pub const REJECTS: &str = "its database is down";
 const SPREAD: Duration = Duration::from_secs(2);
-
-fn checkup(health: &Health) -> Checkup {
-    let spread = if *health == Health::Unhealthy(REJECTS.to_owned()) { SPREAD } else { Duration::ZERO };
-    Checkup { spread, ..health.clone().into() }
-}
 
 /// One of the three values of `raft.profile`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,6 +106,7 @@ pub struct Seat {
     pub fast_ppm: i64,
     pub base: Duration,
     pub health: Health,
+    pub backends: Backends,
     /// `vip.routing` in its file.
     pub routing: Routing,
     /// Its host runs, whether or not its daemon does.
@@ -157,6 +154,7 @@ fn config(around: &Around, listed: usize, seat: usize, profile: Profile, routing
          [vip]\naddresses = {:?}\nelastic_ips = {:?}\nrouting = \"{}\"\nlifetime_s = {}\n\
          [aws]\nroute_tables = {:?}\neni = \"{}\"\n\
          [raft]\nprofile = \"{}\"\n[relay]\nlimit_s = {}\n[policy]\nfailback = {}\nmin_hold_s = {}\n\
+         on_unreachable = \"{}\"\n\
          [tls]\ninsecure = true\n",
         names[seat],
         address(seat),
@@ -170,7 +168,11 @@ fn config(around: &Around, listed: usize, seat: usize, profile: Profile, routing
         around.relay_limit.as_secs(),
         setup.preferred.is_some(),
         setup.min_hold_s,
+        format!("{:?}", setup.on_unreachable).to_lowercase(),
     );
+    if setup.names_ports {
+        text += &format!("[health]\nservice_ports = [{SERVICE_PORT}, {SECOND_PORT}]\n");
+    }
     if setup.layout == Layout::Configured {
         text += "[aws.table_zones]\n";
         for (table, id) in setup.tables().iter().enumerate() {
@@ -217,6 +219,7 @@ impl Seat {
             fast_ppm,
             base,
             health: Health::Healthy,
+            backends: Backends::default(),
             routing,
             has_power: true,
             living: None,
@@ -238,7 +241,7 @@ impl Seat {
         let (config_tx, reloads) = watch::channel(InForce::new(Arc::clone(&config)));
         let (queries_tx, queries) = mpsc::channel(QUERIES_MAX);
         let (group_tx, group_rx) = watch::channel(None);
-        let (health_tx, health) = watch::channel(checkup(&self.health));
+        let (health_tx, health) = watch::channel(self.checkup());
         let (stop_tx, stop) = watch::channel(None);
         let (index, life) = (self.index, self.lives);
         let (exits, host_of_disk) = (around.exits.clone(), host.clone());
@@ -351,12 +354,47 @@ impl Seat {
     }
 
     pub fn set_health(&mut self, health: Health) {
-        if let Some(living) = &self.living {
-            living.health.send_replace(checkup(&health));
-        }
         let is_gone = matches!(health, Health::Absent(_)) || health == Health::Unhealthy(KILLED.to_owned());
         self.interface.set_listener(!is_gone);
         self.health = health;
+        self.publish_checkup();
+    }
+
+    pub fn change_backends(&mut self, change: impl FnOnce(&mut Backends)) {
+        change(&mut self.backends);
+        self.publish_checkup();
+    }
+
+    /// HAProxy reaches its `maxconn`.
+    pub fn fill_haproxy(&self) {
+        self.interface.fill();
+        self.publish_checkup();
+    }
+
+    fn publish_checkup(&self) {
+        if let Some(living) = &self.living {
+            living.health.send_replace(self.checkup());
+        }
+    }
+
+    fn checkup(&self) -> Checkup {
+        Checkup {
+            spread: if self.health == Health::Unhealthy(REJECTS.to_owned()) { SPREAD } else { Duration::ZERO },
+            busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
+            proxies_down: self.backends.reading().filter(|_| self.interface.has_listener()),
+            ..self.health.clone().into()
+        }
+    }
+
+    /// Adds [`SPARE_TABLE`] to `aws.route_tables` of its running daemon, or removes it.
+    pub fn list_spare_table(&self, ec2: &Ec2, is_listed: bool) {
+        ec2.show_spare_table(self.index, is_listed);
+        self.living.as_ref().expect("a running daemon").config.send_modify(|in_force| {
+            let mut newer = Config::clone(&in_force.config);
+            newer.aws.route_tables.retain(|table| table.as_str() != SPARE_TABLE);
+            newer.aws.route_tables.extend(is_listed.then(|| SPARE_TABLE.parse().expect("a table's id")));
+            *in_force = in_force.reload(newer);
+        });
     }
 
     /// HAProxy is killed, and the daemon's checks have yet to notice it.

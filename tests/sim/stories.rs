@@ -55,6 +55,8 @@ pub enum Notice {
     Zonal(crate::zonal::Story),
     /// A trouble in which a move may harm (`needless_moves.rs`).
     Needless(crate::needless_moves::Story),
+    /// A cell of the table of routine work (`routine/`).
+    Routine(crate::routine::Cell),
     /// These six are in `elastic.rs`.
     FailbackSpreads,
     MovedByHand,
@@ -211,6 +213,7 @@ impl World {
             Notice::Forwarding(fault) => self.forwards_after(fault).await.map(|()| None),
             Notice::Zonal(story) => self.zonal(story).await,
             Notice::Needless(story) => self.needless(story).await.map(|()| None),
+            Notice::Routine(cell) => self.routine(cell).await.map(|()| None),
             Notice::AssociationsLag => self.associations_lag().await.map(|()| None),
             Notice::OwnerCannotRead => self.owner_cannot_read().await.map(|()| None),
             Notice::ElectionDuringJoin => self.election_during_join().await.map(|()| None),

@@ -27,6 +27,7 @@ use crate::losses::{Losses, Meter};
 use crate::members::Changes;
 use crate::ports::{Firewalls, Source};
 use crate::referee::{Referee, Transcript, Violation};
+use crate::routine::Outcome;
 use crate::seat::{Around, KILLED, Profile, Seat, TABLES, eni, seat_behind};
 use crate::stories::{Failover, Notice};
 use crate::truth::WrongVerdicts;
@@ -61,6 +62,8 @@ pub struct Report {
     pub replayed: (u64, u64),
     /// Calls that members count as dropped with the lease.
     pub dropped: u64,
+    /// What a cell of the table of routine work came to.
+    pub routine: Option<Outcome>,
     pub transcript: Vec<String>,
 }
 
@@ -204,6 +207,7 @@ pub struct World {
     pub meter: Option<Meter>,
     pub losses: Losses,
     pub wrong_verdicts: WrongVerdicts,
+    pub routine: Option<Outcome>,
     away: Duration,
 }
 
@@ -320,6 +324,7 @@ impl World {
             meter: None,
             losses: Losses::default(),
             wrong_verdicts: WrongVerdicts::default(),
+            routine: None,
             away: plan.away,
         }
     }
@@ -799,6 +804,7 @@ impl World {
             failed_saves: self.seats.iter().map(|seat| seat.disk.failed_saves()).sum(),
             replayed: referee.replayed(),
             dropped: self.seats.iter().map(Seat::dropped).sum(),
+            routine: self.routine,
             transcript,
         }
     }

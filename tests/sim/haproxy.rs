@@ -1,0 +1,32 @@
+//! What a member's HAProxy shows on its runtime socket, apart from being alive.
+
+use std::collections::BTreeMap;
+
+use vipd_model::ProxiesDown;
+
+/// The backends of one HAProxy, each with whether it has a working server. vipd reads none if there are none.
+#[derive(Clone, Default, Debug)]
+pub struct Backends(BTreeMap<&'static str, bool>);
+
+impl Backends {
+    pub fn set(&mut self, name: &'static str, is_up: bool) {
+        self.0.insert(name, is_up);
+    }
+
+    pub fn remove(&mut self, name: &str) {
+        self.0.remove(name);
+    }
+
+    pub fn is_up(&self, name: &str) -> bool {
+        self.0.get(name) == Some(&true)
+    }
+
+    pub fn reading(&self) -> Option<ProxiesDown> {
+        let down: Vec<&str> = self.0.keys().copied().filter(|name| !self.is_up(name)).collect();
+        (!self.0.is_empty()).then(|| ProxiesDown {
+            count: down.len() as u32,
+            is_total: down.len() == self.0.len(),
+            why: down.iter().map(|name| format!("backend {name} has no server")).collect::<Vec<_>>().join(", "),
+        })
+    }
+}

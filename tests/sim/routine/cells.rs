@@ -1,0 +1,222 @@
+//! The dimensions of the table. az-a is the owner at first, and az-b would be the next one.
+
+use std::fmt;
+use std::time::Duration;
+
+use vipd_model::{OnUnreachable, Routing};
+
+use crate::conditions::{Conditions, Setup};
+use crate::seat::Profile;
+use crate::stories::{Notice, none};
+use crate::world::Plan;
+
+pub const OWNER: usize = 0;
+pub const STANDBY: usize = 1;
+
+fn name(seat: usize) -> &'static str {
+    ["az-a", "az-b", "az-c"][seat]
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cluster {
+    pub name: &'static str,
+    pub routing: Routing,
+    pub elastic_ips: usize,
+    pub witnesses: usize,
+}
+
+pub const CLUSTERS: [Cluster; 5] = [
+    Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0 },
+    Cluster { name: "zonal routing", routing: Routing::Zonal, elastic_ips: 0, witnesses: 0 },
+    Cluster { name: "an Elastic IP", routing: Routing::Single, elastic_ips: 1, witnesses: 0 },
+    Cluster { name: "a witness", routing: Routing::Single, elastic_ips: 0, witnesses: 1 },
+    Cluster { name: "zones, Elastic IPs and a witness", routing: Routing::Zonal, elastic_ips: 2, witnesses: 1 },
+];
+
+/// A state of one member in which all clients can be served. A state without a seat is the standby's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum State {
+    Well,
+    NoHaproxy,
+    PortClosed,
+    /// As `PortClosed`, with `policy.on_unreachable = "report"`.
+    PortReported,
+    PortMissing,
+    /// The member has lost its path to the servers of a backend.
+    BackendMore(usize),
+    /// The member has forgotten that a broken canary is in maintenance.
+    BackendFewer(usize),
+    NoEc2(usize),
+    Denied(usize),
+    Full(usize),
+    SlowDisk(usize),
+    Drained,
+    Restarted,
+}
+
+pub const STATES: [State; 19] = [
+    State::Well,
+    State::NoHaproxy,
+    State::PortClosed,
+    State::PortReported,
+    State::PortMissing,
+    State::BackendMore(OWNER),
+    State::BackendMore(STANDBY),
+    State::BackendFewer(OWNER),
+    State::BackendFewer(STANDBY),
+    State::NoEc2(OWNER),
+    State::NoEc2(STANDBY),
+    State::Denied(OWNER),
+    State::Denied(STANDBY),
+    State::Full(OWNER),
+    State::Full(STANDBY),
+    State::SlowDisk(OWNER),
+    State::SlowDisk(STANDBY),
+    State::Drained,
+    State::Restarted,
+];
+
+impl State {
+    /// Returns true if the state sends the standby's own clients away. That move is not judged.
+    pub fn moves_clients(self) -> bool {
+        matches!(self, Self::NoHaproxy | Self::PortClosed | Self::Drained | Self::Restarted)
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (seat, words) = match *self {
+            Self::Well => return f.write_str("all is well"),
+            Self::NoHaproxy => (STANDBY, "has not started HAProxy"),
+            Self::PortClosed => (STANDBY, "has a closed port"),
+            Self::PortReported => (STANDBY, "has a port that is closed and only reported"),
+            Self::PortMissing => (STANDBY, "lacks a port that the others have"),
+            Self::BackendMore(seat) => (seat, "has one more backend down"),
+            Self::BackendFewer(seat) => (seat, "has one backend fewer down"),
+            Self::NoEc2(seat) => (seat, "has no path to EC2"),
+            Self::Denied(seat) => (seat, "is denied a table"),
+            Self::Full(seat) => (seat, "is at maxconn"),
+            Self::SlowDisk(seat) => (seat, "has a slow disk"),
+            Self::Drained => (STANDBY, "is drained"),
+            Self::Restarted => (STANDBY, "has just restarted"),
+        };
+        write!(f, "{} {words}", name(seat))
+    }
+}
+
+/// What an operator changes on one host after the other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Change {
+    /// HAProxy is reloaded, and forgets that a broken canary is in maintenance.
+    Reload,
+    AddPort,
+    RemovePort,
+    /// The servers of the new backend do not run yet.
+    AddBackend,
+    RemoveBackend,
+    AddTable,
+    /// The IAM policy does not list the new table yet.
+    AddDeniedTable,
+    RemoveTable,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    OwnerFirst,
+    OwnerLast,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Action {
+    None,
+    /// A drain, and an undrain.
+    Drain(usize),
+    Transfer(Option<usize>),
+    /// A pause, and a resume.
+    Pause,
+    Restart(usize),
+    /// vipd is killed, and its unit starts it again.
+    Kill(usize),
+    RestartAll(Order),
+    Reboot(usize),
+    Rollout(Change, Order),
+}
+
+pub fn actions() -> impl Iterator<Item = Action> + Clone {
+    use Change::*;
+    const ORDERS: [Order; 2] = [Order::OwnerFirst, Order::OwnerLast];
+    let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
+    let changes = [Reload, AddPort, RemovePort, AddBackend, RemoveBackend, AddTable, AddDeniedTable, RemoveTable];
+    [Action::None, Action::Pause, Action::Transfer(None), Action::Transfer(Some(STANDBY))]
+        .into_iter()
+        .chain(on_one_host.into_iter().flat_map(|action| [OWNER, STANDBY].map(action)))
+        .chain(ORDERS.map(Action::RestartAll))
+        .chain(changes.into_iter().flat_map(|change| ORDERS.map(|order| Action::Rollout(change, order))))
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (words, order) = match *self {
+            Self::None => return f.write_str("no action"),
+            Self::Pause => return f.write_str("pause and resume"),
+            Self::Transfer(None) => return f.write_str("transfer-leader"),
+            Self::Transfer(Some(seat)) => return write!(f, "transfer to {}", name(seat)),
+            Self::Drain(seat) => return write!(f, "drain and undrain {}", name(seat)),
+            Self::Restart(seat) => return write!(f, "restart vipd on {}", name(seat)),
+            Self::Kill(seat) => return write!(f, "kill vipd on {}", name(seat)),
+            Self::Reboot(seat) => return write!(f, "reboot {}", name(seat)),
+            Self::RestartAll(order) => ("restart every vipd", order),
+            Self::Rollout(Change::Reload, order) => ("reload HAProxy", order),
+            Self::Rollout(Change::AddPort, order) => ("add a port", order),
+            Self::Rollout(Change::RemovePort, order) => ("remove a port", order),
+            Self::Rollout(Change::AddBackend, order) => ("add a backend", order),
+            Self::Rollout(Change::RemoveBackend, order) => ("remove a backend", order),
+            Self::Rollout(Change::AddTable, order) => ("add a table", order),
+            Self::Rollout(Change::AddDeniedTable, order) => ("add a denied table", order),
+            Self::Rollout(Change::RemoveTable, order) => ("remove a table", order),
+        };
+        write!(f, "{words}, az-a {}", if order == Order::OwnerFirst { "first" } else { "last" })
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cell {
+    pub cluster: Cluster,
+    pub action: Action,
+    pub state: State,
+}
+
+impl Cell {
+    /// All cells, in the order of `outcomes.txt`.
+    pub fn all() -> impl Iterator<Item = Self> {
+        let rows = CLUSTERS.into_iter().flat_map(|cluster| actions().map(move |action| (cluster, action)));
+        rows.flat_map(|(cluster, action)| STATES.map(|state| Self { cluster, action, state }))
+    }
+
+    pub(super) fn plan(self) -> Plan {
+        let Cluster { routing, elastic_ips, witnesses, .. } = self.cluster;
+        let on_unreachable =
+            if self.state == State::PortReported { OnUnreachable::Report } else { OnUnreachable::Move };
+        let setup = Setup { routing, elastic_ips, witnesses, on_unreachable, names_ports: true, ..Setup::plain(3) };
+        Plan {
+            faults: none,
+            story: Notice::Routine(self),
+            profile: Some(Profile::Steady),
+            conditions: Some(Conditions { setup, ..Conditions::none(3) }),
+            relay_limit: Duration::from_secs(600),
+            route_lag: Duration::from_secs(3),
+            ..Plan::default()
+        }
+    }
+
+    /// Why this cell cannot be clean. CHOICE.md states each of these limits.
+    pub(super) fn limit(self) -> Option<&'static str> {
+        None
+    }
+}
+
+impl fmt::Display for Cell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} / {} / {}", self.cluster.name, self.action, self.state)
+    }
+}

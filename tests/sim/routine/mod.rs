@@ -1,0 +1,94 @@
+//! The table of routine work: every set-up, with every harmless state of one member, under every action of an operator.
+//!
+//! `cells.rs` lists the three dimensions, `operator.rs` plays one cell, and `observer.rs` judges it by what the clients get.
+//! `outcomes.txt` has the results, so that a changed rule shows as a diff.
+
+mod cells;
+mod observer;
+mod operator;
+mod outcomes;
+
+use std::sync::Mutex;
+
+pub use cells::Cell;
+pub use observer::Outcome;
+
+use crate::referee::Transcript;
+use crate::world::run;
+
+/// Every cell runs with this seed, so that a new row or column changes no other cell.
+const SEED: u64 = 1;
+
+/// The default tier runs one cell in this many. The number is a prime, so the sample meets every row and column.
+const SAMPLE_STEP: usize = 23;
+
+fn play(cell: Cell, transcript: Transcript) -> Outcome {
+    let report = run(SEED, &cell.plan(), transcript);
+    report.transcript.iter().for_each(|line| println!("{line}"));
+    let mut outcome = report.routine.unwrap_or_default();
+    outcome.harms.extend(report.violations.first().map(|first| format!("{}: {}", first.property, first.words)));
+    outcome
+}
+
+/// Plays the cells on all cores, and returns them in the order of the table.
+fn play_all(cells: impl Iterator<Item = Cell> + Send) -> Vec<(Cell, Outcome)> {
+    let (queue, played) = (Mutex::new(cells.enumerate()), Mutex::new(Vec::new()));
+    let next = || queue.lock().expect("no panic while it is held").next();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while let Some((place, cell)) = next() {
+                    let outcome = play(cell, Transcript::None);
+                    played.lock().expect("no panic while it is held").push((place, cell, outcome));
+                }
+            });
+        }
+    });
+    let mut played = played.into_inner().expect("no panic while it is held");
+    played.sort_by_key(|(place, ..)| *place);
+    played.into_iter().map(|(_, cell, outcome)| (cell, outcome)).collect()
+}
+
+/// Fails if a cell harms clients, unless the manual states that limit.
+fn assert_clean(played: &[(Cell, Outcome)]) {
+    let harmful = played.iter().filter(|(cell, outcome)| !outcome.harms.is_empty() && cell.limit().is_none());
+    let lines: Vec<String> = harmful.map(|(cell, outcome)| format!("{cell}: {}", outcome.harms[0])).collect();
+    assert!(
+        lines.is_empty(),
+        "{} of {} cells harm clients:\n{}\nreplay: ./cluster/scripts/sim.sh --routine 'CELL'",
+        lines.len(),
+        played.len(),
+        lines.join("\n")
+    );
+}
+
+#[test]
+fn a_sample_of_the_table_holds() {
+    let played = play_all(Cell::all().step_by(SAMPLE_STEP));
+    assert_clean(&played);
+    for (cell, outcome) in played {
+        assert_eq!(Some(outcome.mark().as_str()), outcomes::stored_mark(cell), "{cell}");
+    }
+}
+
+#[test]
+#[ignore = "release: the default tier runs a sample"]
+fn the_whole_table_holds() {
+    let played = play_all(Cell::all());
+    expect_test::expect_file!["outcomes.txt"].assert_eq(&outcomes::render(&played));
+    assert_clean(&played);
+}
+
+#[test]
+#[ignore = "by hand: plays the cells whose name contains a text: ./cluster/scripts/sim.sh --routine TEXT"]
+fn replay() {
+    let text = std::env::var("VIPD_SIM_CELL").expect("VIPD_SIM_CELL");
+    let cells: Vec<Cell> = Cell::all().filter(|cell| cell.to_string().contains(&text)).collect();
+    let played = match cells[..] {
+        [] => panic!("no cell has {text:?} in its name; a name reads \"{}\"", Cell::all().next().expect("a cell")),
+        [cell] => vec![(cell, play(cell, Transcript::Lines))],
+        _ => play_all(cells.into_iter()),
+    };
+    played.iter().for_each(|(cell, outcome)| println!("{:4} {cell}", outcome.mark()));
+    assert_clean(&played);
+}

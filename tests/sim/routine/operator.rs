@@ -1,0 +1,290 @@
+//! Plays one cell: prepares the cluster, brings the state about, and carries the action out as an operator would.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use vipd_api::proto::order_request::Order as Command;
+use vipd_api::proto::{OrderRequest, TransferLeaderRequest};
+use vipd_engine::decide::Stop;
+use vipd_model::Health;
+use vipd_node::rpc::admin_handler::AdminHandler;
+use vipd_runtime::simulated::true_now;
+
+use super::cells::{Action, Cell, Change, OWNER, Order, STANDBY, State};
+use super::observer::{API, CANARY, Observer};
+use crate::chaos::Act;
+use crate::disk::{DiskTrouble, Unsaved};
+use crate::ec2::spare_route;
+use crate::ports::Source;
+use crate::seat::seat_behind;
+use crate::stories::Broken;
+use crate::world::World;
+
+const AS_PLANNED: &str = "the cell is played as planned";
+
+/// The backend that a rollout adds or removes.
+const REPORTS: &str = "reports";
+
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long an operator takes between two hosts, or two commands. It exceeds the time in which vipd compares the members.
+const STEP: Duration = secs(5);
+
+/// How long vipd is away in a restart, and a host in a reboot.
+const RESTART: Duration = secs(2);
+const REBOOT: Duration = secs(10);
+
+/// How long the clients are watched after the action. It exceeds `policy.min_hold_s`, for which a move might wait.
+const AFTERMATH: Duration = secs(13);
+
+/// How long the members need to learn of a state. A member checks its first permission 10 s after a move.
+const LEARNING: Duration = secs(12);
+
+/// The same for a lost path to EC2. A standby reads every 20 s, and three reads have to fail.
+const LEARNING_OF_EC2: Duration = secs(26);
+
+const fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+impl World {
+    pub async fn routine(&mut self, cell: Cell) -> Result<(), Broken> {
+        let mut operator = Operator { world: self, cell, observer: None };
+        operator.prepare().await?;
+        if !cell.state.moves_clients() {
+            operator.observer = Some(Observer::begin(operator.world, cell));
+        }
+        operator.bring_state_about().await?;
+        operator.observer.get_or_insert_with(|| Observer::begin(operator.world, cell));
+        operator.act().await?;
+        operator.wait(AFTERMATH).await;
+        operator.check_new_table()?;
+        self.routine = operator.observer.map(Observer::end);
+        Ok(())
+    }
+}
+
+struct Operator<'a> {
+    world: &'a mut World,
+    cell: Cell,
+    observer: Option<Observer>,
+}
+
+impl Operator<'_> {
+    /// Gives every host the same HAProxy, with whatever the cell is going to remove, and makes az-a the owner.
+    async fn prepare(&mut self) -> Result<(), Broken> {
+        for seat in 0..self.world.seats.len() {
+            self.world.seats[seat].change_backends(|backends| {
+                backends.set("app", true);
+                backends.set(API, true);
+                backends.set(CANARY, false);
+            });
+            if self.cell.state == State::PortMissing && seat != STANDBY {
+                self.change(Change::AddPort, seat);
+            }
+            match self.cell.action {
+                Action::Rollout(Change::RemovePort, _) if self.cell.state != State::PortMissing => {
+                    self.change(Change::AddPort, seat);
+                }
+                Action::Rollout(Change::RemoveBackend, _) => self.change(Change::AddBackend, seat),
+                Action::Rollout(Change::RemoveTable, _) => self.change(Change::AddTable, seat),
+                _ => {}
+            }
+        }
+        self.wait(secs(2)).await;
+        if self.world.permitted() != Some(OWNER) && !self.transfer(Some(OWNER)).await {
+            return Err((AS_PLANNED, "az-a does not become the owner".to_owned()));
+        }
+        self.world.until_packets_follow().await;
+        Ok(())
+    }
+
+    async fn bring_state_about(&mut self) -> Result<(), Broken> {
+        let world = &mut *self.world;
+        match self.cell.state {
+            State::Well | State::PortMissing | State::Restarted => {}
+            State::NoHaproxy => world.seats[STANDBY].set_health(Health::Absent("no such socket".to_owned())),
+            State::PortClosed | State::PortReported => {
+                world.around.firewalls.close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
+            }
+            State::BackendMore(seat) => world.seats[seat].change_backends(|backends| backends.set(API, false)),
+            State::BackendFewer(seat) => self.change(Change::Reload, seat),
+            State::NoEc2(seat) => world.around.ec2.lose_for_long(seat),
+            State::Denied(seat) => world.around.ec2.deny(&world.route(0, seat).resource(), seat),
+            State::Full(seat) => world.seats[seat].fill_haproxy(),
+            State::SlowDisk(seat) => {
+                world.seats[seat].disk.set_trouble(Some(DiskTrouble::Slow(Duration::from_millis(150))));
+            }
+            State::Drained => {
+                if !self.order(Command::Drain, STANDBY).await {
+                    return Err((AS_PLANNED, "az-b cannot be drained".to_owned()));
+                }
+            }
+        }
+        if matches!(self.cell.state, State::PortClosed | State::PortReported | State::NoHaproxy) {
+            // The state itself has ended the connections of the standby's own clients.
+            self.wait(STEP).await;
+            self.world.around.clients.begin_again();
+        }
+        self.wait(if matches!(self.cell.state, State::NoEc2(_)) { LEARNING_OF_EC2 } else { LEARNING }).await;
+        if self.cell.state == State::Restarted {
+            self.restart(STANDBY).await?;
+            self.wait(LOOK_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn act(&mut self) -> Result<(), Broken> {
+        let mut is_accepted = true;
+        match self.cell.action {
+            Action::None => {}
+            Action::Transfer(to) => is_accepted = self.transfer(to).await,
+            Action::Drain(seat) => {
+                is_accepted = self.order(Command::Drain, seat).await;
+                self.wait(STEP).await;
+                if self.cell.state != State::Drained || seat != STANDBY {
+                    is_accepted &= self.order(Command::Undrain, seat).await;
+                }
+            }
+            Action::Pause => {
+                is_accepted = self.order(Command::Pause, OWNER).await;
+                self.wait(STEP).await;
+                is_accepted &= self.order(Command::Resume, OWNER).await;
+            }
+            Action::Restart(seat) => self.restart(seat).await?,
+            Action::Kill(seat) => {
+                self.world.act(Act::Crash { seat, unsaved: Unsaved::Kept, profile: None });
+                self.start_after(RESTART, seat).await;
+            }
+            Action::RestartAll(order) => {
+                for seat in hosts(order) {
+                    self.until_all_in_service().await;
+                    self.restart(seat).await?;
+                }
+            }
+            Action::Reboot(seat) => {
+                self.stop(seat, Stop::Host).await?;
+                self.world.act(Act::Crash { seat, unsaved: Unsaved::Lost, profile: None });
+                self.start_after(REBOOT, seat).await;
+            }
+            Action::Rollout(change, order) => {
+                for seat in hosts(order) {
+                    self.change(change, seat);
+                    self.wait(STEP).await;
+                }
+            }
+        }
+        self.observer.iter_mut().for_each(|observer| observer.outcome.is_refused = !is_accepted);
+        Ok(())
+    }
+
+    fn change(&mut self, change: Change, seat: usize) {
+        self.world.around.referee.say(&format!("{change:?} on seat {seat}"));
+        let (around, host) = (&self.world.around, &mut self.world.seats[seat]);
+        match change {
+            Change::Reload => host.change_backends(|backends| backends.set(CANARY, true)),
+            Change::AddPort => around.firewalls.set_second_port(seat, true),
+            Change::RemovePort => around.firewalls.set_second_port(seat, false),
+            Change::AddBackend => host.change_backends(|backends| backends.set(REPORTS, false)),
+            Change::RemoveBackend => host.change_backends(|backends| backends.remove(REPORTS)),
+            Change::AddTable => host.list_spare_table(&around.ec2, true),
+            Change::AddDeniedTable => {
+                (0..around.founders).for_each(|member| around.ec2.deny(&spare_route().resource(), member));
+                host.list_spare_table(&around.ec2, true);
+            }
+            Change::RemoveTable => host.list_spare_table(&around.ec2, false),
+        }
+    }
+
+    /// A cluster that ignored a new table would move nothing, and so pass for the wrong reason.
+    fn check_new_table(&self) -> Result<(), Broken> {
+        let ec2 = &self.world.around.ec2;
+        let has_been_tried = match self.cell.action {
+            Action::Rollout(Change::AddTable, _) => seat_behind(&ec2.spare_target()).is_some(),
+            Action::Rollout(Change::AddDeniedTable, _) => ec2.faults().denied > 0,
+            _ => true,
+        };
+        if has_been_tried { Ok(()) } else { Err((AS_PLANNED, "nobody has tried the new table".to_owned())) }
+    }
+
+    async fn wait(&mut self, time: Duration) {
+        let end = true_now() + time;
+        while true_now() < end {
+            self.world.pass(end.min(true_now() + LOOK_INTERVAL)).await;
+            self.observer.iter_mut().for_each(|observer| observer.look(self.world));
+        }
+    }
+
+    async fn restart(&mut self, seat: usize) -> Result<(), Broken> {
+        self.stop(seat, Stop::Daemon).await?;
+        self.start_after(RESTART, seat).await;
+        Ok(())
+    }
+
+    async fn stop(&mut self, seat: usize, what: Stop) -> Result<(), Broken> {
+        self.world.seats[seat].stop(what);
+        let end = true_now() + secs(45);
+        while self.world.seats[seat].living.is_some() {
+            if true_now() > end {
+                return Err((AS_PLANNED, format!("vipd does not exit on seat {seat}")));
+            }
+            self.wait(LOOK_INTERVAL).await;
+        }
+        // The world would start vipd again by itself.
+        self.world.schedule.clear();
+        Ok(())
+    }
+
+    async fn start_after(&mut self, time: Duration, seat: usize) {
+        self.wait(time).await;
+        self.world.act(Act::Start { seat });
+    }
+
+    /// Waits like `vipctl in-service --all`, but goes on even if that fails.
+    async fn until_all_in_service(&mut self) {
+        let end = true_now() + STEP;
+        let are_all_in_service = |member: AdminHandler| async move {
+            let members = member.status(false).await.map(|status| status.members).unwrap_or_default();
+            members.len() == 3 && members.iter().all(|m| m.reachable && m.not_in_service.as_deref() == Some(""))
+        };
+        while !self.call(are_all_in_service).await && true_now() < end {}
+    }
+
+    async fn transfer(&mut self, to: Option<usize>) -> bool {
+        let to = to.map(|seat| self.world.around.names[seat].clone());
+        let request = TransferLeaderRequest { to, ..TransferLeaderRequest::default() };
+        self.call(|member| async move { member.transfer(request).await.is_ok() }).await
+    }
+
+    async fn order(&mut self, command: Command, seat: usize) -> bool {
+        let names_member = matches!(command, Command::Drain | Command::Undrain);
+        let member = if names_member { self.world.around.names[seat].clone() } else { String::new() };
+        let request = OrderRequest { order: command.into(), member, ..OrderRequest::default() };
+        self.call(|member| async move { member.order(request).await.is_ok() }).await
+    }
+
+    /// Runs a command on az-c, whose vipd runs whenever the operator gives one. Returns whether it has succeeded.
+    async fn call<F>(&mut self, command: impl FnOnce(AdminHandler) -> F) -> bool
+    where
+        F: Future<Output = bool> + Send + 'static,
+    {
+        let living = self.world.seats[2].living.as_ref().expect("vipd runs on az-c");
+        let (response, (done, mut result)) = (command(living.handler.clone()), oneshot::channel());
+        living.host.spawn(async move {
+            let _ = done.send(response.await);
+        });
+        loop {
+            self.wait(LOOK_INTERVAL).await;
+            if let Ok(has_succeeded) = result.try_recv() {
+                return has_succeeded;
+            }
+        }
+    }
+}
+
+fn hosts(order: Order) -> [usize; 3] {
+    match order {
+        Order::OwnerFirst => [OWNER, STANDBY, 2],
+        Order::OwnerLast => [2, STANDBY, OWNER],
+    }
+}

@@ -23,7 +23,7 @@ CARGO_FUZZ_VERSION=0.13.2
 MDBOOK_VERSION=0.5.2
 # The previous release and its commit. No older version works in a group with this one.
 declare -gA RELEASED=(
-    [0.4]=d339dee9817a372d076192e401c69c7d25dc2620
+    [0.5]=1a588b16845ebb1a02777415b4882a443e41b5ec
 )
 
 # True if what the package is needed for exists, however it was installed.

@@ -18,7 +18,7 @@ const CLIENTS: usize = 50;
 const LAG_MS: &str = "1500";
 
 /// The previous release, which is the only other version that works in a group with this one.
-const PREVIOUS: &str = "0.4";
+const PREVIOUS: &str = "0.5";
 
 /// Returns the path at which `cluster/setup.sh released` has put `program` of the previous release.
 fn released(program: &str) -> PathBuf {

@@ -60,9 +60,9 @@ fn members_share_a_denial_only_if_its_remedy_is_the_same() {
 fn members_that_are_too_old_share_a_problem_that_names_the_way_out() {
     let mut scene = Scene::steady();
     let mut of_older_leader = scene.view().status();
-    for (name, version) in [("az-b", "0.4.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
+    for (name, version) in [("az-b", "0.5.0"), ("az-b", "0.3.0"), ("az-c", "0.3.1")] {
         scene.say(name, proto::Member { version: version.into(), ..standby(name) });
-        assert_eq!(scene.view().status().problems.is_empty(), version == "0.4.0");
+        assert_eq!(scene.view().status().problems.is_empty(), version == "0.5.0");
     }
     let (problem, status) = (scene.only_problem(), scene.view().status());
     assert_eq!((problem.key.as_str(), status.clients.as_str()), ("too-old", "served"));

@@ -8,9 +8,9 @@ use vipd_model::{DiskProblem, Release, UPGRADE_ADVICE};
 /// The message for a lost quorum when `policy.on_quorum_loss` has its default value.
 pub const NO_QUORUM: &str = "no quorum: the routes stay as they are, and the VIP cannot fail over";
 
-/// The advice shown when a member ranks below another member because more of its frontends or backends are down.
-pub const PROXIES_MAY_DIFFER: &str =
-    "if the members' proxies differ on purpose, set health.haproxy_serving = false on every member";
+/// The advice shown when a member is unhealthy because it lacks a backend that works on another member.
+pub const PROXIES_MAY_DIFFER: &str = "if that is intended, take the name out of health.required_backends, or set \
+                                      health.haproxy_serving = false on every member";
 
 /// The note below the advice of `status` and `doctor` in a group that `vipctl init` has set up.
 pub const CHANGES_GO_THROUGH_INIT: &str =

@@ -121,6 +121,9 @@ pub fn health_settings(config: &Config) -> Vec<String> {
     if health.haproxy_socket.is_some() {
         all.push(format!("haproxy_socket with haproxy_serving = {}", health.haproxy_serving));
     }
+    if !health.required_backends.is_empty() {
+        all.push(truncate(&format!("required_backends = {:?}", Vec::from_iter(&health.required_backends))));
+    }
     if let Some(url) = health.http.as_deref().and_then(|url| url.parse::<Uri>().ok()) {
         all.push(truncate(&format!("http = \"http://HOST:{}{}\"", url.port_u16().unwrap_or(80), url.path())));
     }

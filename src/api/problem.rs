@@ -52,6 +52,8 @@ words! {
         CertificateExpires = "certificate-expires",
         OwnViewOnly = "own-view-only",
         HostNotice = "host-notice",
+        ProxiesDown = "proxies-down",
+        BackendUnchecked = "backend-unchecked",
         SmallGroup = "small-group",
         CrossesZones = "crosses-zones",
         LearnerLingers = "learner-lingers",
@@ -85,6 +87,8 @@ impl Kind {
             | Self::OwnViewOnly
             | Self::Other => Severity::Notice,
             Self::HostNotice
+            | Self::ProxiesDown
+            | Self::BackendUnchecked
             | Self::SmallGroup
             | Self::CrossesZones
             | Self::LearnerLingers

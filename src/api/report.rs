@@ -1,10 +1,10 @@
-//! Converts the health and the disk in a member's report to and from the domain types.
+//! Converts the health, the backends and the disk in a member's report to and from the domain types.
 
 use std::time::Duration;
 
 use super::words::HealthState;
 use crate::proto;
-use vipd_model::{Disk, Health};
+use vipd_model::{Backends, Disk, Health, ProxiesDown};
 
 /// Converts a `Health` to its wire format: a state and a reason string.
 pub fn health(health: &Health) -> (HealthState, &str) {
@@ -24,6 +24,29 @@ pub fn read_health(member: &proto::Member) -> Health {
         HealthState::Unhealthy => Health::Unhealthy(member.health_reason.clone()),
         HealthState::Unknown => Health::Unknown(member.health_reason.clone()),
     }
+}
+
+pub fn backends(down: &ProxiesDown) -> proto::Backends {
+    let Backends { has_server, up, down: failed, missing } = down.backends.clone();
+    let [up, failed, missing] = [up, failed, missing].map(Vec::from_iter);
+    proto::Backends { has_server, up, down: failed, missing, proxies_down: down.count }
+}
+
+/// Reads the backends from a report. Version 0.5 says only whether its HAProxy serves anything.
+pub fn read_backends(member: &proto::Member) -> Backends {
+    let Some(backends) = member.backends.clone() else {
+        return Backends {
+            has_server: member.proxies_down.map(|_| !member.all_proxies_down),
+            ..Backends::default()
+        };
+    };
+    let [up, down, missing] = [backends.up, backends.down, backends.missing].map(FromIterator::from_iter);
+    Backends { has_server: backends.has_server, up, down, missing }
+}
+
+/// Reads how many frontends and backends are down, from a report of either version.
+pub fn read_proxies_down(member: &proto::Member) -> Option<u32> {
+    member.backends.as_ref().map(|backends| backends.proxies_down).or(member.proxies_down)
 }
 
 /// Reads the state of the disk from a report. Returns `None` if the member's version of vipd does not report it.

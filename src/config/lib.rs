@@ -304,9 +304,11 @@ impl Timing {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HealthConfig {
     pub haproxy_socket: Option<PathBuf>,
-    /// If true, the check of `haproxy_socket` also verifies that frontends are open and have a server. If false, it
-    /// verifies only that HAProxy responds.
+    /// If true, vipd also reads from `haproxy_socket` which frontends and backends are down. If false, it verifies only
+    /// that HAProxy responds.
     pub haproxy_serving: bool,
+    /// The backends and frontends whose failure on one member moves its clients.
+    pub required_backends: BTreeSet<String>,
     pub http: Option<String>,
     /// The `HOST:PORT` addresses for TCP health checks. All of them must accept connections.
     pub tcp: Vec<String>,

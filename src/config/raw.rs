@@ -107,6 +107,7 @@ pub(super) struct Raft {
 pub(super) struct Health {
     pub haproxy_socket: Word,
     pub haproxy_serving: Flag,
+    pub required_backends: Option<Spanned<Vec<Spanned<String>>>>,
     pub http: Word,
     pub tcp: Option<Spanned<OneOrMany>>,
     pub service_ports: Option<Spanned<Vec<Spanned<i64>>>>,

@@ -121,6 +121,16 @@ pub enum Reason {
     #[error("{key} has more than {max} entries")]
     #[diagnostic(help("combine several checks in one script, and run it with vipctl check"))]
     TooManyChecks { key: &'static str, max: usize },
+    #[error("health.required_backends has {value:?}, which is not the name of a backend")]
+    #[diagnostic(help(
+        "write each name as it follows `backend`, `listen` or `frontend` in haproxy.cfg: 1 to 100 letters, digits, -, _, . and :"
+    ))]
+    BackendName { value: String },
+    #[error("health.required_backends has more than {max} names")]
+    #[diagnostic(help(
+        "name only the backends for which a move is worth its cost, or test the others on the page of health.http"
+    ))]
+    TooManyBackends { max: usize },
 
     // Errors in the group's members and their addresses.
     #[error("this member, \"{member}\", is not among [[members]]: {names}")]

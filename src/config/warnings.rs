@@ -17,6 +17,10 @@ impl Config {
         if !self.health.has_check() {
             all.push("no health check: a member whose HAProxy is dead stays owner; set health.haproxy_socket, health.http or both".to_owned());
         }
+        let reads_backends = self.health.haproxy_socket.is_some() && self.health.haproxy_serving;
+        if !self.health.required_backends.is_empty() && !reads_backends {
+            all.push("health.required_backends has no effect, because vipd does not read HAProxy's backends; set health.haproxy_socket, and do not set health.haproxy_serving = false".to_owned());
+        }
         if self.tls.insecure {
             all.push("tls.insecure: whoever reaches the peer port can vote, and nothing is encrypted; set tls.ca, tls.cert and tls.key".to_owned());
         }

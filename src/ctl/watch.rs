@@ -295,6 +295,7 @@ mod tests {
             proxies_down: Some(0),
             proxies_down_reason: String::new(),
             all_proxies_down: false,
+            backends: None,
             healthy_peers: Vec::new(),
             disk_sync_ms: u32::try_from(tick).ok().map(f64::from),
             disk_pending_ms: Some(tick),

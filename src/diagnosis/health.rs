@@ -51,16 +51,19 @@ pub fn judge(config: &HealthConfig, me: &proto::Member, checkup: &Checkup) -> Fi
 }
 
 fn proxies_down(down: &ProxiesDown) -> Finding {
-    let (level, why) = if down.is_total {
-        (Level::Fail, "HAProxy runs, but would serve no client on this member")
-    } else {
-        (Level::Warn, "the clients of those proxies would not be served on this member")
+    let repair = "enable the frontends and repair the servers (`show stat` on HAProxy's runtime socket lists their states)";
+    let (level, why) = match (down.is_total, down.backends.down.is_empty()) {
+        (true, _) => (Level::Fail, "HAProxy runs, but would serve no client on this member"),
+        (false, false) => {
+            (Level::Warn, "a required backend is down, so the clients go to a member on which it works")
+        }
+        (false, true) => {
+            let why = "requests that need those proxies fail on this member. That moves no client, because \
+                       health.required_backends does not name them";
+            return Finding::new(Level::Warn, CHECK, down.why.clone(), why, repair);
+        }
     };
-    let mend = format!(
-        "enable the frontends and repair the servers (`show stat` on HAProxy's runtime socket lists their states); \
-         {PROXIES_MAY_DIFFER}"
-    );
-    Finding::new(level, CHECK, down.why.clone(), why, mend)
+    Finding::new(level, CHECK, down.why.clone(), why, format!("{repair}; {PROXIES_MAY_DIFFER}"))
 }
 
 pub fn second_process(member: &Name, checkup: &Checkup) -> Option<Finding> {

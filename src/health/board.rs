@@ -19,7 +19,7 @@ const LOAD_MEMORY: Duration = Duration::from_millis(1_500);
 
 /// How long the last `proxies_down` count stays valid. After HAProxy reloads, no new count is available until it has
 /// checked its servers. The old count bridges that gap. Otherwise each reload would reset the timer that tracks how
-/// long this member has had more proxies down than another member.
+/// long this member has lacked a backend that another member has.
 const COUNT_MEMORY: Duration = Duration::from_secs(FIRST_CHECKS_S);
 
 /// Two HAProxy processes are reported only after they have run side by side for this long. A brief overlap is normal

@@ -30,6 +30,7 @@ mod tcp;
 #[cfg(debug_assertions)]
 pub use socket::fuzz;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -76,7 +77,8 @@ pub fn spawn(config: &HealthConfig) -> watch::Receiver<Checkup> {
     let board = Board::new(tx, checks.iter().map(unjudged).collect(), config.haproxy_serving);
     let reading_due = Arc::new(Notify::new());
     if let Some(path) = &config.haproxy_socket {
-        board.run_while_read(read_proxies(path.clone(), board.clone(), Arc::clone(&reading_due)));
+        let required = config.required_backends.clone();
+        board.run_while_read(read_proxies(path.clone(), required, board.clone(), Arc::clone(&reading_due)));
     }
     for (place, check) in checks.into_iter().enumerate() {
         let runner = Runner {
@@ -260,10 +262,10 @@ impl Runner {
     }
 }
 
-async fn read_proxies(path: PathBuf, board: Board, is_due: Arc<Notify>) {
+async fn read_proxies(path: PathBuf, required: BTreeSet<String>, board: Board, is_due: Arc<Notify>) {
     loop {
         let started = Instant::now();
-        board.show_reading(proxies::read(&path).await);
+        board.show_reading(proxies::read(&path, &required).await);
         sleep(READING_GAP).await;
         tokio::select! {
             () = sleep_until(started + READING_INTERVAL) => {}

@@ -2,13 +2,14 @@
 //!
 //! Each query opens its own connection, so that a large response never delays the liveness check on the same socket.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use vipd_model::ProxiesDown;
+use vipd_model::{Backends, ProxiesDown};
 
 /// Both commands need only the `user` privilege level. The arguments of `show stat` select frontends and backends, but
 /// not servers (management guide, section 9.3).
@@ -57,9 +58,10 @@ pub(super) enum Load {
 }
 
 /// Returns `None` if no working HAProxy responds in time. Reporting that failure is left to the runtime socket check.
-pub(super) async fn read(path: &Path) -> Option<Reading> {
+/// `required` is `health.required_backends`.
+pub(super) async fn read(path: &Path, required: &BTreeSet<String>) -> Option<Reading> {
     let answer = ask(path, COMMANDS).await?;
-    let mut reading = parse(&answer)?;
+    let mut reading = parse(&answer, required)?;
     // Do not report which proxies are down until HAProxy has checked all its servers. A new process shows unchecked
     // servers as UP, which would make this member look healthier than the others.
     if Info(&answer).number("Uptime_sec") < FIRST_CHECKS_S {
@@ -92,7 +94,7 @@ fn has_unchecked_server(servers: &str) -> bool {
 
 /// Parses the responses to `show info` and `show stat`. Returns `None` unless both end with an empty line, because a
 /// truncated response could be missing some proxies.
-pub(super) fn parse(answer: &str) -> Option<Reading> {
+pub(super) fn parse(answer: &str, required: &BTreeSet<String>) -> Option<Reading> {
     let (info, rest) = answer.split_once("\n\n")?;
     let (table, _) = rest.split_once("\n\n")?;
     let info = Info(info);
@@ -105,7 +107,7 @@ pub(super) fn parse(answer: &str) -> Option<Reading> {
     Some(Reading {
         load: load(&info, &proxies),
         is_idle: info.number("Idle_pct") >= IDLE_PERCENT,
-        down: Some(down(&proxies)),
+        down: Some(down(&proxies, required)),
         process: info.process(),
     })
 }
@@ -137,18 +139,40 @@ fn load(info: &Info<'_>, proxies: &[Proxy<'_>]) -> Option<Load> {
     full.map(Load::Full).or_else(|| throttled().map(Load::Throttled))
 }
 
-fn down(proxies: &[Proxy<'_>]) -> ProxiesDown {
-    let down: Vec<&Proxy<'_>> = proxies.iter().filter(|proxy| proxy.is_down()).collect();
+fn down(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> ProxiesDown {
+    let mut down: Vec<&Proxy<'_>> = proxies.iter().filter(|proxy| proxy.is_down()).collect();
+    // The reason of a move has to name its cause, so the required proxies come first.
+    down.sort_by_key(|proxy| !required.contains(proxy.name));
     let no_frontend = down.iter().any(|proxy| proxy.is_frontend)
         && !proxies.iter().any(|proxy| proxy.is_frontend && !proxy.is_down());
-    let no_server = down.iter().any(|proxy| !proxy.is_frontend)
-        && !proxies.iter().any(|proxy| proxy.has_servers_up && !proxy.is_down());
-    let is_total = no_frontend || no_server;
+    let backends = backends(proxies, required);
     let mut named: Vec<String> = down.iter().take(NAMED_MAX).map(|proxy| proxy.why_down()).collect();
     if down.len() > NAMED_MAX {
         named.push(format!("and {} more are down", down.len() - NAMED_MAX));
     }
-    ProxiesDown { count: u32::try_from(down.len()).unwrap_or(u32::MAX), is_total, why: named.join(", ") }
+    ProxiesDown {
+        count: u32::try_from(down.len()).unwrap_or(u32::MAX),
+        is_total: no_frontend || backends.has_server == Some(false),
+        why: named.join(", "),
+        backends,
+    }
+}
+
+fn backends(proxies: &[Proxy<'_>], required: &BTreeSet<String>) -> Backends {
+    let with_servers =
+        proxies.iter().filter(|proxy| !proxy.is_frontend && (proxy.has_servers_up || proxy.is_down()));
+    let mut backends =
+        Backends { has_server: with_servers.map(|proxy| !proxy.is_down()).max(), ..Backends::default() };
+    for name in required {
+        // A `listen` section has two rows, and is down if either is.
+        let set = match proxies.iter().filter(|proxy| proxy.name == name).map(Proxy::is_down).max() {
+            Some(false) => &mut backends.up,
+            Some(true) => &mut backends.down,
+            None => &mut backends.missing,
+        };
+        set.insert(name.clone());
+    }
+    backends
 }
 
 /// The answer to `show info`.
@@ -255,7 +279,8 @@ mod tests {
 
     fn reading(info: &str, rows: &[&str]) -> Reading {
         let header = Columns::NAMES.join(",");
-        parse(&format!("Name: HAProxy\n{info}\n\n# {header},\n{}\n\n", rows.join("\n"))).unwrap()
+        let required = ["shop", "mail", "typo"].map(String::from).into();
+        parse(&format!("Name: HAProxy\n{info}\n\n# {header},\n{}\n\n", rows.join("\n")), &required).unwrap()
     }
 
     #[test]
@@ -294,25 +319,38 @@ mod tests {
         let (open, paused) = ("web,FRONTEND,OPEN,0,9,0,0,,,", "api,FRONTEND,PAUSED,0,9,0,0,,,");
         let (up, empty) = ("app,BACKEND,UP,0,1,0,,0,0,1", "db,BACKEND,DOWN,0,1,0,,0,0,0");
         let statistics = "stats,BACKEND,UP,0,1,0,,0,0,0";
-        for (rows, count, is_total, why) in [
-            (&[open, statistics][..], 0, false, ""),
-            (&[open, paused, up], 1, false, "frontend api is disabled"),
-            (&[paused, up], 1, true, "frontend api is disabled"),
-            (&[open, up, empty], 1, false, "backend db has no server"),
-            (&[open, statistics, empty], 1, true, "backend db has no server"),
+        for (rows, count, is_total, has_server, why) in [
+            (&[open, statistics][..], 0, false, None, ""),
+            (&[open, paused, up], 1, false, Some(true), "frontend api is disabled"),
+            (&[paused, up], 1, true, Some(true), "frontend api is disabled"),
+            (&[open, up, empty], 1, false, Some(true), "backend db has no server"),
+            (&[open, statistics, empty], 1, true, Some(false), "backend db has no server"),
         ] {
-            assert_eq!(
-                reading("Pid: 1", rows).down,
-                Some(ProxiesDown { count, is_total, why: why.into() }),
-                "{rows:?}"
-            );
+            let down = reading("Pid: 1", rows).down.unwrap();
+            let found = (down.count, down.is_total, down.backends.has_server, down.why.as_str());
+            assert_eq!(found, (count, is_total, has_server, why), "{rows:?}");
         }
         assert!(reading("Pid: 1", &[empty; 500]).down.unwrap().why.ends_with("and 497 more are down"));
     }
 
     #[test]
+    fn required_backends_are_sorted_by_their_state() {
+        let rows = [
+            "db,BACKEND,DOWN,0,1,0,,0,0,0",
+            "shop,BACKEND,UP,0,1,0,,0,1,0",
+            "mail,FRONTEND,PAUSED,0,9,0,0,,,",
+            "mail,BACKEND,UP,0,1,0,,0,1,0",
+        ];
+        let ProxiesDown { backends, why, .. } = reading("Pid: 1", &rows).down.unwrap();
+        let states = [backends.up, backends.down, backends.missing].map(Vec::from_iter);
+        assert_eq!(states, [["shop"], ["mail"], ["typo"]]);
+        assert!(why.starts_with("frontend mail is disabled"), "{why}");
+    }
+
+    #[test]
     fn a_cut_answer_or_that_of_a_stopping_process_is_no_reading() {
         let answer = format!("Stopping: 0\n\n# {}\nweb,FRONTEND,OPEN\n\n", Columns::NAMES.join(","));
+        let parse = |answer: &str| parse(answer, &BTreeSet::new());
         assert!(parse(&answer).is_some());
         assert!((0..answer.len()).all(|cut| parse(&answer[..cut]).is_none()));
         assert_eq!(parse(&answer.replace("Stopping: 0", "Stopping: 1")), None);

@@ -1,5 +1,6 @@
 //! The combined results of the health checks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Health;
@@ -50,6 +51,21 @@ pub struct ProxiesDown {
     pub is_total: bool,
     /// Describes the first few proxies that are down. Empty if none is down.
     pub why: String,
+    pub backends: Backends,
+}
+
+/// The maximum number of names in `health.required_backends`. Every report carries them.
+pub const REQUIRED_BACKENDS_MAX: usize = 64;
+
+/// The state of the backends that can move clients.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Backends {
+    /// Whether any backend has a working server. `None` if no backend has servers at all.
+    pub has_server: Option<bool>,
+    /// The names in `health.required_backends`, by their state. HAProxy has no backend or frontend of a `missing` name.
+    pub up: BTreeSet<String>,
+    pub down: BTreeSet<String>,
+    pub missing: BTreeSet<String>,
 }
 
 impl From<Health> for Checkup {

@@ -24,7 +24,7 @@ mod route_key;
 mod secret;
 mod shared_text;
 
-pub use checkup::{Checkup, ProxiesDown, SERVER_SPREAD};
+pub use checkup::{Backends, Checkup, ProxiesDown, REQUIRED_BACKENDS_MAX, SERVER_SPREAD};
 pub use disk::{Disk, DiskProblem};
 pub use host_notice::{HostNotice, NoticeKind, NoticeUrgency};
 pub use ineligible::Ineligible;

@@ -59,7 +59,9 @@ fn check(report: &proto::Member) -> Result<(), TooLong> {
         &report.service_ports,
     ];
     let unreached = report.relay.as_ref().map_or(0, |relay| relay.unreached.len());
+    let backends = report.backends.as_ref().map_or(0, |of| of.up.len() + of.down.len() + of.missing.len());
     let parts = report.rights.len()
+        + backends
         + report.second_hosts.len()
         + report.contacts.len()
         + report.wrong_routes.len()
@@ -121,6 +123,7 @@ fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     (fitness(old), state(old)) != (fitness(new), state(new))
         || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
             != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
+        || old.backends != new.backends
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
 }

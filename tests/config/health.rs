@@ -24,6 +24,13 @@ fn service_ports_are_a_set_and_no_check() {
 }
 
 #[test]
+fn required_backends_are_a_set_of_names() {
+    let named = health("[health]\nrequired_backends = [\"web\", \"db.eu:1\", \"web\"]");
+    assert_eq!(Vec::from_iter(&named.required_backends), ["db.eu:1", "web"]);
+    assert!(health("").required_backends.is_empty());
+}
+
+#[test]
 fn haproxy_serving_is_on_by_default() {
     assert!(health("").haproxy_serving);
     assert!(!health("[health]\nhaproxy_serving = false").haproxy_serving);
@@ -65,6 +72,7 @@ fn a_wrong_check_is_refused_at_its_place() {
     for (table, marked, words) in [
         ("[health]\ntcp = \"443\"", "\"443", "127.0.0.1:443"),
         ("[health]\ntcp = 443", "443", "HOST:PORT"),
+        ("[health]\nrequired_backends = [\"web, db\"]", "\"web, db", "not the name of a backend"),
         ("[health]\nservice_ports = []", "[]", "health.service_ports is empty"),
         ("[health]\nservice_ports = [80, 65536]", "65536", "outside 1 to 65535"),
         ("[health]\nservice_ports = [\"http\"]", "\"http", "number"),

@@ -26,7 +26,15 @@ impl Backends {
         (!self.0.is_empty()).then(|| ProxiesDown {
             count: down.len() as u32,
             is_total: down.len() == self.0.len(),
-            why: down.iter().map(|name| format!("backend {name} has no server")).collect::<Vec<_>>().join(", "),
+            why: down
+                .iter()
+                .map(|name| format!("backend {name} has no server"))
+                .collect::<Vec<_>>()
+                .join(", "),
+            backends: vipd_model::Backends {
+                has_server: Some(down.len() < self.0.len()),
+                ..Default::default()
+            },
         })
     }
 }

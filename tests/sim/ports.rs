@@ -91,7 +91,8 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
 
 impl Prober for SimProber {
     async fn own_ports(&self, wanted: Wanted) -> Vec<SocketAddr> {
-        let ports = || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
+        let ports =
+            || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         let binds: Vec<Bind> = ports().map(|port| Bind { ip: None, ports: port..=port }).collect();
         let listener = |port| Listener { address: ([0; 4], port).into(), v6only: false, interface: None };
         let network = Network { listeners: ports().map(listener).collect(), ..Network::default() };

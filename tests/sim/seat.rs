@@ -379,7 +379,11 @@ impl Seat {
 
     fn checkup(&self) -> Checkup {
         Checkup {
-            spread: if self.health == Health::Unhealthy(REJECTS.to_owned()) { SPREAD } else { Duration::ZERO },
+            spread: if self.health == Health::Unhealthy(REJECTS.to_owned()) {
+                SPREAD
+            } else {
+                Duration::ZERO
+            },
             busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
             proxies_down: self.backends.reading().filter(|_| self.interface.has_listener()),
             ..self.health.clone().into()

@@ -10,6 +10,7 @@ use super::values::Checker;
 use crate::raw;
 use crate::reason::Reason;
 use crate::{CHECK_USER, ExternalCheck, HealthConfig, MAX_CHECKS};
+use vipd_model::REQUIRED_BACKENDS_MAX;
 
 /// The default interval and timeout. The median time to detect a frozen HAProxy is half an interval plus two timeouts:
 /// 400 ms. A busy HAProxy has 350 ms to answer, so a stall of 200 ms is tolerated.
@@ -39,6 +40,7 @@ pub(super) fn health(c: &mut Checker, health: Option<&raw::Health>, has_socket: 
     HealthConfig {
         haproxy_socket: socket.and_then(|v| c.haproxy_socket(v)),
         haproxy_serving: serving.is_none_or(|flag| *flag.get_ref()),
+        required_backends: health.map(|h| required_backends(c, h)).unwrap_or_default(),
         http: http.and_then(|v| {
             c.url(v, &["http://"], |value| Reason::NotUrl {
                 key: "health.http",
@@ -92,6 +94,21 @@ fn service_ports(c: &mut Checker, health: &raw::Health) -> BTreeSet<u16> {
     let port =
         |value: &Spanned<i64>| c.number(KEY, &Some(value.clone()), 1, 1..=u16::MAX.into()).try_into().ok();
     given.get_ref().iter().filter_map(port).collect()
+}
+
+fn required_backends(c: &mut Checker, health: &raw::Health) -> BTreeSet<String> {
+    let names = health.required_backends.as_ref().map(|given| given.get_ref().as_slice()).unwrap_or_default();
+    if let Some(excess) = names.get(REQUIRED_BACKENDS_MAX) {
+        c.refuse(
+            Reason::TooManyBackends { max: REQUIRED_BACKENDS_MAX },
+            vec![(excess.span(), "one too many")],
+        );
+    }
+    // HAProxy allows the same characters in the name of a proxy (configuration manual, section 4).
+    for name in names.iter().filter(|name| !is_word(name.get_ref(), 100, &['-', '_', '.', ':'])) {
+        c.refuse(Reason::BackendName { value: name.get_ref().clone() }, vec![(name.span(), "this name")]);
+    }
+    names.iter().map(|name| name.get_ref().clone()).collect()
 }
 
 fn external_checks(c: &mut Checker, health: &raw::Health, has_socket: bool) -> Vec<ExternalCheck> {

@@ -34,7 +34,7 @@ const INTERVAL_MS: u64 = 1000;
 /// timeout here is generous enough for a busy host.
 const TRACKER: Timings = Timings { interval_ms: INTERVAL_MS, timeout_ms: 5000, fall: 1, rise: 1 };
 
-const SOCKET: &str = "health.haproxy_socket takes its place. It also notices frontends that cannot serve, unless you \
+const SOCKET: &str = "health.haproxy_socket takes its place. It also notices an HAProxy that serves nothing, unless you \
                       set health.haproxy_serving = false. If [health] has the timings of an HTTP or TCP check, the \
                       socket shares them, and notices a frozen HAProxy only after fall times interval_ms: delete \
                       them to get vipd's fast defaults";

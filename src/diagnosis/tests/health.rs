@@ -21,7 +21,12 @@ fn member(health: &str) -> proto::Member {
 
 /// The checks pass, and this many proxies are down.
 fn down(count: u32, is_total: bool) -> Checkup {
-    let down = ProxiesDown { count, is_total, why: "backend app has no server".to_owned() };
+    let down = ProxiesDown {
+        count,
+        is_total,
+        why: "backend app has no server".to_owned(),
+        ..ProxiesDown::default()
+    };
     Checkup { proxies_down: Some(down), ..Health::Healthy.into() }
 }
 
@@ -63,7 +68,8 @@ fn proxies_that_are_down_or_full_are_not_ok() {
                 (found.check, found.level, &*found.finding),
                 ("haproxy", level, "backend app has no server")
             );
-            assert!(found.mend.contains("health.haproxy_serving"), "{found:?}");
+            assert_eq!(found.mend.contains("health.haproxy_serving"), is_total, "{found:?}");
+            assert_eq!(found.why.contains("moves no client"), !is_total, "{found:?}");
         }
     }
     let full = Checkup { busy: Some("maxconn".to_owned()), ..down(0, false) };

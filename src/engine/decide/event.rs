@@ -13,8 +13,8 @@ use crate::decide::{Permit, PortVerdict, Tunable};
 use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
 use vipd_model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
 use vipd_model::{
-    AllocationId, Checkup, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation, Member, Name,
-    Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
+    AllocationId, Backends, Checkup, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation,
+    Member, Name, Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
 };
 
 /// The part of Raft's state that the engine needs.
@@ -125,6 +125,7 @@ pub struct Peer {
     pub proxies_down: Option<u32>,
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
+    pub backends: Backends,
     /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
     pub refused: BTreeSet<Vip>,
     /// When the peer last got a response from EC2, converted to the local clock.

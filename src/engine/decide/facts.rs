@@ -103,6 +103,12 @@ impl Engine {
             failure_spread: self.checkup.spread,
             proxies_down: self.checkup.proxies_down.as_ref().map(|down| down.count),
             are_all_proxies_down: self.checkup.proxies_down.as_ref().is_some_and(|down| down.is_total),
+            backends: self
+                .checkup
+                .proxies_down
+                .as_ref()
+                .map(|down| down.backends.clone())
+                .unwrap_or_default(),
             ..Peer::default()
         }
     }

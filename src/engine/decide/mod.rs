@@ -133,8 +133,8 @@ pub struct Engine {
     ledger: Arc<Ledger>,
     applied: u64,
     checkup: Checkup,
-    /// The start of the current period in which this member has had more proxies down than some other member.
-    more_proxies_down: Option<Time>,
+    /// Since when this member has lacked a backend that works on another member.
+    lacks_backend_since: Option<Time>,
     contacts: Contacts,
     reachability: Reachability,
     disk: Disk,
@@ -196,7 +196,7 @@ impl Engine {
             ledger: Arc::default(),
             applied: 0,
             checkup: Checkup::default(),
-            more_proxies_down: None,
+            lacks_backend_since: None,
             contacts: Contacts::default(),
             reachability: Reachability::default(),
             disk: Disk::default(),

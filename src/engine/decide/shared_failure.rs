@@ -1,16 +1,52 @@
-//! Prevents a move if all members have the same failure.
+//! Tells a failure of one member from a failure that all members share.
 //!
 //! When a backend has no servers or a health check gets a negative response, the cause is often outside the host. The
 //! members do not all notice the failure, or the recovery, at the same moment. The longest possible delay between them
 //! is called the *spread*. The local member counts as less healthy than another member only after the difference has
 //! lasted longer than the spread.
+//!
+//! The members' backends differ during every rollout, so only two differences count as a failure: a backend in
+//! `health.required_backends` is down, or HAProxy serves nothing at all. In both cases it must work on another member.
 
 use super::{Engine, Peer};
-use vipd_model::{SERVER_SPREAD, Time};
+use vipd_model::{Backends, ProxiesDown, SERVER_SPREAD, Time};
+
+/// What one member's HAProxy serves.
+#[derive(Clone, Copy)]
+struct Proxies<'a> {
+    are_all_down: bool,
+    backends: &'a Backends,
+}
+
+impl<'a> Proxies<'a> {
+    fn of_reading(down: &'a ProxiesDown) -> Self {
+        Self { are_all_down: down.is_total, backends: &down.backends }
+    }
+
+    fn of_report(report: &'a Peer) -> Option<Self> {
+        report
+            .proxies_down
+            .map(|_| Self { are_all_down: report.are_all_proxies_down, backends: &report.backends })
+    }
+
+    /// Returns true if `other` serves something that must work and has failed here, and lacks nothing in return. A
+    /// backend that `other` does not have proves nothing.
+    fn fall_short_of(self, other: Self) -> bool {
+        let (ours, theirs) = (self.backends, other.backends);
+        if other.are_all_down {
+            false
+        } else if self.are_all_down {
+            ours.has_server != Some(false) || theirs.has_server == Some(true)
+        } else {
+            !ours.down.is_disjoint(&theirs.up) && ours.up.is_disjoint(&theirs.down)
+        }
+    }
+}
 
 impl Engine {
-    pub(super) fn more_proxies_down_since(&self, now: Time) -> Option<Time> {
-        self.has_more_proxies_down().then(|| self.more_proxies_down.unwrap_or(now))
+    pub(super) fn next_lacks_backend_since(&self, now: Time) -> Option<Time> {
+        let ours = self.checkup.proxies_down.as_ref().map(Proxies::of_reading)?;
+        self.is_outdone(ours).then(|| self.lacks_backend_since.unwrap_or(now))
     }
 
     /// Returns true if this member's health check failed so recently that the other members may not have noticed the
@@ -19,34 +55,28 @@ impl Engine {
         self.standings.get(&self.settings.me).is_some_and(|record| record.may_share_failure)
     }
 
-    /// Describes the HAProxy frontends and backends that are down on this member, if another member has fewer of them
-    /// down. Returns `None` until that difference has lasted for `SERVER_SPREAD`.
+    /// Describes the frontends and backends that are down on this member, if it has lacked a backend for `SERVER_SPREAD`.
     pub(super) fn proxy_problem(&self) -> Option<String> {
-        let since = self.more_proxies_down?;
+        let since = self.lacks_backend_since?;
         let down = self.checkup.proxies_down.as_ref()?;
         (self.now.since(since) >= SERVER_SPREAD).then(|| down.why.clone())
     }
 
-    fn has_more_proxies_down(&self) -> bool {
-        let ours = self.checkup.proxies_down.as_ref().map_or(0, |down| down.count);
-        ours > 0 && self.fewest_proxies_down().is_some_and(|fewest| fewest < ours)
-    }
-
     /// Returns true if `report` shows that a member's HAProxy or service port has failed. Being unhealthy is not
-    /// enough: a member that lacks one address is unhealthy, but still serves its other addresses. The `proxies_down`
-    /// count shows a failure only if it is higher than that of the healthiest member.
+    /// enough: a member that lacks one address is unhealthy, but still serves its other addresses.
     pub(super) fn shows_failure(&self, report: &Peer) -> bool {
-        let has_more_down = || report.proxies_down.unwrap_or(0) > self.fewest_proxies_down().unwrap_or(0);
-        report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable() || has_more_down())
+        let lacks_backend = || Proxies::of_report(report).is_some_and(|proxies| self.is_outdone(proxies));
+        report.health.is_unhealthy() && (!report.serves_some || report.is_unreachable() || lacks_backend())
     }
 
-    /// Returns the lowest `proxies_down` count among the healthy members that may own the VIP. Members that report no
-    /// count are skipped, because their proxies may be down too.
-    fn fewest_proxies_down(&self) -> Option<u32> {
-        let counts_itself = self.ineligible().is_none() && !self.health().is_unhealthy();
-        let ours = self.checkup.proxies_down.as_ref().filter(|_| counts_itself).map(|down| down.count);
-        let healthy = self.rivals().filter(|peer| !peer.health.is_unhealthy());
-        healthy.filter_map(|peer| peer.proxies_down).chain(ours).min()
+    /// Returns true if `proxies` fall short of those of a healthy member that may own the VIP.
+    fn is_outdone(&self, proxies: Proxies<'_>) -> bool {
+        let counts_itself = || self.ineligible().is_none() && !self.health().is_unhealthy();
+        let ours = self.checkup.proxies_down.as_ref().map(Proxies::of_reading);
+        let mut theirs =
+            self.rivals().filter(|peer| !peer.health.is_unhealthy()).filter_map(Proxies::of_report);
+        theirs.any(|other| proxies.fall_short_of(other))
+            || ours.is_some_and(|ours| proxies.fall_short_of(ours) && counts_itself())
     }
 
     /// Returns the other members that are reachable and eligible to own the VIP.

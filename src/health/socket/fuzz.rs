@@ -16,7 +16,7 @@ pub fn haproxy(data: &[u8]) {
         }
         known = heard;
     }
-    drop(crate::proxies::parse(&String::from_utf8_lossy(data)));
+    drop(crate::proxies::parse(&String::from_utf8_lossy(data), &["app".to_owned()].into()));
     if let Ok(url) = std::str::from_utf8(data) {
         drop(url.parse::<Target>());
     }

@@ -1,5 +1,6 @@
 //! The state of the group as operators see it.
 
+mod backends;
 mod clients;
 mod history;
 mod hosts;
@@ -21,6 +22,7 @@ pub use self::history::a_move;
 use vipd_api::clients::Clients;
 use vipd_api::problem::Severity;
 use vipd_api::proto;
+use vipd_api::report::read_proxies_down;
 use vipd_api::words::{GroupState, HealthState, MemberRole};
 use vipd_config::Config;
 use vipd_engine::decide::{Engine, Role, Waits};
@@ -204,6 +206,7 @@ impl View<'_> {
             heard.map(|(_, member)| proto::Member::clone(member)).unwrap_or_default()
         };
         member.name = m.name.to_string();
+        member.proxies_down = read_proxies_down(&member);
         member.peer.clone_from(&m.peer);
         member.admin = m.admin.clone().unwrap_or_default();
         member.witness = m.witness;

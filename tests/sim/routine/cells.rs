@@ -30,7 +30,12 @@ pub const CLUSTERS: [Cluster; 5] = [
     Cluster { name: "zonal routing", routing: Routing::Zonal, elastic_ips: 0, witnesses: 0 },
     Cluster { name: "an Elastic IP", routing: Routing::Single, elastic_ips: 1, witnesses: 0 },
     Cluster { name: "a witness", routing: Routing::Single, elastic_ips: 0, witnesses: 1 },
-    Cluster { name: "zones, Elastic IPs and a witness", routing: Routing::Zonal, elastic_ips: 2, witnesses: 1 },
+    Cluster {
+        name: "zones, Elastic IPs and a witness",
+        routing: Routing::Zonal,
+        elastic_ips: 2,
+        witnesses: 1,
+    },
 ];
 
 /// A state of one member in which all clients can be served. A state without a seat is the standby's.
@@ -146,7 +151,8 @@ pub fn actions() -> impl Iterator<Item = Action> + Clone {
     use Change::*;
     const ORDERS: [Order; 2] = [Order::OwnerFirst, Order::OwnerLast];
     let on_one_host = [Action::Drain, Action::Restart, Action::Kill, Action::Reboot];
-    let changes = [Reload, AddPort, RemovePort, AddBackend, RemoveBackend, AddTable, AddDeniedTable, RemoveTable];
+    let changes =
+        [Reload, AddPort, RemovePort, AddBackend, RemoveBackend, AddTable, AddDeniedTable, RemoveTable];
     [Action::None, Action::Pause, Action::Transfer(None), Action::Transfer(Some(STANDBY))]
         .into_iter()
         .chain(on_one_host.into_iter().flat_map(|action| [OWNER, STANDBY].map(action)))
@@ -197,7 +203,8 @@ impl Cell {
         let Cluster { routing, elastic_ips, witnesses, .. } = self.cluster;
         let on_unreachable =
             if self.state == State::PortReported { OnUnreachable::Report } else { OnUnreachable::Move };
-        let setup = Setup { routing, elastic_ips, witnesses, on_unreachable, names_ports: true, ..Setup::plain(3) };
+        let setup =
+            Setup { routing, elastic_ips, witnesses, on_unreachable, names_ports: true, ..Setup::plain(3) };
         Plan {
             faults: none,
             story: Notice::Routine(self),

@@ -26,7 +26,9 @@ fn play(cell: Cell, transcript: Transcript) -> Outcome {
     let report = run(SEED, &cell.plan(), transcript);
     report.transcript.iter().for_each(|line| println!("{line}"));
     let mut outcome = report.routine.unwrap_or_default();
-    outcome.harms.extend(report.violations.first().map(|first| format!("{}: {}", first.property, first.words)));
+    outcome
+        .harms
+        .extend(report.violations.first().map(|first| format!("{}: {}", first.property, first.words)));
     outcome
 }
 
@@ -85,7 +87,10 @@ fn replay() {
     let text = std::env::var("VIPD_SIM_CELL").expect("VIPD_SIM_CELL");
     let cells: Vec<Cell> = Cell::all().filter(|cell| cell.to_string().contains(&text)).collect();
     let played = match cells[..] {
-        [] => panic!("no cell has {text:?} in its name; a name reads \"{}\"", Cell::all().next().expect("a cell")),
+        [] => panic!(
+            "no cell has {text:?} in its name; a name reads \"{}\"",
+            Cell::all().next().expect("a cell")
+        ),
         [cell] => vec![(cell, play(cell, Transcript::Lines))],
         _ => play_all(cells.into_iter()),
     };

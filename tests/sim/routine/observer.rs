@@ -71,7 +71,11 @@ impl Observer {
             (key, Route { first_server: seat, first_benefits, server: Some(seat), moves: 0 })
         };
         world.around.clients.take_resets();
-        Self { cell, routes: world.around.ec2.routes().into_iter().map(follow).collect(), outcome: Outcome::default() }
+        Self {
+            cell,
+            routes: world.around.ec2.routes().into_iter().map(follow).collect(),
+            outcome: Outcome::default(),
+        }
     }
 
     pub fn look(&mut self, world: &World) {
@@ -83,7 +87,9 @@ impl Observer {
             let got = end.map(|seat| world.benefits_at(seat)).unwrap_or_default();
             if let Some(lost) = due_benefits(world, self.cell, key, route).difference(&got).next() {
                 let at = true_now();
-                self.outcome.harms.push(format!("at {at:.2?} the clients of {key} lack {lost:?} on seat {end:?}"));
+                self.outcome
+                    .harms
+                    .push(format!("at {at:.2?} the clients of {key} lack {lost:?} on seat {end:?}"));
             }
         }
         for reset in world.around.clients.take_resets() {
@@ -101,7 +107,8 @@ impl Observer {
                 self.outcome.harms.push(format!("{key} has moved {} times instead of {needed}", route.moves));
             }
             let outcome = &mut self.outcome;
-            let most = if key.is_elastic() { &mut outcome.elastic_ip_moves } else { &mut outcome.table_moves };
+            let most =
+                if key.is_elastic() { &mut outcome.elastic_ip_moves } else { &mut outcome.table_moves };
             *most = route.moves.max(*most);
         }
         self.outcome
@@ -116,8 +123,9 @@ fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTr
     }
     let others = || {
         let is_drained = |seat: usize| cell.state == State::Drained && seat == super::cells::STANDBY;
-        (0..world.seats.len())
-            .filter(move |seat| *seat != route.first_server && !world.around.setup.is_witness(*seat) && !is_drained(*seat))
+        (0..world.seats.len()).filter(move |seat| {
+            *seat != route.first_server && !world.around.setup.is_witness(*seat) && !is_drained(*seat)
+        })
     };
     let can_move = others().any(|seat| world.around.ec2.may_change(seat, &key.resource()));
     let offers = others().filter(|_| can_move).map(|seat| &world.benefits_at(seat) & &route.first_benefits);
@@ -140,7 +148,10 @@ fn needed_moves(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> 
     };
     // A table returns to its zone, and the VIP to an Elastic IP that has stayed.
     let has_left_elastic_ip = cell.cluster.elastic_ips > 0
-        && matches!(cell.action, Action::Restart(_) | Action::Kill(_) | Action::RestartAll(_) | Action::Rollout(..));
+        && matches!(
+            cell.action,
+            Action::Restart(_) | Action::Kill(_) | Action::RestartAll(_) | Action::Rollout(..)
+        );
     let is_away = away > 0 || (is_zonal && cell.state == State::Restarted);
     away + u32::from(is_away && !key.is_elastic() && (is_zonal || has_left_elastic_ip))
 }
@@ -149,7 +160,8 @@ impl World {
     /// The host that accepts a new connection by the route `key`, which enters at `entry`.
     fn end_of_path(&self, key: &RouteKey, entry: usize) -> Option<usize> {
         let Some(vip) = key.vip() else { return Some(entry) };
-        let end = self.around.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);
+        let end =
+            self.around.kernels.path(entry, Packet::Opening).seat().filter(|_| self.seats[entry].has_power);
         end.filter(|end| self.seats[*end].interface.present().contains(&vip))
     }
 

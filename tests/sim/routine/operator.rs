@@ -105,9 +105,14 @@ impl Operator<'_> {
             State::Well | State::PortMissing | State::Restarted => {}
             State::NoHaproxy => world.seats[STANDBY].set_health(Health::Absent("no such socket".to_owned())),
             State::PortClosed | State::PortReported => {
-                world.around.firewalls.close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
+                world
+                    .around
+                    .firewalls
+                    .close(STANDBY, [Source::Clients, Source::Member(0), Source::Member(2)]);
             }
-            State::BackendMore(seat) => world.seats[seat].change_backends(|backends| backends.set(API, false)),
+            State::BackendMore(seat) => {
+                world.seats[seat].change_backends(|backends| backends.set(API, false))
+            }
             State::BackendFewer(seat) => self.change(Change::Reload, seat),
             State::NoEc2(seat) => world.around.ec2.lose_for_long(seat),
             State::Denied(seat) => world.around.ec2.deny(&world.route(0, seat).resource(), seat),
@@ -245,7 +250,8 @@ impl Operator<'_> {
         let end = true_now() + STEP;
         let are_all_in_service = |member: AdminHandler| async move {
             let members = member.status(false).await.map(|status| status.members).unwrap_or_default();
-            members.len() == 3 && members.iter().all(|m| m.reachable && m.not_in_service.as_deref() == Some(""))
+            members.len() == 3
+                && members.iter().all(|m| m.reachable && m.not_in_service.as_deref() == Some(""))
         };
         while !self.call(are_all_in_service).await && true_now() < end {}
     }

@@ -43,7 +43,8 @@ pub fn render(played: &[(Cell, Outcome)]) -> String {
         text += "\n";
         text += &row(block[0].0.cluster.name, (0..STATES.len()).map(|column| letter(column).to_string()));
         for cells in block.chunks(STATES.len()) {
-            text += &row(&format!("  {}", cells[0].0.action), cells.iter().map(|(_, outcome)| outcome.mark()));
+            text +=
+                &row(&format!("  {}", cells[0].0.action), cells.iter().map(|(_, outcome)| outcome.mark()));
         }
     }
     let mut limits: BTreeMap<&str, Vec<Cell>> = BTreeMap::new();

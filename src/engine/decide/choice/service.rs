@@ -11,8 +11,8 @@ pub enum Service {
     Full,
     /// The health checks are inconclusive. HAProxy is probably running.
     Unknown,
-    /// The member serves only some clients. For example, the kernel refuses some of the VIPs, or its HAProxy has more
-    /// proxies down than another member's.
+    /// The member serves only some clients. For example, the kernel refuses some of the VIPs, or a required backend
+    /// is down on this member alone.
     Partial,
     /// HAProxy has probably never started.
     Absent,

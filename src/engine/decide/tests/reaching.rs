@@ -306,10 +306,12 @@ fn fault_43_who_keeps_changing_a_route_is_shown() {
 
 fn has_every_backend(peer: &mut Peer) {
     (peer.applied, peer.proxies_down) = (u64::MAX, Some(0));
+    peer.backends.up.insert("app".into());
 }
 
 fn one_backend_down() -> Checkup {
-    let down = ProxiesDown { count: 1, why: "down".into(), ..ProxiesDown::default() };
+    let backends = Backends { down: ["app".into()].into(), ..Backends::default() };
+    let down = ProxiesDown { count: 1, why: "down".into(), backends, ..ProxiesDown::default() };
     Checkup { proxies_down: Some(down), ..Health::Healthy.into() }
 }
 
@@ -325,7 +327,10 @@ fn fault_28_a_sick_owner_waits_for_the_one_it_has_it_from_alone_and_says_so() {
     for c_is_there in [false, true] {
         let mut w = World::failed_over();
         w.peer("b", has_every_backend);
-        w.peer("c", |p| (p.reachable, p.proxies_down) = (c_is_there, Some(0)));
+        w.peer("c", |p| {
+            has_every_backend(p);
+            p.reachable = c_is_there;
+        });
         w.run(secs(1));
         assert_eq!(w.engine.waits(w.now), None, "nothing is wished");
         loses_a_backend(&mut w);

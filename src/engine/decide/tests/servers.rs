@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 
+use super::shared_failure::{checkup, has_down};
 use super::world::*;
 use super::zonal::{dead, zonal};
 use crate::decide::*;
@@ -188,18 +189,18 @@ fn a_server_without_a_report_is_probed_at_the_local_ports() {
 
 #[test]
 fn a_backend_that_is_down_everywhere_moves_no_elastic_ip() {
-    for (down_on_b, expected) in [(1, "bc"), (2, "ac")] {
+    for (down_on_b, expected) in [("app", "bc"), ("app db", "ac")] {
         let mut w = group();
-        let down = ProxiesDown { count: 1, is_total: false, why: "backend app has no server".into() };
-        w.event(Event::Health(Checkup { proxies_down: Some(down), ..Health::Healthy.into() }));
+        w.event(checkup("app"));
         let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
         reports(&mut w, "c", |peer| {
-            peer.proxies_down = Some(1);
+            has_down(peer, "app");
             peer.contacts = [(name("b"), Contact { ports, ..Contact::default() })].into();
         });
         reports(&mut w, "b", |peer| {
             peer.health = Health::Unhealthy("the kernel refuses a VIP".into());
-            (peer.serves_some, peer.proxies_down) = (true, Some(down_on_b));
+            peer.serves_some = true;
+            has_down(peer, down_on_b);
         });
         w.run(secs(5));
         assert_eq!(servers(&w), expected);

@@ -1,12 +1,29 @@
-//! A failure that all members share moves nothing.
+//! Only a failure of one member moves its clients. A failure that all members share, or a mere difference, moves nothing.
 
 use super::world::*;
 use crate::decide::*;
-use vipd_model::{Checkup, Health, ProxiesDown};
+use vipd_model::{Backends, Checkup, Health, ProxiesDown};
 
-fn proxies_down(count: u32) -> Event {
-    let down = ProxiesDown { count, is_total: false, why: "backend app has no server".into() };
-    Event::Health(Checkup { proxies_down: Some(down), ..Health::Healthy.into() })
+/// The reading of an HAProxy on which the backends in `down` have no server. app and db are required. With `all`, no backend works.
+fn reading(down: &str) -> ProxiesDown {
+    let is_total = down == "all";
+    let (failed, up) =
+        ["app", "db"].map(String::from).into_iter().partition(|name| is_total || down.contains(name));
+    ProxiesDown {
+        count: down.split_whitespace().count() as u32,
+        is_total,
+        why: format!("backend {down} has no server"),
+        backends: Backends { has_server: Some(!is_total), up, down: failed, ..Backends::default() },
+    }
+}
+
+pub(super) fn checkup(down: &str) -> Event {
+    Event::Health(Checkup { proxies_down: Some(reading(down)), ..Health::Healthy.into() })
+}
+
+pub(super) fn has_down(peer: &mut Peer, down: &str) {
+    let ProxiesDown { count, is_total, backends, .. } = reading(down);
+    (peer.proxies_down, peer.are_all_proxies_down, peer.backends) = (Some(count), is_total, backends);
 }
 
 fn rejected() -> Event {
@@ -24,35 +41,60 @@ fn stays(w: &World) -> bool {
 }
 
 #[test]
-fn the_owner_leaves_for_the_member_with_the_fewest_proxies_down() {
+fn only_a_required_backend_or_a_total_failure_moves_clients() {
+    for (here, there, moves) in [
+        ("canary reports", "", false),
+        ("app", "", true),
+        ("app", "canary reports", true),
+        ("app db", "app", true),
+        ("app", "app", false),
+        ("app", "db", false),
+        ("all", "app canary", true),
+        ("all", "all", false),
+    ] {
+        let mut w = World::steady();
+        others(&mut w, |p| has_down(p, there));
+        w.event(checkup(here));
+        w.run(ms(2_900));
+        assert!(stays(&w), "the others may not have noticed it yet");
+        w.run(ms(300));
+        assert_eq!(!stays(&w), moves, "{here:?} here, {there:?} there");
+    }
+}
+
+#[test]
+fn a_backend_that_the_others_do_not_have_yet_moves_nothing() {
+    for here in ["app", "all"] {
+        let mut w = World::steady();
+        others(&mut w, |p| p.proxies_down = Some(0));
+        w.event(checkup(here));
+        w.run(secs(10));
+        assert!(stays(&w) && w.engine.fitness() == Health::Healthy, "{here}");
+    }
+}
+
+#[test]
+fn the_reason_of_the_move_names_the_backend() {
     let mut w = World::steady();
-    w.peer("b", |p| p.proxies_down = Some(2));
-    w.peer("c", |p| p.proxies_down = Some(1));
-    w.event(proxies_down(2));
-    // b finds c better too.
-    w.run(ms(2_900));
-    assert!(stays(&w));
-    w.peer("b", |p| {
-        (p.proxies_down, p.serves_some, p.health) = (Some(2), true, Health::Unhealthy("app".into()))
-    });
-    w.run(ms(300));
-    assert_eq!(w.transfers(), [C]);
+    others(&mut w, |p| has_down(p, ""));
+    w.event(checkup("app"));
+    w.run(ms(3_200));
     assert!(w.ledger.handover.unwrap().reason.ends_with("backend app has no server"));
 }
 
 #[test]
 fn servers_that_go_down_and_up_everywhere_move_nothing() {
     let mut w = World::steady();
-    others(&mut w, |p| p.proxies_down = Some(0));
+    others(&mut w, |p| has_down(p, ""));
     // The owner is the first to notice the failure, and the last to notice its end.
-    w.event(proxies_down(1));
+    w.event(checkup("app"));
     w.run(secs(2));
-    others(&mut w, |p| p.proxies_down = Some(1));
+    others(&mut w, |p| has_down(p, "app"));
     w.run(secs(30));
     assert_eq!(w.engine.fitness(), Health::Healthy);
-    others(&mut w, |p| p.proxies_down = Some(0));
+    others(&mut w, |p| has_down(p, ""));
     w.run(secs(2));
-    w.event(proxies_down(0));
+    w.event(checkup(""));
     w.run(secs(10));
     assert!(stays(&w));
 }
@@ -61,14 +103,17 @@ fn servers_that_go_down_and_up_everywhere_move_nothing() {
 fn a_member_that_is_no_alternative_does_not_make_the_owner_unhealthy() {
     let cases: [fn(&mut Peer); 4] = [
         |p| p.proxies_down = None,
-        |p| (p.proxies_down, p.reachable) = (Some(0), false),
-        |p| (p.proxies_down, p.ineligible) = (Some(0), Some("its interface is gone".into())),
-        |p| (p.proxies_down, p.health) = (Some(0), Health::Unhealthy("down".into())),
+        |p| p.reachable = false,
+        |p| p.ineligible = Some("its interface is gone".into()),
+        |p| p.health = Health::Unhealthy("down".into()),
     ];
     for (case, change) in cases.into_iter().enumerate() {
         let mut w = World::steady();
-        others(&mut w, change);
-        w.event(proxies_down(1));
+        others(&mut w, |p| {
+            has_down(p, "");
+            change(p);
+        });
+        w.event(checkup("app"));
         w.run(secs(10));
         assert!(stays(&w) && w.engine.fitness() == Health::Healthy, "case {case}");
     }

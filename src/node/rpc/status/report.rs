@@ -6,7 +6,7 @@ use super::{View, millis};
 use vipd_api::config_drift::health_settings;
 use vipd_api::notices::{self, read_notice};
 use vipd_api::proto;
-use vipd_api::report::{health, read_disk, read_health};
+use vipd_api::report::{backends, health, read_backends, read_disk, read_health, read_proxies_down};
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
 use vipd_engine::decide::{Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role};
@@ -15,7 +15,18 @@ use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
 
 impl View<'_> {
-    /// This member's report about itself.
+    /// What this member sends to the others.
+    ///
+    /// A member of version 0.5 gives its clients to any member that reports a lower `proxies_down`. So that field is
+    /// sent only while the HAProxy of such a member serves nothing.
+    pub fn report(&self) -> proto::Member {
+        let me = self.me();
+        let needs_count = |other: &proto::Member| other.backends.is_none() && other.all_proxies_down;
+        let is_needed = !me.all_proxies_down && self.heard.values().any(|(_, other)| needs_count(other));
+        proto::Member { proxies_down: me.proxies_down.filter(|_| is_needed), ..me }
+    }
+
+    /// This member's own state.
     pub fn me(&self) -> proto::Member {
         let d = self.engine;
         let name = &self.config.member;
@@ -88,6 +99,7 @@ impl View<'_> {
             proxies_down: down.map(|down| down.count),
             proxies_down_reason: down.map(|down| down.why.clone()).unwrap_or_default(),
             all_proxies_down: down.is_some_and(|down| down.is_total),
+            backends: down.map(backends),
             healthy_peers: d.healthy_peers().into_iter().map(ToString::to_string).collect(),
             disk_sync_ms: Some(d.disk().sync.as_secs_f64() * 1000.0),
             disk_pending_ms: Some(millis(d.disk().pending)),
@@ -221,7 +233,8 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         eni: member.eni.parse().ok(),
         has_addresses: member.vip_local || member.has_other_vips,
         serves_some: member.serves_some_vips,
-        proxies_down: member.proxies_down,
+        proxies_down: read_proxies_down(member),
+        backends: read_backends(member),
         are_all_proxies_down: member.all_proxies_down,
         refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),
         reached: member.cloud_seen_ms.map(|ms| at.before(Duration::from_millis(ms))),

@@ -130,3 +130,16 @@ fn the_manual_lists_every_key() {
         assert!(row.contains(&format!("`{}`", kind.word())), "{kind:?}");
     }
 }
+
+#[test]
+fn a_backend_that_is_down_is_a_warning() {
+    let mut scene = Scene::steady();
+    let backends = proto::Backends { proxies_down: 1, missing: vec!["shpo".into()], ..Default::default() };
+    let proxies_down_reason = "backend api has no server".into();
+    scene.say("az-b", proto::Member { backends: Some(backends), proxies_down_reason, ..standby("az-b") });
+    let status = scene.view().status();
+    assert_eq!((status.state.as_str(), status.members[1].proxies_down), ("steady", Some(1)));
+    for words in ["az-b cannot serve every request: backend api has no server", "haproxy.cfg has no shpo"] {
+        assert!(status.warnings.iter().any(|warning| warning.contains(words)), "{:?}", status.warnings);
+    }
+}

@@ -61,6 +61,7 @@ words! {
         MoveResets = "move-resets",
         TunnelBroken = "tunnel-broken",
         ProbesFail = "probes-fail",
+        PortUnbound = "port-unbound",
         NoMetrics = "no-metrics",
         NoticesUnread = "notices-unread",
         _ => Other = "other"
@@ -96,6 +97,7 @@ impl Kind {
             | Self::MoveResets
             | Self::TunnelBroken
             | Self::ProbesFail
+            | Self::PortUnbound
             | Self::NoMetrics
             | Self::NoticesUnread => Severity::Warning,
             _ => Severity::Error,

@@ -311,6 +311,7 @@ mod tests {
             wrong_routes: Vec::new(),
             contacts: Vec::new(),
             service_ports: Vec::new(),
+            unbound_ports: Vec::new(),
             closed_port: None,
             notice: None,
             closed_port_verdict: String::new(),

@@ -21,7 +21,7 @@ use vipd_engine::decide::timing::{
 use vipd_engine::decide::{Ports, ProbePlan, ProbeView, Stalls};
 use vipd_model::{Name, PortSet, Time};
 use vipd_net::ports::{Clients, Prober};
-use vipd_net::service::Wanted;
+use vipd_net::service::{OwnPorts, Wanted};
 use vipd_runtime::clock;
 use vipd_runtime::{self as runtime, until};
 
@@ -98,20 +98,19 @@ impl<P: Prober> Task<P> {
     async fn list_own_ports(&self) {
         let (mut plans, mut pause) = (self.plan.clone(), FIRST_LIST_INTERVAL);
         let relevant = |plan: &ProbePlan| {
-            let (named, is_healthy) = (plan.named_ports, plan.is_healthy);
-            let wanted = Wanted { named, private_ips: plan.private_ips.clone(), is_healthy };
-            (plan.lists_ports, wanted, plan.suspected_ports)
+            let wanted = Wanted { named: plan.named_ports, private_ips: plan.private_ips.clone() };
+            (plan.lists_ports, wanted, (plan.is_healthy, plan.haproxy_process, plan.suspected_ports))
         };
         loop {
             let listed = relevant(&plans.borrow_and_update());
             if let (true, wanted, _) = listed.clone() {
-                let ports = self.prober.own_ports(wanted).await;
-                if !ports.is_empty() {
+                let OwnPorts { addresses, unbound } = self.prober.own_ports(wanted).await;
+                if !addresses.is_empty() {
                     pause = LIST_INTERVAL;
                 } else if !self.view.borrow().own_ports.is_empty() {
                     pause = FIRST_LIST_INTERVAL;
                 }
-                self.change_view(|view| view.own_ports = ports);
+                self.change_view(|view| (view.own_ports, view.unbound_ports) = (addresses, unbound));
             }
             until(&mut plans, Some(pause), |plan| relevant(plan) != listed).await;
             pause = (pause * 2).min(LIST_INTERVAL);

@@ -185,6 +185,7 @@ impl State {
             busy,
             is_throttled,
             proxies_down,
+            process: self.processes.newest,
             two_processes: self.processes.both,
             ..health.into()
         }

@@ -26,6 +26,8 @@ pub struct Checkup {
     pub is_throttled: bool,
     /// `None` if HAProxy's frontends and backends were not read.
     pub proxies_down: Option<ProxiesDown>,
+    /// The id of HAProxy's newest process, if its runtime socket is checked. A reload changes it.
+    pub process: Option<u32>,
     /// Set if two HAProxy processes are accepting clients at the same time. Holds their PIDs, the older process first.
     pub two_processes: Option<[u32; 2]>,
 }

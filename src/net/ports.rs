@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout_at};
 
-use super::service::{Bind, Service, Wanted};
+use super::service::{Bind, OwnPorts, Service, Wanted};
 use super::{sock_diag, survey};
 use vipd_model::{PORTS_MAX, Vip};
 
@@ -24,7 +24,7 @@ const EC2_SERVICES: [u16; 2] = [0xfd00, 0xec2];
 /// The interface to the kernel. [`KernelProber`] implements it.
 pub trait Prober: Send + Sync + 'static {
     /// Returns the socket addresses at which other members can probe this member. A VIP does not count.
-    fn own_ports(&self, wanted: Wanted) -> impl Future<Output = Vec<SocketAddr>> + Send;
+    fn own_ports(&self, wanted: Wanted) -> impl Future<Output = OwnPorts> + Send;
 
     /// Returns true if the port accepts a SYN. The caller must apply a timeout.
     fn is_open(&self, address: SocketAddr) -> impl Future<Output = bool> + Send;
@@ -56,11 +56,11 @@ pub struct KernelProber {
 }
 
 impl Prober for KernelProber {
-    async fn own_ports(&self, wanted: Wanted) -> Vec<SocketAddr> {
+    async fn own_ports(&self, wanted: Wanted) -> OwnPorts {
         let binds = tokio::task::spawn_blocking(self.binds).await.unwrap_or_default();
-        let Ok(network) = survey::network().await else { return Vec::new() };
+        let Ok(network) = survey::network().await else { return OwnPorts::default() };
         let service = Service { vips: &self.vips, has_elastic_ips: self.has_elastic_ips, binds: &binds };
-        service.addresses(&wanted, self.peer.ip(), &network)
+        service.own_ports(&wanted, self.peer.ip(), &network)
     }
 
     async fn is_open(&self, address: SocketAddr) -> bool {

@@ -23,8 +23,15 @@ pub struct Wanted {
     pub named: PortSet,
     /// The secondary addresses on which the Elastic IPs arrive.
     pub private_ips: Vec<IpAddr>,
-    /// Whether HAProxy passes its checks, and so should listen on every named port.
-    pub is_healthy: bool,
+}
+
+/// This member's service ports.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct OwnPorts {
+    /// Where the other members can probe them.
+    pub addresses: Vec<SocketAddr>,
+    /// The named ports on which nothing listens for the clients. They are not probed.
+    pub unbound: PortSet,
 }
 
 /// What clients connect to.
@@ -43,31 +50,31 @@ impl Service<'_> {
         self.binds.iter().filter(is_for_clients).map(|bind| *bind.ports.start()).collect()
     }
 
-    /// Where to probe the lowest [`PORTS_MAX`] service ports: at one own address for each IP version that clients use.
-    pub fn addresses(&self, wanted: &Wanted, peer: IpAddr, network: &Network) -> Vec<SocketAddr> {
+    /// Offers the lowest [`PORTS_MAX`] service ports to the probes: at one own address for each IP version that clients use.
+    pub fn own_ports(&self, wanted: &Wanted, peer: IpAddr, network: &Network) -> OwnPorts {
         // The secondary addresses come first, because the clients of an Elastic IP arrive there.
         let all = wanted.private_ips.iter().chain([&peer]).chain(&network.addresses).copied();
         let own: Vec<IpAddr> = all.filter(|ip| is_of_a_host(ip) && !self.is_vip(*ip)).collect();
         let served = self.vips.iter().map(|vip| vip.ip()).chain(wanted.private_ips.iter().copied());
-        let versions: BTreeSet<bool> = served.map(|ip| ip.is_ipv6()).collect();
+        let versions: BTreeSet<bool> = served.clone().map(|ip| ip.is_ipv6()).collect();
+        let listens = |ip: IpAddr, port: u16| {
+            network.listeners.iter().any(|socket| socket.address.port() == port && socket.covers(ip))
+        };
         let addresses_of = |port: u16| {
-            let listeners = || network.listeners.iter().filter(|socket| socket.address.port() == port);
-            let is_haproxys =
-                |ip: IpAddr| listeners().any(|socket| socket.covers(ip)) && self.may_bind(ip, port);
-            // A named port on which nothing listens for the clients is offered too, so that the others miss it.
-            let is_lacking = wanted.is_healthy
-                && wanted.named.contains(port)
-                && !listeners().any(|socket| self.is_vip(socket.address.ip()))
-                && !own.iter().any(|ip| listeners().any(|socket| socket.covers(*ip)));
             let first = |is_ipv6: &bool| {
-                own.iter().find(|ip| ip.is_ipv6() == *is_ipv6 && (is_lacking || is_haproxys(**ip)))
+                own.iter()
+                    .find(|ip| ip.is_ipv6() == *is_ipv6 && listens(**ip, port) && self.may_bind(**ip, port))
             };
             versions.iter().filter_map(first).map(|ip| SocketAddr::new(*ip, port)).collect::<Vec<_>>()
         };
         let ports =
             if wanted.named.is_empty() { self.derived_ports() } else { wanted.named.iter().collect() };
         let found = ports.into_iter().map(addresses_of).filter(|addresses| !addresses.is_empty());
-        found.take(PORTS_MAX).flatten().collect()
+        let is_unbound = |port: &u16| !served.clone().chain(own.iter().copied()).any(|ip| listens(ip, *port));
+        OwnPorts {
+            addresses: found.take(PORTS_MAX).flatten().collect(),
+            unbound: wanted.named.iter().filter(is_unbound).collect(),
+        }
     }
 
     fn is_vip(&self, ip: IpAddr) -> bool {
@@ -89,8 +96,8 @@ mod tests {
     const VIP: &str = "192.168.77.10";
     const OWN: &str = "10.0.1.10";
 
-    /// `binds` and `sockets` are written as `IP:PORT`. Returns the ports that are offered at the own address.
-    fn offered(named: &[u16], is_healthy: bool, binds: &[&str], sockets: &[&str]) -> Vec<u16> {
+    /// `binds` and `sockets` are written as `IP:PORT`.
+    fn own_ports(named: &[u16], binds: &[&str], sockets: &[&str]) -> OwnPorts {
         let parse = |text: &&str| {
             let text = text.replace("VIP", VIP).replace("OWN", OWN).replace('*', "0.0.0.0");
             text.parse::<SocketAddr>().unwrap()
@@ -105,8 +112,13 @@ mod tests {
             Network { listeners: sockets.iter().map(parse).map(listener).collect(), ..Network::default() };
         let vips = [format!("{VIP}/32").parse().unwrap()];
         let service = Service { vips: &vips, has_elastic_ips: false, binds: &binds };
-        let wanted = Wanted { named: named.iter().copied().collect(), private_ips: vec![], is_healthy };
-        let addresses = service.addresses(&wanted, OWN.parse().unwrap(), &network);
+        let wanted = Wanted { named: named.iter().copied().collect(), private_ips: vec![] };
+        service.own_ports(&wanted, OWN.parse().unwrap(), &network)
+    }
+
+    /// Returns the ports that are offered at the own address.
+    fn offered(named: &[u16], binds: &[&str], sockets: &[&str]) -> Vec<u16> {
+        let addresses = own_ports(named, binds, sockets).addresses;
         assert!(addresses.iter().all(|address| address.ip().to_string() == OWN), "{addresses:?}");
         addresses.iter().map(SocketAddr::port).collect()
     }
@@ -114,28 +126,29 @@ mod tests {
     #[test]
     fn only_the_named_ports_are_offered_and_they_need_no_configuration() {
         let sockets = ["*:22", "*:80", "*:443"];
-        assert_eq!(offered(&[443], true, &["*:80", "*:443"], &sockets), [443]);
-        assert_eq!(offered(&[80, 443], true, &[], &sockets), [80, 443]);
+        assert_eq!(offered(&[443], &["*:80", "*:443"], &sockets), [443]);
+        assert_eq!(offered(&[80, 443], &[], &sockets), [80, 443]);
     }
 
     #[test]
-    fn a_named_port_without_a_socket_is_offered_once_haproxy_is_up() {
-        assert_eq!(offered(&[80, 443], true, &[], &["*:80"]), [80, 443]);
-        assert_eq!(offered(&[80, 443], false, &[], &["*:80"]), [80]);
+    fn a_named_port_without_a_socket_is_unbound_and_not_offered() {
+        let sockets = ["*:80", "127.0.0.1:443", "VIP:5432"];
+        assert_eq!(offered(&[80, 443, 5432], &[], &sockets), [80]);
+        assert_eq!(Vec::from_iter(own_ports(&[80, 443, 5432], &[], &sockets).unbound.iter()), [443]);
     }
 
     #[test]
     fn a_port_that_haproxy_binds_only_on_the_vip_is_not_offered() {
         for named in [&[][..], &[5432]] {
-            assert!(offered(named, true, &["VIP:5432"], &["VIP:5432"]).is_empty());
+            assert!(offered(named, &["VIP:5432"], &["VIP:5432"]).is_empty());
             let with_database = ["VIP:5432", "OWN:5432"];
-            assert!(offered(named, true, &["VIP:5432"], &with_database).is_empty());
-            assert_eq!(offered(named, true, &with_database, &with_database), [5432]);
+            assert!(offered(named, &["VIP:5432"], &with_database).is_empty());
+            assert_eq!(offered(named, &with_database, &with_database), [5432]);
         }
     }
 
     #[test]
     fn a_derived_port_listens_for_the_clients() {
-        assert_eq!(offered(&[], true, &["*:80", "*:81", "OWN:82"], &["*:22", "*:80", "OWN:82"]), [80]);
+        assert_eq!(offered(&[], &["*:80", "*:81", "OWN:82"], &["*:22", "*:80", "OWN:82"]), [80]);
     }
 }

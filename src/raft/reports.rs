@@ -123,7 +123,7 @@ fn is_news(old: &proto::Member, new: &proto::Member) -> bool {
     (fitness(old), state(old)) != (fitness(new), state(new))
         || (&old.health, &old.not_eligible, &old.cloud_error, &old.routing)
             != (&new.health, &new.not_eligible, &new.cloud_error, &new.routing)
-        || old.backends != new.backends
+        || (&old.backends, &old.unbound_ports) != (&new.backends, &new.unbound_ports)
         || (&old.private_ips, &old.service_ports, &old.contacts, &old.notice)
             != (&new.private_ips, &new.service_ports, &new.contacts, &new.notice)
 }

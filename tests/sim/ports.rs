@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use vipd_net::ports::{Clients, Prober};
-use vipd_net::service::{Bind, Service, Wanted};
+use vipd_net::service::{Bind, OwnPorts, Service, Wanted};
 use vipd_net::survey::{Listener, Network};
 use vipd_runtime as runtime;
 use vipd_runtime::simulated::true_now;
@@ -90,7 +90,7 @@ fn seat_at(address: SocketAddr) -> Option<usize> {
 }
 
 impl Prober for SimProber {
-    async fn own_ports(&self, wanted: Wanted) -> Vec<SocketAddr> {
+    async fn own_ports(&self, wanted: Wanted) -> OwnPorts {
         let ports =
             || self.firewalls.ports_of(self.seat).filter(|_| self.interfaces[self.seat].has_listener());
         let binds: Vec<Bind> = ports().map(|port| Bind { ip: None, ports: port..=port }).collect();
@@ -98,7 +98,7 @@ impl Prober for SimProber {
         let network = Network { listeners: ports().map(listener).collect(), ..Network::default() };
         let vips = [VIPS[0].parse().expect("a VIP")];
         let service = Service { vips: &vips, has_elastic_ips: false, binds: &binds };
-        service.addresses(&wanted, [10, 0, self.seat as u8, 10].into(), &network)
+        service.own_ports(&wanted, [10, 0, self.seat as u8, 10].into(), &network)
     }
 
     async fn is_open(&self, address: SocketAddr) -> bool {

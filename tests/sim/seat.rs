@@ -107,6 +107,8 @@ pub struct Seat {
     pub base: Duration,
     pub health: Health,
     pub backends: Backends,
+    /// How often HAProxy has been reloaded. That number serves as its process id.
+    reloads: u32,
     /// `vip.routing` in its file.
     pub routing: Routing,
     /// Its host runs, whether or not its daemon does.
@@ -220,6 +222,7 @@ impl Seat {
             base,
             health: Health::Healthy,
             backends: Backends::default(),
+            reloads: 0,
             routing,
             has_power: true,
             living: None,
@@ -365,6 +368,11 @@ impl Seat {
         self.publish_checkup();
     }
 
+    pub fn reload_haproxy(&mut self) {
+        self.reloads += 1;
+        self.publish_checkup();
+    }
+
     /// HAProxy reaches its `maxconn`.
     pub fn fill_haproxy(&self) {
         self.interface.fill();
@@ -386,6 +394,7 @@ impl Seat {
             },
             busy: self.interface.is_full().then(|| "it has reached its global maxconn".to_owned()),
             proxies_down: self.backends.reading().filter(|_| self.interface.has_listener()),
+            process: Some(self.reloads),
             ..self.health.clone().into()
         }
     }

@@ -77,6 +77,8 @@ pub struct ProbePlan {
     /// Whether HAProxy passes its checks. When this changes, the probe task looks up the listening ports again, because
     /// HAProxy may have just started.
     pub is_healthy: bool,
+    /// HAProxy's process id. The task looks up the ports again when it changes, because a reload may add or remove one.
+    pub haproxy_process: Option<u32>,
     /// The secondary addresses on which the Elastic IPs arrive.
     pub private_ips: Vec<IpAddr>,
     /// The local ports that the other members cannot connect to.
@@ -88,6 +90,8 @@ pub struct ProbePlan {
 pub struct ProbeView {
     /// Where the others can probe this member.
     pub own_ports: Vec<SocketAddr>,
+    /// The ports in `health.service_ports` on which nothing listens here.
+    pub unbound_ports: PortSet,
     pub ports: BTreeMap<Name, Ports>,
     /// For the unattended members: whether HAProxy answers.
     pub haproxy_answers: BTreeMap<Name, bool>,
@@ -208,6 +212,7 @@ impl Engine {
             named_ports,
             lists_ports: !self.health().is_unhealthy() && !self.is_witness(&self.settings.me),
             is_healthy: matches!(self.health(), Health::Healthy | Health::NotChecked),
+            haproxy_process: self.checkup.process,
             private_ips: private_ips.map(IpAddr::V4).collect(),
             suspected_ports: self.reachability.suspected_ports(),
         }
@@ -250,6 +255,13 @@ impl Engine {
         } else {
             &self.contacts.view.own_ports
         }
+    }
+
+    /// The ports in `health.service_ports` on which nothing listens here, although HAProxy passes its checks.
+    pub fn unbound_ports(&self) -> PortSet {
+        let is_judged = matches!(self.health(), Health::Healthy | Health::NotChecked)
+            && self.settings.tunable.on_unreachable != OnUnreachable::Off;
+        if is_judged { self.contacts.view.unbound_ports } else { PortSet::default() }
     }
 
     /// Returns the local service port that no other member can reach, if any, with the verdict on that port.

@@ -188,8 +188,10 @@ impl Operator<'_> {
         let (around, host) = (&self.world.around, &mut self.world.seats[seat]);
         match change {
             Change::Reload => host.change_backends(|backends| backends.set(CANARY, true)),
-            Change::AddPort => around.firewalls.set_second_port(seat, true),
-            Change::RemovePort => around.firewalls.set_second_port(seat, false),
+            Change::AddPort | Change::RemovePort => {
+                around.firewalls.set_second_port(seat, change == Change::AddPort);
+                host.reload_haproxy();
+            }
             Change::AddBackend => host.change_backends(|backends| backends.set(REPORTS, false)),
             Change::RemoveBackend => host.change_backends(|backends| backends.remove(REPORTS)),
             Change::AddTable => host.list_spare_table(&around.ec2, true),

@@ -42,3 +42,12 @@ pub(super) fn closed_port(member: &proto::Member, who: &Names) -> Option<Problem
         }
     })
 }
+
+pub(super) fn unbound_ports(member: &proto::Member, who: &Names) -> Option<Problem> {
+    let ports = Names::of(&member.unbound_ports);
+    (member.reachable && !member.unbound_ports.is_empty()).then(|| {
+        let summary = format!("nothing listens on {} {ports} on {who}", ports.pick("port", "ports"));
+        Problem::new(Kind::PortUnbound, summary)
+            .with_remedy("add a bind line to haproxy.cfg, or take the port out of health.service_ports")
+    })
+}

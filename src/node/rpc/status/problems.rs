@@ -32,6 +32,7 @@ impl View<'_> {
         }));
         all.extend(per_member(members, |m, who| self.trouble(m, who)));
         all.extend(per_member(members, ports::closed_port));
+        all.extend(per_member(members, ports::unbound_ports));
         all.extend(per_member(members, notices::problem));
         all.extend(per_member(members, second_haproxy));
         all.extend(per_member(members, limited_haproxy));

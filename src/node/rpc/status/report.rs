@@ -126,6 +126,7 @@ impl View<'_> {
             wrong_routes: d.wrong_routes().map(wrong_route).collect(),
             contacts: d.contacts().into_iter().map(contact).collect(),
             service_ports: d.service_ports().iter().map(ToString::to_string).collect(),
+            unbound_ports: d.unbound_ports().iter().map(u32::from).collect(),
             closed_port: d.closed_port().map(|(port, _)| port.into()),
             closed_port_verdict: d
                 .closed_port()

@@ -143,3 +143,15 @@ fn a_backend_that_is_down_is_a_warning() {
         assert!(status.warnings.iter().any(|warning| warning.contains(words)), "{:?}", status.warnings);
     }
 }
+
+#[test]
+fn a_named_port_without_a_listener_is_a_warning() {
+    let mut scene = Scene::steady();
+    scene.say("az-b", proto::Member { unbound_ports: vec![443], ..standby("az-b") });
+    let status = scene.view().status();
+    assert_eq!(status.state, "steady");
+    assert!(
+        status.warnings.iter().any(|line| line.starts_with("nothing listens on port 443 on az-b")),
+        "{status:?}"
+    );
+}

@@ -5,8 +5,8 @@
 //!   member.
 //! - Every member probes the service ports of the others. The probed host's kernel responds even if vipd is not running
 //!   there.
-//! - A kernel also responds for a frozen HAProxy. So while nobody hears the vipd of a member with an Elastic IP, the
-//!   others *ask* its HAProxy: they connect, close their direction, and wait for an answer.
+//! - A kernel also responds for a frozen HAProxy. So while the vipd of a member with an Elastic IP is silent without
+//!   having exited, the others *ask* its HAProxy: they connect, close their direction, and wait for an answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::choice::reachability::PortVerdict;
 use super::choice::service::Service;
 use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
-use super::{Effect, Engine};
+use super::{Effect, Engine, Peer};
 use vipd_model::{Health, Member, Name, OnUnreachable, PortSet, Time};
 
 /// What one member, the *observer*, knows about its connectivity to another member.
@@ -225,13 +225,14 @@ impl Engine {
         theirs.chain(self.contacts.view.ports.values()).flat_map(|ports| ports.open.iter()).collect()
     }
 
-    /// Returns true if `name` may have an Elastic IP, and no member hears its vipd. That ends some time after the address
-    /// should have moved, because asking costs HAProxy's servers a connection each time.
+    /// Returns true if `name` may have an Elastic IP, and its vipd has fallen silent for every member. That ends some time
+    /// after the address should have moved, because asking costs HAProxy's servers a connection each time.
     fn is_unattended(&self, name: &Name) -> bool {
         self.contacts
             .asked_about(name)
             .is_some_and(|since| self.now.since(since) < UNATTENDED_LIMIT + STALL_MEMORY)
             && self.ledger.assignment.may_have_elastic_ip(name)
+            && !self.peers.get(name).is_some_and(Peer::is_gone)
             && !self.facts().members.is_still_heard(name)
     }
 

@@ -107,6 +107,8 @@ pub enum Role {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Peer {
     pub reachable: bool,
+    /// True if the peer's process has exited since this report. Only a lifeline shows that (`raft/lifeline.rs`).
+    pub has_exited: bool,
     /// When the report arrived.
     pub heard: Time,
     pub health: Health,
@@ -171,6 +173,11 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Returns true if the peer's vipd is silent because it has stopped or crashed. Its host was running then.
+    pub(super) fn is_gone(&self) -> bool {
+        !self.reachable && (self.has_exited || self.is_stopping)
+    }
+
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.
     pub(super) fn is_unreachable(&self) -> bool {
         self.closure == Some(PortVerdict::Unreachable)

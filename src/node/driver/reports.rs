@@ -22,7 +22,9 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
             // same name.
             let last = self.last_reports.remove(&name).into_iter();
             self.exits.insert(name.clone(), now);
-            changed.extend(last.map(|(_, p)| Event::Peer(name.clone(), Peer { reachable: false, ..p })));
+            let exited =
+                |(_, peer)| Event::Peer(name.clone(), Peer { reachable: false, has_exited: true, ..peer });
+            changed.extend(last.map(exited));
         }
         for (name, (at, member)) in &self.heard {
             let reachable = now.since(*at) < REPORT_TIMEOUT;

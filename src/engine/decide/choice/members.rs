@@ -184,6 +184,11 @@ impl<'a> MemberState<'a> {
     pub fn is_stopping(&self) -> bool {
         self.last_report().is_some_and(|report| report.is_stopping)
     }
+
+    /// Returns true if the member's vipd has stopped or crashed, as opposed to having fallen silent.
+    pub fn has_exited(&self) -> bool {
+        self.last_report().is_some_and(Peer::is_gone)
+    }
 }
 
 /// The key of [`MemberState::merit`].
@@ -239,9 +244,11 @@ impl<'a> Members<'a> {
         self.contacts_with(name).any(|contact| contact.ports.is_any_open())
     }
 
-    /// Returns true if some member has asked the HAProxy of `name` in vain, and none gets answers from it.
+    /// Returns true if the host of `name` seems to stall: some member has asked its HAProxy in vain, and none gets
+    /// answers from it. A host whose vipd has exited does not stall, and a working HAProxy fails that test at its `maxconn`.
     pub fn has_silent_haproxy(&self, name: &Name) -> bool {
         self.contacts_with(name).filter_map(|contact| contact.haproxy_answers).max() == Some(false)
+            && !self.get(name).is_some_and(MemberState::has_exited)
     }
 
     /// Returns the other members that are sending reports, are healthy, and are eligible to own the VIP.

@@ -226,6 +226,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
     let too_old = Release::too_old(&member.version);
     Peer {
         reachable,
+        has_exited: false,
         heard: at,
         health: read_health(member),
         applied: member.applied,

@@ -15,7 +15,7 @@ use crate::{Output, duration, idle, render};
 /// Keep a member from owning the VIP, until undrain
 ///
 /// An owner hands over first, and the command returns when the route has moved. It is refused (exit 4) if no other
-/// member may own the VIP, or while the group is paused. A drained member still votes. The deadline is --timeout plus
+/// member would serve the clients as well, or while the group is paused. A drained member still votes. The deadline is --timeout plus
 /// --wait. With zonal routing the member's route tables and Elastic IPs go to the others. The route tables return
 /// after undrain.
 #[derive(Args)]
@@ -30,7 +30,7 @@ pub struct Arguments {
     /// How long the route may take to move: 500ms, 10s, 2m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::parse)]
     wait: Duration,
-    /// Hand over even if the group is paused
+    /// Hand over even if the group is paused, or the other members would serve the clients worse
     #[arg(long)]
     force: bool,
     /// Then wait until the member serves no connection any more, and show how many are left

@@ -78,7 +78,7 @@ Examples:
         /// Succeed without a change if the group has no such member
         #[arg(long)]
         if_present: bool,
-        /// Hand over even if the group is paused
+        /// Hand over even if the group is paused, or the other members would serve the clients worse
         #[arg(long)]
         force: bool,
         /// How long to wait, in addition to --timeout: 500ms, 10s, 2m
@@ -108,7 +108,7 @@ Examples:
         /// If the group has no member OLD, add the new member and promote it
         #[arg(long)]
         or_add: bool,
-        /// Hand over even if the group is paused
+        /// Hand over even if the group is paused, or the other members would serve the clients worse
         #[arg(long)]
         force: bool,
         /// How long it may take, in addition to --timeout: 500ms, 10s, 2m

@@ -11,6 +11,8 @@ pub const PORTS_MAX: usize = 8;
 pub struct PortSet([Option<u16>; PORTS_MAX]);
 
 impl PortSet {
+    pub const EMPTY: Self = Self([None; PORTS_MAX]);
+
     /// The lowest port comes first.
     pub fn iter(self) -> impl Iterator<Item = u16> {
         self.0.into_iter().flatten()

@@ -540,11 +540,17 @@ impl<C: Cloud, N: Interface> Driver<C, N> {
                 let _ = reply.send(self.view().history(limit));
                 None
             }
-            Query::Request { what, while_paused, wait, reply } => {
+            Query::Request { what, while_paused, is_forced, wait, reply } => {
                 let id = RequestId(self.next_request);
                 self.next_request += 1;
                 self.waiting.insert(id, reply);
-                Some(Event::Requested(Request { id, what, while_paused, deadline: clock::now() + wait }))
+                Some(Event::Requested(Request {
+                    id,
+                    what,
+                    while_paused,
+                    is_forced,
+                    deadline: clock::now() + wait,
+                }))
             }
         }
     }

@@ -22,6 +22,7 @@ pub(super) struct Claiming {
     reported_claiming: bool,
     /// Whether `Notice::NotClaiming` was reported.
     reported_not_claiming: bool,
+    has_awaited_owner: bool,
 }
 
 impl Claiming {
@@ -33,6 +34,7 @@ impl Claiming {
             claim: Proposal::new(now.time),
             reported_claiming: false,
             reported_not_claiming: false,
+            has_awaited_owner: false,
         }
     }
 
@@ -68,6 +70,7 @@ impl Engine {
             is_first_since_start: self.past_leaders.restores_owner(),
             gave_back: self.transfers.gave_back,
             may_claim: self.may_claim(),
+            has_awaited_owner: claiming.has_awaited_owner,
         };
         match self.facts().as_new_leader(&election) {
             Elected::Wait => {}
@@ -76,9 +79,11 @@ impl Engine {
                 return self.yield_to(now, claiming, reason, to, out);
             }
             Elected::AwaitOwner => {
+                claiming.has_awaited_owner = true;
                 if !std::mem::replace(&mut claiming.reported_not_claiming, true) {
                     let reason =
-                        "the previous owner may still serve clients, and this member would not".to_owned();
+                        "the previous owner may still serve clients, and this member would serve them worse"
+                            .to_owned();
                     out.push(Effect::Report(Notice::NotClaiming { reason, to: None }));
                 }
             }

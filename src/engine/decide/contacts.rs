@@ -200,7 +200,12 @@ impl Engine {
                 report.map(|report| report.service_ports.clone()).or_else(|| self.presumed_ports(member))?;
             ports.retain(|address| named_ports.is_empty() || named_ports.contains(address.port()));
             let is_stopping = report.is_some_and(|report| report.is_stopping);
-            Some((name.clone(), (ports, is_stopping || self.contacts.asked_about(name).is_some())))
+            // A new leader may leave the clients on the HAProxy of an owner whose vipd has exited.
+            let has_clients = self.ledger.owner() == Some(name) && report.is_some_and(Peer::is_gone);
+            Some((
+                name.clone(),
+                (ports, is_stopping || has_clients || self.contacts.asked_about(name).is_some()),
+            ))
         });
         let private_ips =
             self.settings.elastic_ips.iter().filter_map(|ip| self.private_ip(&self.settings.me, ip));

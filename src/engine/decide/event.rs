@@ -14,7 +14,7 @@ use crate::ledger::{Command, Kind, Ledger, Phases, Reason, Reassignment};
 use vipd_model::route::{CloudError, ObservedRoutes, Outcome, SubnetZones, Swap};
 use vipd_model::{
     AllocationId, Backends, Checkup, Disk, DiskProblem, EniId, Epoch, Health, HostNotice, Incarnation,
-    Member, Name, Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
+    Member, Name, PortSet, Release, Resource, RouteKey, Routing, Term, Time, UPGRADE_ADVICE, Vip, WallMs,
 };
 
 /// The part of Raft's state that the engine needs.
@@ -128,6 +128,8 @@ pub struct Peer {
     /// True if the peer's HAProxy has no open frontend or no backend server.
     pub are_all_proxies_down: bool,
     pub backends: Backends,
+    /// True if the peer's HAProxy is at a limit that keeps new clients waiting.
+    pub is_full: bool,
     /// The VIPs that the peer's kernel rejects. Filled in only if the peer can still serve some clients.
     pub refused: BTreeSet<Vip>,
     /// When the peer last got a response from EC2, converted to the local clock.
@@ -166,6 +168,8 @@ pub struct Peer {
     pub contacts: BTreeMap<Name, Contact>,
     /// The addresses at which the peer can be probed.
     pub service_ports: Vec<SocketAddr>,
+    /// The ports in the peer's `health.service_ports` on which nothing listens.
+    pub unbound_ports: PortSet,
     /// The verdict on the peer's service port, if no other member can connect to that port.
     pub closure: Option<PortVerdict>,
     /// The most urgent AWS notice for the peer's host.
@@ -276,6 +280,8 @@ pub struct Request {
     pub what: Requested,
     /// What to do if the request needs a move while the group is paused.
     pub while_paused: WhilePaused,
+    /// Whether the clients may go to a member that would serve them worse.
+    pub is_forced: bool,
     /// When the caller stops waiting.
     pub deadline: Time,
 }
@@ -302,7 +308,7 @@ impl Request {
     /// result of the switchover.
     pub(super) fn as_transfer(&self, reason: Reason) -> Self {
         let what = Requested::Transfer { to: None, reason, mode: TransferMode::Do, by: RequestedBy::Member };
-        Self { id: self.id, what, while_paused: self.while_paused, deadline: self.deadline }
+        Self { what, ..*self }
     }
 }
 
@@ -426,6 +432,8 @@ pub enum Refusal {
     Disk(Name, DiskProblem),
     #[error("{0} is unhealthy: {1}")]
     Unhealthy(Name, String),
+    #[error("{0} would serve the clients worse: {1}")]
+    Worse(Name, String),
     #[error("{0} may not own: {1}")]
     Ineligible(Name, String),
     #[error("{0} may not change every route: {1}")]
@@ -442,6 +450,9 @@ pub enum Refusal {
     Quarantined(Name),
     #[error("no other member may own: {0}")]
     Nobody(String),
+    /// Like `Nobody`, but a forced move would find a target.
+    #[error("no other member is fit to take the clients: {0}")]
+    NobodyFit(String),
     #[error("a move to {0} is under way")]
     UnderWay(Name),
     /// Holds the number of milliseconds until the next transfer is allowed.
@@ -514,6 +525,7 @@ impl Refusal {
             | Refusal::Deaf(_)
             | Refusal::Disk(..)
             | Refusal::Unhealthy(..)
+            | Refusal::Worse(..)
             | Refusal::Ineligible(..)
             | Refusal::Denied(..)
             | Refusal::CutOff(..)
@@ -524,6 +536,7 @@ impl Refusal {
             | Refusal::Paused
             | Refusal::TooMany(_)
             | Refusal::Nobody(_)
+            | Refusal::NobodyFit(_)
             | Refusal::UnderWay(_)
             | Refusal::TooSoon(_)
             | Refusal::NoClaim
@@ -573,6 +586,10 @@ impl Refusal {
             }
             Refusal::Disk(..) => "repair the volume of its data_dir, or choose another member",
             Refusal::Unhealthy(..) => "repair HAProxy there, or name another member with --to",
+            Refusal::Worse(..) => {
+                "repair that member, or choose another one with --to; --force moves the clients anyway"
+            }
+            Refusal::NobodyFit(_) => "repair one of those members; --force moves the clients anyway",
             Refusal::Ineligible(..) => "fix the named problem, or choose another member with --to",
             Refusal::Denied(..) => {
                 "do what the end of the message says, or choose another member with --to; vipctl iam-policy prints all that the role needs"

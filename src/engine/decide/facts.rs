@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::choice::candidates::TargetFilter;
 use super::choice::leaving::{Choice, OwnerState, Waits};
 use super::choice::members::{Access, MemberState, Members, Report, is_healthy};
 use super::choice::stranded::{RouteState, Target};
@@ -109,6 +110,9 @@ impl Engine {
                 .as_ref()
                 .map(|down| down.backends.clone())
                 .unwrap_or_default(),
+            is_full: self.checkup.busy.is_some(),
+            service_ports: self.service_ports().to_vec(),
+            unbound_ports: self.unbound_ports(),
             ..Peer::default()
         }
     }
@@ -263,7 +267,7 @@ impl Engine {
 
     /// Returns why `name` could not take over immediately if the owner stopped serving, or `None` if it could.
     pub fn unfit(&self, name: &Name) -> Option<String> {
-        self.facts().unfit(name).map(|why| why.to_string())
+        self.facts().refusal(name, &TargetFilter::Forced).map(|why| why.to_string())
     }
 
     /// The other members that report to this one, are healthy, and may own the VIP.

@@ -109,7 +109,7 @@ impl Engine {
         to: Option<&Name>,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        let (to, _) = self.target(now, to, request.while_paused)?;
+        let (to, _) = self.target(now, to, request)?;
         let would = Answer::Would { from: self.ledger.owner().cloned(), to };
         out.push(Effect::Answer(request.id, Ok(would)));
         Ok(())
@@ -124,7 +124,7 @@ impl Engine {
         by: RequestedBy,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        let (to, filter) = self.target(now, to, request.while_paused)?;
+        let (to, filter) = self.target(now, to, request)?;
         let left = self.too_soon(now);
         if by == RequestedBy::Operator && !left.is_zero() {
             let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -159,16 +159,25 @@ impl Engine {
         &self,
         now: Now,
         to: Option<&Name>,
-        while_paused: WhilePaused,
+        request: &Request,
     ) -> Result<(Name, TargetFilter), Refusal> {
-        self.may_move_now(now, while_paused)?;
+        self.may_move_now(now, request.while_paused)?;
         let facts = self.facts();
-        let Some(name) = to else {
-            let best = facts.best(&TargetFilter::Fit).ok_or_else(|| Refusal::Nobody(facts.why_nobody()))?;
-            return Ok((best, TargetFilter::Fit));
+        let filter = match to {
+            Some(name) => TargetFilter::Named { name: name.clone(), is_forced: request.is_forced },
+            None if request.is_forced => TargetFilter::Forced,
+            None => TargetFilter::Fit,
         };
-        let filter = TargetFilter::Named(name.clone());
-        facts.refusal(name, &filter).map_or_else(|| Ok((name.clone(), filter)), Err)
+        if let Some(name) = to {
+            return facts.refusal(name, &filter).map_or_else(|| Ok((name.clone(), filter)), Err);
+        }
+        match facts.best(&filter) {
+            Some(best) => Ok((best, filter)),
+            None if facts.best(&TargetFilter::Forced).is_some() => {
+                Err(Refusal::NobodyFit(facts.why_nobody()))
+            }
+            None => Err(Refusal::Nobody(facts.why_nobody())),
+        }
     }
 
     /// Checks that a requested move or rebalance can start now.

@@ -61,6 +61,10 @@ impl Engine {
         if let Some(why) = self.ineligible_apart_from_drain() {
             return Some(format!("it may not own: {why}"));
         }
+        // A drain of the next host would be refused meanwhile.
+        if let Some(port) = self.reachability.unjudged_port() {
+            return Some(format!("the other members have not reached its port {port} yet"));
+        }
         match (self.cut_off(), self.reached()) {
             (Some(why), _) => Some(format!("it does not reach EC2: {why}")),
             (None, None) => Some("EC2 has not answered it yet".to_owned()),

@@ -139,14 +139,13 @@ impl Engine {
         match directive {
             Directive::Drain(name) if !known(name) => Err(Refusal::Unknown(name.clone())),
             Directive::Drain(name) if self.ledger.owner() == Some(name) => {
-                self.target(now, None, request.while_paused).map(drop)
+                self.target(now, None, request).map(drop)
             }
             Directive::Drain(name) if self.ledger.assignment.has_server(name) => match request.while_paused {
                 WhilePaused::Refuse if self.ledger.paused.is_some() => Err(Refusal::Paused),
-                _ if !self.standings.has_substitute_for(name) => {
-                    Err(Refusal::Nobody(self.facts().why_nobody()))
+                WhilePaused::Refuse | WhilePaused::Move => {
+                    self.facts().check_substitutes(&self.standings, name, request.is_forced)
                 }
-                WhilePaused::Refuse | WhilePaused::Move => Ok(()),
             },
             // Allow undraining a member that has left the group, if the ledger still lists it as drained.
             Directive::Undrain(name) if !known(name) && !self.ledger.drained.contains(name) => {
@@ -169,9 +168,10 @@ impl Engine {
             return Ok(None);
         }
         // Ignore a pause here, because `check_order` already checked for one when the order arrived.
-        let while_paused = WhilePaused::Move;
-        match self.target(now, None, while_paused) {
-            Ok(_) => Ok(Some(Request { while_paused, ..request.as_transfer(Cause::Drain.reason(me, "")) })),
+        let transfer =
+            Request { while_paused: WhilePaused::Move, ..request.as_transfer(Cause::Drain.reason(me, "")) };
+        match self.target(now, None, &transfer) {
+            Ok(_) => Ok(Some(transfer)),
             Err(refusal @ Refusal::UnderWay(_)) => Err(refusal),
             Err(refusal) => Err(Refusal::StillOwns(me.clone(), refusal.to_string())),
         }

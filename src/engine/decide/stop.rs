@@ -87,6 +87,8 @@ impl Engine {
             id: STOP_REQUEST,
             what,
             while_paused: WhilePaused::Move,
+            // If only vipd stops, its HAProxy goes on serving, so the clients need not settle for less.
+            is_forced: self.is_host_stopping(),
             deadline: self.now + STOP_DEADLINE,
         }
     }
@@ -131,7 +133,7 @@ impl Engine {
             Refusal::UnderWay(_) | Refusal::NoClaim => true,
             Refusal::NotLeader => self.is_last_owner(),
             // Retry if the other members have just restarted, because one of them will soon be able to take over.
-            Refusal::Nobody(_) if self.facts().expects_candidate() => true,
+            Refusal::Nobody(_) | Refusal::NobodyFit(_) if self.facts().expects_candidate() => true,
             Refusal::NotInSync(_) => false,
             _ => self.is_last_owner() && self.serves_last_clients(),
         }
@@ -205,7 +207,8 @@ impl Engine {
         let keeps =
             || self.standings.get(me).is_some_and(|record| self.facts().keeps_elastic_ips(me, record));
         let has_to_move = assignment.may_have_table(me) || (assignment.may_have_elastic_ip(me) && !keeps());
-        has_to_move && self.standings.has_substitute_for(me)
+        has_to_move
+            && self.standings.iter().any(|(_, other)| self.standings.of(me).gives_way_to(other.standing))
     }
 
     /// Returns true if the host is shutting down but should wait for its remaining clients. The wait lets them move

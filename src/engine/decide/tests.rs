@@ -5,6 +5,7 @@ mod assignment;
 mod call_outcomes;
 mod claiming;
 mod directions;
+mod drawbacks;
 mod elastic;
 mod failback;
 mod fence;

@@ -142,7 +142,7 @@ impl Engine {
         match self.ledger.assignment.zones.get(table) {
             _ if self.routing() == Routing::Single => None,
             Some(zone) if self.is_in_zone(server, zone) => None,
-            Some(zone) => Some(self.why_not_served_in(zone)),
+            Some(zone) => Some(self.why_not_served_in(zone, server)),
             None => self.why_without_zone(table),
         }
     }
@@ -163,13 +163,15 @@ impl Engine {
         }
     }
 
-    fn why_not_served_in(&self, zone: &Name) -> String {
+    fn why_not_served_in(&self, zone: &Name, server: &Name) -> String {
         let Some((name, record)) = self.standings.iter().find(|(name, _)| self.is_in_zone(name, zone)) else {
             return format!("no member runs in {zone}");
         };
         let facts = self.facts();
+        let (_, difference) = self.standings.for_clients_of(server, name);
         self.standings.why_not_serving(&facts, name).unwrap_or_else(|| match facts.wait_left(name, record) {
             _ if self.ledger.paused.is_some() => "the group is paused".to_owned(),
+            _ if difference.is_loss() => format!("{name} would serve the clients worse: {difference}"),
             Some(Duration::ZERO) => format!("{name} serves, but has not been given the table"),
             Some(left) => format!("it returns to {name} in {} s", left.as_millis().div_ceil(1000)),
             None => format!("{name} does not serve yet"),

@@ -34,6 +34,7 @@ pub enum Query {
     Request {
         what: Requested,
         while_paused: WhilePaused,
+        is_forced: bool,
         wait: Duration,
         reply: oneshot::Sender<Result<Answer, Refusal>>,
     },
@@ -334,7 +335,8 @@ impl AdminHandler {
         self.ask(Query::Gauges).await.unwrap_or_else(|_| crate::driver::gauges::at_start().collect())
     }
 
-    /// Sends a request to this member's engine. With `force`, the VIP may move even if the group is paused.
+    /// Sends a request to this member's engine. With `force`, the VIP may move even if the group is paused, and
+    /// even to a member that would serve the clients worse.
     async fn request(
         &self,
         what: Requested,
@@ -342,7 +344,7 @@ impl AdminHandler {
         wait_ms: u64,
     ) -> Result<Result<Answer, Refusal>, Failure> {
         let (while_paused, wait) = (while_paused(force), wait(wait_ms));
-        self.ask(|reply| Query::Request { what, while_paused, wait, reply }).await
+        self.ask(|reply| Query::Request { what, while_paused, is_forced: force, wait, reply }).await
     }
 
     /// Delegates a request to the leader, and returns its answer.

@@ -8,16 +8,18 @@
 //!    ([`Standing::gives_way_to`]), AWS will take the server's host down sooner than the host of a suitable
 //!    replacement, or EC2 refuses to point the resource at the server.
 //! 2. A resource without a server goes to one of its *takers*, which are the members that rank best for it. The
-//!    criteria are, in order: the mildest [`Obstacle`], the best [`Standing`], the best [`NoticeUrgency`], and no recent
-//!    failure. Among the takers, local members are preferred, and then the member with the least load.
+//!    criteria are, in order: the mildest [`Obstacle`], the best [`Standing`], the smallest [`Difference`] from the
+//!    present server, the best [`NoticeUrgency`], and no recent failure. Among the takers, local members are preferred, and then the member with the least load.
 //! 3. A [`Pool`] is rebalanced if moving its resources costs nothing, or if an operator wants it. Rebalancing moves
 //!    resources to local takers that are *settled*, meaning that they have served for long enough. A resource moves if
-//!    its server is not local, or if its server has at least two more of the pool's resources than the taker.
+//!    its server is not local, or if its server has at least two more of the pool's resources than the taker. It does not
+//!    move if its clients would lose anything.
 //!
 //! `servers.rs` forms the pools, and accounts for the cost of moving each kind of resource.
 
 use std::collections::BTreeMap;
 
+use super::drawbacks::{Difference, Drawbacks};
 use super::service::Service;
 use super::standing::Standing;
 use vipd_model::{Name, NoticeUrgency, Resource};
@@ -29,6 +31,7 @@ pub type Servers = BTreeMap<Resource, Name>;
 pub struct PossibleServer {
     pub name: Name,
     pub standing: Standing,
+    pub drawbacks: Drawbacks,
     pub outlook: NoticeUrgency,
     /// Whether the member has been serving for long enough to receive resources through rebalancing.
     pub is_settled: bool,
@@ -45,6 +48,7 @@ pub struct PossibleServer {
 struct ServerRank {
     obstacle: Obstacle,
     standing: Standing,
+    difference: Difference,
     outlook: NoticeUrgency,
     has_just_failed: bool,
 }
@@ -57,11 +61,20 @@ impl PossibleServer {
         if self.standing == Standing::Takes(Service::Absent) { Obstacle::LastResort } else { Obstacle::None }
     }
 
+    /// Compares this member with `server`, which has the clients.
+    fn difference_from(&self, server: &Self) -> Difference {
+        let difference = self.drawbacks.compared_with(&server.drawbacks);
+        // A harmless difference decides where clients go that have to leave. It must not keep a table from returning.
+        let counts = self.name != server.name && (difference.is_loss() || !server.standing.takes());
+        if counts { difference } else { Difference::None }
+    }
+
     /// Returns true if this member should hand its clients to another member because AWS is going to take this host
     /// down. `other` is the other member's rank. If the other member has failed recently, the move waits until that
     /// member is stable again (`is_settled`). The wait is skipped if this host will go down within minutes.
     fn leaves_before(&self, other: ServerRank) -> bool {
         let is_no_worse = other.obstacle == Obstacle::None
+            && !other.difference.is_loss()
             && other.standing <= self.standing.max(Standing::Takes(Service::Unknown));
         let may_move = !other.has_just_failed || self.outlook == NoticeUrgency::Imminent;
         other.outlook < self.outlook && is_no_worse && may_move
@@ -94,11 +107,13 @@ pub struct Candidates<'a> {
     pub members: &'a [PossibleServer],
     pub obstacle: &'a dyn Fn(&Resource, &Name) -> Obstacle,
     pub owner: &'a Name,
+    /// The current assignment. A resource that is missing here has no server yet.
+    pub before: &'a Servers,
 }
 
-/// Computes the next assignment from the current assignment, `before`. Resources missing from `before` have no server
-/// yet.
-pub fn assign(pools: &[Pool], field: &Candidates<'_>, before: &Servers) -> Servers {
+/// Computes the next assignment.
+pub fn assign(pools: &[Pool], field: &Candidates<'_>) -> Servers {
+    let before = field.before;
     let resources = || pools.iter().flat_map(|pool| &pool.resources);
     let known = resources().filter_map(|resource| before.get_key_value(resource));
     let kept = known.filter(|(resource, server)| field.keeps(resource, server));
@@ -109,7 +124,7 @@ pub fn assign(pools: &[Pool], field: &Candidates<'_>, before: &Servers) -> Serve
         let mut shares = PoolState::new(pool, field, &servers);
         shares.place();
         if pool.is_balanced {
-            shares.balance();
+            shares.balance(field);
         }
         let placed = pool.resources.iter().zip(shares.servers);
         servers.extend(placed.filter_map(|(resource, server)| Some((resource.clone(), server?))));
@@ -145,14 +160,24 @@ impl<'a> Candidates<'a> {
 
     /// The members that can serve `resource`, each with its rank.
     fn able(&self, resource: &Resource) -> impl Iterator<Item = (ServerRank, &'a PossibleServer)> {
-        let rank = |member: &PossibleServer| ServerRank {
-            obstacle: (self.obstacle)(resource, &member.name).max(member.own_obstacle()),
-            standing: member.standing,
-            outlook: member.outlook,
-            has_just_failed: member.has_just_failed,
+        let server = self.server_of(resource);
+        let rank = move |member: &PossibleServer| {
+            let difference = server.map_or(Difference::None, |server| member.difference_from(server));
+            ServerRank {
+                obstacle: (self.obstacle)(resource, &member.name).max(member.own_obstacle()),
+                standing: member.standing.lowered_by(difference),
+                difference,
+                outlook: member.outlook,
+                has_just_failed: member.has_just_failed,
+            }
         };
         let able = self.members.iter().filter(|member| member.standing.takes());
         able.map(move |member| (rank(member), member)).filter(|(rank, _)| rank.obstacle != Obstacle::Barred)
+    }
+
+    fn server_of(&self, resource: &Resource) -> Option<&'a PossibleServer> {
+        let name = self.before.get(resource)?;
+        self.members.iter().find(|member| member.name == *name)
     }
 
     fn takers(&self, resource: &Resource) -> Vec<&'a PossibleServer> {
@@ -215,7 +240,11 @@ impl<'a> PoolState<'a> {
 
     /// Rebalances the pool (rule 3 in the module docs). The loop terminates, because each move either brings a resource
     /// to a local member or narrows the gap between two members' loads.
-    fn balance(&mut self) {
+    fn balance(&mut self, field: &Candidates<'_>) {
+        for (resource, takers) in self.pool.resources.iter().zip(&mut self.takers) {
+            let server = field.server_of(resource);
+            takers.retain(|taker| !server.is_some_and(|server| taker.difference_from(server).is_loss()));
+        }
         while let Some((position, receiver)) = self.next_move() {
             self.give(position, receiver);
         }

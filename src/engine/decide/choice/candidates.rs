@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use super::Facts;
+use super::drawbacks::Difference;
 use super::members::{Access, MemberState, Merit};
 use super::service::Service;
 use crate::decide::{Peer, RaftView, Refusal};
@@ -19,10 +20,12 @@ pub const LAG_ALLOWED: u64 = 64;
 /// Selects which members are acceptable as the target of a handover.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TargetFilter {
-    /// Members that would serve clients and can change a route.
+    /// Members that can change a route, and would serve the clients no worse than the local one.
     Fit,
-    /// The member that an operator named, if it is fit.
-    Named(Name),
+    /// Members that can change a route and might serve clients, even if worse than the local one.
+    Forced,
+    /// The member that an operator named, if it passes `Fit` or `Forced`.
+    Named { name: Name, is_forced: bool },
     /// Fit members to which the local one gives way.
     Better,
     /// Members that could serve clients, even if they seem unable to change a route. They are worth trying, because EC2
@@ -65,7 +68,25 @@ impl Facts<'_> {
     /// Returns the best-ranked member that passes `filter`. The member with the Elastic IPs comes before others that serve
     /// equally well, because the addresses would have to follow the VIP to any other member.
     pub fn best(&self, filter: &TargetFilter) -> Option<Name> {
-        self.best_by(filter, |member| Some((member.merit(), !self.has_elastic_ips(member.name()))))
+        self.best_by(filter, |member| Some((self.merit(member), !self.has_elastic_ips(member.name()))))
+    }
+
+    /// Sorts the members as targets for the owner's clients, best first. Unlike [`MemberState::merit`], this depends on the
+    /// probes, on which the followers need not agree.
+    pub(super) fn merit(&self, member: &MemberState<'_>) -> (Merit, Difference) {
+        let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
+        let difference = self.members.difference(member, owner.unwrap_or(&self.members.local));
+        let (is_useless, service, access) = member.merit();
+        ((is_useless, difference.lowers(service), access), difference)
+    }
+
+    /// What the local member's clients would get from `member`.
+    pub(super) fn prospect(&self, member: &MemberState<'_>) -> Service {
+        if self.service().is_up() {
+            self.members.difference(member, &self.members.local).lowers(member.service())
+        } else {
+            member.service()
+        }
     }
 
     /// Returns the best-ranked member that passes both `filter` and the predicate `wanted`.
@@ -92,9 +113,10 @@ impl Facts<'_> {
     /// Whether a handover with this `filter` may go to `member`.
     pub(super) fn is_target(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
         let is_meant = match filter {
-            TargetFilter::Named(named) | TargetFilter::Owner(named) => member.name() == named,
-            TargetFilter::Better => self.service().gives_way_to(member.service()),
+            TargetFilter::Named { name, .. } | TargetFilter::Owner(name) => member.name() == name,
+            TargetFilter::Better => self.service().gives_way_to(self.prospect(member)),
             TargetFilter::Fit
+            | TargetFilter::Forced
             | TargetFilter::Turn
             | TargetFilter::Caller
             | TargetFilter::Any
@@ -127,6 +149,7 @@ impl Facts<'_> {
     fn will_campaign(&self, member: &MemberState<'_>) -> bool {
         self.objections(member).iter().all(|objection| match objection {
             Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) | Refusal::TooOld(..) => true,
+            Refusal::Worse(..) => true,
             Refusal::Unhealthy(..) => member.service() == Service::Partial,
             _ => false,
         })
@@ -187,7 +210,10 @@ impl Facts<'_> {
         };
         let unhealthy = match &report.health {
             Health::Unhealthy(why) => Some(Refusal::Unhealthy(name.clone(), why.clone())),
-            Health::Healthy | Health::NotChecked | Health::Unknown(_) | Health::Absent(_) => None,
+            Health::Healthy | Health::NotChecked | Health::Unknown(_) | Health::Absent(_) => self
+                .members
+                .why_worse(member, &self.members.local)
+                .map(|why| Refusal::Worse(name.clone(), why)),
         };
         let cut_off = report.cut_off.as_ref().map(|why| Refusal::CutOff(name.clone(), why.clone()));
         let denied = report.denied.values().next().map(|why| Refusal::Denied(name.clone(), why.clone()));
@@ -210,7 +236,8 @@ impl Facts<'_> {
 
     /// Whether `filter` accepts `member` in spite of this objection.
     fn tolerates(&self, filter: &TargetFilter, member: &MemberState<'_>, objection: &Refusal) -> bool {
-        use TargetFilter::{Any, Better, Caller, Named, Owner, Turn};
+        use TargetFilter::{Any, Better, Caller, Fit, Forced, Named, Owner, Turn};
+        let is_forced = matches!(filter, Forced | Named { is_forced: true, .. });
         let needs_no_access = match filter {
             // Its calls may work although its reads fail, and forwarding may reach it without any call.
             Better => self.serves_nobody(),
@@ -218,15 +245,22 @@ impl Facts<'_> {
         };
         match objection {
             Refusal::Unhealthy(..) => {
-                // Accept a member that serves only some clients if we are doing no better ourselves. The `Turn` filter
-                // accepts it regardless of our own state.
-                let is_enough = *filter == Turn || self.service() >= Service::Partial;
+                // Accept a member that serves only some clients if we are doing no better ourselves. A turn and a forced
+                // move accept it regardless of our own state.
+                let is_enough = *filter == Turn || is_forced || self.service() >= Service::Partial;
                 matches!(filter, Any | Caller) || (member.service() == Service::Partial && is_enough)
             }
+            // An escape and a turn compare the grades themselves.
+            Refusal::Worse(..) => !matches!(filter, Fit | Named { is_forced: false, .. }),
             Refusal::CutOff(..) => needs_no_access,
             // An operator may choose a member that lacks permission for some tables, provided that we lack permission
             // for those tables too.
-            Refusal::Denied(..) if matches!(filter, Named(_)) => !self.is_denied_more(member),
+            Refusal::Denied(..) if matches!(filter, Named { .. }) => !self.is_denied_more(member),
+            Refusal::Denied(..)
+                if *filter == Fit && self.service().is_up() && self.is_denied_more(member) =>
+            {
+                false
+            }
             Refusal::Denied(..) => needs_no_access || member.access != Access::NoTable,
             // Such a member is the last resort: a move to it resets the open connections, but an outage is worse.
             Refusal::TooOld(..) => needs_no_access || self.service() >= Service::Partial,
@@ -238,16 +272,6 @@ impl Facts<'_> {
     /// Returns true if `other` lacks permission for a table that the local member may change.
     pub(super) fn is_denied_more(&self, other: &MemberState<'_>) -> bool {
         other.denied().any(|table| !self.members.local.is_denied(table))
-    }
-
-    /// Returns `None` if the member `name` could take over immediately from an owner that has stopped serving.
-    /// Otherwise returns the reason why it could not.
-    pub fn unfit(&self, name: &Name) -> Option<Refusal> {
-        let Some(member) = self.members.get(name) else { return Some(Refusal::Unknown(name.clone())) };
-        self.objections(member).into_iter().find(|objection| match objection {
-            Refusal::Unhealthy(..) => member.service() != Service::Partial,
-            _ => !self.tolerates(&TargetFilter::Fit, member, objection),
-        })
     }
 
     /// Returns true if the member `name` can own the VIP, either now or once its quarantine expires.

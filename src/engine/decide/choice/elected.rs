@@ -3,7 +3,7 @@
 use super::Facts;
 use super::candidates::TargetFilter;
 use super::members::MemberState;
-use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT};
+use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT, UNATTENDED_LIMIT};
 use crate::ledger::{Cause, Handover};
 use vipd_model::{Name, Term, Time};
 
@@ -19,6 +19,8 @@ pub struct Election {
     pub gave_back: Option<Term>,
     /// False if this member is drained, is a witness, is leaving the group, or does not know its ENI.
     pub may_claim: bool,
+    /// True if this leader has already left the routes with the previous owner ([`Elected::AwaitOwner`]).
+    pub has_awaited_owner: bool,
 }
 
 pub enum Elected {
@@ -30,7 +32,7 @@ pub enum Elected {
         reason: String,
         to: Option<Name>,
     },
-    /// This leader cannot serve any clients, so it leaves the routes pointing at the previous owner.
+    /// This leader would serve the clients worse, so it leaves the routes pointing at the previous owner.
     AwaitOwner,
 }
 
@@ -68,7 +70,7 @@ impl Facts<'_> {
             let why = "a planned move has failed, and the owner still has the connections".to_owned();
             return Some((why, TargetFilter::Owner(owner)));
         }
-        if self.has_turn() && ineligible.is_none() {
+        if (self.has_turn() || self.was_named()) && ineligible.is_none() {
             return None;
         }
         if let Some(owner) = self.owner_serves_alone() {
@@ -77,8 +79,43 @@ impl Facts<'_> {
         if let Some(why) = ineligible {
             return Some((why, self.others_that_may_own()));
         }
-        self.best_where(&TargetFilter::Better, |member| !self.is_held_back(member))?;
-        Some((self.why_not_serving().text, TargetFilter::Better))
+        if self.best_where(&TargetFilter::Better, |member| !self.is_held_back(member)).is_some() {
+            return Some((self.why_not_serving().text, TargetFilter::Better));
+        }
+        self.fitter_member(election)
+    }
+
+    /// An election knows nothing of the clients. So if they would lose something here, this returns what that is, and a
+    /// member on which they would lose nothing.
+    fn fitter_member(&self, election: &Election) -> Option<(String, TargetFilter)> {
+        let owner = self.previous_owner().filter(|_| !self.was_chosen())?;
+        let why = self.why_unfit(&self.members.local, owner)?;
+        if election.has_awaited_owner && owner.served_last() && self.can_own_soon(owner.name()) {
+            return Some((why, TargetFilter::Owner(owner.name().clone())));
+        }
+        let is_fitter = |member: &MemberState<'_>| {
+            member.name() != owner.name() && self.why_unfit(member, owner).is_none()
+        };
+        let name = self.best_where(&TargetFilter::Fit, is_fitter)?;
+        Some((why, TargetFilter::Named { name, is_forced: false }))
+    }
+
+    /// Explains why `member` would be a worse owner than `owner` was.
+    fn why_unfit(&self, member: &MemberState<'_>, owner: &MemberState<'_>) -> Option<String> {
+        let name = member.name();
+        if let Some(why) = self.members.why_worse(member, owner) {
+            Some(format!("{name} would serve the clients worse: {why}"))
+        } else if member.lacks_ec2() {
+            Some(format!("{name} does not reach EC2"))
+        } else {
+            let resource = member.denied().find(|resource| !owner.is_denied(resource))?;
+            Some(format!("{name} lacks the permission for {resource}"))
+        }
+    }
+
+    /// The member with the latest claim, unless that is the local one.
+    fn previous_owner(&self) -> Option<&MemberState<'_>> {
+        self.members.other(self.ledger.owner()?)
     }
 
     fn next_owner(&self, filter: &TargetFilter) -> Option<Name> {
@@ -86,7 +123,7 @@ impl Facts<'_> {
             // If the owner has just handed over to us, it is trying to give up the VIP. Rank it last among equally
             // capable members.
             let is_leaving = self.was_chosen() && self.ledger.owner() == Some(member.name());
-            (!self.is_held_back(member)).then(|| (member.merit(), is_leaving))
+            (!self.is_held_back(member)).then(|| (self.merit(member), is_leaving))
         })
     }
 
@@ -110,6 +147,13 @@ impl Facts<'_> {
     fn was_chosen(&self) -> bool {
         let is_to_us = |h: &Handover| h.to == *self.me() && h.term.0.checked_add(1) == Some(self.raft.term.0);
         self.ledger.handover.as_ref().is_some_and(is_to_us)
+    }
+
+    /// Returns true if an operator has moved the VIP here, and this member may serve some clients. The operator may have forced
+    /// that move, so this member claims the VIP even if others look better.
+    fn was_named(&self) -> bool {
+        let is_operators = |handover: &Handover| handover.cause() == Cause::Operator;
+        self.was_chosen() && !self.serves_nobody() && self.ledger.handover.as_ref().is_some_and(is_operators)
     }
 
     /// Returns true if the owner handed over to this member to let it try to restore service (a *turn*, see
@@ -172,15 +216,20 @@ impl Facts<'_> {
         self.members.other(owner).is_some_and(MemberState::served_last)
     }
 
-    /// Returns true if we cannot serve clients and should leave the routes with the previous owner. That owner must
-    /// have been serving at its last report. If it has stopped reporting, we wait `OWNER_RESTART_WAIT` for its vipd to
-    /// restart.
+    /// Returns true if the routes should stay with the previous owner, which was serving at its last report.
     fn owner_may_return(&self, election: &Election) -> bool {
-        let is_expected = |owner: &Name| {
-            let may_restart = self.now.since(election.at) < OWNER_RESTART_WAIT;
-            let reports = self.members.other(owner).is_some_and(|owner| owner.current_report().is_some());
-            self.served_last(owner) && (may_restart || reports)
+        let Some(owner) = self.previous_owner().filter(|owner| owner.served_last()) else { return false };
+        let waited = self.now.since(election.at);
+        // A leader that serves nobody claims in the end, because its own health check may be wrong.
+        if self.serves_nobody() && (waited < OWNER_RESTART_WAIT || owner.current_report().is_some()) {
+            return true;
+        }
+        let is_restarting = owner.has_exited() || election.has_awaited_owner;
+        let is_worth_waiting = if self.could_serve(&self.members.local) {
+            waited < UNATTENDED_LIMIT && self.why_unfit(&self.members.local, owner).is_some()
+        } else {
+            true
         };
-        self.serves_nobody() && self.ledger.owner().is_some_and(is_expected)
+        is_restarting && !self.was_chosen() && self.still_listens(owner, waited) && is_worth_waiting
     }
 }

@@ -84,7 +84,7 @@ impl Facts<'_> {
             || self.local.address_problem.is_some();
         let to = self.best_by(filter, |member| {
             let is_recent = self.hold_left(member.name()).is_some();
-            (cannot_wait || !is_recent).then(|| (member.merit(), is_recent))
+            (cannot_wait || !is_recent).then(|| (self.merit(member), is_recent))
         });
         Some(HandoverPlan { reason: self.why_not_serving(), to: to?, filter: filter.clone() })
     }
@@ -98,7 +98,7 @@ impl Facts<'_> {
             let is_recent = self.hold_left(member.name()).is_some();
             let may_move = !is_recent || notice.outlook() == NoticeUrgency::Imminent;
             (member.outlook() < notice.outlook() && is_no_worse && may_move)
-                .then_some((member.outlook(), is_recent))
+                .then(|| (member.outlook(), is_recent, self.merit(member)))
         })?;
         let reason = Cause::Notice.reason(self.me(), &notice.to_string());
         Some(HandoverPlan { to, filter: TargetFilter::Fit, reason })

@@ -5,6 +5,7 @@
 //! | What is known of each member? | [`members`], and over time [`standing`] and [`poor_links`] |
 //! | Do clients reach the local member? | [`reachability`] |
 //! | What do its clients get, and is another member better? | [`service`] |
+//! | What would clients lose on another member? | [`drawbacks`] |
 //! | Who may own the VIP next, and in which order? | [`candidates`] |
 //! | Does the owner hand over? | [`leaving`], with [`turns`] and [`failback`] |
 //! | Does a new leader claim the VIP? | [`elected`] |
@@ -20,6 +21,7 @@
 
 pub(super) mod assignment;
 pub(super) mod candidates;
+pub(super) mod drawbacks;
 pub(super) mod elected;
 pub(super) mod failback;
 pub(super) mod leaving;

@@ -96,6 +96,12 @@ impl Reachability {
         self.suspected.iter().filter(|(_, suspicion)| suspicion.has_answered).map(|(port, _)| *port).collect()
     }
 
+    /// A port that the others have just begun to miss, or have not reached since HAProxy or vipd started.
+    pub fn unjudged_port(&self) -> Option<u16> {
+        let is_unjudged = |suspicion: &Suspicion| suspicion.has_answered && suspicion.verdict.is_none();
+        self.suspected.iter().find(|(_, suspicion)| is_unjudged(suspicion)).map(|(port, _)| *port)
+    }
+
     pub fn has_open_port(&self) -> bool {
         self.has_open_port
     }

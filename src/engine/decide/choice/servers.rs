@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Facts;
 use super::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
+use super::drawbacks::Drawbacks;
 use super::members::MemberState;
 use super::service::Service;
 use super::standing::{Standing, StandingRecord, Standings};
@@ -68,6 +69,7 @@ impl Facts<'_> {
             let server = PossibleServer {
                 name: name.clone(),
                 standing: record.standing,
+                drawbacks: record.drawbacks,
                 outlook: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
                 is_settled: is_settled && !self.is_paused(),
                 has_just_failed: record.has_failed && !is_settled,
@@ -109,7 +111,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` has reported that its HAProxy or service port has failed, or that its host is stopping.
-    fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
+    pub(super) fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
         // Another member may know of a failure that we have missed, because our link is down or we have restarted.
         member.reports_failure
             || member.is_host_stopping()
@@ -165,11 +167,8 @@ impl Facts<'_> {
                 if is_returning(table, state) { state.server.as_ref() } else { start(members, state) };
             Some((table.clone(), start?.clone()))
         });
-        assign(
-            &resources.zones,
-            &Candidates { members, obstacle: &obstacle, owner: self.me() },
-            &before.collect(),
-        )
+        let before = &before.collect();
+        assign(&resources.zones, &Candidates { members, obstacle: &obstacle, owner: self.me(), before })
     }
 
     /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
@@ -227,11 +226,12 @@ impl Facts<'_> {
         let settled = |member: &PossibleServer| PossibleServer {
             is_settled: true,
             has_just_failed: false,
+            // With single routing, the owner has passed this check when it got the VIP.
+            drawbacks: if is_single { Drawbacks::NONE } else { member.drawbacks },
             ..member.clone()
         };
         let all_settled: Vec<PossibleServer> = members.iter().map(settled).collect();
         let members = if resources.is_ordered { &all_settled } else { members };
-        let field = Candidates { members, obstacle: &obstacle, owner: self.me() };
         let pool = Pool {
             resources: states().map(|(address, _)| address.clone()).collect(),
             locals: members
@@ -243,7 +243,8 @@ impl Facts<'_> {
         };
         let before =
             states().filter_map(|(address, state)| Some((address.clone(), start(members, state)?.clone())));
-        let mut servers = assign(&[pool], &field, &before.collect());
+        let field = Candidates { members, obstacle: &obstacle, owner: self.me(), before: &before.collect() };
+        let mut servers = assign(&[pool], &field);
         if is_single {
             // Fall back to the owner if the server is lost. Do so even if the owner fails its health checks, because
             // the checks may be wrong.

@@ -10,19 +10,22 @@
 //! - **All members may have the same failure.** Members detect a shared failure at different times, and the same goes
 //!   for the recovery. So a member counts as worse than another only if their health differs for longer than the
 //!   possible skew (`failure_spread`).
-//! - **It has the only HAProxy known to be listening.** Its vipd is silent, but its service port still accepts
-//!   connections. A move would send the clients to a closed port.
+//! - **Only its vipd is gone, and the clients would be worse off on any other member.** Its service port still accepts
+//!   connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Facts;
+use super::drawbacks::{Difference, Drawbacks};
 use super::members::MemberState;
 use super::poor_links::PoorLinks;
 use super::service::Service;
-use crate::decide::Role;
 use crate::decide::presence::sync_allowance;
-use crate::decide::timing::{OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING};
+use crate::decide::timing::{
+    OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, UNATTENDED_LIMIT,
+};
+use crate::decide::{Refusal, Role};
 use crate::ledger::{Cause, Kind};
 use vipd_model::{Health, Name, Routing, Time};
 
@@ -34,7 +37,7 @@ pub enum Standing {
     /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
     /// gets no new ones.
     InDoubt,
-    /// The member serves, but is drained or stopping.
+    /// The member serves, but is drained or stopping, and its clients have somewhere to go.
     Leaving,
     Out,
 }
@@ -47,14 +50,20 @@ impl Standing {
         matches!(self, Self::Takes(_))
     }
 
+    pub fn lowered_by(self, difference: Difference) -> Self {
+        match self {
+            Self::Takes(service) => Self::Takes(difference.lowers(service)),
+            Self::InDoubt | Self::Leaving | Self::Out => self,
+        }
+    }
+
     /// Whether a member with this standing should give its clients to a member whose standing is `other`.
     pub fn gives_way_to(self, other: Self) -> bool {
         let Self::Takes(theirs) = other else { return false };
         match self {
             Self::Takes(ours) => ours.gives_way_to(theirs),
             Self::InDoubt => false,
-            Self::Leaving => theirs.is_up(),
-            Self::Out => true,
+            Self::Leaving | Self::Out => true,
         }
     }
 }
@@ -73,6 +82,7 @@ enum Presence {
 #[derive(Clone, Copy, Debug)]
 pub struct StandingRecord {
     pub standing: Standing,
+    pub drawbacks: Drawbacks,
     /// When the standing last changed. Also reset when a lost member comes back.
     pub since: Time,
     /// True if the member's vipd has been silent for so long that we ask the other members whether they can reach it.
@@ -98,6 +108,7 @@ pub struct StandingRecord {
 impl StandingRecord {
     const NEW: Self = Self {
         standing: Standing::InDoubt,
+        drawbacks: Drawbacks::NONE,
         since: Time::from_millis(0),
         is_missed: false,
         may_share_failure: false,
@@ -143,9 +154,12 @@ impl Standings {
         self.records.iter()
     }
 
-    /// Returns true if another member is fit to take over the resources of `name`.
-    pub fn has_substitute_for(&self, name: &Name) -> bool {
-        self.iter().any(|(other, record)| other != name && Standing::Leaving.gives_way_to(record.standing))
+    /// The standing of `target` for the clients of `source`, and how the two members differ.
+    pub fn for_clients_of(&self, source: &Name, target: &Name) -> (Standing, Difference) {
+        let Some(record) = self.get(target) else { return (Standing::Out, Difference::None) };
+        let source = self.get(source).map_or(Drawbacks::NONE, |source| source.drawbacks);
+        let difference = record.drawbacks.compared_with(&source);
+        (record.standing.lowered_by(difference), difference)
     }
 
     pub fn has_failed(&self, name: &Name) -> bool {
@@ -219,6 +233,7 @@ impl Facts<'_> {
         poor_links: &PoorLinks,
     ) -> StandingRecord {
         self.judge_failure(&mut record, member);
+        record.drawbacks = self.members.drawbacks(member);
         record.is_missed = self.is_missed(member, watched);
         let presence = match self.presence(&record, member, watched) {
             Presence::Lost => match self.heard_by_others(member) {
@@ -238,7 +253,7 @@ impl Facts<'_> {
         let standing = match presence {
             Presence::Present => self.reported_standing(&record, member),
             Presence::InDoubt | Presence::Heard(true) => Standing::InDoubt,
-            Presence::Lost if self.is_only_listener(&record, member) => Standing::InDoubt,
+            Presence::Lost if self.is_best_listener(&record, member) => Standing::InDoubt,
             Presence::Lost | Presence::Heard(false) => Standing::Out,
         };
         match standing {
@@ -252,6 +267,8 @@ impl Facts<'_> {
         let standing = match standing {
             _ if !record.is_told_to_leave => standing,
             Standing::Takes(Service::Absent) | Standing::Out => Standing::Out,
+            // A drain has been checked when it was ordered.
+            _ if !member.is_drained && !self.has_heir(member) => Standing::InDoubt,
             _ => Standing::Leaving,
         };
         if standing != record.standing || is_back {
@@ -260,16 +277,78 @@ impl Facts<'_> {
         record
     }
 
-    /// Returns true if `silent` is the only member that can serve its clients: its vipd does not respond but its
-    /// HAProxy still does, and no other member could take over.
-    fn is_only_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
-        let could_serve = |other: &MemberState<'_>| match other.service() {
-            _ if other.name() == silent.name() || !other.may_get_clients() => false,
-            // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
-            Service::Absent => self.members.answers_probes(other.name()),
-            service => service.is_up(),
+    /// Returns true if the clients of `silent` are best off where they are: its vipd does not respond but its HAProxy
+    /// still does, and no other member could take over. If its vipd has exited, a member with a drawback counts only after
+    /// the time that a restart may take.
+    fn is_best_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
+        let absence = record.lost_since.map(|since| self.now.since(since)).unwrap_or_default();
+        let may_restart = silent.has_exited() && absence < UNATTENDED_LIMIT;
+        let could_take_over = |other: &MemberState<'_>| {
+            self.could_serve(other) && !(may_restart && self.members.why_worse(other, silent).is_some())
         };
-        self.keeps_elastic_ips(silent.name(), record) && !self.members.iter().any(could_serve)
+        self.still_listens(silent, absence) && !self.substitutes_for(silent).any(could_take_over)
+    }
+
+    /// Returns true if the HAProxy of `member`, whose vipd has been away for `absence`, seems to go on serving. Without
+    /// probes, only an orderly stop suggests that.
+    pub(super) fn still_listens(&self, member: &MemberState<'_>, absence: Duration) -> bool {
+        let name = member.name();
+        let is_presumed = member.is_stopping()
+            && absence < OWNER_RESTART_WAIT
+            && !self.members.contacts_with(name).any(|contact| contact.ports.are_all_closed());
+        (self.members.answers_probes(name) || is_presumed)
+            && !self.members.has_silent_haproxy(name)
+            && !self.is_known_to_fail(member)
+            && !member.is_drained
+    }
+
+    /// Returns true if `member` would probably serve some clients.
+    pub(super) fn could_serve(&self, member: &MemberState<'_>) -> bool {
+        let is_reached = self.members.answers_probes(member.name());
+        match member.service() {
+            // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.
+            Service::Absent => is_reached,
+            service => service.is_up() && (is_reached || !self.members.drawbacks(member).misses_a_port()),
+        }
+    }
+
+    fn substitutes_for<'s>(
+        &'s self,
+        member: &'s MemberState<'_>,
+    ) -> impl Iterator<Item = &'s MemberState<'s>> {
+        self.members.iter().filter(|other| other.name() != member.name() && other.may_get_clients())
+    }
+
+    /// Returns true if the clients of a stopping member have somewhere to go. If only vipd stops, they must lose nothing.
+    fn has_heir(&self, stopping: &MemberState<'_>) -> bool {
+        let is_enough =
+            |other| stopping.is_host_stopping() || self.members.why_worse(other, stopping).is_none();
+        self.substitutes_for(stopping)
+            .any(|other| other.service().is_up() && !other.is_stopping() && is_enough(other))
+    }
+
+    /// Checks that the resources of `name` have somewhere to go if it is drained.
+    pub fn check_substitutes(
+        &self,
+        standings: &Standings,
+        name: &Name,
+        is_forced: bool,
+    ) -> Result<(), Refusal> {
+        let source = self.members.get(name).ok_or_else(|| Refusal::Unknown(name.clone()))?;
+        let mut reasons = Vec::new();
+        for other in
+            self.members.iter().filter(|other| other.name() != name && standings.of(other.name()).takes())
+        {
+            match self.members.why_worse(other, source).filter(|_| !is_forced) {
+                Some(why) => reasons.push(Refusal::Worse(other.name().clone(), why).to_string()),
+                None => return Ok(()),
+            }
+        }
+        Err(if reasons.is_empty() {
+            Refusal::Nobody(self.why_nobody())
+        } else {
+            Refusal::NobodyFit(reasons.join("; "))
+        })
     }
 
     /// Tracks how long a health check has been failing, if the cause may be external to the host.

@@ -145,14 +145,14 @@ impl Facts<'_> {
     fn next_in_turn(&self, outage: &Outage<'_>) -> Option<Name> {
         self.best_by(&outage.filter(), |member| {
             let name = member.name();
-            let would_harm = outage.is_partial() && !self.service().is_matched_by(member.service());
+            let would_harm = outage.is_partial() && !self.service().is_matched_by(self.prospect(member));
             let would_help =
                 outage.stranded.iter().any(|state| self.could_restore(member, state, outage.only_calls));
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
             let is_abler = outage.stranded.iter().any(|state| self.is_abler(member, state));
             let is_costly = (outage.moves_working_route(name) || member.lacks_ec2()) && !is_abler;
             (would_help && !would_harm && self.may_have_turn(name, is_costly))
-                .then(|| (!has_route, self.strikes_of(name)))
+                .then(|| (!has_route, self.strikes_of(name), self.merit(member)))
         })
     }
 

@@ -154,7 +154,12 @@ impl Relay {
         // member with routes. A member without routes comes last, because it may have lost them through a failure that
         // we have not seen yet.
         let rank = |name: &&Name| {
-            (s.standings.of(name), !inherits(name), !assignment.has_server(name), *name < host)
+            (
+                s.standings.for_clients_of(host, name),
+                !inherits(name),
+                !assignment.has_server(name),
+                *name < host,
+            )
         };
         holders.iter().filter(|name| *name != host).filter(is_able).filter(is_linked).min_by_key(rank)
     }
@@ -189,6 +194,6 @@ fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     {
         return false;
     }
-    standing.gives_way_to(s.standings.of(substitute))
+    standing.gives_way_to(s.standings.for_clients_of(host, substitute).0)
         || (host == s.me && standing == Standing::Out && !s.serves)
 }

@@ -2,6 +2,7 @@
 
 use super::world::*;
 use crate::decide::choice::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
+use crate::decide::choice::drawbacks::Drawbacks;
 use crate::decide::choice::service::Service;
 use crate::decide::choice::standing::Standing::{self, *};
 
@@ -20,6 +21,7 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
         has_stalled: false,
         is_pinned: false,
         standing: *standing,
+        drawbacks: Drawbacks::NONE,
         outlook: Default::default(),
         name,
     };
@@ -34,9 +36,12 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
     let resources = || pools.iter().flat_map(|pool| pool.resources.iter().cloned());
     let known = resources().zip(before.chars()).filter(|(_, letter)| *letter != '-');
     let before: Servers = known.map(|(resource, letter)| (resource, name(&letter.to_string()))).collect();
-    let field = Candidates { members: &members, obstacle: &|_, _| Obstacle::None, owner: &name("a") };
-    let after = assign(&pools, &field, &before);
-    assert_eq!(assign(&pools, &field, &after), after, "a second round moves nothing");
+    let (obstacle, owner) = (|_: &_, _: &_| Obstacle::None, name("a"));
+    let next = |before: &Servers| {
+        assign(&pools, &Candidates { members: &members, obstacle: &obstacle, owner: &owner, before })
+    };
+    let after = next(&before);
+    assert_eq!(next(&after), after, "a second round moves nothing");
     resources().map(|resource| after.get(&resource).map_or("-".to_owned(), ToString::to_string)).collect()
 }
 
@@ -102,7 +107,7 @@ fn a_table_leaves_only_for_a_member_that_is_known_to_be_better() {
         (PARTIAL, UNKNOWN, false),
         (ABSENT, SERVING, true),
         (Leaving, UNKNOWN, true),
-        (Leaving, ABSENT, false),
+        (Leaving, ABSENT, true),
         (Out, ABSENT, true),
         (Out, Leaving, false),
         (Out, InDoubt, false),

@@ -297,7 +297,13 @@ impl Chaos {
         let while_paused = self.dice.pick(&[WhilePaused::Refuse, WhilePaused::Move]);
         let deadline = self.w.now + ms(self.dice.below(3000));
         let (id, what) = (RequestId(self.asks), Requested::Members(what));
-        self.w.event(Event::Requested(Request { id, what, while_paused, deadline }));
+        self.w.event(Event::Requested(Request {
+            id,
+            what,
+            while_paused,
+            is_forced: while_paused == WhilePaused::Move,
+            deadline,
+        }));
     }
 
     fn changed(&mut self) {

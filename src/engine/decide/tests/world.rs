@@ -282,7 +282,7 @@ impl World {
         self.hand_over_for(None, from, to, term)
     }
 
-    fn hand_over_for(&mut self, cause: Option<Cause>, from: &str, to: &str, term: u64) -> Vec<Effect> {
+    pub fn hand_over_for(&mut self, cause: Option<Cause>, from: &str, to: &str, term: u64) -> Vec<Effect> {
         let handover = Command::Handover {
             from: name(from),
             to: name(to),
@@ -418,8 +418,9 @@ impl World {
     }
 
     pub fn request(&mut self, id: u64, what: Requested, while_paused: WhilePaused) -> Vec<Effect> {
-        let deadline = self.now + secs(10);
-        self.event(Event::Requested(Request { id: RequestId(id), what, while_paused, deadline }))
+        // `--force` sets both.
+        let (is_forced, deadline) = (while_paused == WhilePaused::Move, self.now + secs(10));
+        self.event(Event::Requested(Request { id: RequestId(id), what, while_paused, is_forced, deadline }))
     }
 
     pub fn peer(&mut self, who: &str, change: impl FnOnce(&mut Peer)) -> Vec<Effect> {

@@ -10,7 +10,9 @@ use vipd_api::report::{backends, health, read_backends, read_disk, read_health, 
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
 use vipd_engine::decide::{Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role};
-use vipd_model::{EniId, Health, Incarnation, Member, Name, Release, Resource, RouteKey, Routing, Time};
+use vipd_model::{
+    EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time,
+};
 use vipd_net::ports::ADDRESSES_MAX;
 use vipd_runtime::clock;
 
@@ -237,6 +239,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
         serves_some: member.serves_some_vips,
         proxies_down: read_proxies_down(member),
         backends: read_backends(member),
+        is_full: !member.haproxy_busy.is_empty(),
         are_all_proxies_down: member.all_proxies_down,
         refused: member.refused_vips.iter().filter_map(|vip| vip.parse().ok()).collect(),
         reached: member.cloud_seen_ms.map(|ms| at.before(Duration::from_millis(ms))),
@@ -267,6 +270,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .filter_map(|port| port.parse().ok())
             .take(ADDRESSES_MAX)
             .collect(),
+        unbound_ports: read_ports(&member.unbound_ports),
         closure: PortVerdict::of_word(&member.closed_port_verdict),
         notice: read_notice(member),
     }
@@ -277,12 +281,15 @@ fn rights(member: &proto::Member) -> impl Iterator<Item = (Resource, &proto::Rig
     member.rights.iter().filter_map(|right| Some((right.route_table.parse().ok()?, right)))
 }
 
+fn read_ports(ports: &[u32]) -> PortSet {
+    ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect()
+}
+
 fn read_contact(contact: &proto::Contact) -> Option<(Name, Contact)> {
-    let read = |ports: &[u32]| ports.iter().filter_map(|port| u16::try_from(*port).ok()).collect();
     let ports = Ports {
-        open: read(&contact.open_ports),
-        closed: read(&contact.closed_ports),
-        unanswered: read(&contact.unanswered_ports),
+        open: read_ports(&contact.open_ports),
+        closed: read_ports(&contact.closed_ports),
+        unanswered: read_ports(&contact.unanswered_ports),
     };
     let read = Contact {
         is_missed: contact.missed,

@@ -1,0 +1,281 @@
+//! Clients go only to a member on which they lose nothing, unless they have to leave. b has a drawback in each test.
+
+use super::host_notices::notice;
+use super::world::*;
+use super::zonal::dead;
+use crate::decide::timing::UNATTENDED_LIMIT;
+use crate::decide::*;
+use crate::ledger::Cause;
+use vipd_model::*;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Drawback {
+    NoHaproxy,
+    ClosedPort,
+    UnboundPort,
+    BackendDown,
+    Full,
+}
+
+const DRAWBACKS: [Drawback; 5] =
+    [Drawback::NoHaproxy, Drawback::ClosedPort, Drawback::UnboundPort, Drawback::BackendDown, Drawback::Full];
+
+fn ports(open: &[u16], closed: &[u16]) -> Contact {
+    let [open, closed] = [open, closed].map(|ports| ports.iter().copied().collect());
+    Contact { ports: Ports { open, closed, ..Ports::default() }, ..Contact::default() }
+}
+
+impl Drawback {
+    fn seen_by_probes(self) -> Contact {
+        match self {
+            Self::NoHaproxy => ports(&[], &[]),
+            Self::ClosedPort => ports(&[], &[80, 443]),
+            Self::UnboundPort => ports(&[80], &[]),
+            Self::BackendDown | Self::Full => ports(&[80, 443], &[]),
+        }
+    }
+
+    fn report(self, peer: &mut Peer) {
+        match self {
+            Self::NoHaproxy => peer.health = Health::Absent("no such socket".into()),
+            Self::ClosedPort => {}
+            Self::UnboundPort => peer.unbound_ports = [443].into_iter().collect(),
+            Self::BackendDown => peer.proxies_down = Some(1),
+            Self::Full => peer.is_full = true,
+        }
+    }
+}
+
+impl World {
+    /// b has the drawback, and c probes the other two. `change` alters the report of c.
+    fn with_drawback(mut self, drawback: Drawback, change: impl FnOnce(&mut Peer)) -> Self {
+        let reading = Some(ProxiesDown::default());
+        self.event(Event::Health(Checkup { proxies_down: reading, ..Health::Healthy.into() }));
+        self.reports("c", |peer| {
+            peer.contacts =
+                [(name("a"), ports(&[80, 443], &[])), (name("b"), drawback.seen_by_probes())].into();
+            change(peer);
+        });
+        self.reports("b", |peer| drawback.report(peer));
+        self
+    }
+
+    /// This member has the drawback, and wins the election after b has lost the VIP in the way that `end` says. c is a witness.
+    fn elected_with(drawback: Drawback, end: impl Fn(&mut Peer)) -> Self {
+        let mut w = Self::with(|setup| setup.members[2].witness = true);
+        w.claimed_by("b", 1, &[]);
+        let mut own = healthy();
+        drawback.report(&mut own);
+        let count = own.proxies_down.unwrap_or_default();
+        w.event(Event::Health(Checkup {
+            busy: own.is_full.then(|| "maxconn".into()),
+            proxies_down: Some(ProxiesDown { count, ..ProxiesDown::default() }),
+            ..own.health.into()
+        }));
+        w.event(Event::Probed(ProbeView { unbound_ports: own.unbound_ports, ..ProbeView::default() }));
+        w.witness_probes(drawback, ports(&[80, 443], &[]));
+        w.reports("b", |peer| {
+            (peer.reachable, peer.proxies_down) = (false, Some(0));
+            end(peer);
+        });
+        w.lead(2);
+        w
+    }
+
+    fn witness_probes(&mut self, here: Drawback, at_b: Contact) {
+        self.peer("c", |peer| peer.contacts = [(name("a"), here.seen_by_probes()), (name("b"), at_b)].into());
+    }
+}
+
+fn exited(peer: &mut Peer) {
+    peer.has_exited = true;
+}
+
+#[test]
+fn every_move_of_the_vip_prefers_a_member_without_a_drawback() {
+    let causes: [fn(&mut World) -> Vec<Effect>; 6] = [
+        World::unhealthy,
+        |w| w.ask(1, None, TransferMode::Do),
+        |w| w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse),
+        |w| w.event(Event::Stopping(Stop::Daemon)),
+        |w| w.event(Event::Stopping(Stop::Host)),
+        |w| w.event(Event::HostNotices(vec![notice(NoticeKind::SpotInterruption)])),
+    ];
+    for drawback in DRAWBACKS {
+        for (case, cause) in causes.into_iter().enumerate() {
+            let mut w = World::steady().with_drawback(drawback, |_| {});
+            cause(&mut w);
+            w.run(ms(100));
+            assert_eq!(w.transfers(), [C], "{drawback:?}, cause {case}");
+        }
+    }
+}
+
+#[test]
+fn a_drain_without_a_fit_target_needs_force() {
+    for drawback in DRAWBACKS {
+        let mut w = World::steady().with_drawback(drawback, dead);
+        w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
+        w.ask(2, Some("b"), TransferMode::Do);
+        let answers = &w.answers[..];
+        let [(_, Err(Refusal::NobodyFit(why))), (_, Err(Refusal::Worse(..)))] = answers else {
+            panic!("{answers:?}")
+        };
+        assert!(why.starts_with("b would serve the clients worse"), "{why}");
+        w.order(3, Directive::Drain(name("a")), WhilePaused::Move);
+        w.run(ms(100));
+        assert_eq!(w.transfers(), [B], "{drawback:?}");
+    }
+}
+
+#[test]
+fn only_a_host_that_goes_away_hands_over_to_a_worse_member() {
+    for drawback in DRAWBACKS {
+        for (stop, transfers) in [(Stop::Daemon, vec![]), (Stop::Host, vec![B])] {
+            let mut w = World::steady().with_drawback(drawback, dead);
+            w.event(Event::Stopping(stop));
+            w.run(ms(100));
+            assert_eq!(w.transfers(), transfers, "{drawback:?}, {stop:?}");
+        }
+    }
+}
+
+#[test]
+fn a_dead_haproxy_is_left_in_spite_of_any_drawback() {
+    for drawback in DRAWBACKS {
+        let mut w = World::steady().with_drawback(drawback, dead);
+        w.unhealthy();
+        w.run(ms(50));
+        assert_eq!(w.transfers(), [B], "{drawback:?}");
+    }
+}
+
+#[test]
+fn a_drawback_that_the_owner_shares_does_not_count() {
+    let mut w = World::steady().with_drawback(Drawback::Full, dead);
+    w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
+    w.ask(1, None, TransferMode::Do);
+    w.run(ms(50));
+    assert_eq!(w.transfers(), [B]);
+}
+
+#[test]
+fn a_planned_move_prefers_the_member_that_is_most_like_the_owner() {
+    let mut w = World::steady();
+    let one_down = Some(ProxiesDown { count: 1, ..ProxiesDown::default() });
+    w.event(Event::Health(Checkup { proxies_down: one_down, ..Health::Healthy.into() }));
+    w.peer("b", |peer| peer.proxies_down = Some(0));
+    w.peer("c", |peer| peer.proxies_down = Some(1));
+    w.ask(1, None, TransferMode::Do);
+    w.run(ms(50));
+    assert_eq!(w.transfers(), [C]);
+}
+
+#[test]
+fn a_new_leader_leaves_the_clients_with_an_owner_that_restarts() {
+    for drawback in DRAWBACKS {
+        let mut w = World::elected_with(drawback, exited);
+        w.run(secs(10));
+        assert_eq!(w.claims(), 0, "{drawback:?}");
+        w.reports("b", |peer| peer.proxies_down = Some(0));
+        w.run(ms(50));
+        assert_eq!((w.claims(), w.transfers()), (0, vec![B]), "{drawback:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_waits_longer_than_a_restart_only_if_it_would_serve_nobody() {
+    for drawback in DRAWBACKS {
+        let mut w = World::elected_with(drawback, exited);
+        w.run(UNATTENDED_LIMIT + secs(1));
+        assert_eq!(
+            w.claims() == 0,
+            matches!(drawback, Drawback::NoHaproxy | Drawback::ClosedPort),
+            "{drawback:?}"
+        );
+        w.witness_probes(drawback, ports(&[], &[80, 443]));
+        w.run(ms(50));
+        assert_eq!(w.claims(), 1, "{drawback:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_does_not_wait_for_a_host_that_may_stall() {
+    for drawback in DRAWBACKS {
+        assert_eq!(World::elected_with(drawback, |_| {}).claims(), 1, "{drawback:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_with_a_drawback_passes_the_vip_on() {
+    for (cause, transfers) in [(None, vec![C]), (Some(Cause::Operator), vec![])] {
+        let mut w = World::new();
+        w.claimed_by("b", 1, &[]);
+        w.event(Event::Health(Checkup { busy: Some("maxconn".into()), ..Health::Healthy.into() }));
+        if cause.is_some() {
+            w.hand_over_for(cause, "b", "a", 1);
+        }
+        w.peer("b", |peer| peer.reachable = false);
+        w.lead(2);
+        assert_eq!(w.transfers(), transfers);
+    }
+}
+
+#[test]
+fn a_table_avoids_a_member_with_a_drawback() {
+    for drawback in DRAWBACKS.into_iter().filter(|drawback| *drawback != Drawback::NoHaproxy) {
+        // Without the drawback, the table would go to b, which comes first among equals.
+        // The quarantines keep the owner from handing over instead.
+        let mut w = World::in_zones().with_drawback(drawback, |peer| peer.quarantined = true);
+        w.reports("b", |peer| {
+            drawback.report(peer);
+            peer.quarantined = true;
+        });
+        w.unhealthy();
+        w.run(secs(1));
+        assert_eq!(w.targets(), "cbc", "{drawback:?}");
+    }
+}
+
+#[test]
+fn a_table_does_not_return_to_a_member_with_a_drawback() {
+    for drawback in DRAWBACKS {
+        let mut w = World::in_zones();
+        w.reports("b", dead);
+        w.run(secs(1));
+        let mut w = w.with_drawback(drawback, |_| {});
+        w.run(secs(12));
+        assert_eq!(w.targets(), "aac", "{drawback:?}");
+        assert!(
+            w.engine.why_crossing(&table("rtb-2")).is_some_and(|why| !why.contains("has not been given"))
+        );
+    }
+}
+
+#[test]
+fn a_table_stays_with_a_stopping_vipd_that_has_no_equal() {
+    for (stop, targets) in [(Stop::Daemon, "abb"), (Stop::Host, "bbb")] {
+        let mut w = World::in_zones().with_drawback(Drawback::Full, |peer| {
+            dead(peer);
+            peer.quarantined = true;
+        });
+        w.reports("b", |peer| (peer.is_full, peer.quarantined) = (true, true));
+        w.run(secs(1));
+        w.event(Event::Stopping(stop));
+        w.run(secs(1));
+        assert_eq!(w.targets(), targets);
+    }
+}
+
+#[test]
+fn a_member_is_not_in_service_before_the_others_have_reached_its_port() {
+    let mut w = World::steady();
+    w.event(Event::Probed(ProbeView {
+        own_ports: vec![([10, 0, 1, 10], 80).into()],
+        ..ProbeView::default()
+    }));
+    w.peer("c", |peer| peer.contacts = [(name("a"), ports(&[], &[80]))].into());
+    assert!(w.engine.not_in_service(true, false).is_some_and(|why| why.contains("port 80")));
+    w.peer("c", |peer| peer.contacts = [(name("a"), ports(&[80], &[]))].into());
+    assert_eq!(w.engine.not_in_service(true, false), None);
+}

@@ -198,7 +198,9 @@ impl Engine {
         if self.has_unasked_table() {
             self.zones.read_again();
         }
-        self.permissions.retain(&self.managed_resources());
+        let managed = self.managed_resources();
+        self.permissions.retain(&managed);
+        self.routes.note_served(self.routes_at_members(&observed), &managed);
         self.stage = match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Owning(mut owning) => {
                 self.correct_routes(now, asked, &mut owning, fixes, all_right, out);

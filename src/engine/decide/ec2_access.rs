@@ -1,6 +1,8 @@
 //! Tracks whether this member can change routes at all. For that, it must be able to reach EC2 (FAULTS 26), and its
 //! network interface must exist (FAULTS 41). An owner that cannot change routes keeps the VIP until a route needs a change.
 
+use std::ops::RangeInclusive;
+
 use super::Engine;
 use super::timing::INTERFACE_GONE_PERIOD;
 use vipd_model::route::{CloudError, ObservedRoutes};
@@ -21,8 +23,9 @@ pub(super) struct Ec2Access {
 
 #[derive(Debug)]
 struct Lost {
-    /// When the first of the failed reads began.
+    /// When the first and the latest of the failed reads began.
     since: Time,
+    latest: Time,
     reads: u32,
     why: String,
 }
@@ -40,7 +43,8 @@ impl Ec2Access {
             return;
         }
         let (since, reads) = self.lost.as_ref().map_or((asked, 0), |l| (l.since, l.reads));
-        self.lost = Some(Lost { since, reads: reads.saturating_add(1), why: error.to_string() });
+        self.lost =
+            Some(Lost { since, latest: asked, reads: reads.saturating_add(1), why: error.to_string() });
     }
 
     /// Returns true if the latest read failed, but fewer than `FAILED_READS` have failed in a row.
@@ -53,9 +57,9 @@ impl Ec2Access {
         self.lost.as_ref().filter(|l| l.reads >= FAILED_READS)
     }
 
-    /// Returns when this member lost access to EC2, or `None` if EC2 is reachable.
-    pub(super) fn lost_at(&self) -> Option<Time> {
-        self.cut_off().map(|lost| lost.since)
+    /// Returns the time in which this member is known to have lacked access to EC2, or `None` if EC2 is reachable.
+    pub(super) fn lost_during(&self) -> Option<RangeInclusive<Time>> {
+        self.cut_off().map(|lost| lost.since..=lost.latest)
     }
 
     /// Marks the network interface as gone. Called when EC2 cannot find the interface, or when a route to the interface

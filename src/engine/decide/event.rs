@@ -141,6 +141,8 @@ pub struct Peer {
     pub wrong_routes: BTreeMap<RouteKey, Option<EniId>>,
     /// The resources that the peer lacks permission to change, each with the reason.
     pub denied: BTreeMap<Resource, String>,
+    /// The resources that EC2 lets the peer change, each with the time at which EC2 last said so.
+    pub allowed: BTreeMap<Resource, Time>,
     /// How the peer describes itself: its incarnation, and the `Member` settings in its local configuration file.
     pub says: Option<(Incarnation, Member)>,
     /// The peer's release, if it is too old to work in a group with this one.

@@ -22,7 +22,7 @@ impl Engine {
             health: self.health(),
             may_share_failure: self.may_share_failure(),
             address_problem: self.address_problem(),
-            ec2_lost_at: self.reach.lost_at(),
+            ec2_lost_during: self.reach.lost_during(),
             do_reads_fail: self.cut_off().is_some() || self.reach.is_uncertain(),
             permissions: &self.permissions,
         };
@@ -164,6 +164,7 @@ impl Engine {
                 && self.read_error_of(&route).is_some()
                 && self.reported_target(&route, owning).is_none(),
             follows_owner: !self.ledger.assignment.servers.contains_key(&route.resource()),
+            is_new: self.routes.is_new(&route),
             is_throttled: owning.swaps().record(&route).is_throttled(),
             is_address_here: route.vip().is_none_or(|vip| self.addresses().contains(&vip)),
             swap_error: self.route_error(&route),

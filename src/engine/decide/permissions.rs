@@ -1,6 +1,9 @@
 //! Whether EC2 lets this member change the routes. The member learns this from the responses to its swaps, and from one
 //! DryRun a minute. The DryRuns check the tables in rotation, and are suspended during and just after a move.
 //!
+//! If the owner cannot correct a route, the other members check that table at once, even during a move. The owner gives a
+//! turn only to a member that has proved its permission (`choice/turns.rs`).
+//!
 //! In this module, "table" also covers Elastic IPs, because EC2 grants permissions per Elastic IP just as it does per
 //! table.
 //!
@@ -8,12 +11,13 @@
 //! change two of three tables is a better owner than nobody.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use super::timing::{DENIAL_RECHECK_INTERVAL, DRY_RUN_INTERVAL, DRY_RUN_QUIET_PERIOD};
 use super::{Effect, Engine, Notice, Now, Stage};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::route::{CloudError, Swap};
-use vipd_model::{Resource, Time};
+use vipd_model::{Resource, RouteKey, Time};
 
 /// The latest result from EC2 on whether this member may change one table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,6 +29,8 @@ pub struct Permission {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Denied {
     pub why: String,
+    /// When EC2 first said so.
+    pub since: Time,
 }
 
 #[derive(Debug)]
@@ -33,6 +39,10 @@ pub struct Permissions {
     /// For each table, when a DryRun last failed with `NotFound`. The table then counts as checked, although EC2 has
     /// neither allowed nor denied the change.
     not_found: BTreeMap<Resource, Time>,
+    /// The tables whose routes the owner cannot correct, each with the time at which this member learned that.
+    in_question: BTreeMap<Resource, Time>,
+    /// The earliest time for the next DryRun on such a table.
+    next_proof: Time,
     /// When the next DryRun is due.
     next: Time,
     /// When the DryRun in progress was sent.
@@ -59,6 +69,8 @@ impl Permissions {
         Self {
             known: BTreeMap::new(),
             not_found: BTreeMap::new(),
+            in_question: BTreeMap::new(),
+            next_proof: now,
             next: now,
             asked: None,
             moved: now,
@@ -77,9 +89,10 @@ impl Permissions {
 
     /// Records that EC2 denied us permission to change `table`. Returns true if the table was not already denied.
     pub(super) fn record_denied(&mut self, now: Time, table: &Resource, why: String) -> bool {
-        let is_news = !self.is_denied(table);
-        self.known.insert(table.clone(), Permission { at: now, denied: Some(Denied { why }) });
-        is_news
+        let before = self.denied_during(table).map(|period| *period.start());
+        let denied = Some(Denied { why, since: before.unwrap_or(now) });
+        self.known.insert(table.clone(), Permission { at: now, denied });
+        before.is_none()
     }
 
     /// Records a DryRun that failed with `NotFound`. If the table was already denied, treats the denial as confirmed at
@@ -97,7 +110,27 @@ impl Permissions {
     }
 
     pub(super) fn is_denied(&self, table: &Resource) -> bool {
-        self.known.get(table).is_some_and(|right| right.denied.is_some())
+        self.denied_during(table).is_some()
+    }
+
+    /// Returns the time from EC2's first denial of `table` to its latest.
+    pub(super) fn denied_during(&self, table: &Resource) -> Option<RangeInclusive<Time>> {
+        let permission = self.known.get(table)?;
+        Some(permission.denied.as_ref()?.since..=permission.at)
+    }
+
+    /// Replaces the tables whose routes the owner cannot correct.
+    pub(super) fn set_in_question(&mut self, now: Time, tables: Vec<Resource>) {
+        let known = std::mem::take(&mut self.in_question);
+        self.in_question.extend(tables.into_iter().map(|table| {
+            let since = known.get(&table).copied().unwrap_or(now);
+            (table, since)
+        }));
+    }
+
+    /// Returns true if the owner waits for this member to check `table`.
+    fn needs_proof(&self, table: &Resource) -> bool {
+        self.in_question.get(table).is_some_and(|since| self.checked_at(table) < Some(*since))
     }
 
     /// Describes the permissions that this member lacks, or returns `None` if no denial is known.
@@ -149,6 +182,9 @@ impl Permissions {
 
     pub(super) fn send(&mut self, now: Time, dry_run: DryRun) -> Effect {
         self.next = now + DRY_RUN_INTERVAL;
+        if self.needs_proof(&dry_run.swap.route.resource()) {
+            self.next_proof = now + DENIAL_RECHECK_INTERVAL;
+        }
         (self.asked, self.hurried) = (Some(now), dry_run.is_hurried);
         Effect::DryRun(dry_run.swap)
     }
@@ -184,12 +220,40 @@ impl Engine {
         // within `attempt_timeout`.
         let is_waiting =
             permissions.asked.is_some_and(|at| now.since(at) < self.settings.attempt_timeout * 2);
-        let is_near_move = now.since(permissions.moved) < DRY_RUN_QUIET_PERIOD;
-        let is_due = now >= permissions.next && !is_waiting && !is_near_move;
-        if !is_due || permissions.ignored || self.is_witness(&self.settings.me) {
+        if is_waiting || permissions.ignored || self.is_witness(&self.settings.me) {
             return None;
         }
-        self.dry_run_in_turn()
+        let is_near_move = now.since(permissions.moved) < DRY_RUN_QUIET_PERIOD;
+        let is_due = now >= permissions.next && !is_near_move;
+        self.dry_run_for_proof(now).or_else(|| is_due.then(|| self.dry_run_in_turn())?)
+    }
+
+    /// The tables with a wrong route that the owner cannot correct, because EC2 denies it that table or does not answer it.
+    pub(super) fn tables_beyond_owner(&self) -> Vec<Resource> {
+        let Some(owner) =
+            self.ledger.owner().and_then(|owner| self.peers.get(owner)).filter(|owner| owner.reachable)
+        else {
+            return Vec::new();
+        };
+        let denied = owner
+            .wrong_routes
+            .keys()
+            .map(RouteKey::resource)
+            .filter(|table| owner.denied.contains_key(table));
+        let unread =
+            self.wrong_routes().filter(|_| owner.cut_off.is_some()).map(|(route, _)| route.resource());
+        denied.chain(unread).collect()
+    }
+
+    fn dry_run_for_proof(&self, now: Time) -> Option<DryRun> {
+        let permissions = &self.permissions;
+        if permissions.in_question.is_empty() || now < permissions.next_proof {
+            return None;
+        }
+        let routes =
+            self.managed_routes().into_iter().filter(|route| permissions.needs_proof(&route.resource()));
+        let swap = routes.filter_map(|route| self.swap_to(&route, &self.settings.me)).next()?;
+        Some(DryRun { swap, is_hurried: true })
     }
 
     /// Returns a DryRun for the least recently checked table. One in every two DryRuns gives priority to denied tables.

@@ -24,6 +24,8 @@ pub(super) struct Routes {
     observed: Option<(Time, ObservedRoutes)>,
     /// The routes that need a correction according to that read, each with the interface to which it leads.
     wrong: BTreeMap<RouteKey, Option<EniId>>,
+    /// The routes that some read has shown at a member.
+    ever_served: BTreeSet<RouteKey>,
     /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
     /// move.
     moved: Time,
@@ -48,6 +50,7 @@ impl Routes {
         Self {
             observed: None,
             wrong: BTreeMap::new(),
+            ever_served: BTreeSet::new(),
             moved: now,
             moves_learned: [None; 2],
             swapped: now,
@@ -171,6 +174,17 @@ impl Routes {
             observed.keep_elastic_ips_of(before);
         }
         (self.observed, self.read_error) = (Some((asked, observed)), None);
+    }
+
+    /// Adds the routes that the latest read shows at a member, and forgets those that are no longer managed.
+    pub(super) fn note_served(&mut self, served: Vec<RouteKey>, managed: &[Resource]) {
+        self.ever_served.extend(served);
+        self.ever_served.retain(|route| managed.contains(&route.resource()));
+    }
+
+    /// Returns true if no read has shown `route` at a member, as in a table that has just been added.
+    pub(super) fn is_new(&self, route: &RouteKey) -> bool {
+        !self.ever_served.contains(route)
     }
 
     pub(super) fn set_wrong(&mut self, observed: &ObservedRoutes, fixes: &[(RouteKey, Fix)], is_owner: bool) {
@@ -301,6 +315,20 @@ impl Engine {
 
     pub(super) fn interface_of(&self, member: &Name) -> Option<&EniId> {
         if *member == self.settings.me { &self.settings.eni } else { &self.peers.get(member)?.eni }.as_ref()
+    }
+
+    /// The routes that `observed` shows at a member's interface.
+    pub(super) fn routes_at_members(&self, observed: &ObservedRoutes) -> Vec<RouteKey> {
+        let is_member = |target: &Observed| match target {
+            Observed::Active(Some(eni)) | Observed::Blackhole(Some(eni)) => self.member_behind(eni).is_some(),
+            Observed::Active(None) | Observed::Blackhole(None) | Observed::Missing => false,
+        };
+        observed
+            .routes
+            .iter()
+            .filter(|(_, target)| is_member(target))
+            .map(|(route, _)| route.clone())
+            .collect()
     }
 
     /// Returns the interfaces of all members except witnesses, or `None` if any of them is unknown.

@@ -232,6 +232,7 @@ impl Engine {
         if self.may_move() {
             self.permissions.on_move(now);
         }
+        self.permissions.set_in_question(now, self.tables_beyond_owner());
         if let Some(dry_run) = self.due_dry_run(now) {
             out.push(self.permissions.send(now, dry_run));
         }

@@ -138,7 +138,8 @@ pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
 pub(super) const STOP_RETRY: Duration = Duration::from_millis(100);
 
 /// The owner hands over once a route has been stranded for this long. A route is stranded if it does not lead to a
-/// serving member. The limit gives the owner time for three attempts to correct the route.
+/// serving member. The limit gives the owner time for three attempts to correct the route. It does not apply if another
+/// member has proved that it can do what the owner cannot.
 pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long a member waits for its next *turn* at owning the VIP (`choice/turns.rs`) after its first failure.
@@ -325,7 +326,7 @@ const _: () = {
 /// of a move.
 pub(super) const DRY_RUN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Replaces [`DRY_RUN_INTERVAL`] once after a denial has ended.
+/// Replaces [`DRY_RUN_INTERVAL`] once after a denial has ended, and while the owner waits for proof of a permission.
 pub(super) const DENIAL_RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// No DryRun is sent for this long after a move, or after this member starts.

@@ -1,7 +1,7 @@
 //! The current state of every member. The local member is represented in the same way as the others, using its own
 //! report. The rules ask a [`MemberState`]. They read a report only to time its arrival, or to quote it in a message.
 
-use std::ops::Deref;
+use std::ops::{Deref, RangeInclusive};
 
 use super::service::Service;
 use crate::decide::timing::REPORT_DEADLINE;
@@ -133,13 +133,20 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.denied.contains_key(resource))
     }
 
+    /// When EC2 last said that the member may change `resource`.
+    pub fn allowed_at(&self, resource: &Resource) -> Option<Time> {
+        self.last_report()?.allowed.get(resource).copied()
+    }
+
     pub fn lacks_ec2(&self) -> bool {
         self.last_report().is_some_and(|report| report.cut_off.is_some())
     }
 
-    pub fn has_reached_ec2_since(&self, time: Time) -> bool {
+    pub fn has_reached_ec2_during(&self, period: &RangeInclusive<Time>) -> bool {
+        // The report was under way for a while, so the member's read may be that much older than it seems.
+        let period = *period.start() + REPORT_DEADLINE..=*period.end();
         !self.lacks_ec2()
-            && self.last_report().is_some_and(|report| report.reached > Some(time + REPORT_DEADLINE))
+            && self.last_report().and_then(|report| report.reached).is_some_and(|at| period.contains(&at))
     }
 
     /// The healthy members from which this one gets reports.

@@ -2,8 +2,12 @@
 //! member a *turn* at restoring the service. This rule looks only at the result, so it also covers causes that no other
 //! rule detects.
 //!
-//! The owner usually cannot know whether the other member will do better. So a failed turn is a strike
-//! (`strikes.rs`), which stops the VIP from flapping if nobody can serve.
+//! A member is *abler* if it has proved that it can do what the owner cannot. It gets its turn at once. A turn moves the
+//! routes that follow the owner, so while some of those work, only an abler member gets a turn for a denied table or for a new
+//! route.
+//!
+//! In an outage with any other cause, the owner cannot know whether the other member will do better. So a failed turn is a
+//! strike (`strikes.rs`), which stops the VIP from flapping if nobody can serve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -76,8 +80,13 @@ impl Facts<'_> {
         let mut outage = self.outage(&tenure.routes);
         // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {
-            let patience = if state.may_be_right { READ_LAG } else { STRANDED_LIMIT };
-            !state.needs_read && tenure.stranded.has_run(&state.route, self.now, patience)
+            let has_lasted = |patience| tenure.stranded.has_run(&state.route, self.now, patience);
+            let is_due = if state.may_be_right {
+                has_lasted(READ_LAG)
+            } else {
+                has_lasted(STRANDED_LIMIT) || self.has_abler(state)
+            };
+            !state.needs_read && is_due
         });
         if outage.stranded.is_empty() {
             return None;
@@ -103,13 +112,12 @@ impl Facts<'_> {
     /// Collects the routes that can justify a turn. During a pause, this includes only the routes of an
     /// unfinished move, because a pause must not freeze a move halfway.
     fn outage<'a>(&self, routes: &'a [RouteState<'a>]) -> Outage<'a> {
-        let has_abler = |state| self.members.healthy().any(|member| self.is_abler(member, state));
         // If forwarding keeps a route working, failed reads and throttled swaps are no reason for a turn. The other members
         // probably have the same trouble with EC2.
         let can_wait = |state: &RouteState<'_>| {
             self.is_forwarded(state) && (self.local.do_reads_fail || state.is_throttled)
         };
-        let needs_turn = |state| (self.is_stranded(state) && !can_wait(state)) || has_abler(state);
+        let needs_turn = |state| (self.is_stranded(state) && !can_wait(state)) || self.has_abler(state);
         let mut stranded: Vec<_> = routes.iter().filter(|state| needs_turn(*state)).collect();
         if self.is_paused() {
             let is_half_done = self.ledger.is_out_of_sync() || !self.ledger.assignment.unconfirmed.is_empty();
@@ -120,18 +128,24 @@ impl Facts<'_> {
         Outage { stranded, working, only_calls: self.only_calls(routes) }
     }
 
-    /// Returns true if the route needs a change that we cannot make, and `member` probably can. That is worth a turn even
-    /// while the route's clients are served, because their member may be about to go.
+    fn has_abler(&self, state: &RouteState<'_>) -> bool {
+        self.members.healthy().any(|member| self.is_abler(member, state))
+    }
+
+    /// Returns true if the route needs a change that we cannot make, and EC2's answers to `member` show that it can. That is
+    /// worth a turn even while the route's clients are served, because their member may be about to go.
     fn is_abler(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
         let resource = state.route.resource();
-        let has_more_access = match self.local.ec2_lost_at {
-            Some(lost) => member.has_reached_ec2_since(lost),
-            None => self.members.local.is_denied(&resource) && !member.lacks_ec2(),
+        let allowed_at = member.allowed_at(&resource);
+        // The member must have succeeded between two of our failures. Otherwise the trouble may be one that all members share,
+        // which has only just begun or ended.
+        let has_proof = match (&self.local.ec2_lost_during, self.local.permissions.denied_during(&resource)) {
+            // The policy may not list a new table yet, so a path to EC2 is not enough for it.
+            (Some(lost), _) => member.has_reached_ec2_during(lost) && (allowed_at.is_some() || !state.is_new),
+            (None, Some(denied)) => allowed_at.is_some_and(|at| denied.contains(&at)) && !member.lacks_ec2(),
+            (None, None) => false,
         };
-        !state.is_at_server()
-            && has_more_access
-            && !member.is_denied(&resource)
-            && !self.is_denied_more(member)
+        !state.is_at_server() && has_proof && !member.is_denied(&resource) && !self.is_denied_more(member)
     }
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
@@ -146,14 +160,24 @@ impl Facts<'_> {
         self.best_by(&outage.filter(), |member| {
             let name = member.name();
             let would_harm = outage.is_partial() && !self.service().is_matched_by(self.prospect(member));
-            let would_help =
-                outage.stranded.iter().any(|state| self.could_restore(member, state, outage.only_calls));
+            let is_worth_it = |state: &RouteState<'_>| {
+                !outage.moves_working_route(name) || self.justifies_move(member, state)
+            };
+            let would_help = (outage.stranded.iter())
+                .any(|state| self.could_restore(member, state, outage.only_calls) && is_worth_it(state));
             let has_route = outage.stranded.iter().any(|state| state.is_right_for_owner(name));
             let is_abler = outage.stranded.iter().any(|state| self.is_abler(member, state));
             let is_costly = (outage.moves_working_route(name) || member.lacks_ec2()) && !is_abler;
             (would_help && !would_harm && self.may_have_turn(name, is_costly))
                 .then(|| (!has_route, self.strikes_of(name), self.merit(member)))
         })
+    }
+
+    /// Returns true if the stranded route is worth moving working routes to `member`. All members probably share a denial, and a
+    /// new route has lost no client, so both need proof.
+    fn justifies_move(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
+        let needs_proof = state.is_new || self.members.local.is_denied(&state.route.resource());
+        !needs_proof || self.is_abler(member, state) || state.is_right_for_owner(member.name())
     }
 
     /// Returns true if nothing is known that would keep `member` from restoring this route.

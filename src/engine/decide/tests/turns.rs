@@ -598,3 +598,80 @@ fn a_long_hold_delays_no_detour() {
     refuse_swaps(&mut w, &[], secs(60));
     assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 5));
 }
+
+/// rtb-3 is added to the configuration, and its route leads to no member.
+fn with_new_table() -> World {
+    let mut w = World::steady();
+    w.peer("b", |p| p.reachable = false);
+    w.peer("c", |p| p.applied = u64::MAX);
+    w.cloud.tables.push(table("rtb-3"));
+    w.cloud.routes.insert(route("rtb-3"), at("eni-foreign"));
+    w.event(Event::Configured(Tunable { tables: w.cloud.tables.clone(), ..super::reload::as_it_is(&w) }));
+    w
+}
+
+fn c_is_allowed(w: &mut World, id: &str, at: Time) {
+    w.peer("c", |p| (p.applied, p.allowed) = (u64::MAX, [(table(id), at)].into()));
+}
+
+#[test]
+fn a_denied_table_moves_working_routes_only_on_proof_and_then_at_once() {
+    let mut w = with_new_table();
+    let before_denial = w.now;
+    w.deny.insert(table("rtb-3"));
+    w.run(secs(1));
+    c_is_allowed(&mut w, "rtb-3", before_denial);
+    w.run(secs(1));
+    assert_eq!(w.transfers(), [], "the policy may have changed since");
+    let now = w.now;
+    c_is_allowed(&mut w, "rtb-3", now);
+    w.forget();
+    w.until(|w| !w.told(is_swap).is_empty());
+    w.run(ms(50));
+    assert_eq!((w.transfers(), w.cause()), (vec![C], Cause::Unserved));
+}
+
+#[test]
+fn a_corrected_policy_moves_nothing_although_a_follower_notices_it_first() {
+    let mut w = with_new_table();
+    w.deny.insert(table("rtb-3"));
+    w.run(secs(30));
+    w.deny.clear();
+    let now = w.now;
+    c_is_allowed(&mut w, "rtb-3", now);
+    w.run(secs(15));
+    assert_eq!((w.transfers(), &w.cloud.routes[&route("rtb-3")]), (vec![], &at("eni-a")));
+}
+
+#[test]
+fn a_denial_without_proof_moves_nothing() {
+    let mut w = World::steady();
+    w.deny.insert(table("rtb-2"));
+    w.cloud.routes.insert(route("rtb-2"), at("eni-foreign"));
+    w.run(secs(60));
+    assert!(w.engine.route_error(&route("rtb-2")).is_some() && w.transfers().is_empty());
+}
+
+#[test]
+fn a_new_table_that_ec2_refuses_moves_nothing() {
+    let mut w = with_new_table();
+    refuse_swaps(&mut w, &["rtb-3"], secs(60));
+    assert!(w.engine.route_error(&route("rtb-3")).is_some() && w.transfers().is_empty());
+}
+
+#[test]
+fn a_follower_checks_at_once_a_table_that_the_owner_is_denied() {
+    let mut w = World::new();
+    w.claimed_by("b", 1, &[]);
+    w.peer("b", |p| p.denied = [(table("rtb-2"), "no".into())].into());
+    assert!(w.dry.is_empty(), "the route is right");
+    for _ in 0..20 {
+        w.peer("b", |p| {
+            (p.denied, p.wrong_routes) =
+                ([(table("rtb-2"), "no".into())].into(), [(route("rtb-2"), None)].into());
+        });
+        w.run(secs(1));
+    }
+    assert_eq!(w.told(is_rehearsal).len(), 1, "once is enough");
+    assert!(w.engine.permissions().contains_key(&table("rtb-2")));
+}

@@ -249,6 +249,10 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
             .filter(|(_, right)| !right.allowed)
             .map(|(table, right)| (table, right.error.clone()))
             .collect(),
+        allowed: rights(member)
+            .filter(|(_, right)| right.allowed)
+            .map(|(table, right)| (table, at.before(Duration::from_millis(right.age_ms))))
+            .collect(),
         says: read_member(member),
         too_old,
         relay: member.relay.as_ref().filter(|_| too_old.is_none()).map(read_relay),

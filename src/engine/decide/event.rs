@@ -179,6 +179,11 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Returns true if the peer is unhealthy, or has fallen silent without having been told to stop.
+    pub(super) fn is_failing(&self) -> bool {
+        self.health.is_unhealthy() || (!self.reachable && !self.is_stopping)
+    }
+
     /// Returns true if the peer's vipd is silent because it has stopped or crashed. Its host was running then.
     pub(super) fn is_gone(&self) -> bool {
         !self.reachable && (self.has_exited || self.is_stopping)

@@ -9,7 +9,7 @@ use super::stop::STOP_REQUEST;
 use super::timing::{BUSY_TICK, RELEASE_READ_DELAY, REST_TICK};
 use super::zones::Zones;
 use super::{Answer, Effect, Engine, Event, Notice, Now, Peer, Refusal, RequestId, Stage};
-use vipd_model::{Incarnation, Routing, Time};
+use vipd_model::{Incarnation, Name, Routing, Time};
 
 impl Engine {
     /// Processes one event and returns the actions that follow from it.
@@ -141,6 +141,18 @@ impl Engine {
             self.contacts.publish(self.contacts(), self.probe_plan(), out);
         }
         self.stopping = self.with_extended_route_wait();
+        if !is_heartbeat {
+            self.note_failures();
+        }
+    }
+
+    fn note_failures(&mut self) {
+        let is_local_failing = self.fitness().is_unhealthy();
+        let is_failing = |name: &Name| match self.peers.get(name) {
+            _ if *name == self.settings.me => is_local_failing,
+            report => report.is_some_and(Peer::is_failing),
+        };
+        self.strikes.on_health(self.now, self.settings.tunable.min_hold, is_failing);
     }
 
     fn follow_orders(&mut self, now: Now, out: &mut Vec<Effect>) {

@@ -149,7 +149,7 @@ pub(super) const TURN_WAIT: Duration = Duration::from_secs(10);
 /// member reports that it cannot reach EC2.
 pub(super) const COSTLY_TURN_WAIT: Duration = Duration::from_secs(600);
 
-/// A member's strikes (`choice/strikes.rs`) lapse when it has kept its clients for twice its wait, and this much more.
+/// A member's strikes (`choice/strikes.rs`) lapse when it has not failed for twice its wait, and this much more.
 pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
 /// The wait for a return doubles from `policy.min_hold_s`, or from this if that setting is zero.

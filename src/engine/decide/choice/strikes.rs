@@ -35,6 +35,8 @@ struct Record {
     lost_at: Option<Time>,
     /// When it got clients again after that.
     gained_at: Option<Time>,
+    /// When it was last seen to fail, with or without clients.
+    failed_at: Option<Time>,
 }
 
 /// `first` after one strike, and twice as long after each further one.
@@ -47,11 +49,12 @@ fn return_wait(min_hold: Duration, strikes: u32) -> Duration {
 }
 
 impl Record {
-    /// The strikes that still count. They lapse when the member has neither lost nor regained its clients for twice its
-    /// wait, and [`PROBATION`] more. Failed turns count for as long as the outage lasts.
+    /// The strikes that still count. They lapse when the member has neither failed, nor lost or regained its clients, for
+    /// twice its wait and [`PROBATION`] more. Failed turns count for as long as the outage lasts.
     fn strikes(&self, now: Time, min_hold: Duration) -> u32 {
         let probation = return_wait(min_hold, self.count.saturating_add(1)) + PROBATION;
-        let have_lapsed = self.lost_at.max(self.gained_at).is_some_and(|at| now.since(at) >= probation);
+        let have_lapsed =
+            self.lost_at.max(self.gained_at).max(self.failed_at).is_some_and(|at| now.since(at) >= probation);
         if have_lapsed && self.last != Failure::Turn { 0 } else { self.count }
     }
 
@@ -68,6 +71,11 @@ impl Record {
     fn on_missed_handover(&mut self, now: Time, min_hold: Duration) {
         self.count = self.strikes(now, min_hold).saturating_add(1);
         (self.last, self.lost_at) = (Failure::Handover, Some(now));
+    }
+
+    /// A member that goes on failing gets no clients, and so no new strike. Its strikes must not lapse meanwhile.
+    fn on_failing(&mut self, now: Time, min_hold: Duration) {
+        (self.count, self.failed_at) = (self.strikes(now, min_hold), Some(now));
     }
 
     fn on_gain(&mut self, now: Time, min_hold: Duration) {
@@ -131,6 +139,13 @@ impl Strikes {
                 self.of(from).on_loss(now, min_hold, failure_behind(moved, change.failing.get(from)));
             }
             self.of(&moved.to).on_gain(now, min_hold);
+        }
+    }
+
+    /// Notes which members are failing now, according to `is_failing`.
+    pub fn on_health(&mut self, now: Time, min_hold: Duration, is_failing: impl Fn(&Name) -> bool) {
+        for (_, record) in self.0.iter_mut().filter(|(name, record)| record.count > 0 && is_failing(name)) {
+            record.on_failing(now, min_hold);
         }
     }
 
@@ -225,7 +240,7 @@ mod tests {
     use super::*;
 
     /// The wait for a return, in seconds, after these events. The member `F`ails, fails its `T`urn, `M`isses a handover,
-    /// is `D`rained or `G`ains clients. A dot is ten seconds.
+    /// is `D`rained, `G`ains clients, or `f`ails without clients. A dot is ten seconds.
     fn wait_after(events: &str) -> u64 {
         let (mut record, mut now, min_hold) =
             (Record::default(), Time::from_millis(0), Duration::from_secs(10));
@@ -235,6 +250,7 @@ mod tests {
                 'T' => record.on_loss(now, min_hold, Some(Failure::Turn)),
                 'D' => record.on_loss(now, min_hold, None),
                 'M' => record.on_missed_handover(now, min_hold),
+                'f' => record.on_failing(now, min_hold),
                 'G' => record.on_gain(now, min_hold),
                 _ => now = now + Duration::from_secs(10),
             }
@@ -254,6 +270,9 @@ mod tests {
             ("GF.G........F", 10),
             ("GF........GF", 10),
             ("GF.GF..........", 10),
+            ("GF.GF......f......f......", 20),
+            ("GF.GF......f..........", 10),
+            ("GF.GF..........f", 10),
             ("G..........M.M", 20),
             ("GF.M", 20),
             ("GT....................GT", 20),

@@ -878,3 +878,15 @@ fn a_member_that_has_missed_its_assignment_keeps_the_address() {
     w.run(secs(3));
     assert!(!w.present.is_empty());
 }
+
+#[test]
+fn a_flapping_member_does_not_get_its_table_back() {
+    let mut w = World::in_zones();
+    for _ in 0..30 {
+        w.reports("b", dead);
+        w.run_by(ms(200), ms(100));
+        w.reports("b", |_| {});
+        w.run_by(secs(16), ms(100));
+    }
+    assert_eq!(w.swaps().len(), 3, "it leaves, returns once, and leaves");
+}

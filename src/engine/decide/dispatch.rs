@@ -152,6 +152,9 @@ impl Engine {
         if let Some(release) = peer.too_old.filter(|release| Some(*release) != known) {
             out.push(Effect::Report(Notice::TooOld(name.clone(), release)));
         }
+        if let Some(at) = peer.reached {
+            self.reach.on_other_reached(at);
+        }
         let was_cut_off = self.peers.get(&name).is_some_and(|p| p.cut_off.is_some());
         if peer.cut_off.is_some() && !was_cut_off && self.ledger.owner() == Some(&name) {
             self.routes.read_by(now.time);
@@ -200,7 +203,7 @@ impl Engine {
         }
         let managed = self.managed_resources();
         self.permissions.retain(&managed);
-        self.routes.note_served(self.routes_at_members(&observed), &managed);
+        self.routes.note_existing(&observed, &managed);
         self.stage = match std::mem::replace(&mut self.stage, Stage::Idle) {
             Stage::Owning(mut owning) => {
                 self.correct_routes(now, asked, &mut owning, fixes, all_right, out);

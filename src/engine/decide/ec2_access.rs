@@ -1,10 +1,8 @@
 //! Tracks whether this member can change routes at all. For that, it must be able to reach EC2 (FAULTS 26), and its
 //! network interface must exist (FAULTS 41). An owner that cannot change routes keeps the VIP until a route needs a change.
 
-use std::ops::RangeInclusive;
-
 use super::Engine;
-use super::timing::INTERFACE_GONE_PERIOD;
+use super::timing::{INTERFACE_GONE_PERIOD, REPORT_DEADLINE};
 use vipd_model::route::{CloudError, ObservedRoutes};
 use vipd_model::{EniId, Observed, Time};
 
@@ -26,6 +24,8 @@ struct Lost {
     /// When the first and the latest of the failed reads began.
     since: Time,
     latest: Time,
+    /// When EC2 first answered another member after `since`.
+    other_reached: Option<Time>,
     reads: u32,
     why: String,
 }
@@ -42,9 +42,17 @@ impl Ec2Access {
             self.lost = None;
             return;
         }
-        let (since, reads) = self.lost.as_ref().map_or((asked, 0), |l| (l.since, l.reads));
-        self.lost =
-            Some(Lost { since, latest: asked, reads: reads.saturating_add(1), why: error.to_string() });
+        let first = Lost { since: asked, latest: asked, other_reached: None, reads: 0, why: String::new() };
+        let lost = self.lost.get_or_insert(first);
+        (lost.latest, lost.reads, lost.why) = (asked, lost.reads.saturating_add(1), error.to_string());
+    }
+
+    /// Notes that EC2 has answered another member, at about the time `at`.
+    pub(super) fn on_other_reached(&mut self, at: Time) {
+        // The report was under way for a while, so the member's read may be that much older than it seems.
+        if let Some(lost) = self.lost.as_mut().filter(|lost| at > lost.since + REPORT_DEADLINE) {
+            lost.other_reached.get_or_insert(at);
+        }
     }
 
     /// Returns true if the latest read failed, but fewer than `FAILED_READS` have failed in a row.
@@ -57,9 +65,10 @@ impl Ec2Access {
         self.lost.as_ref().filter(|l| l.reads >= FAILED_READS)
     }
 
-    /// Returns the time in which this member is known to have lacked access to EC2, or `None` if EC2 is reachable.
-    pub(super) fn lost_during(&self) -> Option<RangeInclusive<Time>> {
-        self.cut_off().map(|lost| lost.since..=lost.latest)
+    /// Returns when this member lost access to EC2, if another member has reached EC2 between two of its failures.
+    pub(super) fn lost_alone_at(&self) -> Option<Time> {
+        let lost = self.cut_off()?;
+        (lost.other_reached? <= lost.latest).then_some(lost.since)
     }
 
     /// Marks the network interface as gone. Called when EC2 cannot find the interface, or when a route to the interface

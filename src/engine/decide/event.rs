@@ -107,7 +107,7 @@ pub enum Role {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Peer {
     pub reachable: bool,
-    /// True if the peer's process has exited since this report. Only a lifeline shows that (`raft/lifeline.rs`).
+    /// True if the peer's process has exited since this report: its lifeline has ended, or its peer port refuses.
     pub has_exited: bool,
     /// When the report arrived.
     pub heard: Time,
@@ -184,9 +184,9 @@ impl Peer {
         self.health.is_unhealthy() || (!self.reachable && !self.is_stopping)
     }
 
-    /// Returns true if the peer's vipd is silent because it has stopped or crashed. Its host was running then.
+    /// Returns true if the peer's vipd is stopping, or has stopped or crashed. That explains its silence.
     pub(super) fn is_gone(&self) -> bool {
-        !self.reachable && (self.has_exited || self.is_stopping)
+        self.has_exited || self.is_stopping
     }
 
     /// Returns true if the peer is unhealthy because no other member can connect to its service port.

@@ -22,7 +22,7 @@ impl Engine {
             health: self.health(),
             may_share_failure: self.may_share_failure(),
             address_problem: self.address_problem(),
-            ec2_lost_during: self.reach.lost_during(),
+            ec2_lost_alone_at: self.reach.lost_alone_at(),
             do_reads_fail: self.cut_off().is_some() || self.reach.is_uncertain(),
             permissions: &self.permissions,
         };

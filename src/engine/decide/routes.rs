@@ -24,8 +24,8 @@ pub(super) struct Routes {
     observed: Option<(Time, ObservedRoutes)>,
     /// The routes that need a correction according to that read, each with the interface to which it leads.
     wrong: BTreeMap<RouteKey, Option<EniId>>,
-    /// The routes that some read has shown at a member.
-    ever_served: BTreeSet<RouteKey>,
+    /// The routes that some read has shown, or `None` before the first read.
+    have_existed: Option<BTreeSet<RouteKey>>,
     /// When this member last learned from the ledger that routes had moved, for example by a new claim or a finished
     /// move.
     moved: Time,
@@ -50,7 +50,7 @@ impl Routes {
         Self {
             observed: None,
             wrong: BTreeMap::new(),
-            ever_served: BTreeSet::new(),
+            have_existed: None,
             moved: now,
             moves_learned: [None; 2],
             swapped: now,
@@ -176,15 +176,17 @@ impl Routes {
         (self.observed, self.read_error) = (Some((asked, observed)), None);
     }
 
-    /// Adds the routes that the latest read shows at a member, and forgets those that are no longer managed.
-    pub(super) fn note_served(&mut self, served: Vec<RouteKey>, managed: &[Resource]) {
-        self.ever_served.extend(served);
-        self.ever_served.retain(|route| managed.contains(&route.resource()));
+    /// Remembers the routes that exist in `observed`, and forgets those that are no longer managed.
+    pub(super) fn note_existing(&mut self, observed: &ObservedRoutes, managed: &[Resource]) {
+        let existing = observed.routes.iter().filter(|(_, target)| **target != Observed::Missing);
+        let have_existed = self.have_existed.get_or_insert_default();
+        have_existed.extend(existing.map(|(route, _)| route.clone()));
+        have_existed.retain(|route| managed.contains(&route.resource()));
     }
 
-    /// Returns true if no read has shown `route` at a member, as in a table that has just been added.
+    /// Returns true if no read has shown that `route` exists, as in a table that has just been added.
     pub(super) fn is_new(&self, route: &RouteKey) -> bool {
-        !self.ever_served.contains(route)
+        self.have_existed.as_ref().is_some_and(|existed| !existed.contains(route))
     }
 
     pub(super) fn set_wrong(&mut self, observed: &ObservedRoutes, fixes: &[(RouteKey, Fix)], is_owner: bool) {
@@ -315,20 +317,6 @@ impl Engine {
 
     pub(super) fn interface_of(&self, member: &Name) -> Option<&EniId> {
         if *member == self.settings.me { &self.settings.eni } else { &self.peers.get(member)?.eni }.as_ref()
-    }
-
-    /// The routes that `observed` shows at a member's interface.
-    pub(super) fn routes_at_members(&self, observed: &ObservedRoutes) -> Vec<RouteKey> {
-        let is_member = |target: &Observed| match target {
-            Observed::Active(Some(eni)) | Observed::Blackhole(Some(eni)) => self.member_behind(eni).is_some(),
-            Observed::Active(None) | Observed::Blackhole(None) | Observed::Missing => false,
-        };
-        observed
-            .routes
-            .iter()
-            .filter(|(_, target)| is_member(target))
-            .map(|(route, _)| route.clone())
-            .collect()
     }
 
     /// Returns the interfaces of all members except witnesses, or `None` if any of them is unknown.

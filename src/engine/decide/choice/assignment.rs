@@ -71,12 +71,12 @@ impl PossibleServer {
 
     /// Returns true if this member should hand its clients to another member because AWS is going to take this host
     /// down. `other` is the other member's rank. If the other member has failed recently, the move waits until that
-    /// member is stable again (`is_settled`). The wait is skipped if this host will go down within minutes.
+    /// member is stable again (`is_settled`). It also waits for a drawback to end. The wait is skipped if this host will go down within minutes.
     fn leaves_before(&self, other: ServerRank) -> bool {
         let is_no_worse = other.obstacle == Obstacle::None
-            && !other.difference.is_loss()
             && other.standing <= self.standing.max(Standing::Takes(Service::Unknown));
-        let may_move = !other.has_just_failed || self.outlook == NoticeUrgency::Imminent;
+        let may_move =
+            !(other.has_just_failed || other.difference.is_loss()) || self.outlook == NoticeUrgency::Imminent;
         other.outlook < self.outlook && is_no_worse && may_move
     }
 }

@@ -224,6 +224,10 @@ impl Facts<'_> {
         if self.serves_nobody() && (waited < OWNER_RESTART_WAIT || owner.current_report().is_some()) {
             return true;
         }
+        // With zonal routing a claim moves no client, and other zones may need an owner.
+        if self.ledger.assignment.is_zonal || !self.do_vips_outlast_vipd() {
+            return false;
+        }
         let is_restarting = owner.has_exited() || election.has_awaited_owner;
         let is_worth_waiting = if self.could_serve(&self.members.local) {
             waited < UNATTENDED_LIMIT && self.why_unfit(&self.members.local, owner).is_some()

@@ -90,18 +90,22 @@ impl Facts<'_> {
     }
 
     /// Rule 3: returns a handover if AWS is about to take this host down. The target must not be worse than this owner,
-    /// or rule 1 would hand the VIP back. A recent owner is skipped unless the host has only minutes left.
+    /// or rule 1 would hand the VIP back. A recent owner, or a member with a drawback, is skipped unless the host has only
+    /// minutes left.
     fn before_the_host_leaves(&self) -> Option<HandoverPlan> {
         let notice = self.members.local.notice().filter(|notice| notice.outlook().is_leaving())?;
-        let to = self.best_by(&TargetFilter::Fit, |member| {
-            let is_no_worse = self.service().is_matched_by(member.service()) && !self.is_denied_more(member);
+        let is_imminent = notice.outlook() == NoticeUrgency::Imminent;
+        let filter = if is_imminent { TargetFilter::Forced } else { TargetFilter::Fit };
+        let to = self.best_by(&filter, |member| {
+            let is_no_worse =
+                self.service().is_matched_by(self.prospect(member)) && !self.is_denied_more(member);
             let is_recent = self.hold_left(member.name()).is_some();
-            let may_move = !is_recent || notice.outlook() == NoticeUrgency::Imminent;
+            let may_move = !is_recent || is_imminent;
             (member.outlook() < notice.outlook() && is_no_worse && may_move)
                 .then(|| (member.outlook(), is_recent, self.merit(member)))
         })?;
         let reason = Cause::Notice.reason(self.me(), &notice.to_string());
-        Some(HandoverPlan { to, filter: TargetFilter::Fit, reason })
+        Some(HandoverPlan { to, filter, reason })
     }
 
     /// Returns a filter that matches the members that would be better owners. Returns `None` if there is no reason to

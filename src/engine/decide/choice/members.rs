@@ -1,7 +1,7 @@
 //! The current state of every member. The local member is represented in the same way as the others, using its own
 //! report. The rules ask a [`MemberState`]. They read a report only to time its arrival, or to quote it in a message.
 
-use std::ops::{Deref, RangeInclusive};
+use std::ops::Deref;
 
 use super::service::Service;
 use crate::decide::timing::REPORT_DEADLINE;
@@ -142,11 +142,9 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.cut_off.is_some())
     }
 
-    pub fn has_reached_ec2_during(&self, period: &RangeInclusive<Time>) -> bool {
-        // The report was under way for a while, so the member's read may be that much older than it seems.
-        let period = *period.start() + REPORT_DEADLINE..=*period.end();
+    pub fn has_reached_ec2_since(&self, time: Time) -> bool {
         !self.lacks_ec2()
-            && self.last_report().and_then(|report| report.reached).is_some_and(|at| period.contains(&at))
+            && self.last_report().is_some_and(|report| report.reached > Some(time + REPORT_DEADLINE))
     }
 
     /// The healthy members from which this one gets reports.
@@ -192,7 +190,7 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.is_stopping)
     }
 
-    /// Returns true if the member's vipd has stopped or crashed, as opposed to having fallen silent.
+    /// Returns true if the member's vipd is stopping, or has stopped or crashed, as opposed to having fallen silent.
     pub fn has_exited(&self) -> bool {
         self.last_report().is_some_and(Peer::is_gone)
     }

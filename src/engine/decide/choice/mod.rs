@@ -36,8 +36,6 @@ pub(super) mod strikes;
 pub(super) mod turns;
 pub(super) mod verdict;
 
-use std::ops::RangeInclusive;
-
 use self::members::Members;
 use self::service::Service;
 use self::strikes::Strikes;
@@ -68,8 +66,8 @@ pub struct Local<'a> {
     pub may_share_failure: bool,
     /// The error, if the local kernel refuses to add a VIP to the interface.
     pub address_problem: Option<String>,
-    /// The time in which the local member is known to have lacked access to EC2, if it still does.
-    pub ec2_lost_during: Option<RangeInclusive<Time>>,
+    /// When the local member lost access to EC2, if another member is known to have kept it.
+    pub ec2_lost_alone_at: Option<Time>,
     /// Whether the latest attempt to read the routes got no response.
     pub do_reads_fail: bool,
     pub permissions: &'a Permissions,

@@ -282,11 +282,16 @@ impl Facts<'_> {
     /// the time that a restart may take.
     fn is_best_listener(&self, record: &StandingRecord, silent: &MemberState<'_>) -> bool {
         let absence = record.lost_since.map(|since| self.now.since(since)).unwrap_or_default();
-        let may_restart = silent.has_exited() && absence < UNATTENDED_LIMIT;
+        let may_restart = silent.has_exited() && absence < UNATTENDED_LIMIT && self.do_vips_outlast_vipd();
         let could_take_over = |other: &MemberState<'_>| {
             self.could_serve(other) && !(may_restart && self.members.why_worse(other, silent).is_some())
         };
         self.still_listens(silent, absence) && !self.substitutes_for(silent).any(could_take_over)
+    }
+
+    /// Returns false with `vip.lifetime_s`. A host without vipd then soon loses the VIPs, which the probes cannot see.
+    pub(super) fn do_vips_outlast_vipd(&self) -> bool {
+        self.settings.refresh_address.is_none()
     }
 
     /// Returns true if the HAProxy of `member`, whose vipd has been away for `absence`, seems to go on serving. Without

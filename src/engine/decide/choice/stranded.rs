@@ -14,7 +14,7 @@ pub struct RouteState<'a> {
     pub target: Target<'a>,
     /// True if the route has no assigned server, and so should lead to whichever member is the owner.
     pub follows_owner: bool,
-    /// True if the route has never been seen at a member, so that no client has depended on it yet.
+    /// True if the route has never been seen to exist, so that no client has depended on it yet.
     pub is_new: bool,
     /// True if EC2 throttled the last swap of this route.
     pub is_throttled: bool,

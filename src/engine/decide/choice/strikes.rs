@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Facts;
+use super::members::MemberState;
 use crate::decide::RaftView;
 use crate::decide::backoff::Backoff;
 use crate::decide::timing::{COSTLY_TURN_WAIT, LONGEST_WAIT, PROBATION, SHORTEST_WAIT, TURN_WAIT};
@@ -225,7 +226,12 @@ impl Facts<'_> {
     /// How long the local member keeps its clients although a port is closed. It waits only if the clients may be the
     /// cause: that was its last failure too, and another member has failed lately as well.
     pub(super) fn closed_port_wait(&self) -> Duration {
-        let is_shared = self.members.others.iter().any(|other| self.strikes_of(other.name()) > 0);
+        // A member that has been down for long says nothing about the clients.
+        let has_lost_clients = |other: &MemberState<'_>| {
+            let record = Record { failed_at: None, ..self.record(other.name()) };
+            record.strikes(self.now, self.settings.tunable.min_hold) > 0
+        };
+        let is_shared = self.members.others.iter().any(has_lost_clients);
         match self.record(self.me()) {
             Record { count: count @ 1.., last: Failure::ClosedPort, gained_at: Some(_), .. } if is_shared => {
                 return_wait(self.settings.tunable.min_hold, count.saturating_add(1))

@@ -135,17 +135,26 @@ impl Facts<'_> {
     /// Returns true if the route needs a change that we cannot make, and EC2's answers to `member` show that it can. That is
     /// worth a turn even while the route's clients are served, because their member may be about to go.
     fn is_abler(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
+        !state.is_at_server() && self.has_proof(member, state) && !self.is_denied_more(member)
+    }
+
+    /// Returns true if `member` has succeeded between two of our failures. Otherwise the trouble may be one that all members
+    /// share, which has only just begun or ended.
+    fn has_proof(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
         let resource = state.route.resource();
         let allowed_at = member.allowed_at(&resource);
-        // The member must have succeeded between two of our failures. Otherwise the trouble may be one that all members share,
-        // which has only just begun or ended.
-        let has_proof = match (&self.local.ec2_lost_during, self.local.permissions.denied_during(&resource)) {
-            // The policy may not list a new table yet, so a path to EC2 is not enough for it.
-            (Some(lost), _) => member.has_reached_ec2_during(lost) && (allowed_at.is_some() || !state.is_new),
-            (None, Some(denied)) => allowed_at.is_some_and(|at| denied.contains(&at)) && !member.lacks_ec2(),
-            (None, None) => false,
-        };
-        !state.is_at_server() && has_proof && !member.is_denied(&resource) && !self.is_denied_more(member)
+        let has_succeeded =
+            match (self.local.ec2_lost_alone_at, self.local.permissions.denied_during(&resource)) {
+                // The policy may not list a new table yet, so a path to EC2 is not enough for it.
+                (Some(lost), _) => {
+                    member.has_reached_ec2_since(lost) && (allowed_at.is_some() || !state.is_new)
+                }
+                (None, Some(denied)) => {
+                    allowed_at.is_some_and(|at| denied.contains(&at)) && !member.lacks_ec2()
+                }
+                (None, None) => false,
+            };
+        has_succeeded && !member.is_denied(&resource)
     }
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
@@ -177,7 +186,7 @@ impl Facts<'_> {
     /// new route has lost no client, so both need proof.
     fn justifies_move(&self, member: &MemberState<'_>, state: &RouteState<'_>) -> bool {
         let needs_proof = state.is_new || self.members.local.is_denied(&state.route.resource());
-        !needs_proof || self.is_abler(member, state) || state.is_right_for_owner(member.name())
+        !needs_proof || self.has_proof(member, state) || state.is_right_for_owner(member.name())
     }
 
     /// Returns true if nothing is known that would keep `member` from restoring this route.

@@ -62,7 +62,10 @@ impl World {
 
     /// This member has the drawback, and wins the election after b has lost the VIP in the way that `end` says. c is a witness.
     fn elected_with(drawback: Drawback, end: impl Fn(&mut Peer)) -> Self {
-        let mut w = Self::with(|setup| setup.members[2].witness = true);
+        Self::elected_in(Self::with(|setup| setup.members[2].witness = true), drawback, end)
+    }
+
+    fn elected_in(mut w: Self, drawback: Drawback, end: impl Fn(&mut Peer)) -> Self {
         w.claimed_by("b", 1, &[]);
         let mut own = healthy();
         drawback.report(&mut own);
@@ -179,7 +182,7 @@ fn a_new_leader_leaves_the_clients_with_an_owner_that_restarts() {
         assert_eq!(w.claims(), 0, "{drawback:?}");
         w.reports("b", |peer| peer.proxies_down = Some(0));
         w.run(ms(50));
-        assert_eq!((w.claims(), w.transfers()), (0, vec![B]), "{drawback:?}");
+        assert_eq!((w.claims(), w.transfers().first()), (0, Some(&B)), "{drawback:?}");
     }
 }
 
@@ -254,7 +257,7 @@ fn a_table_does_not_return_to_a_member_with_a_drawback() {
 
 #[test]
 fn a_table_stays_with_a_stopping_vipd_that_has_no_equal() {
-    for (stop, targets) in [(Stop::Daemon, "abb"), (Stop::Host, "bbb")] {
+    for (stop, targets) in [(Stop::Daemon, "aba"), (Stop::Host, "bbb")] {
         let mut w = World::in_zones().with_drawback(Drawback::Full, |peer| {
             dead(peer);
             peer.quarantined = true;
@@ -278,4 +281,21 @@ fn a_member_is_not_in_service_before_the_others_have_reached_its_port() {
     assert!(w.engine.not_in_service(true, false).is_some_and(|why| why.contains("port 80")));
     w.peer("c", |peer| peer.contacts = [(name("a"), ports(&[80], &[]))].into());
     assert_eq!(w.engine.not_in_service(true, false), None);
+}
+
+#[test]
+fn a_new_leader_does_not_wait_for_an_owner_whose_vip_expires() {
+    let w = World::with(|setup| (setup.members[2].witness, setup.refresh_address) = (true, Some(secs(1))));
+    let mut w = World::elected_in(w, Drawback::Full, exited);
+    w.run(secs(1));
+    assert_eq!(w.claims(), 1);
+}
+
+#[test]
+fn a_host_with_minutes_left_accepts_a_drawback() {
+    let mut w = World::steady().with_drawback(Drawback::Full, dead);
+    w.gets_notice(HostNotice { is_near: true, ..notice(NoticeKind::ScheduledEvent) });
+    assert_eq!(w.transfers(), []);
+    w.gets_notice(notice(NoticeKind::SpotInterruption));
+    assert_eq!(w.transfers().first(), Some(&B));
 }

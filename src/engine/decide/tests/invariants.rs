@@ -25,7 +25,9 @@ impl World {
                 }
                 Effect::DryRun(swap) => {
                     assert_eq!(Some(&swap.eni), self.settings.eni.as_ref());
-                    assert!(self.ledger.claim.as_ref().is_none_or(|c| c.done), "a DryRun during a move");
+                    let is_proof = self.engine.tables_beyond_owner().contains(&swap.route.resource());
+                    let is_at_rest = self.ledger.claim.as_ref().is_none_or(|c| c.done);
+                    assert!(is_at_rest || is_proof, "a DryRun during a move");
                     self.dry.push(swap.clone());
                 }
                 Effect::AddAddress(_, permit) => {

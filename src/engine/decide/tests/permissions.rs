@@ -114,6 +114,7 @@ fn fault_38_a_denied_owner_stays_until_a_route_needs_the_permission() {
     assert_eq!(w.stories(told), 1, "told once");
     told_of(&mut w, "b", "rtb-2", true);
     w.cloud.routes.insert(route("rtb-2"), at("eni-foreign"));
+    w.proves("c", "rtb-2", |_| {});
     w.run(secs(16));
     assert_eq!((w.transfers().first(), w.cause()), (Some(&C), Cause::Unserved));
     let reason = &w.ledger.handover.as_ref().expect("a handover").reason;
@@ -285,8 +286,8 @@ fn a_table_that_leads_to_nobody_who_serves_goes_to_a_member_that_may_change_it()
         });
         w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
         // c may change rtb-2, and not rtb-1.
-        w.peer("c", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
         denied(&mut w, "rtb-2");
+        w.proves("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
         w.run(secs(20));
         assert_eq!(w.transfers().first().copied(), (!b_serves).then_some(C), "b serves: {b_serves}");
     }
@@ -326,7 +327,7 @@ fn a_table_whose_host_refuses_one_vip_goes_only_to_a_member_that_accepts_it() {
             w.cloud.routes.insert(RouteKey::Overlay { table: table("rtb-2"), vip }, at("eni-c"));
         }
         denied(&mut w, "rtb-2");
-        w.peer("b", |p| {
+        w.proves("b", "rtb-2", |p| {
             serves_ipv4(p, "eni-b");
             if b_accepts_it {
                 p.refused.clear();
@@ -367,9 +368,7 @@ fn a_table_that_leads_to_a_member_that_is_not_eligible_is_stranded() {
     w.peer("b", |p| (p.eni, p.has_addresses, p.ineligible) = (Some(eni("eni-b")), true, Some(off)));
     w.cloud.routes.insert(route("rtb-2"), at("eni-b"));
     denied(&mut w, "rtb-2");
-    w.peer("c", |p| {
-        p.denied = [(table("rtb-1"), "not allowed".to_owned())].into();
-    });
+    w.proves("c", "rtb-2", |p| p.denied = [(table("rtb-1"), "not allowed".to_owned())].into());
     w.run(secs(20));
     assert_eq!(w.transfers().first(), Some(&C));
 }

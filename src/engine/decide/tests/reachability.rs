@@ -250,6 +250,7 @@ fn a_member_that_fails_again_backs_off_only_if_another_has_failed_with_its_clien
             w.run_by(secs(35), ms(100));
         }
         assert_eq!(w.closure_after_the_limit(), Some(PortVerdict::Unreachable), "{steady_for:?}");
-        w.there_and_back_for(Some(return_cause), "b");
+        // b has been down since it lost the VIP, long ago. That must not count as a failure with clients.
+        w.there_and_back_for(Some(return_cause), "c");
     }
 }

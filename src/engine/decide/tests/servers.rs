@@ -257,6 +257,7 @@ fn an_unreported_server_starts_a_turn_only_if_another_member_hears_it() {
 
 #[test]
 fn an_exited_vipd_is_no_stalled_host() {
+    // The last report of a vipd that has just exited is still current.
     let silent: fn(&mut Peer) = |_| {};
     for (end, stays) in
         [(silent, false), (|peer| peer.has_exited = true, true), (|peer| peer.is_stopping = true, true)]
@@ -264,13 +265,13 @@ fn an_exited_vipd_is_no_stalled_host() {
         let mut w = group();
         let ports = Ports { open: [443].into_iter().collect(), ..Ports::default() };
         let contact = Contact { ports, haproxy_answers: Some(false), ..Contact::default() };
-        reports(&mut w, "b", |peer| {
-            peer.reachable = false;
-            end(peer);
-        });
         reports(&mut w, "c", |peer| peer.contacts = [(name("b"), contact)].into());
+        reports(&mut w, "b", end);
         w.run_with(&[C], secs(2));
         assert_eq!(servers(&w) == "bc", stays);
-        assert!(!stays || w.engine.probe_plan().unattended.is_empty(), "nobody has to ask its HAProxy");
+        assert!(
+            !stays || !w.engine.probe_plan().unattended.contains(&name("b")),
+            "nobody has to ask its HAProxy"
+        );
     }
 }

@@ -441,7 +441,9 @@ fn a_denied_owner_soon_returns_its_turn_to_a_member_with_the_permission() {
     c_fails_its_turn(&mut w);
     w.deny.insert(table("rtb-2"));
     w.hands.swap = true;
-    w.run(secs(11));
+    w.run(secs(2));
+    w.proves("c", "rtb-2", |p| p.applied = u64::MAX);
+    w.run(secs(9));
     assert_eq!(w.transfers().first(), Some(&C));
 }
 
@@ -599,19 +601,15 @@ fn a_long_hold_delays_no_detour() {
     assert_eq!((w.transfers(), w.now.since(claimed).as_secs()), (vec![B], 5));
 }
 
-/// rtb-3 is added to the configuration, and its route leads to no member.
+/// rtb-3 is added to the configuration, and has no route yet.
 fn with_new_table() -> World {
-    let mut w = World::steady();
+    let mut w = World::steady_with(|s| s.tunable.create_missing = true);
     w.peer("b", |p| p.reachable = false);
     w.peer("c", |p| p.applied = u64::MAX);
     w.cloud.tables.push(table("rtb-3"));
-    w.cloud.routes.insert(route("rtb-3"), at("eni-foreign"));
+    w.cloud.routes.insert(route("rtb-3"), Observed::Missing);
     w.event(Event::Configured(Tunable { tables: w.cloud.tables.clone(), ..super::reload::as_it_is(&w) }));
     w
-}
-
-fn c_is_allowed(w: &mut World, id: &str, at: Time) {
-    w.peer("c", |p| (p.applied, p.allowed) = (u64::MAX, [(table(id), at)].into()));
 }
 
 #[test]
@@ -620,11 +618,10 @@ fn a_denied_table_moves_working_routes_only_on_proof_and_then_at_once() {
     let before_denial = w.now;
     w.deny.insert(table("rtb-3"));
     w.run(secs(1));
-    c_is_allowed(&mut w, "rtb-3", before_denial);
+    w.peer("c", |p| (p.applied, p.allowed) = (u64::MAX, [(table("rtb-3"), before_denial)].into()));
     w.run(secs(1));
     assert_eq!(w.transfers(), [], "the policy may have changed since");
-    let now = w.now;
-    c_is_allowed(&mut w, "rtb-3", now);
+    w.proves("c", "rtb-3", |p| p.applied = u64::MAX);
     w.forget();
     w.until(|w| !w.told(is_swap).is_empty());
     w.run(ms(50));
@@ -637,8 +634,7 @@ fn a_corrected_policy_moves_nothing_although_a_follower_notices_it_first() {
     w.deny.insert(table("rtb-3"));
     w.run(secs(30));
     w.deny.clear();
-    let now = w.now;
-    c_is_allowed(&mut w, "rtb-3", now);
+    w.proves("c", "rtb-3", |p| p.applied = u64::MAX);
     w.run(secs(15));
     assert_eq!((w.transfers(), &w.cloud.routes[&route("rtb-3")]), (vec![], &at("eni-a")));
 }

@@ -429,6 +429,15 @@ impl World {
         self.event(Event::Peer(name(who), peer))
     }
 
+    /// `who` reports that EC2 has just let it change the table `id`.
+    pub fn proves(&mut self, who: &str, id: &str, change: impl FnOnce(&mut Peer)) {
+        let allowed = [(table(id), self.now)].into();
+        self.peer(who, |peer| {
+            peer.allowed = allowed;
+            change(peer);
+        });
+    }
+
     /// No other member reports any more, so this one keeps the VIP whatever happens.
     pub fn without_others(mut self) -> Self {
         for other in ["b", "c"] {

@@ -287,7 +287,7 @@ fn a_silent_member_keeps_its_tables_while_only_its_haproxy_listens() {
         w.run_with(&[C], secs(2));
         assert_eq!(w.targets(), targets, "b listens: {b_listens}, a listens: {a_listens}");
         w.run_with(&[C], timing::UNATTENDED_LIMIT);
-        assert_eq!(w.targets(), "aaa");
+        assert_eq!(w.targets(), targets, "time does not make a's HAProxy listen");
     }
 }
 

@@ -312,6 +312,7 @@ mod tests {
             contacts: Vec::new(),
             service_ports: Vec::new(),
             unbound_ports: Vec::new(),
+            peer_port_refuses: false,
             closed_port: None,
             notice: None,
             closed_port_verdict: String::new(),

@@ -88,18 +88,24 @@ pub enum CallError {
 /// Marks a gRPC status as a failure to connect, which means that the request was not sent.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("there was no connection")]
-struct NoConnection;
+struct NoConnection {
+    is_refused: bool,
+}
 
 impl CallError {
     /// Returns true if the request definitely did not reach the other member.
     pub fn is_unsent(&self) -> bool {
-        match self {
-            CallError::Address(_) | CallError::Connect(_) => true,
-            CallError::Status(status) => {
-                std::error::Error::source(status.as_ref()).is_some_and(|source| source.is::<NoConnection>())
-            }
-            CallError::Timeout(_) | CallError::Broken(_) => false,
-        }
+        matches!(self, CallError::Address(_) | CallError::Connect(_)) || self.no_connection().is_some()
+    }
+
+    /// Returns true if the other member's kernel has answered that nothing listens on the peer port.
+    pub fn is_refused(&self) -> bool {
+        self.no_connection().is_some_and(|failure| failure.is_refused)
+    }
+
+    fn no_connection(&self) -> Option<&NoConnection> {
+        let CallError::Status(status) = self else { return None };
+        std::error::Error::source(status.as_ref())?.downcast_ref()
     }
 }
 
@@ -180,7 +186,10 @@ impl Dial for GrpcDialer {
         let failed = |e: tonic::transport::Error| {
             let mut status = tonic::Status::unavailable(in_full(&e));
             if causes(&e).any(|cause| cause.is::<tonic::ConnectError>()) {
-                status.set_source(Arc::new(NoConnection));
+                let is_refused = causes(&e)
+                    .filter_map(|cause| cause.downcast_ref::<io::Error>())
+                    .any(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+                status.set_source(Arc::new(NoConnection { is_refused }));
             }
             status
         };

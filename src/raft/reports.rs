@@ -211,6 +211,7 @@ impl Reports {
             if missed(&theirs).any(|name| known.is_none_or(|known| missed(known).all(|old| old != name))) {
                 self.changed.notify_one();
             }
+            theirs.peer_port_refuses = false;
             let before = known.and_then(|member| member.round_trip_ms);
             theirs.round_trip_least_ms =
                 least.unwrap_or_else(|| known.and_then(|member| member.round_trip_least_ms));
@@ -235,11 +236,15 @@ impl Reports {
     }
 
     /// Clears a member's round-trip time after a failed request. Otherwise `status` would conclude that the member's
-    /// peer port is open.
-    fn on_unanswered(&self, name: &str) {
+    /// peer port is open. A refused connection is noted until the member's next report.
+    fn on_unanswered(&self, name: &str, is_refused: bool) {
         self.heard.send_if_modified(|heard| {
             let report = heard.values_mut().find(|(_, member)| member.name == name);
-            report.is_some_and(|(_, member)| Arc::make_mut(member).round_trip_ms.take().is_some())
+            report.is_some_and(|(_, member)| {
+                let member = Arc::make_mut(member);
+                let was_refused = std::mem::replace(&mut member.peer_port_refuses, is_refused);
+                member.round_trip_ms.take().is_some() || was_refused != is_refused
+            })
         });
     }
 
@@ -345,7 +350,7 @@ async fn report_to(shared: &Shared, id: Incarnation, node: Node) -> Incarnation 
         Ok(_) => {}
         Err(error) => {
             tracing::debug!(member = %node.name, %error, "report not delivered");
-            shared.reports.on_unanswered(&node.name);
+            shared.reports.on_unanswered(&node.name, error.is_refused());
         }
     }
     id

@@ -1,5 +1,6 @@
 //! A member's report about itself: how the sender writes it, and how the other members read it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{View, millis};
@@ -9,6 +10,7 @@ use vipd_api::proto;
 use vipd_api::report::{backends, health, read_backends, read_disk, read_health, read_proxies_down};
 use vipd_api::words::MemberRole;
 use vipd_config::Config;
+use vipd_engine::decide::timing::REPORT_TIMEOUT;
 use vipd_engine::decide::{Contact, Peer, Permission, PortVerdict, Ports, RelayReport, Role};
 use vipd_model::{
     EniId, Health, Incarnation, Member, Name, PortSet, Release, Resource, RouteKey, Routing, Time,
@@ -19,12 +21,16 @@ use vipd_runtime::clock;
 impl View<'_> {
     /// What this member sends to the others.
     ///
-    /// A member of version 0.5 gives its clients to any member that reports a lower `proxies_down`. So that field is
-    /// sent only while the HAProxy of such a member serves nothing.
+    /// A member of version 0.5 gives its clients to any healthy member that reports a lower `proxies_down`. So a healthy
+    /// member sends that field only while the HAProxy of such a member serves nothing.
     pub fn report(&self) -> proto::Member {
         let me = self.me();
-        let needs_count = |other: &proto::Member| other.backends.is_none() && other.all_proxies_down;
-        let is_needed = !me.all_proxies_down && self.heard.values().any(|(_, other)| needs_count(other));
+        let needs_count = |(at, other): &(Time, Arc<proto::Member>)| {
+            other.backends.is_none() && other.all_proxies_down && clock::now().since(*at) < REPORT_TIMEOUT
+        };
+        // A leader of version 0.5 moves an Elastic IP only if the count shows why its member is unhealthy.
+        let is_needed =
+            read_health(&me).is_unhealthy() || (!me.all_proxies_down && self.heard.values().any(needs_count));
         proto::Member { proxies_down: me.proxies_down.filter(|_| is_needed), ..me }
     }
 
@@ -88,6 +94,7 @@ impl View<'_> {
             certificate_from: self.certificate.map(|of| of.from.rfc3339()),
             round_trip_ms: None,
             round_trip_least_ms: None,
+            peer_port_refuses: false,
             failback: Some(self.config.policy.failback),
             min_hold_s: Some(self.config.policy.min_hold.as_secs()),
             on_quorum_loss: self.config.policy.on_quorum_loss.to_string(),
@@ -228,7 +235,7 @@ pub fn read_report(member: &proto::Member, at: Time, reachable: bool) -> Peer {
     let too_old = Release::too_old(&member.version);
     Peer {
         reachable,
-        has_exited: false,
+        has_exited: member.peer_port_refuses,
         heard: at,
         health: read_health(member),
         applied: member.applied,

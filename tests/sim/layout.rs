@@ -15,8 +15,8 @@ use crate::world::World;
 
 pub const AT_HOME: &str = "each table returns to its own zone";
 
-/// `policy.min_hold_s` after two relapses, and the time in which a group heals.
-const RETURNS_WITHIN: Duration = Duration::from_secs(60);
+/// `policy.min_hold_s` after three relapses, and the time in which a group heals.
+const RETURNS_WITHIN: Duration = Duration::from_secs(100);
 
 /// Members ask EC2 about one table a minute, so they learn late that a denial has ended.
 const LEARNT_WITHIN: Duration = Duration::from_secs(300);

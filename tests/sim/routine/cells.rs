@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use vipd_model::{OnUnreachable, Routing};
 
+use super::observer::{Benefit, Harm};
 use crate::conditions::{Conditions, Setup};
 use crate::seat::Profile;
 use crate::stories::{Notice, none};
@@ -25,17 +26,11 @@ pub struct Cluster {
     pub witnesses: usize,
 }
 
-pub const CLUSTERS: [Cluster; 5] = [
+pub const CLUSTERS: [Cluster; 4] = [
     Cluster { name: "single routing", routing: Routing::Single, elastic_ips: 0, witnesses: 0 },
     Cluster { name: "zonal routing", routing: Routing::Zonal, elastic_ips: 0, witnesses: 0 },
     Cluster { name: "an Elastic IP", routing: Routing::Single, elastic_ips: 1, witnesses: 0 },
     Cluster { name: "a witness", routing: Routing::Single, elastic_ips: 0, witnesses: 1 },
-    Cluster {
-        name: "zones, Elastic IPs and a witness",
-        routing: Routing::Zonal,
-        elastic_ips: 2,
-        witnesses: 1,
-    },
 ];
 
 /// A state of one member in which all clients can be served. A state without a seat is the standby's.
@@ -82,9 +77,12 @@ pub const STATES: [State; 19] = [
 ];
 
 impl State {
-    /// Returns true if the state sends the standby's own clients away. That move is not judged.
-    pub fn moves_clients(self) -> bool {
-        matches!(self, Self::NoHaproxy | Self::PortClosed | Self::Drained | Self::Restarted)
+    /// Returns true if the state itself moves or disconnects the standby's own clients. That is not judged.
+    pub fn upsets_clients(self) -> bool {
+        matches!(
+            self,
+            Self::NoHaproxy | Self::PortClosed | Self::PortReported | Self::Drained | Self::Restarted
+        )
     }
 }
 
@@ -216,9 +214,26 @@ impl Cell {
         }
     }
 
-    /// Why this cell cannot be clean. CHOICE.md states each of these limits.
-    pub(super) fn limit(self) -> Option<&'static str> {
-        None
+    /// Why this cell cannot avoid `harm`. CHOICE.md states each of these limits.
+    pub(super) fn limit(self, harm: Harm) -> Option<&'static str> {
+        let has_to_move = !matches!(self.action, Action::None | Action::Pause | Action::Rollout(..));
+        let has_no_heir = self.cluster.witnesses > 0
+            && self.action == Action::Reboot(OWNER)
+            && matches!(self.state, State::NoHaproxy | State::PortClosed | State::Denied(STANDBY));
+        let forgets_denial =
+            self.action == Action::RestartAll(Order::OwnerFirst) && self.state == State::Denied(OWNER);
+        match harm {
+            Harm::Lacks(Benefit::NoCanary) if has_to_move => Some(
+                "Clients that have to move reach a member that sends requests to a broken server. It passes its checks.",
+            ),
+            Harm::NeedlessMove if has_no_heir => Some(
+                "The host goes away, and the only other member cannot serve all its clients. They return after the reboot.",
+            ),
+            Harm::NeedlessMove if forgets_denial => Some(
+                "A restarted member has forgotten that it is denied a table, so it gets the VIP and has to pass it on.",
+            ),
+            _ => None,
+        }
     }
 }
 

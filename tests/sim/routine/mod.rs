@@ -11,6 +11,7 @@ mod outcomes;
 use std::sync::Mutex;
 
 pub use cells::Cell;
+use observer::Harm;
 pub use observer::Outcome;
 
 use crate::referee::Transcript;
@@ -26,9 +27,9 @@ fn play(cell: Cell, transcript: Transcript) -> Outcome {
     let report = run(SEED, &cell.plan(), transcript);
     report.transcript.iter().for_each(|line| println!("{line}"));
     let mut outcome = report.routine.unwrap_or_default();
-    outcome
-        .harms
-        .extend(report.violations.first().map(|first| format!("{}: {}", first.property, first.words)));
+    if let Some(first) = report.violations.first() {
+        outcome.note(Harm::Violation, format!("{}: {}", first.property, first.words));
+    }
     outcome
 }
 
@@ -53,8 +54,12 @@ fn play_all(cells: impl Iterator<Item = Cell> + Send) -> Vec<(Cell, Outcome)> {
 
 /// Fails if a cell harms clients, unless the manual states that limit.
 fn assert_clean(played: &[(Cell, Outcome)]) {
-    let harmful = played.iter().filter(|(cell, outcome)| !outcome.harms.is_empty() && cell.limit().is_none());
-    let lines: Vec<String> = harmful.map(|(cell, outcome)| format!("{cell}: {}", outcome.harms[0])).collect();
+    let unexcused = |(cell, outcome): &(Cell, Outcome)| {
+        let harms = outcome.harms.iter().filter(|(harm, _)| cell.limit(**harm).is_none());
+        let words: Vec<&str> = harms.map(|(_, words)| words.as_str()).collect();
+        (!words.is_empty()).then(|| format!("{cell}: {}", words.join("; ")))
+    };
+    let lines: Vec<String> = played.iter().filter_map(unexcused).collect();
     assert!(
         lines.is_empty(),
         "{} of {} cells harm clients:\n{}\nreplay: ./cluster/scripts/sim.sh --routine 'CELL'",

@@ -3,6 +3,7 @@
 //! 1. A route moves only as often as the action needs.
 //! 2. A new connection gets everything that it would have got from the route's first server.
 //! 3. No connection is reset, except on a host that reboots.
+//! 4. A drain or a transfer is accepted if all is well, and moves the routes if it is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,12 +22,23 @@ pub const CANARY: &str = "canary";
 
 /// Something that a client can get from a member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Benefit {
+pub enum Benefit {
     Connection,
     SecondPort,
     Api,
     NoCanary,
     FreeSlot,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Harm {
+    Lacks(Benefit),
+    Reset,
+    NeedlessMove,
+    /// A command was refused without a reason, or was accepted and moved nothing.
+    Disobeyed,
+    /// A property of every simulated run is broken.
+    Violation,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -35,10 +47,15 @@ pub struct Outcome {
     table_moves: u32,
     elastic_ip_moves: u32,
     pub is_refused: bool,
-    pub harms: Vec<String>,
+    /// Each kind of harm, with its first occurrence in words.
+    pub harms: BTreeMap<Harm, String>,
 }
 
 impl Outcome {
+    pub fn note(&mut self, harm: Harm, words: String) {
+        self.harms.entry(harm).or_insert(words);
+    }
+
     /// The entry in `outcomes.txt`.
     pub fn mark(&self) -> String {
         let mut mark = if self.table_moves > 0 { self.table_moves.to_string() } else { String::new() };
@@ -51,8 +68,8 @@ impl Outcome {
 
 struct Route {
     first_server: usize,
-    /// What the clients got there at first.
-    first_benefits: BTreeSet<Benefit>,
+    /// What the clients got there before the action.
+    first_benefits: Option<BTreeSet<Benefit>>,
     server: Option<usize>,
     moves: u32,
 }
@@ -67,14 +84,19 @@ impl Observer {
     pub fn begin(world: &World, cell: Cell) -> Self {
         let follow = |(key, seen)| {
             let seat = seat_behind(&seen).expect("a route to a member");
-            let first_benefits = world.benefits_at(seat);
-            (key, Route { first_server: seat, first_benefits, server: Some(seat), moves: 0 })
+            (key, Route { first_server: seat, first_benefits: None, server: Some(seat), moves: 0 })
         };
         world.around.clients.take_resets();
         Self {
             cell,
             routes: world.around.ec2.routes().into_iter().map(follow).collect(),
             outcome: Outcome::default(),
+        }
+    }
+
+    pub fn on_action(&mut self, world: &World) {
+        for route in self.routes.values_mut() {
+            route.first_benefits = Some(world.benefits_at(route.first_server));
         }
     }
 
@@ -85,26 +107,38 @@ impl Observer {
             route.moves += u32::from(std::mem::replace(&mut route.server, server) != server);
             let end = seat_behind(&effective[key]).and_then(|entry| world.end_of_path(key, entry));
             let got = end.map(|seat| world.benefits_at(seat)).unwrap_or_default();
-            if let Some(lost) = due_benefits(world, self.cell, key, route).difference(&got).next() {
-                let at = true_now();
-                self.outcome
-                    .harms
-                    .push(format!("at {at:.2?} the clients of {key} lack {lost:?} on seat {end:?}"));
+            for lost in due_benefits(world, self.cell, key, route).difference(&got) {
+                let words =
+                    format!("at {:.2?} the clients of {key} lack {lost:?} on seat {end:?}", true_now());
+                self.outcome.note(Harm::Lacks(*lost), words);
             }
         }
         for reset in world.around.clients.take_resets() {
             if self.cell.action != Action::Reboot(reset.at) {
-                let harm = format!("at {:.2?} a connection to seat {} is reset", true_now(), reset.at);
-                self.outcome.harms.push(harm);
+                let words = format!("at {:.2?} a connection to seat {} is reset", true_now(), reset.at);
+                self.outcome.note(Harm::Reset, words);
             }
         }
     }
 
     pub fn end(mut self) -> Outcome {
+        if self.outcome.is_refused && self.cell.state == State::Well {
+            self.outcome.note(Harm::Disobeyed, "the command was refused".to_owned());
+        }
         for (key, route) in &self.routes {
             let needed = needed_moves(self.cell, key, route.first_server, self.outcome.is_refused);
             if route.moves > needed {
-                self.outcome.harms.push(format!("{key} has moved {} times instead of {needed}", route.moves));
+                self.outcome.note(
+                    Harm::NeedlessMove,
+                    format!("{key} has moved {} times instead of {needed}", route.moves),
+                );
+            }
+            let is_ordered = matches!(self.cell.action, Action::Drain(_) | Action::Transfer(_));
+            if is_ordered
+                && route.moves == 0
+                && moves_away(self.cell, key, route.first_server, self.outcome.is_refused) > 0
+            {
+                self.outcome.note(Harm::Disobeyed, format!("{key} has not moved"));
             }
             let outcome = &mut self.outcome;
             let most =
@@ -118,9 +152,11 @@ impl Observer {
 /// What the clients of `route` must get now. If their host reboots, they must get what they had, provided that another
 /// member has it and some member can change the route.
 fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTreeSet<Benefit> {
-    if cell.action != Action::Reboot(route.first_server) {
+    let Some(had) =
+        route.first_benefits.as_ref().filter(|_| cell.action == Action::Reboot(route.first_server))
+    else {
         return world.benefits_at(route.first_server);
-    }
+    };
     let others = || {
         let is_drained = |seat: usize| cell.state == State::Drained && seat == super::cells::STANDBY;
         (0..world.seats.len()).filter(move |seat| {
@@ -128,14 +164,14 @@ fn due_benefits(world: &World, cell: Cell, key: &RouteKey, route: &Route) -> BTr
         })
     };
     let can_move = others().any(|seat| world.around.ec2.may_change(seat, &key.resource()));
-    let offers = others().filter(|_| can_move).map(|seat| &world.benefits_at(seat) & &route.first_benefits);
+    let offers = others().filter(|_| can_move).map(|seat| &world.benefits_at(seat) & had);
     offers.max_by_key(BTreeSet::len).unwrap_or_default()
 }
 
-/// How often the action has to move a route that leads to `server` at first.
-fn needed_moves(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
+/// How often the action may move a route that leads to `server` at first, without its return.
+fn moves_away(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
     let is_zonal = cell.cluster.routing == Routing::Zonal;
-    let away = match cell.action {
+    match cell.action {
         _ if is_refused => 0,
         Action::Drain(seat) | Action::Reboot(seat) => u32::from(seat == server),
         Action::Transfer(_) => u32::from(!is_zonal),
@@ -145,7 +181,12 @@ fn needed_moves(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> 
         // Only another owner can serve the new table's clients.
         Action::Rollout(Change::AddTable, _) => u32::from(cell.state == State::NoEc2(OWNER) && !is_zonal),
         Action::None | Action::Pause | Action::Rollout(..) => 0,
-    };
+    }
+}
+
+fn needed_moves(cell: Cell, key: &RouteKey, server: usize, is_refused: bool) -> u32 {
+    let (away, is_zonal) =
+        (moves_away(cell, key, server, is_refused), cell.cluster.routing == Routing::Zonal);
     // A table returns to its zone, and the VIP to an Elastic IP that has stayed.
     let has_left_elastic_ip = cell.cluster.elastic_ips > 0
         && matches!(

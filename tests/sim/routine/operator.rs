@@ -51,11 +51,14 @@ impl World {
     pub async fn routine(&mut self, cell: Cell) -> Result<(), Broken> {
         let mut operator = Operator { world: self, cell, observer: None };
         operator.prepare().await?;
-        if !cell.state.moves_clients() {
+        if !cell.state.upsets_clients() {
             operator.observer = Some(Observer::begin(operator.world, cell));
         }
         operator.bring_state_about().await?;
-        operator.observer.get_or_insert_with(|| Observer::begin(operator.world, cell));
+        operator
+            .observer
+            .get_or_insert_with(|| Observer::begin(operator.world, cell))
+            .on_action(operator.world);
         operator.act().await?;
         operator.wait(AFTERMATH).await;
         operator.check_new_table()?;

@@ -1,6 +1,6 @@
 //! Writes and reads `outcomes.txt`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cells::{Cell, STATES};
 use super::observer::Outcome;
@@ -48,8 +48,10 @@ pub fn render(played: &[(Cell, Outcome)]) -> String {
         }
     }
     let mut limits: BTreeMap<&str, Vec<Cell>> = BTreeMap::new();
-    for (cell, _) in played.iter().filter(|(_, outcome)| !outcome.harms.is_empty()) {
-        limits.entry(cell.limit().unwrap_or("No reason is known.")).or_default().push(*cell);
+    for (cell, outcome) in played {
+        let reasons: BTreeSet<&str> =
+            outcome.harms.keys().map(|harm| cell.limit(*harm).unwrap_or("No reason is known.")).collect();
+        reasons.into_iter().for_each(|reason| limits.entry(reason).or_default().push(*cell));
     }
     for (reason, cells) in limits {
         text += &format!("\n{reason}\n");

@@ -192,6 +192,7 @@ fn warnings_name_what_the_group_does_not_survive() {
     let group = |others: &[String]| least_with("[vip]", &format!("zone = \"a\"\n{}[vip]", others.concat()));
     warned(LEAST.to_owned(), "a single member");
     warned(LEAST.to_owned(), "no health check");
+    warned(format!("{LEAST}\n[health]\nrequired_backends = [\"web\"]"), "required_backends has no effect");
     warned(LEAST.to_owned(), "tls.insecure");
     // 57
     warned(group(&[member("b", "b", "")]), "the group survives no loss");

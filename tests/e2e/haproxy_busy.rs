@@ -47,7 +47,7 @@ impl Lab {
     }
 
     /// Asserts for some seconds that no member has claimed the VIP since `before`.
-    fn nothing_moves(&self, before: &Status) {
+    pub fn nothing_moves(&self, before: &Status) {
         let (owner, begun) = (before.owner.as_deref().unwrap(), Instant::now());
         until("the watch ends", BOUND + WATCH, || {
             let status = self.status(owner)?;
@@ -83,7 +83,8 @@ fn a_rush_of_clients_moves_nothing_and_status_names_maxconn() {
 #[test]
 #[ignore = "release: a variant of a case in the default tier"]
 fn a_disabled_frontend_moves_the_vip_unless_the_check_is_switched_off() {
-    let lab = Lab::up_with("frontend", &["--set", "health.http="]);
+    let required = ["--set", "health.http=", "--set", r#"health.required_backends=["vip"]"#];
+    let lab = Lab::up_with("frontend", &required);
     let first = lab.steady();
     lab.tell_haproxy(&first, "disable frontend vip");
     let second = lab.taken_over_from(&first);
@@ -94,7 +95,7 @@ fn a_disabled_frontend_moves_the_vip_unless_the_check_is_switched_off() {
     drop(lab);
 
     let lab =
-        Lab::up_with("busyprocess", &["--set", "health.http=", "--set", "health.haproxy_serving=false"]);
+        Lab::up_with("busyprocess", &[&required[..], &["--set", "health.haproxy_serving=false"]].concat());
     let owner = lab.steady();
     let before = lab.status(&owner).unwrap();
     lab.tell_haproxy(&owner, "disable frontend vip");

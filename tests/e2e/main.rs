@@ -88,6 +88,7 @@ mod rescue;
 mod restart;
 mod restored;
 mod rolling;
+mod routine;
 mod secrets;
 mod sick_host;
 mod status_screen;

@@ -159,7 +159,8 @@ fn a_closed_peer_port_and_a_disabled_frontend_fit_one_screen() {
     let owner = lab.calm_owner();
     let member = others(&owner)[0];
     lab.tell_haproxy(member, "disable frontend vip");
-    lab.shows(&owner, "degraded   clients served", &[member, "frontend vip is disabled"]);
+    lab.says(&owner, "the warning", |s| s.has("proxies-down", member));
+    assert!(lab.screen(&owner).contains("frontend vip is disabled"));
     lab.tell_haproxy(member, "enable frontend vip");
     assert_eq!(lab.calm_owner(), owner);
 

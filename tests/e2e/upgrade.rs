@@ -167,6 +167,28 @@ fn a_rolling_upgrade_resets_no_connection_with_zonal_routing() {
     }
 }
 
+/// 0.5 hands over to any member that reports fewer proxies down.
+#[test]
+fn a_disabled_frontend_on_the_previous_version_moves_nothing_to_this_one() {
+    let lab = Lab::running(
+        "upgradecounts",
+        &released("vipd"),
+        &[&["--set", "health.http="], &PATIENT_CHECK[..]].concat(),
+    );
+    let owner = lab.steady();
+    for member in others(&owner) {
+        lab.runs_from_now_on(member, &programs().join("vipd"));
+    }
+    let before = lab.status(&owner).unwrap();
+    lab.tell_haproxy(&owner, "disable frontend health");
+    lab.gauge_is(&owner, "vipd_haproxy_proxies_down", Some("1"));
+    lab.nothing_moves(&before);
+
+    // An HAProxy that serves nothing still loses its clients.
+    lab.tell_haproxy(&owner, "disable frontend vip");
+    lab.client_reaches(&lab.taken_over_from(&owner));
+}
+
 #[test]
 fn the_previous_vipctl_drives_this_version() {
     let lab = Lab::up("oldvipctl");

@@ -103,8 +103,13 @@ impl<P: Prober> Task<P> {
         };
         loop {
             let listed = relevant(&plans.borrow_and_update());
-            if let (true, wanted, _) = listed.clone() {
-                let OwnPorts { addresses, unbound } = self.prober.own_ports(wanted).await;
+            if let (true, wanted, (is_healthy, ..)) = listed.clone() {
+                let named = wanted.named;
+                let OwnPorts { mut addresses, unbound } = self.prober.own_ports(wanted).await;
+                // An HAProxy that has lost its last service port serves nobody. The others have to go on missing its ports.
+                if is_healthy && !named.is_empty() && unbound == named {
+                    addresses.clone_from(&self.view.borrow().own_ports);
+                }
                 if !addresses.is_empty() {
                     pause = LIST_INTERVAL;
                 } else if !self.view.borrow().own_ports.is_empty() {

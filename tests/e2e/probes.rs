@@ -167,6 +167,19 @@ const FRONTENDS: &str = "frontend second\n bind *:8443\n http-request return sta
                          listen stats\n bind *:9101\n stats enable\n";
 
 #[test]
+fn a_member_that_loses_its_last_service_port_loses_its_clients() {
+    let lab =
+        Lab::up_with("lastport", &[&["--set", "health.service_ports=[8080]"], &PATIENT_CHECK[..]].concat());
+    let first = lab.steady();
+    lab.all_probes_answer();
+    // The frontend of the health page stays open.
+    lab.tell_haproxy(&first, "disable frontend vip");
+    let moved =
+        lab.says(others(&first)[0], "a handover", |s| s.owner.as_ref().is_some_and(|owner| *owner != first));
+    lab.client_reaches(&moved.owner.unwrap());
+}
+
+#[test]
 fn only_the_named_ports_are_probed_and_each_of_them_counts() {
     let options = [&["--no-vipd", "--set", "health.service_ports=[8080,8443]"], &PATIENT_CHECK[..]].concat();
     let lab = Lab::up_with("namedports", &options);

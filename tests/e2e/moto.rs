@@ -63,6 +63,8 @@ impl<'a> Moto<'a> {
 /// Starts the members on what moto made, with further settings.
 fn start(lab: &Lab, made: &Value, more: &[&str]) {
     let mut sets = vec![format!("aws.endpoint_url={ENDPOINT}"), "aws.region=eu-west-1".to_owned()];
+    // On a busy machine moto takes over a second for a call, and every repeated call makes it slower still.
+    sets.push("aws.attempt_timeout_ms=5000".to_owned());
     sets.extend(MEMBERS.iter().zip(0..).map(|(m, i)| format!("{m}:aws.eni={}", made["enis"][i])));
     sets.extend(more.iter().map(|set| (*set).to_owned()));
     let sets: Vec<_> = sets.iter().flat_map(|set| ["--set", set]).collect();
@@ -179,6 +181,7 @@ fn moto_has_every_vip_in_every_table_that_has_the_tag() {
 #[test]
 fn moto_moves_routes_of_another_account_by_assume_role() {
     const ROLE: &str = "arn:aws:iam::210987654321:role/routes";
+    crate::machine::whole("moto has to answer every member's first calls within seconds");
     let lab = Lab::up_with("motorole", &["--no-vipd"]);
     let moto = Moto::start(&lab);
     let other = ["--role", ROLE];

@@ -1,13 +1,13 @@
-//! The owner keeps the ledger's assignment up to date (`choice/servers.rs`). It also switches between single and zonal
+//! The owner keeps the ledger's assignment up to date (`choice/place/servers.rs`). It also switches between single and zonal
 //! routing once all members are configured for the new mode. Routes change only after an assignment is committed, never
 //! while it is only proposed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::Facts;
-use super::choice::assignment::{Pool, Servers};
-use super::choice::servers::{PossibleServers, ResourceState, Resources};
-use super::choice::standing::Standing;
+use super::choice::evidence::standing::Standing;
+use super::choice::place::assignment::{Pool, Servers};
+use super::choice::place::servers::{PossibleServers, ResourceState, Resources};
 use super::owning::Owning;
 use super::proposal::Proposal;
 use super::swaps::record::Progress;

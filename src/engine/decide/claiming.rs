@@ -1,7 +1,7 @@
 //! The stage of a leader that has not yet claimed the VIP in its term. The leader either claims the VIP, or hands the
 //! leadership to a better owner.
 
-use super::choice::elected::{Elected, Election};
+use super::choice::place::elected::{Elected, Election};
 use super::move_times::MoveTimes;
 use super::owning::Owning;
 use super::proposal::Proposal;

@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::choice::reachability::PortVerdict;
-use super::choice::service::Service;
+use super::choice::evidence::reachability::PortVerdict;
+use super::choice::evidence::service::Service;
 use super::timing::{STALL_MEMORY, UNATTENDED_LIMIT};
 use super::{Effect, Engine, Peer};
 use vipd_model::{Health, Member, Name, OnUnreachable, PortSet, Time};

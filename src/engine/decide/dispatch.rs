@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::choice::strikes::LedgerChange;
+use super::choice::evidence::strikes::LedgerChange;
 use super::claiming::Claiming;
 use super::fence::lease::Lease;
 use super::membership::Next;

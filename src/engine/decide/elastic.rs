@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::choice::members::MemberState;
-use super::choice::standing::{Standing, StandingRecord};
+use super::choice::evidence::members::MemberState;
+use super::choice::evidence::standing::{Standing, StandingRecord};
 use super::owning::Owning;
 use super::swaps::plan::is_free;
 use super::timing::READ_LAG;

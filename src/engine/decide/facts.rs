@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::choice::candidates::TargetFilter;
-use super::choice::leaving::{Choice, OwnerState, Waits};
-use super::choice::members::{Access, MemberState, Members, Report, is_healthy};
-use super::choice::stranded::{RouteState, Target};
-use super::choice::strikes::Failure;
+use super::choice::eligible::candidates::TargetFilter;
+use super::choice::evidence::members::{Access, MemberState, Members, Report, is_healthy};
+use super::choice::evidence::strikes::Failure;
+use super::choice::place::leaving::{Choice, OwnerState, Waits};
+use super::choice::stuck::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
 use super::owning::Owning;
 use super::swaps::plan::is_missing;

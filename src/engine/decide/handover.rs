@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::choice::candidates::TargetFilter;
-use super::choice::leaving::HandoverPlan;
+use super::choice::eligible::candidates::TargetFilter;
+use super::choice::place::leaving::HandoverPlan;
 use super::claiming::Claiming;
 use super::elections::transfer_delay;
 use super::owning::Owning;

@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::choice::candidates::too_far_behind;
+use super::choice::eligible::candidates::too_far_behind;
 use super::timing::{JOINT_MEMBERSHIP_LIMIT, LEARNER_GRACE, MEMBERSHIP_CHECK_INTERVAL};
 use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role};
 use crate::ledger::{Cause, Command};

@@ -70,10 +70,10 @@ mod zones;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub use choice::leaving::Waits;
-pub use choice::members::Members;
-pub use choice::reachability::PortVerdict;
-pub use choice::verdict::Verdict;
+pub use choice::evidence::members::Members;
+pub use choice::evidence::reachability::PortVerdict;
+pub use choice::evidence::verdict::Verdict;
+pub use choice::place::leaving::Waits;
 pub use contacts::{Contact, Ports, ProbePlan, ProbeView};
 pub use elections::Elections;
 pub use event::{
@@ -95,9 +95,9 @@ pub use vipd_model::route::Fenced;
 
 use crate::ledger::Ledger;
 use address::Addresses;
-use choice::reachability::Reachability;
-use choice::standing::Standings;
-use choice::strikes::Strikes;
+use choice::evidence::reachability::Reachability;
+use choice::evidence::standing::Standings;
+use choice::evidence::strikes::Strikes;
 use claiming::Claiming;
 use contacts::Contacts;
 use ec2_access::Ec2Access;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use super::assigning::Assigner;
 use super::choice::Facts;
-use super::choice::failback::FailbackTimer;
-use super::choice::leaving::{Choice, HandoverPlan};
-use super::choice::turns::StrandedTimers;
+use super::choice::place::failback::FailbackTimer;
+use super::choice::place::leaving::{Choice, HandoverPlan};
+use super::choice::stuck::turns::StrandedTimers;
 use super::move_times::MoveTimes;
 use super::proposal::Proposal;
 use super::swaps::Swaps;

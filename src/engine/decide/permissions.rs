@@ -2,7 +2,7 @@
 //! DryRun a minute. The DryRuns check the tables in rotation, and are suspended during and just after a move.
 //!
 //! If the owner cannot correct a route, the other members check that table at once, even during a move. The owner gives a
-//! turn only to a member that has proved its permission (`choice/turns.rs`).
+//! turn only to a member that has proved its permission (`choice/stuck/turns.rs`).
 //!
 //! In this module, "table" also covers Elastic IPs, because EC2 grants permissions per Elastic IP just as it does per
 //! table.

@@ -3,7 +3,7 @@
 //! This file and `dispatch.rs` only wire the engine's components together. Each component changes only its own state.
 //! Anything else that it needs is computed by a `&self` method of the engine and passed in as an argument.
 
-use super::choice::standing::Standings;
+use super::choice::evidence::standing::Standings;
 use super::relay_plan::Situation;
 use super::stop::STOP_REQUEST;
 use super::timing::{BUSY_TICK, RELEASE_READ_DELAY, REST_TICK};
@@ -175,7 +175,7 @@ impl Engine {
         }
     }
 
-    /// Clears the failed turns (`choice/turns.rs`) once all clients are served. Followers do this too, because any of
+    /// Clears the failed turns (`choice/stuck/turns.rs`) once all clients are served. Followers do this too, because any of
     /// them may own the VIP next. The owner waits for its own read, because the ledger does not show a route that has
     /// become wrong after the move.
     fn forget_failed_turns(&mut self) {

@@ -142,14 +142,14 @@ pub(super) const STOP_RETRY: Duration = Duration::from_millis(100);
 /// member has proved that it can do what the owner cannot.
 pub(super) const STRANDED_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long a member waits for its next *turn* at owning the VIP (`choice/turns.rs`) after its first failure.
+/// How long a member waits for its next *turn* at owning the VIP (`choice/stuck/turns.rs`) after its first failure.
 pub(super) const TURN_WAIT: Duration = Duration::from_secs(10);
 
 /// Replaces [`TURN_WAIT`] after a failed turn, if the next one would move clients that are still being served, or if the
 /// member reports that it cannot reach EC2.
 pub(super) const COSTLY_TURN_WAIT: Duration = Duration::from_secs(600);
 
-/// A member's strikes (`choice/strikes.rs`) lapse when it has not failed for twice its wait, and this much more.
+/// A member's strikes (`choice/evidence/strikes.rs`) lapse when it has not failed for twice its wait, and this much more.
 pub(super) const PROBATION: Duration = Duration::from_secs(60);
 
 /// The wait for a return doubles from `policy.min_hold_s`, or from this if that setting is zero.

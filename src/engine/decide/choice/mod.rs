@@ -1,44 +1,24 @@
 //! Who serves what. Every decision here is a function of [`Facts`], which the engine collects (`decide/facts.rs`).
 //!
-//! | question | answered by |
+//! | question | answered in |
 //! |---|---|
-//! | What is known of each member? | [`members`], and over time [`standing`] and [`poor_links`] |
-//! | Do clients reach the local member? | [`reachability`] |
-//! | What do its clients get, and is another member better? | [`service`] |
-//! | What would clients lose on another member? | [`drawbacks`] |
-//! | Who may own the VIP next, and in which order? | [`candidates`] |
-//! | Does the owner hand over? | [`leaving`], with [`turns`] and [`failback`] |
-//! | Does a new leader claim the VIP? | [`elected`] |
-//! | Which member serves each table and Elastic IP? | [`assignment`], with the cost of a move in [`servers`] |
-//! | Does a route lead to no member that serves? | [`stranded`] |
-//! | What does `status` say about a member's clients? | [`verdict`] |
-//! | Which member has failed lately, and how long does it wait? | [`strikes`] |
-//! | Who serves the clients until EC2 has moved a route? | the relay, in `decide/relay_plan/` |
+//! | What is known about a member? | [`evidence`] |
+//! | Who can be elected? | [`eligible`] |
+//! | Where do clients go? | [`place`] |
+//! | What does an owner do that cannot call EC2? | [`stuck`] |
 //!
 //! The *owner* is the leader with a claim. Only the owner changes routes in EC2. A route leads to the owner, unless the
 //! ledger assigns the route to a specific member. `decide/assigning.rs` collects the state of each resource, and
 //! proposes the result to the ledger.
 
-pub(super) mod assignment;
-pub(super) mod candidates;
-pub(super) mod drawbacks;
-pub(super) mod elected;
-pub(super) mod failback;
-pub(super) mod leaving;
-pub(super) mod members;
-mod poor_links;
-pub(super) mod reachability;
-pub(super) mod servers;
-pub(super) mod service;
-pub(super) mod standing;
-pub(super) mod stranded;
-pub(super) mod strikes;
-pub(super) mod turns;
-pub(super) mod verdict;
+pub(super) mod eligible;
+pub(super) mod evidence;
+pub(super) mod place;
+pub(super) mod stuck;
 
-use self::members::Members;
-use self::service::Service;
-use self::strikes::Strikes;
+use self::evidence::members::Members;
+use self::evidence::service::Service;
+use self::evidence::strikes::Strikes;
 use super::permissions::Permissions;
 use super::{RaftView, Settings};
 use crate::ledger::Ledger;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use self::former_owners::{FormerOwner, FormerOwners};
 use self::predecessors::Predecessors;
 pub use self::view::{HostState, Probed, RelayReport, RelayView};
-use super::choice::standing::Standings;
+use super::choice::evidence::standing::Standings;
 use super::timing::{
     ADDRESS_LINGER, FAILOVER_PROBE_WAIT, FAST_PROBE_INTERVAL, PROBE_INTERVAL, RELAY_START_WAIT,
     ROUTE_LAG_MAX, STALL_GRACE,

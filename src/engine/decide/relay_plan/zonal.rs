@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::{Directions, Relay, RelayPlan, Situation, Sockets, are_linked, cannot_serve};
-use crate::decide::choice::standing::{Standing, StandingRecord};
+use crate::decide::choice::evidence::standing::{Standing, StandingRecord};
 use crate::decide::timing::{CUT_OFF_GRACE, DIRECTIONS_LAG, FAILOVER_PROBE_WAIT};
 use crate::decide::{Peer, Role};
 use vipd_model::mutant::{self, Mutant};

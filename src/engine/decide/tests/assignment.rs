@@ -1,10 +1,10 @@
 //! The function that assigns resources to members.
 
 use super::world::*;
-use crate::decide::choice::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
-use crate::decide::choice::drawbacks::Drawbacks;
-use crate::decide::choice::service::Service;
-use crate::decide::choice::standing::Standing::{self, *};
+use crate::decide::choice::evidence::drawbacks::Drawbacks;
+use crate::decide::choice::evidence::service::Service;
+use crate::decide::choice::evidence::standing::Standing::{self, *};
+use crate::decide::choice::place::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
 
 const SERVING: Standing = Standing::SERVING;
 const UNKNOWN: Standing = Takes(Service::Unknown);

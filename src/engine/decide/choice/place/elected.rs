@@ -1,8 +1,8 @@
 //! Decides whether a new leader claims the VIP, passes the leadership to a better owner, or waits for more information.
 
-use super::Facts;
-use super::candidates::TargetFilter;
-use super::members::MemberState;
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::candidates::TargetFilter;
+use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT, UNATTENDED_LIMIT};
 use crate::ledger::{Cause, Handover};
 use vipd_model::{Name, Term, Time};

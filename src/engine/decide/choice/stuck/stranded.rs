@@ -1,9 +1,9 @@
 //! Determines whether the clients of each route are served, as far as the owner can tell. A route is *stranded* if it
 //! does not lead to a serving member.
 
-use super::Facts;
-use super::members::MemberState;
-use super::service::Service;
+use crate::decide::choice::Facts;
+use crate::decide::choice::evidence::members::MemberState;
+use crate::decide::choice::evidence::service::Service;
 use vipd_model::{Name, RouteKey, Vip};
 
 /// What the owner knows of one route.

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Facts;
 use super::members::MemberState;
 use crate::decide::RaftView;
 use crate::decide::backoff::Backoff;
+use crate::decide::choice::Facts;
 use crate::decide::timing::{COSTLY_TURN_WAIT, LONGEST_WAIT, PROBATION, SHORTEST_WAIT, TURN_WAIT};
 use crate::ledger::{Cause, Ledger, Move};
 use vipd_model::{Name, Term, Time};
@@ -193,24 +193,24 @@ impl Facts<'_> {
         Record { count: record.strikes(self.now, self.settings.tunable.min_hold), ..record }
     }
 
-    pub(super) fn strikes_of(&self, name: &Name) -> u32 {
+    pub fn strikes_of(&self, name: &Name) -> u32 {
         self.record(name).count
     }
 
     /// How long `name` has to be fit before clients that are served elsewhere return to it.
-    pub(super) fn return_wait(&self, name: &Name) -> Duration {
+    pub fn return_wait(&self, name: &Name) -> Duration {
         return_wait(self.settings.tunable.min_hold, self.strikes_of(name))
     }
 
     /// If `name` has lost its clients lately, returns how much longer it gets none that are still served.
-    pub(super) fn hold_left(&self, name: &Name) -> Option<Duration> {
+    pub fn hold_left(&self, name: &Name) -> Option<Duration> {
         let left = self.return_wait(name).saturating_sub(self.now.since(self.record(name).lost_at?));
         (!left.is_zero()).then_some(left)
     }
 
     /// Returns true if `name` may have a turn. Clients are waiting, so only a failed turn or handover makes the wait longer
     /// than [`TURN_WAIT`].
-    pub(super) fn may_have_turn(&self, name: &Name, is_costly: bool) -> bool {
+    pub fn may_have_turn(&self, name: &Name, is_costly: bool) -> bool {
         let record = self.record(name);
         let wait = match record.last {
             Failure::Turn if is_costly => backoff(COSTLY_TURN_WAIT, record.count),

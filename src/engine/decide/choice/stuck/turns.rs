@@ -12,12 +12,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Facts;
-use super::candidates::TargetFilter;
-use super::leaving::{HandoverPlan, OwnerState};
-use super::members::MemberState;
-use super::service::Service;
 use super::stranded::{RouteState, Target};
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::candidates::TargetFilter;
+use crate::decide::choice::evidence::members::MemberState;
+use crate::decide::choice::evidence::service::Service;
+use crate::decide::choice::place::leaving::{HandoverPlan, OwnerState};
 use crate::decide::timing::{READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
 use vipd_model::{Name, RouteKey, Time};
@@ -76,7 +76,7 @@ impl Facts<'_> {
     }
 
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
-    pub(super) fn next_turn(&self, tenure: &OwnerState<'_>) -> Option<HandoverPlan> {
+    pub fn next_turn(&self, tenure: &OwnerState<'_>) -> Option<HandoverPlan> {
         let mut outage = self.outage(&tenure.routes);
         // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {
@@ -159,7 +159,7 @@ impl Facts<'_> {
 
     /// Returns true if the owner only has to make the EC2 calls for these routes, and need not serve their clients.
     /// That is the case if the routing is zonal and every route has an assigned server.
-    pub(super) fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
+    pub fn only_calls(&self, routes: &[RouteState<'_>]) -> bool {
         self.ledger.assignment.is_zonal && routes.iter().all(|state| !state.follows_owner)
     }
 

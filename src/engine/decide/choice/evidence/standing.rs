@@ -16,11 +16,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Facts;
 use super::drawbacks::{Difference, Drawbacks};
 use super::members::MemberState;
 use super::poor_links::PoorLinks;
 use super::service::Service;
+use crate::decide::choice::Facts;
 use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{
     OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, UNATTENDED_LIMIT,
@@ -290,13 +290,13 @@ impl Facts<'_> {
     }
 
     /// Returns false with `vip.lifetime_s`. A host without vipd then soon loses the VIPs, which the probes cannot see.
-    pub(super) fn do_vips_outlast_vipd(&self) -> bool {
+    pub fn do_vips_outlast_vipd(&self) -> bool {
         self.settings.refresh_address.is_none()
     }
 
     /// Returns true if the HAProxy of `member`, whose vipd has been away for `absence`, seems to go on serving. Without
     /// probes, only an orderly stop suggests that.
-    pub(super) fn still_listens(&self, member: &MemberState<'_>, absence: Duration) -> bool {
+    pub fn still_listens(&self, member: &MemberState<'_>, absence: Duration) -> bool {
         let name = member.name();
         let is_presumed = member.is_stopping()
             && absence < OWNER_RESTART_WAIT
@@ -308,7 +308,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` would probably serve some clients.
-    pub(super) fn could_serve(&self, member: &MemberState<'_>) -> bool {
+    pub fn could_serve(&self, member: &MemberState<'_>) -> bool {
         let is_reached = self.members.answers_probes(member.name());
         match member.service() {
             // Trust the probes here, because a running HAProxy also looks absent if its socket path is misconfigured.

@@ -19,9 +19,9 @@
 
 use std::collections::BTreeMap;
 
-use super::drawbacks::{Difference, Drawbacks};
-use super::service::Service;
-use super::standing::Standing;
+use crate::decide::choice::evidence::drawbacks::{Difference, Drawbacks};
+use crate::decide::choice::evidence::service::Service;
+use crate::decide::choice::evidence::standing::Standing;
 use vipd_model::{Name, NoticeUrgency, Resource};
 
 pub type Servers = BTreeMap<Resource, Name>;

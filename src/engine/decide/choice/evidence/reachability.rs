@@ -11,9 +11,9 @@
 
 use std::collections::BTreeMap;
 
-use super::Facts;
 use super::members::MemberState;
 use crate::decide::ProbeView;
+use crate::decide::choice::Facts;
 use crate::decide::timing::UNREACHABLE_LIMIT;
 use vipd_model::{OnUnreachable, PortSet, Time};
 

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use super::Facts;
-use super::candidates::TargetFilter;
 use super::leaving::{Choice, HandoverPlan, Waits};
-use super::members::MemberState;
-use super::service::Service;
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::candidates::TargetFilter;
+use crate::decide::choice::evidence::members::MemberState;
+use crate::decide::choice::evidence::service::Service;
 use crate::ledger::{Cause, Reason};
 use vipd_model::{Name, Time};
 

@@ -11,12 +11,12 @@
 
 use std::time::Duration;
 
-use super::Facts;
-use super::candidates::TargetFilter;
 use super::failback::FailbackTimer;
-use super::service::Service;
-use super::stranded::RouteState;
-use super::turns::StrandedTimers;
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::candidates::TargetFilter;
+use crate::decide::choice::evidence::service::Service;
+use crate::decide::choice::stuck::stranded::RouteState;
+use crate::decide::choice::stuck::turns::StrandedTimers;
 use crate::ledger::{Cause, Reason};
 use vipd_model::{Health, Name, NoticeUrgency};
 
@@ -128,7 +128,7 @@ impl Facts<'_> {
     }
 
     /// Explains why this member is not serving clients. The ledger stores the result as the reason for the handover.
-    pub(super) fn why_not_serving(&self) -> Reason {
+    pub fn why_not_serving(&self) -> Reason {
         let (me, local) = (self.me(), &self.local);
         let reported = self.members.local.last_report().filter(|_| local.address_problem.is_none());
         let health = reported.map_or(local.health, |report| &report.health);

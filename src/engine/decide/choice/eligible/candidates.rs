@@ -6,10 +6,10 @@
 
 use std::cmp::Reverse;
 
-use super::Facts;
-use super::drawbacks::Difference;
-use super::members::{Access, MemberState, Merit};
-use super::service::Service;
+use crate::decide::choice::Facts;
+use crate::decide::choice::evidence::drawbacks::Difference;
+use crate::decide::choice::evidence::members::{Access, MemberState, Merit};
+use crate::decide::choice::evidence::service::Service;
 use crate::decide::{Peer, RaftView, Refusal};
 use vipd_model::{DiskProblem, Health, Name, NoticeUrgency};
 
@@ -73,7 +73,7 @@ impl Facts<'_> {
 
     /// Sorts the members as targets for the owner's clients, best first. Unlike [`MemberState::merit`], this depends on the
     /// probes, on which the followers need not agree.
-    pub(super) fn merit(&self, member: &MemberState<'_>) -> (Merit, Difference) {
+    pub fn merit(&self, member: &MemberState<'_>) -> (Merit, Difference) {
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
         let difference = self.members.difference(member, owner.unwrap_or(&self.members.local));
         let (is_useless, service, access) = member.merit();
@@ -81,7 +81,7 @@ impl Facts<'_> {
     }
 
     /// What the local member's clients would get from `member`.
-    pub(super) fn prospect(&self, member: &MemberState<'_>) -> Service {
+    pub fn prospect(&self, member: &MemberState<'_>) -> Service {
         if self.service().is_up() {
             self.members.difference(member, &self.members.local).lowers(member.service())
         } else {
@@ -100,7 +100,7 @@ impl Facts<'_> {
 
     /// Among the members that pass `filter`, returns the member with the smallest sort key. `place` computes the key,
     /// or returns `None` to skip a member. `OwnerRank` breaks ties.
-    pub(super) fn best_by<P: Ord>(
+    pub fn best_by<P: Ord>(
         &self,
         filter: &TargetFilter,
         place: impl Fn(&MemberState<'_>) -> Option<P>,
@@ -111,7 +111,7 @@ impl Facts<'_> {
     }
 
     /// Whether a handover with this `filter` may go to `member`.
-    pub(super) fn is_target(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
+    pub fn is_target(&self, member: &MemberState<'_>, filter: &TargetFilter) -> bool {
         let is_meant = match filter {
             TargetFilter::Named { name, .. } | TargetFilter::Owner(name) => member.name() == name,
             TargetFilter::Better => self.service().gives_way_to(self.prospect(member)),
@@ -270,7 +270,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `other` lacks permission for a table that the local member may change.
-    pub(super) fn is_denied_more(&self, other: &MemberState<'_>) -> bool {
+    pub fn is_denied_more(&self, other: &MemberState<'_>) -> bool {
         other.denied().any(|table| !self.members.local.is_denied(table))
     }
 

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Facts;
 use super::members::MemberState;
 use crate::decide::Role;
+use crate::decide::choice::Facts;
 use crate::decide::timing::{LINK_PROBATION, REPORT_TIMEOUT};
 use vipd_model::{Name, Time};
 
@@ -19,7 +19,7 @@ pub(super) struct PoorLinks(BTreeMap<Name, Time>);
 
 impl PoorLinks {
     /// `watched` is how long this leader has had its lease without a gap.
-    pub(super) fn next(&self, facts: &Facts<'_>, watched: Duration) -> Self {
+    pub fn next(&self, facts: &Facts<'_>, watched: Duration) -> Self {
         let mut links = self.0.clone();
         links.retain(|_, late| facts.now.since(*late) < LINK_PROBATION);
         for member in &facts.members.others {

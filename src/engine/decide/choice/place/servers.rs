@@ -14,12 +14,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Facts;
 use super::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
-use super::drawbacks::Drawbacks;
-use super::members::MemberState;
-use super::service::Service;
-use super::standing::{Standing, StandingRecord, Standings};
+use crate::decide::choice::Facts;
+use crate::decide::choice::evidence::drawbacks::Drawbacks;
+use crate::decide::choice::evidence::members::MemberState;
+use crate::decide::choice::evidence::service::Service;
+use crate::decide::choice::evidence::standing::{Standing, StandingRecord, Standings};
 use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Name, Resource, Routing};
@@ -111,7 +111,7 @@ impl Facts<'_> {
     }
 
     /// Returns true if `member` has reported that its HAProxy or service port has failed, or that its host is stopping.
-    pub(super) fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
+    pub fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
         // Another member may know of a failure that we have missed, because our link is down or we have restarted.
         member.reports_failure
             || member.is_host_stopping()

@@ -1,0 +1,3 @@
+//! Who can be elected.
+
+pub mod candidates;

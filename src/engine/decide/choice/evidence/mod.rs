@@ -1,0 +1,20 @@
+//! What is known about a member.
+//!
+//! | question | answered by |
+//! |---|---|
+//! | What is known of each member now? | [`members`] |
+//! | What do its clients get? | [`service`] |
+//! | What would clients lose there, compared with another member? | [`drawbacks`] |
+//! | Is it lost, and since when has it served? | [`standing`], with [`poor_links`] |
+//! | Do clients reach the local member? | [`reachability`] |
+//! | Has it failed lately, and how long does it wait? | [`strikes`] |
+//! | What does `status` say about its clients? | [`verdict`] |
+
+pub mod drawbacks;
+pub mod members;
+mod poor_links;
+pub mod reachability;
+pub mod service;
+pub mod standing;
+pub mod strikes;
+pub mod verdict;

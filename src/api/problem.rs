@@ -51,6 +51,7 @@ words! {
         SlowLink = "slow-link",
         CertificateExpires = "certificate-expires",
         OwnViewOnly = "own-view-only",
+        ClientsStay = "clients-stay",
         HostNotice = "host-notice",
         ProxiesDown = "proxies-down",
         BackendUnchecked = "backend-unchecked",
@@ -87,7 +88,8 @@ impl Kind {
             | Self::CertificateExpires
             | Self::OwnViewOnly
             | Self::Other => Severity::Notice,
-            Self::HostNotice
+            Self::ClientsStay
+            | Self::HostNotice
             | Self::ProxiesDown
             | Self::BackendUnchecked
             | Self::SmallGroup

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::Facts;
 use super::choice::evidence::standing::Standing;
-use super::choice::place::assignment::{Pool, Servers};
-use super::choice::place::servers::{PossibleServers, ResourceState, Resources};
+use super::choice::place::assignment::{Pool, Returns, Servers};
+use super::choice::place::reasons::Staying;
+use super::choice::place::servers::{NextServers, PossibleServers, ResourceState, Resources};
 use super::owning::Owning;
 use super::proposal::Proposal;
 use super::swaps::record::Progress;
@@ -35,6 +36,8 @@ pub(super) struct Assigner {
     reviewed: Option<(Time, PossibleServers)>,
     /// Whether the last review found the ledger's assignment outdated.
     is_outdated: bool,
+    /// The resources that the last review left in place, although they have a motive to move.
+    staying: Vec<Staying>,
     upgrade: Proposal,
     assign: Proposal,
     confirm: Proposal,
@@ -60,6 +63,7 @@ impl Assigner {
             followed: (assignment.version, assignment.servers.clone()),
             reviewed: None,
             is_outdated: false,
+            staying: Vec::new(),
             upgrade: Proposal::new(now),
             assign: Proposal::new(now),
             confirm: Proposal::new(now),
@@ -68,6 +72,10 @@ impl Assigner {
 
     pub(super) fn is_outdated(&self) -> bool {
         self.is_outdated
+    }
+
+    pub(super) fn staying(&self) -> &[Staying] {
+        &self.staying
     }
 
     pub(super) fn order(&mut self) {
@@ -159,34 +167,36 @@ impl Engine {
         if assigner.reviewed.as_ref().is_some_and(is_reviewed) && !must_propose_again {
             return;
         }
-        let command = self.next_assignment(now, facts, owning, &members);
+        let (command, staying) = self.next_assignment(now, facts, owning, &members);
         let is_moving = (owning.swaps().unconfirmed())
             .any(|(route, record)| route.is_elastic() && record.progress() == Some(Progress::NotAccepted));
         let assigner = owning.assigner_mut();
         assigner.reviewed = Some((now.time, members));
-        assigner.is_outdated = command.is_some();
+        (assigner.is_outdated, assigner.staying) = (command.is_some(), staying);
         assigner.is_ordered &= assigner.is_outdated || is_moving;
         if let Some(command) = command.filter(|_| assigner.assign.is_due(now.time)) {
             out.push(assigner.assign.propose(now.time, command));
         }
     }
 
+    /// Returns the command that updates the ledger, if it is outdated, and the resources that stay in spite of a motive.
     fn next_assignment(
         &self,
         now: Now,
         facts: &Facts<'_>,
         owning: &Owning,
         members: &PossibleServers,
-    ) -> Option<Command> {
+    ) -> (Option<Command>, Vec<Staying>) {
         let assigner = owning.assigner();
         let (current, routing) = (&self.ledger.assignment, self.next_routing(facts, assigner));
         let zones = if routing == Routing::Zonal { self.table_zones() } else { BTreeMap::new() };
-        let mut servers = facts.next_servers(routing, members, &self.resources(routing, &zones, owning));
+        let NextServers { mut servers, staying } =
+            facts.next_servers(routing, members, &self.resources(routing, &zones, owning));
         let adopted =
             if routing == Routing::Zonal { self.adopted_elastic_ips(owning) } else { Servers::new() };
         servers.extend(adopted.clone());
         if (routing, &zones, &servers) == (self.routing(), &current.zones, &current.servers) {
-            return None;
+            return (None, staying);
         }
         let reason = |from: &Name| match self.standings.why_not_serving(facts, from) {
             _ if routing != self.routing() => format!("vip.routing has changed to {}", routing.word()),
@@ -202,14 +212,15 @@ impl Engine {
         };
         let losers: BTreeSet<&Name> =
             changes(&current.servers, &servers, &self.settings.me).map(|(_, from)| from).collect();
-        Some(Command::Assign {
+        let command = Command::Assign {
             epoch: assigner.epoch,
             version: current.version,
             at: now.wall,
             reasons: losers.into_iter().map(|from| (from.clone(), cut(&reason(from), REASON_MAX))).collect(),
             layout: (routing == Routing::Zonal).then(|| Layout::new(&zones, &servers)),
             elastic_ips: if routing == Routing::Single { servers.clone() } else { Servers::new() },
-        })
+        };
+        (Some(command), staying)
     }
 
     /// Returns the routing mode for the next assignment. The mode changes only when all reachable members, except
@@ -256,7 +267,7 @@ impl Engine {
                 .filter(|name| self.is_in_zone(name, zone))
                 .cloned()
                 .collect(),
-            is_balanced: true,
+            returns: Returns::WhenFit,
         };
         let mut states = BTreeMap::new();
         for route in self.managed_routes() {

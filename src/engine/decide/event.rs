@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::decide::choice::evidence::members::Departure;
 use crate::decide::contacts::{Contact, ProbePlan, ProbeView};
 use crate::decide::membership::{Change, MemberChange};
 use crate::decide::relay_plan::{RelayPlan, RelayReport, RelayView};
@@ -311,6 +312,10 @@ pub enum Requested {
 }
 
 impl Request {
+    pub(super) fn departure(&self) -> Departure {
+        if self.is_forced { Departure::Forced } else { Departure::Planned }
+    }
+
     /// Converts this request into the switchover that it requires. The request id is kept, so the caller receives the
     /// result of the switchover.
     pub(super) fn as_transfer(&self, reason: Reason) -> Self {
@@ -439,6 +444,10 @@ pub enum Refusal {
     Disk(Name, DiskProblem),
     #[error("{0} is unhealthy: {1}")]
     Unhealthy(Name, String),
+    #[error("the health of {0} is unknown: {1}")]
+    HealthUnknown(Name, String),
+    #[error("{0} cannot take the clients: {1}")]
+    NoTarget(Name, &'static str),
     #[error("{0} would serve the clients worse: {1}")]
     Worse(Name, String),
     #[error("{0} may not own: {1}")]
@@ -520,6 +529,18 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// The message without the words that it quotes from the member or from EC2.
+    pub(super) fn without_quote(&self) -> String {
+        match self {
+            Refusal::Unhealthy(name, _) => format!("{name} is unhealthy"),
+            Refusal::HealthUnknown(name, _) => format!("the health of {name} is unknown"),
+            Refusal::Ineligible(name, _) => format!("{name} may not own"),
+            Refusal::Denied(name, _) => format!("{name} may not change every route"),
+            Refusal::CutOff(name, _) => format!("{name} does not reach EC2"),
+            _ => self.to_string(),
+        }
+    }
+
     /// Returns true if the request failed a precondition, which means that nothing was changed.
     pub fn is_precondition(&self) -> bool {
         match self {
@@ -532,6 +553,8 @@ impl Refusal {
             | Refusal::Deaf(_)
             | Refusal::Disk(..)
             | Refusal::Unhealthy(..)
+            | Refusal::HealthUnknown(..)
+            | Refusal::NoTarget(..)
             | Refusal::Worse(..)
             | Refusal::Ineligible(..)
             | Refusal::Denied(..)
@@ -618,7 +641,9 @@ impl Refusal {
             Refusal::NotLogged => "vipctl status shows whether it is in force; you may repeat it",
             Refusal::Lagging(..) => "wait until it has caught up; vipctl status shows the lag",
             Refusal::Quarantined(_) => "wait for one lease (vipd --check shows it) and ask again",
-            Refusal::Nobody(_) => "vipctl status shows what is wrong with each member",
+            Refusal::Nobody(_) | Refusal::HealthUnknown(..) | Refusal::NoTarget(..) => {
+                "vipctl status shows what is wrong with each member"
+            }
             Refusal::TooSoon(_) => "vipctl status shows where the VIP is; ask again after that time",
             Refusal::UnderWay(_) => "wait for it to end; vipctl status --watch shows it",
             Refusal::CalledOff(..) => "look at the leader's log, then ask again",

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::choice::eligible::candidates::TargetFilter;
+use super::choice::eligible::objections::TargetFilter;
 use super::choice::evidence::members::{Access, MemberState, Members, Report, is_healthy};
 use super::choice::evidence::strikes::Failure;
-use super::choice::place::leaving::{Choice, OwnerState, Waits};
+use super::choice::place::owner::{OwnerState, Waits};
+use super::choice::place::reasons::Staying;
 use super::choice::stuck::stranded::{RouteState, Target};
 use super::choice::{Facts, Local};
 use super::owning::Owning;
@@ -13,7 +14,7 @@ use super::swaps::plan::is_missing;
 use super::swaps::record::Progress;
 use super::timing::READ_LAG;
 use super::{Engine, Peer, Role, Stage};
-use vipd_model::{EniId, Incarnation, Member, Name, Observed, RouteKey, Time};
+use vipd_model::{EniId, Incarnation, Member, Name, Observed, Resource, RouteKey, Time};
 
 impl Engine {
     pub(super) fn facts(&self) -> Facts<'_> {
@@ -140,8 +141,17 @@ impl Engine {
         self.ineligible_apart_from_drain().is_some() || (self.fitness().is_unhealthy() && !self.serves_some())
     }
 
-    pub(super) fn tenure<'a>(owning: &'a Owning, routes: Vec<RouteState<'a>>) -> OwnerState<'a> {
-        OwnerState { routes, stranded: owning.stranded(), failback: owning.failback_timer() }
+    pub(super) fn owner_state<'a>(
+        &'a self,
+        owning: &'a Owning,
+        routes: Vec<RouteState<'a>>,
+    ) -> OwnerState<'a> {
+        OwnerState {
+            routes,
+            stranded: owning.stranded(),
+            standings: &self.standings,
+            resting_since: owning.resting_since(),
+        }
     }
 
     /// Returns where each route leads. Omits a route if only an operator can fix it: either its table does not exist,
@@ -251,24 +261,35 @@ impl Engine {
     pub fn waits(&self, now: Time) -> Option<Waits> {
         let Stage::Owning(owning) = &self.stage else { return None };
         let facts = Facts { now, ..self.facts() };
-        match facts.as_owner(&Self::tenure(owning, self.route_states(&facts, owning))) {
-            Choice::Wait(waits) if self.has_lease(now) => Some(waits),
-            Choice::Wait(_) | Choice::Keep | Choice::Give(_) => None,
+        let state = self.owner_state(owning, self.route_states(&facts, owning));
+        facts.waiting_move(&state).filter(|_| self.has_lease(now))
+    }
+
+    /// The clients that this owner leaves where they are, although they have a motive to move.
+    pub fn staying(&self, now: Time) -> Vec<Staying> {
+        let Stage::Owning(owning) = &self.stage else { return Vec::new() };
+        if !self.has_lease(now) {
+            return Vec::new();
         }
+        let facts = Facts { now, ..self.facts() };
+        let state = self.owner_state(owning, self.route_states(&facts, owning));
+        // If every route is assigned, no client depends on who the owner is.
+        let follows_owner = |resource: &Resource| !self.ledger.assignment.servers.contains_key(resource);
+        let vip = facts.staying_vip(&state).filter(|_| self.managed_resources().iter().any(follows_owner));
+        vip.into_iter().chain(owning.assigner().staying().iter().cloned()).collect()
     }
 
     /// If no member may own the VIP, returns the reasons. The last claim then stays in force. Always returns `None` if
     /// this member is not the leader.
     pub fn nobody_may_own(&self) -> Option<String> {
         let mine = self.ineligible().filter(|_| self.raft.role == Role::Leader)?;
-        let facts = self.facts();
-        let is_alone = facts.best(&facts.others_that_may_own()).is_none();
-        is_alone.then(|| format!("{}: {mine}; {}", self.settings.me, facts.why_nobody()))
+        let why = self.facts().owner_instead().err()?;
+        Some(format!("{}: {mine}; {why}", self.settings.me))
     }
 
     /// Returns why `name` could not take over immediately if the owner stopped serving, or `None` if it could.
     pub fn unfit(&self, name: &Name) -> Option<String> {
-        self.facts().refusal(name, &TargetFilter::Forced).map(|why| why.to_string())
+        self.facts().refusal(name, &TargetFilter::Server).map(|why| why.to_string())
     }
 
     /// The other members that report to this one, are healthy, and may own the VIP.

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::choice::eligible::candidates::TargetFilter;
-use super::choice::place::leaving::HandoverPlan;
+use super::choice::eligible::objections::TargetFilter;
+use super::choice::place::owner::{HandoverPlan, Successor};
 use super::claiming::Claiming;
 use super::elections::transfer_delay;
 use super::owning::Owning;
@@ -23,9 +23,7 @@ use vipd_model::{DiskProblem, Epoch, Incarnation, Name, Term, Time, WallMs};
 pub(super) struct HandingOver {
     /// The owner's state, kept so that it can be restored if the handover is cancelled.
     pub(super) owning: Box<Owning>,
-    to: Name,
-    /// The conditions that the target must still meet when the transfer is triggered.
-    filter: TargetFilter,
+    to: Successor,
     reason: Reason,
     since: Time,
     /// When the record of this handover was proposed. The wall time distinguishes it from other handovers of this term.
@@ -42,7 +40,7 @@ impl HandingOver {
     }
 
     fn is_record(&self, term: Term, to: &Name, at: WallMs) -> bool {
-        term == self.owning.term() && *to == self.to && self.recorded.is_some_and(|(_, mine)| mine == at)
+        term == self.owning.term() && *to == self.to.name && self.recorded.is_some_and(|(_, mine)| mine == at)
     }
 }
 
@@ -109,7 +107,7 @@ impl Engine {
         to: Option<&Name>,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        let (to, _) = self.target(now, to, request)?;
+        let to = self.target(now, to, request)?.name;
         let would = Answer::Would { from: self.ledger.owner().cloned(), to };
         out.push(Effect::Answer(request.id, Ok(would)));
         Ok(())
@@ -124,7 +122,7 @@ impl Engine {
         by: RequestedBy,
         out: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        let (to, filter) = self.target(now, to, request)?;
+        let target = self.target(now, to, request)?;
         let left = self.too_soon(now);
         if by == RequestedBy::Operator && !left.is_zero() {
             let left_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -136,9 +134,8 @@ impl Engine {
         self.transfers.requested = Some(now.time);
         let Request { id, deadline, .. } = *request;
         self.transfers.watching =
-            Some(Watching { id, deadline, to: to.clone(), from_epoch: Some(owning.epoch()) });
-        self.stage =
-            self.begin_handover(now, owning, HandoverPlan { to, filter, reason: reason.clone() }, out);
+            Some(Watching { id, deadline, to: target.name.clone(), from_epoch: Some(owning.epoch()) });
+        self.stage = self.begin_handover(now, owning, HandoverPlan { target, reason: reason.clone() }, out);
         Ok(())
     }
 
@@ -160,24 +157,9 @@ impl Engine {
         now: Now,
         to: Option<&Name>,
         request: &Request,
-    ) -> Result<(Name, TargetFilter), Refusal> {
+    ) -> Result<Successor, Refusal> {
         self.may_move_now(now, request.while_paused)?;
-        let facts = self.facts();
-        let filter = match to {
-            Some(name) => TargetFilter::Named { name: name.clone(), is_forced: request.is_forced },
-            None if request.is_forced => TargetFilter::Forced,
-            None => TargetFilter::Fit,
-        };
-        if let Some(name) = to {
-            return facts.refusal(name, &filter).map_or_else(|| Ok((name.clone(), filter)), Err);
-        }
-        match facts.best(&filter) {
-            Some(best) => Ok((best, filter)),
-            None if facts.best(&TargetFilter::Forced).is_some() => {
-                Err(Refusal::NobodyFit(facts.why_nobody()))
-            }
-            None => Err(Refusal::Nobody(facts.why_nobody())),
-        }
+        self.facts().successor(to, request.departure())
     }
 
     /// Checks that a requested move or rebalance can start now.
@@ -188,7 +170,7 @@ impl Engine {
         match &self.stage {
             Stage::Owning(_) if self.has_lease(now.time) => {}
             Stage::Owning(_) => return Err(Refusal::NoQuorum),
-            Stage::HandingOver(h) => return Err(Refusal::UnderWay(h.to.clone())),
+            Stage::HandingOver(h) => return Err(Refusal::UnderWay(h.to.name.clone())),
             Stage::Idle => return Err(Refusal::NotLeader),
             Stage::Claiming(_) | Stage::Transferred { .. } => {
                 return Err(self.nobody_may_own().map_or(Refusal::NoClaim, Refusal::Nobody));
@@ -218,16 +200,15 @@ impl Engine {
         &mut self,
         now: Now,
         mut owning: Box<Owning>,
-        HandoverPlan { to, filter, reason }: HandoverPlan,
+        HandoverPlan { target: to, reason }: HandoverPlan,
         out: &mut Vec<Effect>,
     ) -> Stage {
         owning.swaps_mut().cancel_all();
         // Close the gate first, so that no EC2 request can send any more of its body.
         self.published = None;
         out.insert(0, Effect::Gate(None));
-        out.push(Effect::Report(Notice::HandingOver { to: to.clone(), reason: reason.text.clone() }));
-        let handover =
-            HandingOver { owning, to, filter, reason, since: now.time, recorded: None, failed: false };
+        out.push(Effect::Report(Notice::HandingOver { to: to.name.clone(), reason: reason.text.clone() }));
+        let handover = HandingOver { owning, to, reason, since: now.time, recorded: None, failed: false };
         self.continue_handover(now, Box::new(handover), out)
     }
 
@@ -251,7 +232,7 @@ impl Engine {
             h.recorded = Some((now.time, now.wall));
             out.push(Effect::Propose(Command::Handover {
                 from: self.settings.me.clone(),
-                to: h.to.clone(),
+                to: h.to.name.clone(),
                 term: self.term(),
                 reason: h.reason.text.clone(),
                 cause: Some(h.reason.cause),
@@ -270,14 +251,14 @@ impl Engine {
         // Do not reject the target for lagging behind the log. The handover itself adds entries, and the target's last
         // report may predate them.
         let is_lag = |refusal: &Refusal| matches!(refusal, Refusal::Lagging(..));
-        if let Some(refusal) = self.facts().refusal(&h.to, &h.filter).filter(|refusal| !is_lag(refusal)) {
+        if let Some(refusal) = self.facts().check_successor(&h.to).err().filter(|refusal| !is_lag(refusal)) {
             out.push(Effect::Report(Notice::NotClaiming { reason: refusal.to_string(), to: None }));
             return self.call_off(now, *h, "the target is no longer fit", out);
         }
-        match self.raft.incarnation_of(&h.to) {
+        match self.raft.incarnation_of(&h.to.name) {
             Some(id) => {
                 self.trigger(id, out);
-                out.push(Effect::Report(Notice::TransferTriggered { to: h.to }));
+                out.push(Effect::Report(Notice::TransferTriggered { to: h.to.name }));
                 Stage::Transferred { since: now.time }
             }
             None => self.call_off(now, *h, "the target is no longer a voter", out),

@@ -44,7 +44,7 @@ impl Engine {
             return Some("it has not heard yet how long the leader's log is".to_owned());
         };
         let lag = leader.applied.saturating_sub(self.applied);
-        (lag > super::choice::eligible::candidates::LAG_ALLOWED).then(|| format!("it lags {lag} log entries"))
+        (lag > super::choice::eligible::objections::LAG_ALLOWED).then(|| format!("it lags {lag} log entries"))
     }
 
     fn cannot_serve(&self) -> Option<String> {

@@ -18,7 +18,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::choice::eligible::candidates::too_far_behind;
+use super::choice::eligible::objections::too_far_behind;
 use super::timing::{JOINT_MEMBERSHIP_LIMIT, LEARNER_GRACE, MEMBERSHIP_CHECK_INTERVAL};
 use super::{Answer, Effect, Engine, Notice, Now, Peer, Refusal, Request, RequestId, Role};
 use crate::ledger::{Cause, Command};
@@ -181,7 +181,7 @@ impl Engine {
         // old one never returns.
         let of_name = self.raft.nodes.iter().filter(|(_, m)| m.name == *name).map(|(id, _)| *id);
         let id = of_name.into_iter().find(|id| self.answers(*id)).ok_or_else(silent)?;
-        if let Some(lag) = too_far_behind(&self.raft, peer) {
+        if let Some(lag) = too_far_behind(&self.raft, peer.applied) {
             return Err(Refusal::Lagging(name.clone(), lag));
         }
         let mut voters = self.raft.voters();

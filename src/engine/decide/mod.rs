@@ -73,7 +73,8 @@ use std::sync::Arc;
 pub use choice::evidence::members::Members;
 pub use choice::evidence::reachability::PortVerdict;
 pub use choice::evidence::verdict::Verdict;
-pub use choice::place::leaving::Waits;
+pub use choice::place::owner::Waits;
+pub use choice::place::reasons::Staying;
 pub use contacts::{Contact, Ports, ProbePlan, ProbeView};
 pub use elections::Elections;
 pub use event::{

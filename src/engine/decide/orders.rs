@@ -144,7 +144,7 @@ impl Engine {
             Directive::Drain(name) if self.ledger.assignment.has_server(name) => match request.while_paused {
                 WhilePaused::Refuse if self.ledger.paused.is_some() => Err(Refusal::Paused),
                 WhilePaused::Refuse | WhilePaused::Move => {
-                    self.facts().check_substitutes(&self.standings, name, request.is_forced)
+                    self.facts().check_substitutes(&self.standings, name, request.departure())
                 }
             },
             // Allow undraining a member that has left the group, if the ledger still lists it as drained.

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use super::assigning::Assigner;
 use super::choice::Facts;
-use super::choice::place::failback::FailbackTimer;
-use super::choice::place::leaving::{Choice, HandoverPlan};
+use super::choice::place::owner::HandoverPlan;
 use super::choice::stuck::turns::StrandedTimers;
 use super::move_times::MoveTimes;
 use super::proposal::Proposal;
@@ -47,10 +46,11 @@ pub(super) struct Owning {
     leave_at: Time,
     /// How many handovers were called off under this claim.
     call_offs: u32,
+    /// When the claim was applied, or a handover was last called off.
+    resting_since: Time,
     request_ids: Vec<String>,
     in_sync: bool,
     has_to_correct: bool,
-    failback: FailbackTimer,
 }
 
 impl Owning {
@@ -71,10 +71,10 @@ impl Owning {
             calm_at: now.time + SIGNATURE_LIFETIME,
             leave_at: now.time,
             call_offs: 0,
+            resting_since: now.time,
             request_ids: Vec::new(),
             in_sync: false,
             has_to_correct: true,
-            failback: FailbackTimer::default(),
         }
     }
 
@@ -115,8 +115,8 @@ impl Owning {
         &self.stranded
     }
 
-    pub(super) fn failback_timer(&self) -> &FailbackTimer {
-        &self.failback
+    pub(super) fn resting_since(&self) -> Time {
+        self.resting_since
     }
 
     /// Returns true if this member may still have to correct a route. Ignores problems that only an operator can fix: a
@@ -150,6 +150,7 @@ impl Owning {
     /// Delays the next automatic handover after one has been cancelled.
     pub(super) fn delay_next_handover(&mut self, now: Now) {
         self.call_offs = self.call_offs.saturating_add(1);
+        self.resting_since = now.time;
         self.leave_at = now.time + HANDOVER_RETRY.after(self.call_offs);
     }
 }
@@ -213,14 +214,10 @@ impl Engine {
         let now = facts.now;
         let (routes, is_advancing) = (self.route_states(facts, o), o.swaps.is_advancing(now, STRANDED_LIMIT));
         o.stranded.follow(facts, &routes, is_advancing);
-        if now < o.leave_at || !self.has_lease(now) || facts.waits_for_other_checks() {
+        if now < o.leave_at || !self.has_lease(now) {
             return None;
         }
-        o.failback.follow(facts);
-        let Choice::Give(plan) = facts.as_owner(&Self::tenure(o, routes)) else { return None };
-        // Reset the failback timer, so that the wait starts over if the handover is cancelled.
-        o.failback = FailbackTimer::default();
-        Some(plan)
+        facts.due_handover(&self.owner_state(o, routes))
     }
 
     /// Resets the swap state of each route whose assigned server has changed in the ledger.

@@ -207,8 +207,7 @@ impl Engine {
         let keeps =
             || self.standings.get(me).is_some_and(|record| self.facts().keeps_elastic_ips(me, record));
         let has_to_move = assignment.may_have_table(me) || (assignment.may_have_elastic_ip(me) && !keeps());
-        has_to_move
-            && self.standings.iter().any(|(_, other)| self.standings.of(me).gives_way_to(other.standing))
+        has_to_move && self.standings.iter().any(|(other, _)| self.standings.gives_way(me, other))
     }
 
     /// Returns true if the host is shutting down but should wait for its remaining clients. The wait lets them move
@@ -220,10 +219,11 @@ impl Engine {
             return false;
         };
         let (now, facts) = (self.now, self.facts());
-        let has_successor = facts.members.others.iter().any(|member| {
-            let stays = member.current_report().is_some_and(|report| !report.is_host_stopping);
-            stays && !member.agreed.witness
-        });
+        let has_successor = facts
+            .members
+            .others
+            .iter()
+            .any(|member| member.is_reporting() && !member.is_host_stopping() && !member.agreed.witness);
         let relay = self.relay_status(now, &self.settings.me);
         let is_uncounted =
             self.routing() == Routing::Zonal && self.is_forwarding_ready() && !self.has_counted_connections();

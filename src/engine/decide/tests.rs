@@ -3,6 +3,7 @@
 mod address;
 mod assignment;
 mod call_outcomes;
+mod choose;
 mod claiming;
 mod directions;
 mod drawbacks;
@@ -31,6 +32,7 @@ mod servers;
 mod shared_failure;
 mod silence;
 mod standing;
+mod staying;
 mod stop;
 mod too_old;
 mod transcripts;

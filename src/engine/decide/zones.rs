@@ -2,7 +2,6 @@
 //! `aws.table_zones` overrides it. The result is stored in the ledger for the next owner.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::timing::{ZONE_READ_INTERVAL, ZONE_RETRY_PAUSE};
 use super::{Effect, Engine, Stage};
@@ -164,17 +163,9 @@ impl Engine {
     }
 
     fn why_not_served_in(&self, zone: &Name, server: &Name) -> String {
-        let Some((name, record)) = self.standings.iter().find(|(name, _)| self.is_in_zone(name, zone)) else {
-            return format!("no member runs in {zone}");
-        };
-        let facts = self.facts();
-        let (_, difference) = self.standings.for_clients_of(server, name);
-        self.standings.why_not_serving(&facts, name).unwrap_or_else(|| match facts.wait_left(name, record) {
-            _ if self.ledger.paused.is_some() => "the group is paused".to_owned(),
-            _ if difference.is_loss() => format!("{name} would serve the clients worse: {difference}"),
-            Some(Duration::ZERO) => format!("{name} serves, but has not been given the table"),
-            Some(left) => format!("it returns to {name} in {} s", left.as_millis().div_ceil(1000)),
-            None => format!("{name} does not serve yet"),
-        })
+        match self.standings.iter().find(|(name, _)| self.is_in_zone(name, zone)) {
+            Some((home, _)) => self.facts().why_no_return(&self.standings, server, home),
+            None => format!("no member runs in {zone}"),
+        }
     }
 }

@@ -185,7 +185,6 @@ impl Relay {
 /// Returns true if `host` should forward new connections to `substitute`. If `host` is the local host and cannot serve,
 /// any substitute is good enough.
 fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
-    let standing = s.standings.of(host);
     // While the group is paused, a host with routes keeps serving new connections even if its health checks fail.
     let has_routes = s.owner == Some(host) || s.ledger.assignment.has_server(host);
     if s.ledger.paused.is_some()
@@ -194,6 +193,6 @@ fn gives_way(s: &Situation<'_>, host: &Name, substitute: &Name) -> bool {
     {
         return false;
     }
-    standing.gives_way_to(s.standings.for_clients_of(host, substitute).0)
-        || (host == s.me && standing == Standing::Out && !s.serves)
+    s.standings.gives_way(host, substitute)
+        || (host == s.me && s.standings.of(host) == Standing::Out && !s.serves)
 }

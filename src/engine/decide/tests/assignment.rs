@@ -2,9 +2,12 @@
 
 use super::world::*;
 use crate::decide::choice::evidence::drawbacks::Drawbacks;
+use crate::decide::choice::evidence::members::Departure;
 use crate::decide::choice::evidence::service::Service;
 use crate::decide::choice::evidence::standing::Standing::{self, *};
-use crate::decide::choice::place::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
+use crate::decide::choice::place::assignment::{Candidates, Pool, Returns, Servers, assign};
+use crate::decide::choice::place::choose::{Keep, Obstacle};
+use crate::decide::choice::place::possible_server::PossibleServer;
 
 const SERVING: Standing = Standing::SERVING;
 const UNKNOWN: Standing = Takes(Service::Unknown);
@@ -16,13 +19,19 @@ const ABSENT: Standing = Takes(Service::Absent);
 fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], before: &str) -> String {
     let letters = |text: &str| text.chars().map(|letter| name(&letter.to_string())).collect::<Vec<_>>();
     let candidate = |(name, standing): (vipd_model::Name, &Standing)| PossibleServer {
-        is_settled: settled.contains(name.as_str()),
-        has_just_failed: settled.contains(&name.as_str().to_uppercase()),
-        has_stalled: false,
-        is_pinned: false,
         standing: *standing,
+        service: match standing {
+            Takes(service) => *service,
+            Leaving => Service::Full,
+            InDoubt | Out => Service::Nothing,
+        },
+        departure: (*standing == Leaving).then_some(Departure::Forced),
         drawbacks: Drawbacks::NONE,
-        outlook: Default::default(),
+        notice: Default::default(),
+        keep: (*standing == InDoubt).then_some(Keep::InDoubt),
+        hold: secs(settled.contains(&name.as_str().to_uppercase()).into()),
+        return_wait: settled.contains(name.as_str()).then_some(secs(0)),
+        has_stalled: false,
         name,
     };
     let members: Vec<PossibleServer> = letters("abcde").into_iter().zip(standings).map(candidate).collect();
@@ -30,7 +39,7 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
     let pool = |(count, locals): &(usize, &str)| Pool {
         resources: tables.by_ref().take(*count).collect(),
         locals: letters(locals),
-        is_balanced: true,
+        returns: Returns::WhenFit,
     };
     let pools: Vec<Pool> = pools.iter().map(pool).collect();
     let resources = || pools.iter().flat_map(|pool| pool.resources.iter().cloned());
@@ -38,7 +47,7 @@ fn assigned(standings: &[Standing], settled: &str, pools: &[(usize, &str)], befo
     let before: Servers = known.map(|(resource, letter)| (resource, name(&letter.to_string()))).collect();
     let (obstacle, owner) = (|_: &_, _: &_| Obstacle::None, name("a"));
     let next = |before: &Servers| {
-        assign(&pools, &Candidates { members: &members, obstacle: &obstacle, owner: &owner, before })
+        assign(&pools, &Candidates { members: &members, obstacle: &obstacle, owner: &owner, before }).servers
     };
     let after = next(&before);
     assert_eq!(next(&after), after, "a second round moves nothing");

@@ -244,10 +244,9 @@ fn a_host_that_wakes_before_ec2_has_answered_does_not_get_its_elastic_ip_back() 
 fn a_drained_owner_hands_over_to_the_member_with_the_elastic_ip() {
     let mut w = served_by_b(|_| {});
     w.raft(|view| view.nodes.get_mut(&C).expect("a member").priority = 1_000);
-    assert_eq!(
-        w.engine.facts().best(&crate::decide::choice::eligible::candidates::TargetFilter::Fit),
-        Some(name("b"))
-    );
+    w.order(1, Directive::Drain(name("a")), WhilePaused::Refuse);
+    w.run(ms(100));
+    assert_eq!(w.transfers(), [B]);
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn it_does_not_go_back_where_that_is_not_wanted_or_not_better() {
 }
 
 #[test]
-fn after_the_end_of_a_pause_or_a_drain_it_goes_back() {
+fn the_vip_returns_at_once_after_a_pause_or_a_drain() {
     for (order, end) in [
         (Command::Pause { at: WallMs(1) }, Command::Resume),
         (Command::Drain { member: name("b") }, Command::Undrain { member: name("b") }),
@@ -101,9 +101,8 @@ fn after_the_end_of_a_pause_or_a_drain_it_goes_back() {
         let mut w = b_is_better();
         w.apply(Term(2), &order);
         w.run(secs(60));
-        w.apply(Term(2), &end);
-        w.run(ms(9990));
         assert!(w.transfers().is_empty(), "{end}");
+        w.apply(Term(2), &end);
         w.run(ms(50));
         assert_eq!(w.transfers(), [B], "{end}");
     }

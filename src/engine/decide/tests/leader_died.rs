@@ -1,7 +1,7 @@
 //! The leader's process has exited: who asks for votes, and when.
 
 use super::world::*;
-use crate::decide::choice::eligible::candidates::TargetFilter;
+use crate::decide::choice::eligible::objections::TargetFilter;
 use crate::decide::*;
 use vipd_model::*;
 

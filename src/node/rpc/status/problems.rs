@@ -10,7 +10,7 @@ use vipd_api::report::read_disk;
 use vipd_api::words::HealthState;
 use vipd_api::{notices, relay, routes};
 use vipd_config::OnQuorumLoss;
-use vipd_engine::decide::PortVerdict;
+use vipd_engine::decide::{PortVerdict, Staying};
 use vipd_model::{DiskProblem, WallMs, truncate};
 use vipd_runtime::clock;
 use vipd_transport::tls::Lifetime;
@@ -26,10 +26,7 @@ impl View<'_> {
             all.extend(self.routing_problems(status));
             all.extend(routes::out_of_sync(status));
         }
-        all.extend(self.engine.nobody_may_own().map(|why| {
-            Problem::new(Kind::NoEligibleOwner, "no member may own the VIP, so the routes stay as they are")
-                .because(&why)
-        }));
+        all.extend(self.why_nothing_moves());
         all.extend(per_member(members, |m, who| self.trouble(m, who)));
         all.extend(per_member(members, ports::closed_port));
         all.extend(per_member(members, ports::unbound_ports));
@@ -56,6 +53,15 @@ impl View<'_> {
         all.extend(lingering(status));
         all.sort_by_key(Problem::kind);
         all
+    }
+
+    /// Explains why clients stay on a member that they should leave.
+    fn why_nothing_moves(&self) -> Vec<Problem> {
+        let Some(why) = self.engine.nobody_may_own() else {
+            return self.engine.staying(self.now).into_iter().map(staying).collect();
+        };
+        let summary = "no member may own the VIP, so the routes stay as they are";
+        vec![Problem::new(Kind::NoEligibleOwner, summary).because(&why)]
     }
 
     /// Returns a problem if this member has been removed, has not been added yet, or has no quorum.
@@ -233,6 +239,13 @@ impl View<'_> {
         let remedy = "repair the network, or raise the maximum of raft.election_ms to three round trips";
         Some(Problem::new(Kind::SlowLink, summary).with_remedy(remedy))
     }
+}
+
+fn staying(Staying { on, resources, why }: Staying) -> Problem {
+    let ids = Names::of(&resources);
+    let subject = if resources.is_empty() { "the VIP".to_owned() } else { ids.to_string() };
+    let summary = format!("{subject} {} on {on}", ids.pick("stays", "stay"));
+    Problem::new(Kind::ClientsStay, summary).because(&why).of_members([on]).of_resources(resources)
 }
 
 pub(super) fn not_healthy(m: &proto::Member, who: &Names) -> Problem {

@@ -33,12 +33,18 @@ pub enum Difference {
     FewerProxiesDown,
     MoreProxiesDown(u32),
     Full,
+    /// The target would become the owner, and lacks a permission that the present one has.
+    Denied,
     MissingPort(u16),
 }
 
 impl Difference {
-    pub fn is_loss(self) -> bool {
-        self > Self::FewerProxiesDown
+    /// The worst difference that is no loss.
+    pub const HARMLESS: Self = Self::FewerProxiesDown;
+    pub const WORST: Self = Self::MissingPort(u16::MAX);
+
+    fn is_loss(self) -> bool {
+        self > Self::HARMLESS
     }
 
     /// What clients would get from a target with this difference and the grade `service`.
@@ -54,9 +60,15 @@ impl fmt::Display for Difference {
             Self::FewerProxiesDown => f.write_str("fewer of its frontends and backends are down"),
             Self::MoreProxiesDown(_) => f.write_str("more of its frontends or backends are down"),
             Self::Full => f.write_str("its HAProxy is at maxconn"),
+            Self::Denied => f.write_str("it lacks a permission"),
             Self::MissingPort(port) => write!(f, "no other member can connect to its port {port}"),
         }
     }
+}
+
+/// Describes a member whose health is [`Health::Absent`] for the reason `why`.
+pub fn without_haproxy(why: &str) -> String {
+    format!("its HAProxy does not seem to run ({why})")
 }
 
 impl Drawbacks {
@@ -118,7 +130,7 @@ impl Members<'_> {
             return None;
         }
         match &target.last_report()?.health {
-            Health::Absent(why) => Some(format!("its HAProxy does not seem to run ({why})")),
+            Health::Absent(why) => Some(without_haproxy(why)),
             Health::Unhealthy(why) if !source.service().is_matched_by(target.service()) => Some(why.clone()),
             _ => Some(self.difference(target, source))
                 .filter(|difference| difference.is_loss())

@@ -1,12 +1,14 @@
-//! The current state of every member. The local member is represented in the same way as the others, using its own
-//! report. The rules ask a [`MemberState`]. They read a report only to time its arrival, or to quote it in a message.
+//! The current state of every member, according to its last report and to Raft. The local member is represented in the same
+//! way as the others, using its own report.
 
 use std::ops::Deref;
 
 use super::service::Service;
 use crate::decide::timing::REPORT_DEADLINE;
 use crate::decide::{Contact, Peer};
-use vipd_model::{DiskProblem, HostNotice, Member, Name, NoticeUrgency, Resource, Time, Vip};
+use vipd_model::{
+    DiskProblem, Health, HostNotice, Member, Name, NoticeUrgency, Release, Resource, Time, Vip,
+};
 
 /// Which route tables a member can change. Variants are ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -16,6 +18,15 @@ pub enum Access {
     SomeTables,
     /// The member has no permission for any table, or cannot reach EC2.
     NoTable,
+}
+
+/// Why a member that may be working gives up its clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Departure {
+    /// The member's HAProxy can go on serving, so the clients need not settle for less.
+    Planned,
+    /// The host is shutting down, or an operator insists.
+    Forced,
 }
 
 /// What is known of one member now.
@@ -76,13 +87,22 @@ impl<'a> MemberState<'a> {
     }
 
     /// Its last report, however old.
-    pub fn last_report(&self) -> Option<&Peer> {
+    pub(super) fn last_report(&self) -> Option<&Peer> {
         self.report.as_deref()
     }
 
     /// Returns the member's last report, or `None` if it has stopped reporting.
-    pub fn current_report(&self) -> Option<&Peer> {
+    pub(super) fn current_report(&self) -> Option<&Peer> {
         self.last_report().filter(|report| report.reachable)
+    }
+
+    /// Returns true if the member has reported since this process started.
+    pub fn has_reported(&self) -> bool {
+        self.report.is_some()
+    }
+
+    pub fn is_reporting(&self) -> bool {
+        self.current_report().is_some()
     }
 
     /// Returns true if the member is both sending reports and acknowledging this leader's appends.
@@ -108,10 +128,14 @@ impl<'a> MemberState<'a> {
         self.current_report().filter(has_address).map_or(Service::Nothing, Service::of)
     }
 
-    /// Sorts the members as targets for clients that have to move, best first. A member without any access comes last.
-    pub fn merit(&self) -> Merit {
-        let can_get_clients = self.access != Access::NoTable && self.service() != Service::Nothing;
-        (!can_get_clients, self.service(), self.access)
+    /// The member's health, with the reason in words. [`Self::service`] grades it.
+    pub fn health(&self) -> Option<&Health> {
+        self.last_report().map(|report| &report.health)
+    }
+
+    /// The index of the last log entry that the member has applied.
+    pub fn applied(&self) -> u64 {
+        self.last_report().map_or(0, |report| report.applied)
     }
 
     /// Returns true if the member served clients when it last reported.
@@ -124,9 +148,10 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.refused.contains(&vip))
     }
 
-    /// The resources that EC2 does not let the member change.
-    pub fn denied(&self) -> impl Iterator<Item = &Resource> {
-        self.last_report().into_iter().flat_map(|report| report.denied.keys())
+    /// The resources that EC2 does not let the member change, each with EC2's reason.
+    pub fn denials(&self) -> impl Iterator<Item = (&Resource, &str)> {
+        let all = self.last_report().into_iter().flat_map(|report| &report.denied);
+        all.map(|(resource, why)| (resource, why.as_str()))
     }
 
     pub fn is_denied(&self, resource: &Resource) -> bool {
@@ -138,8 +163,13 @@ impl<'a> MemberState<'a> {
         self.last_report()?.allowed.get(resource).copied()
     }
 
+    /// Why the member cannot reach EC2.
+    pub fn ec2_problem(&self) -> Option<&str> {
+        self.last_report()?.cut_off.as_deref()
+    }
+
     pub fn lacks_ec2(&self) -> bool {
-        self.last_report().is_some_and(|report| report.cut_off.is_some())
+        self.ec2_problem().is_some()
     }
 
     pub fn has_reached_ec2_since(&self, time: Time) -> bool {
@@ -157,9 +187,19 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(Peer::is_unreachable)
     }
 
-    /// Returns true if the member must not own the VIP, for another reason than a drain.
-    pub fn is_ineligible(&self) -> bool {
-        self.last_report().is_some_and(|report| report.ineligible.is_some())
+    /// Why the member must not own the VIP, apart from a drain.
+    pub fn ineligibility(&self) -> Option<&str> {
+        self.last_report()?.ineligible.as_deref()
+    }
+
+    /// The ledger does not record whether a drain was forced. So a drain counts as forced here: it was checked when it was
+    /// ordered.
+    pub fn departure(&self) -> Option<Departure> {
+        if self.is_drained || self.is_host_stopping() {
+            Some(Departure::Forced)
+        } else {
+            self.is_stopping().then_some(Departure::Planned)
+        }
     }
 
     pub fn is_host_stopping(&self) -> bool {
@@ -182,8 +222,9 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(|report| report.quarantined)
     }
 
-    pub fn is_too_old(&self) -> bool {
-        self.last_report().is_some_and(|report| report.too_old.is_some())
+    /// The member's release, if that is too old for this group.
+    pub fn too_old(&self) -> Option<Release> {
+        self.last_report()?.too_old
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -195,9 +236,6 @@ impl<'a> MemberState<'a> {
         self.last_report().is_some_and(Peer::is_gone)
     }
 }
-
-/// The key of [`MemberState::merit`].
-pub type Merit = (bool, Service, Access);
 
 /// All members of the group, including learners and witnesses.
 pub struct Members<'a> {

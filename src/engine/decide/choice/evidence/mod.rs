@@ -1,4 +1,5 @@
-//! What is known about a member.
+//! What is known about a member. Only these files read the members' reports. The rest of `choice/` asks a
+//! [`members::MemberState`].
 //!
 //! | question | answered by |
 //! |---|---|

@@ -43,18 +43,26 @@ impl Service {
         self < Service::Absent
     }
 
-    /// Returns true if clients should leave a member with this grade for one with the grade `other`. A doubt moves nobody,
-    /// and only clients that get nothing go to a member that is not known to serve in full.
-    pub fn gives_way_to(self, other: Self) -> bool {
+    /// The worst grade for which clients should leave a member with this one, or `None` if they should stay. A doubt moves
+    /// nobody, and only clients that get nothing go to a member that is not known to serve in full.
+    pub fn worst_replacement(self) -> Option<Self> {
         match self {
-            Service::Full | Service::Unknown => false,
-            Service::Partial | Service::Absent => other == Service::Full,
-            Service::Nothing => other != Service::Nothing,
+            Service::Full | Service::Unknown => None,
+            Service::Partial | Service::Absent => Some(Service::Full),
+            Service::Nothing => Some(Service::Absent),
         }
     }
 
-    /// Returns true if clients that have this grade probably lose nothing at a member with the grade `other`.
+    pub fn gives_way_to(self, other: Self) -> bool {
+        self.worst_replacement().is_some_and(|worst| other <= worst)
+    }
+
+    /// The worst grade at which clients that have this one probably lose nothing.
+    pub fn worst_match(self) -> Self {
+        self.max(Service::Unknown)
+    }
+
     pub fn is_matched_by(self, other: Self) -> bool {
-        other <= self.max(Service::Unknown)
+        other <= self.worst_match()
     }
 }

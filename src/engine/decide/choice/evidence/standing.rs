@@ -1,6 +1,6 @@
 //! Tracks each member's *standing*, that is, how fit it is to serve clients, and when that standing last changed.
 //!
-//! Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
+//! This is rule 4 of CHOICE.md. Every member derives the standings from the reports. The leader also tracks Raft acknowledgements, so it notices the
 //! loss of a follower as fast as the followers notice the loss of a leader. A member that seems to have failed keeps
 //! its resources in four cases:
 //!
@@ -17,15 +17,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::drawbacks::{Difference, Drawbacks};
-use super::members::MemberState;
+use super::members::{Departure, MemberState};
 use super::poor_links::PoorLinks;
 use super::service::Service;
+use crate::decide::Role;
 use crate::decide::choice::Facts;
 use crate::decide::presence::sync_allowance;
 use crate::decide::timing::{
     OWNER_RESTART_WAIT, OWNER_WAIT, REPLACED_OWNER_WAIT, REPORT_EXPIRING, UNATTENDED_LIMIT,
 };
-use crate::decide::{Refusal, Role};
 use crate::ledger::{Cause, Kind};
 use vipd_model::{Health, Name, Routing, Time};
 
@@ -37,7 +37,7 @@ pub enum Standing {
     /// It is not yet known whether the member serves, or its version is too old. Meanwhile it keeps its resources, but
     /// gets no new ones.
     InDoubt,
-    /// The member serves, but is drained or stopping, and its clients have somewhere to go.
+    /// The member serves, but is drained or stopping.
     Leaving,
     Out,
 }
@@ -50,20 +50,10 @@ impl Standing {
         matches!(self, Self::Takes(_))
     }
 
-    pub fn lowered_by(self, difference: Difference) -> Self {
+    fn lowered_by(self, difference: Difference) -> Self {
         match self {
             Self::Takes(service) => Self::Takes(difference.lowers(service)),
             Self::InDoubt | Self::Leaving | Self::Out => self,
-        }
-    }
-
-    /// Whether a member with this standing should give its clients to a member whose standing is `other`.
-    pub fn gives_way_to(self, other: Self) -> bool {
-        let Self::Takes(theirs) = other else { return false };
-        match self {
-            Self::Takes(ours) => ours.gives_way_to(theirs),
-            Self::InDoubt => false,
-            Self::Leaving | Self::Out => true,
         }
     }
 }
@@ -82,6 +72,8 @@ enum Presence {
 #[derive(Clone, Copy, Debug)]
 pub struct StandingRecord {
     pub standing: Standing,
+    /// What its clients get, as far as is known. That is nothing if the standing is [`Standing::Out`].
+    pub service: Service,
     pub drawbacks: Drawbacks,
     /// When the standing last changed. Also reset when a lost member comes back.
     pub since: Time,
@@ -97,8 +89,8 @@ pub struct StandingRecord {
     pub lost_since: Option<Time>,
     /// When its vipd and its HAProxy were last silent together.
     stalled_at: Option<Time>,
-    /// Whether the member is drained or stopping, whatever its health.
-    is_told_to_leave: bool,
+    /// Set if the member is drained or stopping, whatever its health.
+    pub departure: Option<Departure>,
     /// The start of the member's current period of uninterrupted service. A drain does not reset it.
     serving_since: Option<Time>,
     /// Whether the member has ever stopped serving because of a fault.
@@ -108,6 +100,7 @@ pub struct StandingRecord {
 impl StandingRecord {
     const NEW: Self = Self {
         standing: Standing::InDoubt,
+        service: Service::Unknown,
         drawbacks: Drawbacks::NONE,
         since: Time::from_millis(0),
         is_missed: false,
@@ -115,7 +108,7 @@ impl StandingRecord {
         failing: None,
         lost_since: None,
         stalled_at: None,
-        is_told_to_leave: false,
+        departure: None,
         serving_since: None,
         has_failed: false,
     };
@@ -123,7 +116,7 @@ impl StandingRecord {
     /// Returns true if the member keeps its routes and new connections while the group is paused. As with single
     /// routing, a silent, drained or stopping member loses them despite the pause.
     pub fn stays_in_pause(&self) -> bool {
-        self.lost_since.is_none() && !self.is_told_to_leave
+        self.lost_since.is_none() && self.departure.is_none()
     }
 
     pub fn has_stalled(&self, now: Time, min_hold: Duration) -> bool {
@@ -132,7 +125,7 @@ impl StandingRecord {
 }
 
 /// The records of all voters except witnesses. They are kept only when a decision needs them: with zonal routing, with
-/// Elastic IPs, or during a failure of the local health check.
+/// Elastic IPs, with `policy.failback`, or during a failure of the local health check.
 #[derive(Debug, Default)]
 pub struct Standings {
     records: BTreeMap<Name, StandingRecord>,
@@ -163,8 +156,10 @@ impl Standings {
     }
 
     pub fn has_failed(&self, name: &Name) -> bool {
-        self.get(name)
-            .is_some_and(|record| !record.is_told_to_leave && record.standing.gives_way_to(Standing::SERVING))
+        self.get(name).is_some_and(|record| {
+            let is_certain = record.departure.is_none() && record.standing != Standing::InDoubt;
+            is_certain && record.service.gives_way_to(Service::Full)
+        })
     }
 
     /// Notes a renewal of the lease between two updates, so that the next one does not take it for a gap.
@@ -263,14 +258,13 @@ impl Facts<'_> {
             Standing::Takes(Service::Unknown) => record.serving_since = None,
             Standing::Takes(_) | Standing::Out => record.has_failed |= record.serving_since.take().is_some(),
         }
-        record.is_told_to_leave = member.is_drained || member.is_stopping();
+        record.departure = member.departure();
         let standing = match standing {
-            _ if !record.is_told_to_leave => standing,
+            _ if record.departure.is_none() => standing,
             Standing::Takes(Service::Absent) | Standing::Out => Standing::Out,
-            // A drain has been checked when it was ordered.
-            _ if !member.is_drained && !self.has_heir(member) => Standing::InDoubt,
             _ => Standing::Leaving,
         };
+        record.service = if standing == Standing::Out { Service::Nothing } else { member.service() };
         if standing != record.standing || is_back {
             (record.standing, record.since) = (standing, self.now);
         }
@@ -324,36 +318,12 @@ impl Facts<'_> {
         self.members.iter().filter(|other| other.name() != member.name() && other.may_get_clients())
     }
 
-    /// Returns true if the clients of a stopping member have somewhere to go. If only vipd stops, they must lose nothing.
-    fn has_heir(&self, stopping: &MemberState<'_>) -> bool {
-        let is_enough =
-            |other| stopping.is_host_stopping() || self.members.why_worse(other, stopping).is_none();
-        self.substitutes_for(stopping)
-            .any(|other| other.service().is_up() && !other.is_stopping() && is_enough(other))
-    }
-
-    /// Checks that the resources of `name` have somewhere to go if it is drained.
-    pub fn check_substitutes(
-        &self,
-        standings: &Standings,
-        name: &Name,
-        is_forced: bool,
-    ) -> Result<(), Refusal> {
-        let source = self.members.get(name).ok_or_else(|| Refusal::Unknown(name.clone()))?;
-        let mut reasons = Vec::new();
-        for other in
-            self.members.iter().filter(|other| other.name() != name && standings.of(other.name()).takes())
-        {
-            match self.members.why_worse(other, source).filter(|_| !is_forced) {
-                Some(why) => reasons.push(Refusal::Worse(other.name().clone(), why).to_string()),
-                None => return Ok(()),
-            }
-        }
-        Err(if reasons.is_empty() {
-            Refusal::Nobody(self.why_nobody())
-        } else {
-            Refusal::NobodyFit(reasons.join("; "))
-        })
+    /// Returns true if `member` has reported that its HAProxy or service port has failed, or that its host is stopping.
+    pub fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
+        // Another member may know of a failure that we have missed, because our link is down or we have restarted.
+        member.reports_failure
+            || member.is_host_stopping()
+            || self.members.contacts_with(member.name()).any(|contact| contact.has_failed)
     }
 
     /// Tracks how long a health check has been failing, if the cause may be external to the host.
@@ -385,7 +355,7 @@ impl Facts<'_> {
             // unhealthy.
             _ if needs_addresses && !report.has_addresses => Standing::InDoubt,
             // No packets are forwarded to or from such a member, so every move would reset connections.
-            Service::Full | Service::Unknown if member.is_too_old() => Standing::InDoubt,
+            Service::Full | Service::Unknown if member.too_old().is_some() => Standing::InDoubt,
             service => Standing::Takes(service),
         }
     }

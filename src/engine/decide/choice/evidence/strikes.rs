@@ -1,5 +1,5 @@
-//! The one memory of failure. A member gets a *strike* when it loses its clients because of a fault, or misses a handover.
-//! Each strike doubles the time until it is tried again, so that clients do not go back and forth.
+//! Rule 8 of CHOICE.md. A member gets a *strike* when it loses its clients because of a fault, or misses a handover. Each
+//! strike doubles the time until it is tried again, so that clients do not go back and forth.
 //!
 //! Every member counts the strikes from the ledger, so the next owner has them too. It may lack some, because it has
 //! restarted, or has learned of a fault only after the move. At worst, a member is then tried too early.
@@ -202,10 +202,11 @@ impl Facts<'_> {
         return_wait(self.settings.tunable.min_hold, self.strikes_of(name))
     }
 
-    /// If `name` has lost its clients lately, returns how much longer it gets none that are still served.
-    pub fn hold_left(&self, name: &Name) -> Option<Duration> {
-        let left = self.return_wait(name).saturating_sub(self.now.since(self.record(name).lost_at?));
-        (!left.is_zero()).then_some(left)
+    /// If `name` has failed lately, returns how much longer it does not get the VIP from an owner that still serves.
+    pub fn hold_left(&self, name: &Name) -> Duration {
+        let record = self.record(name);
+        let lost_at = record.lost_at.filter(|_| record.count > 0);
+        lost_at.map_or(Duration::ZERO, |at| self.return_wait(name).saturating_sub(self.now.since(at)))
     }
 
     /// Returns true if `name` may have a turn. Clients are waiting, so only a failed turn or handover makes the wait longer

@@ -1,8 +1,9 @@
 //! Decides whether a new leader claims the VIP, passes the leadership to a better owner, or waits for more information.
 
+use super::choose::{Decision, Obstacle, Source};
 use crate::decide::choice::Facts;
-use crate::decide::choice::eligible::candidates::TargetFilter;
-use crate::decide::choice::evidence::members::MemberState;
+use crate::decide::choice::eligible::objections::TargetFilter;
+use crate::decide::choice::evidence::members::{Departure, MemberState};
 use crate::decide::timing::{OWNER_RESTART_WAIT, OWNER_WAIT, UNATTENDED_LIMIT};
 use crate::ledger::{Cause, Handover};
 use vipd_model::{Name, Term, Time};
@@ -45,15 +46,15 @@ impl Facts<'_> {
             // Apply the rest of the log before declining. It may contain a handover to this member, which could change
             // the decision.
             Some(_) if !election.has_applied_log => Elected::Wait,
-            Some((reason, filter)) => Elected::Decline { reason, to: self.next_owner(&filter) },
+            Some((reason, to)) => Elected::Decline { reason, to },
             None if self.owner_may_return(election) && !self.has_turn() => Elected::AwaitOwner,
             None => Elected::Claim,
         }
     }
 
-    /// Returns the reason why this leader should not claim the VIP, and a filter for choosing the owner instead.
-    /// Returns `None` if this leader should claim.
-    fn reason_not_to_claim(&self, election: &Election) -> Option<(String, TargetFilter)> {
+    /// Returns the reason why this leader should not claim the VIP, and the member that should own it instead, if there is
+    /// one. Returns `None` if this leader should claim.
+    fn reason_not_to_claim(&self, election: &Election) -> Option<(String, Option<Name>)> {
         // While the group is paused, the owner keeps the VIP even if it is unhealthy.
         if self.is_owner() && self.ledger.paused.is_some() && election.may_claim {
             return None;
@@ -64,40 +65,63 @@ impl Facts<'_> {
             && let Some(owner) = self.ledger.owner().filter(|owner| self.can_own_soon(owner))
         {
             let why = ineligible.unwrap_or_else(|| "the owner before the restart is running".to_owned());
-            return Some((why, TargetFilter::Owner(owner.clone())));
+            return Some((why, Some(owner.clone())));
         }
         if let Some(owner) = self.owner_after_failed_handover(election) {
             let why = "a planned move has failed, and the owner still has the connections".to_owned();
-            return Some((why, TargetFilter::Owner(owner)));
+            return Some((why, Some(owner)));
         }
         if (self.has_turn() || self.was_named()) && ineligible.is_none() {
             return None;
         }
         if let Some(owner) = self.owner_serves_alone() {
-            return Some(("only the previous owner serves clients".to_owned(), TargetFilter::Owner(owner)));
+            return Some(("only the previous owner serves clients".to_owned(), Some(owner)));
         }
         if let Some(why) = ineligible {
-            return Some((why, self.others_that_may_own()));
+            return Some((why, self.owner_instead().ok()));
         }
-        if self.best_where(&TargetFilter::Better, |member| !self.is_held_back(member)).is_some() {
-            return Some((self.why_not_serving().text, TargetFilter::Better));
+        if let Some(better) = self.better_member() {
+            return Some((self.why_not_serving().text, Some(better.clone())));
         }
-        self.fitter_member(election)
+        self.fitter_member(election).map(|(why, fitter)| (why, Some(fitter)))
+    }
+
+    /// Returns the member to which the clients would go on at once, because the local one fails. Only an owner that has been
+    /// elected again waits for a member that has just failed. Any other leader is in the middle of a failover.
+    fn better_member(&self) -> Option<&Name> {
+        match self.choose_owner(&Source::serving(self.service()), &self.offers(&TargetFilter::Server)) {
+            Decision::Wait { to, .. } if !self.is_owner() => Some(to.name),
+            decision => decision.moves_to(),
+        }
+    }
+
+    /// Returns the member that should own the VIP because the local one must not, or else why there is none. An owner that
+    /// still serves its clients gives them only to a member on which they lose nothing. For example, a drained owner keeps
+    /// the VIP if every other HAProxy is dead.
+    pub fn owner_instead(&self) -> Result<Name, String> {
+        let (filter, departure) = if self.is_owner() && !self.serves_nobody() {
+            (TargetFilter::Server, Departure::Planned)
+        } else {
+            (TargetFilter::Any, Departure::Forced)
+        };
+        let decision = self.give_up_vip(departure, &self.offers(&filter));
+        decision.target().map(|to| to.name.clone()).map_err(|stay| self.why_nobody(stay, &filter))
     }
 
     /// An election knows nothing of the clients. So if they would lose something here, this returns what that is, and a
     /// member on which they would lose nothing.
-    fn fitter_member(&self, election: &Election) -> Option<(String, TargetFilter)> {
+    fn fitter_member(&self, election: &Election) -> Option<(String, Name)> {
         let owner = self.previous_owner().filter(|_| !self.was_chosen())?;
         let why = self.why_unfit(&self.members.local, owner)?;
         if election.has_awaited_owner && owner.served_last() && self.can_own_soon(owner.name()) {
-            return Some((why, TargetFilter::Owner(owner.name().clone())));
+            return Some((why, owner.name().clone()));
         }
-        let is_fitter = |member: &MemberState<'_>| {
+        let is_fitter = |member: &&MemberState<'_>| {
             member.name() != owner.name() && self.why_unfit(member, owner).is_none()
         };
-        let name = self.best_where(&TargetFilter::Fit, is_fitter)?;
-        Some((why, TargetFilter::Named { name, is_forced: false }))
+        let fitter = self.members.others.iter().filter(is_fitter);
+        let offers: Vec<_> = fitter.map(|member| self.offer(member, &TargetFilter::Server)).collect();
+        Some((why, self.give_up_vip(Departure::Planned, &offers).moves_to()?.clone()))
     }
 
     /// Explains why `member` would be a worse owner than `owner` was.
@@ -108,7 +132,7 @@ impl Facts<'_> {
         } else if member.lacks_ec2() {
             Some(format!("{name} does not reach EC2"))
         } else {
-            let resource = member.denied().find(|resource| !owner.is_denied(resource))?;
+            let (resource, _) = member.denials().find(|(resource, _)| !owner.is_denied(resource))?;
             Some(format!("{name} lacks the permission for {resource}"))
         }
     }
@@ -118,33 +142,8 @@ impl Facts<'_> {
         self.members.other(self.ledger.owner()?)
     }
 
-    fn next_owner(&self, filter: &TargetFilter) -> Option<Name> {
-        self.best_by(filter, |member| {
-            // If the owner has just handed over to us, it is trying to give up the VIP. Rank it last among equally
-            // capable members.
-            let is_leaving = self.was_chosen() && self.ledger.owner() == Some(member.name());
-            (!self.is_held_back(member)).then(|| (self.merit(member), is_leaving))
-        })
-    }
-
-    /// Returns true if `member` must be skipped because it lost the VIP lately. This applies
-    /// only if we are the re-elected owner and still serve clients. If we are not the owner, this is a failover, which
-    /// must not be delayed.
-    fn is_held_back(&self, member: &MemberState<'_>) -> bool {
-        self.is_owner()
-            && self.local.ineligible.is_none()
-            && self.service().is_up()
-            && self.hold_left(member.name()).is_some()
-    }
-
-    /// Returns the filter for choosing the next owner when this member is ineligible. An owner that still serves
-    /// clients accepts only a fit target. For example, a drained owner keeps the VIP if every other HAProxy is dead.
-    pub fn others_that_may_own(&self) -> TargetFilter {
-        if self.is_owner() && !self.serves_nobody() { TargetFilter::Fit } else { TargetFilter::Any }
-    }
-
     /// Whether the owner has handed the VIP to this member.
-    fn was_chosen(&self) -> bool {
+    pub(super) fn was_chosen(&self) -> bool {
         let is_to_us = |h: &Handover| h.to == *self.me() && h.term.0.checked_add(1) == Some(self.raft.term.0);
         self.ledger.handover.as_ref().is_some_and(is_to_us)
     }
@@ -169,7 +168,7 @@ impl Facts<'_> {
     /// only after a restart (`is_first_since_start`), and for at most `OWNER_WAIT`.
     fn may_learn_of_owner(&self, election: &Election) -> bool {
         let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
-        let is_unknown = !election.has_applied_log || owner.is_some_and(|owner| owner.report.is_none());
+        let is_unknown = !election.has_applied_log || owner.is_some_and(|owner| !owner.has_reported());
         election.is_first_since_start && self.now.since(election.at) < OWNER_WAIT && is_unknown
     }
 
@@ -197,7 +196,7 @@ impl Facts<'_> {
     /// Returns true if a handover has failed, and we are still waiting to learn whether the owner is alive. The owner
     /// proves that it is alive by acknowledging our first append.
     fn expects_owners_answer(&self, election: &Election) -> bool {
-        let may_answer = |owner: &MemberState<'_>| !owner.has_answered && owner.current_report().is_some();
+        let may_answer = |owner: &MemberState<'_>| !owner.has_answered && owner.is_reporting();
         self.owner_of_failed_handover(election).is_some_and(may_answer)
             && self.now.since(election.at) < self.settings.election_max
     }
@@ -205,8 +204,11 @@ impl Facts<'_> {
     /// Returns the previous owner if it still serves clients and no other member, including this one, is fit to take
     /// over. The previous owner does not need access to EC2, because the routes already lead to it.
     fn owner_serves_alone(&self) -> Option<Name> {
-        let nobody_else = (self.serves_nobody() || self.local.ineligible.is_some())
-            && self.best(&TargetFilter::Fit).is_none();
+        let has_no_target = || {
+            let decision = self.give_up_vip(Departure::Planned, &self.offers(&TargetFilter::Server));
+            !decision.target().is_ok_and(|to| to.obstacle == Obstacle::None)
+        };
+        let nobody_else = (self.serves_nobody() || self.local.ineligible.is_some()) && has_no_target();
         let owner = self.ledger.owner().filter(|owner| nobody_else && self.can_own_soon(owner))?;
         self.served_last(owner).then(|| owner.clone())
     }
@@ -221,7 +223,7 @@ impl Facts<'_> {
         let Some(owner) = self.previous_owner().filter(|owner| owner.served_last()) else { return false };
         let waited = self.now.since(election.at);
         // A leader that serves nobody claims in the end, because its own health check may be wrong.
-        if self.serves_nobody() && (waited < OWNER_RESTART_WAIT || owner.current_report().is_some()) {
+        if self.serves_nobody() && (waited < OWNER_RESTART_WAIT || owner.is_reporting()) {
             return true;
         }
         // With zonal routing a claim moves no client, and other zones may need an owner.

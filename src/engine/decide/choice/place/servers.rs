@@ -1,27 +1,28 @@
-//! Applies the rule of `assignment.rs` to route tables and to Elastic IPs, which differ in what a move costs.
+//! Forms the pools for `assignment.rs`, and says what stands between each resource and each member. Route tables and Elastic
+//! IPs differ in what a move costs.
 //!
 //! | | route table with a zone | Elastic IP |
 //! |---|---|---|
 //! | a move costs | nothing: open connections are forwarded | seconds, and every open connection |
-//! | it leaves a member whose vipd is silent or stops | at once | when its HAProxy stops answering, or after [`UNATTENDED_LIMIT`] |
-//! | it returns by itself | yes | only with `policy.failback`, to balance the load (rule 3) |
+//! | it leaves a member whose vipd is silent or stops | at once | when its HAProxy stops answering, or after `UNATTENDED_LIMIT` |
+//! | it returns by itself | yes | only with `policy.failback`, to balance the load |
 //! | it may go to | any member | any member. With single routing, it goes to the owner if the owner can receive it |
 //!
-//! [`UNATTENDED_LIMIT`] is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
+//! `UNATTENDED_LIMIT` is 35 s, which covers a restart of vipd. Tables without a zone follow the owner.
 //!
 //! Moving a table is free only if the clients in its zone can reach the new server. So there is one exception: a table
 //! does not leave a listening HAProxy for a member that is known to be cut off from that zone.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::assignment::{Candidates, Obstacle, Pool, PossibleServer, Servers, assign};
+use super::assignment::{Assigned, Candidates, Pool, Returns, Servers, assign};
+use super::choose::{Keep, Obstacle};
+use super::possible_server::PossibleServer;
+use super::reasons::Staying;
 use crate::decide::choice::Facts;
-use crate::decide::choice::evidence::drawbacks::Drawbacks;
-use crate::decide::choice::evidence::members::MemberState;
 use crate::decide::choice::evidence::service::Service;
-use crate::decide::choice::evidence::standing::{Standing, StandingRecord, Standings};
-use crate::decide::timing::{ELASTIC_IP_PATIENCE, UNATTENDED_LIMIT};
-use vipd_model::mutant::{self, Mutant};
+use crate::decide::choice::evidence::standing::{Standing, Standings};
 use vipd_model::{Name, Resource, Routing};
 
 /// What the owner knows of one resource.
@@ -61,23 +62,19 @@ pub struct PossibleServers {
     listening: Vec<Name>,
 }
 
+pub struct NextServers {
+    pub servers: Servers,
+    /// The resources that stay although they have a motive to leave their server.
+    pub staying: Vec<Staying>,
+}
+
 impl Facts<'_> {
     pub fn possible_servers(&self, standings: &Standings) -> PossibleServers {
         let (mut for_tables, mut for_elastic_ips) = (Vec::new(), Vec::new());
         for (name, record) in standings.iter() {
-            let is_settled = self.wait_left(name, record).is_some_and(|left| left.is_zero());
-            let server = PossibleServer {
-                name: name.clone(),
-                standing: record.standing,
-                drawbacks: record.drawbacks,
-                outlook: self.members.get(name).map(MemberState::outlook).unwrap_or_default(),
-                is_settled: is_settled && !self.is_paused(),
-                has_just_failed: record.has_failed && !is_settled,
-                has_stalled: record.has_stalled(self.now, self.settings.tunable.min_hold),
-                is_pinned: self.is_paused() && record.stays_in_pause(),
-            };
-            let is_pinned = server.is_pinned || self.keeps_elastic_ips(name, record);
-            for_elastic_ips.push(PossibleServer { is_pinned, ..server.clone() });
+            let server = self.possible_server(name, record);
+            let keep = self.keeps_elastic_ips(name, record).then_some(Keep::ElasticIp);
+            for_elastic_ips.push(PossibleServer { keep: server.keep.or(keep), ..server.clone() });
             for_tables.push(server);
         }
         let listening = self.members.iter().filter(|member| {
@@ -88,46 +85,31 @@ impl Facts<'_> {
         PossibleServers { for_tables, for_elastic_ips, listening }
     }
 
-    /// Returns true if `name` should keep its Elastic IPs. Even a member with a bad standing keeps them while it is
-    /// probably still serving their clients. The only immediate evidence of an outage is a failed health check, a
-    /// closed service port, or an HAProxy that does not answer while its vipd is silent.
-    pub fn keeps_elastic_ips(&self, name: &Name, record: &StandingRecord) -> bool {
-        let Some(member) = self.members.get(name) else { return false };
-        if self.is_known_to_fail(member) || member.is_drained || mutant::on(Mutant::KeepElasticIp) {
-            return false;
-        }
-        let answers = self.members.answers_probes(name);
-        match record.lost_since {
-            Some(since) => {
-                answers && !self.members.has_silent_haproxy(name) && self.now.since(since) < UNATTENDED_LIMIT
-            }
-            None if member.is_stopping() => answers,
-            None => {
-                let is_known_to_serve =
-                    answers && member.knows_private_ips && member.current_report().is_some();
-                is_known_to_serve || self.now.since(record.since) < ELASTIC_IP_PATIENCE
-            }
-        }
-    }
-
-    /// Returns true if `member` has reported that its HAProxy or service port has failed, or that its host is stopping.
-    pub fn is_known_to_fail(&self, member: &MemberState<'_>) -> bool {
-        // Another member may know of a failure that we have missed, because our link is down or we have restarted.
-        member.reports_failure
-            || member.is_host_stopping()
-            || self.members.contacts_with(member.name()).any(|contact| contact.has_failed)
-    }
-
     /// Computes which member should serve each resource in the given `routing` mode.
     pub fn next_servers(
         &self,
         routing: Routing,
         members: &PossibleServers,
         resources: &Resources,
-    ) -> Servers {
-        let mut servers = self.assign_tables(&members.for_tables, &members.listening, resources);
-        servers.extend(self.assign_elastic_ips(routing, &members.for_elastic_ips, resources));
-        servers
+    ) -> NextServers {
+        let mut next = self.assign_tables(&members.for_tables, &members.listening, resources);
+        let mut elastic = self.assign_elastic_ips(routing, &members.for_elastic_ips, resources);
+        next.servers.append(&mut elastic.servers);
+        next.staying.append(&mut elastic.staying);
+        next
+    }
+
+    /// Groups the resources that stay on the same member for the same reason.
+    fn with_reasons(&self, Assigned { servers, kept }: Assigned<'_>) -> NextServers {
+        let mut groups: BTreeMap<(&Name, String), Vec<Resource>> = BTreeMap::new();
+        for (resource, decision) in kept {
+            if let Some(key) = servers.get(resource).zip(self.why_resource_stays(&decision)) {
+                groups.entry(key).or_default().push(resource.clone());
+            }
+        }
+        let staying =
+            groups.into_iter().map(|((on, why), resources)| Staying { on: on.clone(), resources, why });
+        NextServers { staying: staying.collect(), servers }
     }
 
     fn assign_tables(
@@ -135,7 +117,7 @@ impl Facts<'_> {
         members: &[PossibleServer],
         listening: &[Name],
         resources: &Resources,
-    ) -> Servers {
+    ) -> NextServers {
         let zones: BTreeMap<&Resource, &Pool> = resources
             .zones
             .iter()
@@ -168,7 +150,10 @@ impl Facts<'_> {
             Some((table.clone(), start?.clone()))
         });
         let before = &before.collect();
-        assign(&resources.zones, &Candidates { members, obstacle: &obstacle, owner: self.me(), before })
+        self.with_reasons(assign(
+            &resources.zones,
+            &Candidates { members, obstacle: &obstacle, owner: self.me(), before },
+        ))
     }
 
     /// Returns true if the link from `name` to one of a zone's members (`locals`) is down: `name` cannot reach that
@@ -205,7 +190,7 @@ impl Facts<'_> {
         routing: Routing,
         members: &[PossibleServer],
         resources: &Resources,
-    ) -> Servers {
+    ) -> NextServers {
         let states =
             || resources.states.iter().filter(|(resource, _)| matches!(resource, Resource::ElasticIp(_)));
         let is_single = routing == Routing::Single;
@@ -224,10 +209,8 @@ impl Facts<'_> {
             _ => Obstacle::None,
         };
         let settled = |member: &PossibleServer| PossibleServer {
-            is_settled: true,
-            has_just_failed: false,
-            // With single routing, the owner has passed this check when it got the VIP.
-            drawbacks: if is_single { Drawbacks::NONE } else { member.drawbacks },
+            hold: Duration::ZERO,
+            return_wait: Some(Duration::ZERO),
             ..member.clone()
         };
         let all_settled: Vec<PossibleServer> = members.iter().map(settled).collect();
@@ -239,27 +222,36 @@ impl Facts<'_> {
                 .map(|member| member.name.clone())
                 .filter(|name| !is_single || name == self.me())
                 .collect(),
-            is_balanced: resources.is_ordered || (self.settings.tunable.failback && !is_single),
+            returns: match routing {
+                Routing::Single if resources.is_ordered => Returns::Forced,
+                Routing::Zonal if resources.is_ordered || self.settings.tunable.failback => Returns::WhenFit,
+                Routing::Single | Routing::Zonal => Returns::Never,
+            },
         };
         let before =
             states().filter_map(|(address, state)| Some((address.clone(), start(members, state)?.clone())));
-        let field = Candidates { members, obstacle: &obstacle, owner: self.me(), before: &before.collect() };
-        let mut servers = assign(&[pool], &field);
+        let candidates =
+            Candidates { members, obstacle: &obstacle, owner: self.me(), before: &before.collect() };
+        let pools = [pool];
+        let mut assigned = assign(&pools, &candidates);
         if is_single {
             // Fall back to the owner if the server is lost. Do so even if the owner fails its health checks, because
             // the checks may be wrong.
             for (address, _) in states() {
-                let server =
-                    servers.get(address).and_then(|name| members.iter().find(|member| member.name == *name));
+                let server = assigned
+                    .servers
+                    .get(address)
+                    .and_then(|name| members.iter().find(|member| member.name == *name));
                 let is_lost = |member: &PossibleServer| {
-                    !member.is_pinned && self.is_silent(&member.name) && member.standing == Standing::Out
+                    member.keep.is_none() && self.is_silent(&member.name) && member.standing == Standing::Out
                 };
                 if server.is_none_or(is_lost) {
-                    servers.insert(address.clone(), self.me().clone());
+                    assigned.servers.insert(address.clone(), self.me().clone());
+                    assigned.kept.retain(|(kept, _)| *kept != address);
                 }
             }
         }
-        servers
+        self.with_reasons(assigned)
     }
 
     fn is_silent(&self, name: &Name) -> bool {

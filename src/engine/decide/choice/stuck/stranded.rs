@@ -94,7 +94,7 @@ impl Facts<'_> {
 
     /// Returns how well the local member serves the clients of a VIP, assuming that the VIP is on its interface.
     pub fn service_of_checks(&self) -> Service {
-        let is_out = self.members.local.is_ineligible() || self.members.local.has_closed_port();
+        let is_out = self.members.local.ineligibility().is_some() || self.members.local.has_closed_port();
         if is_out { Service::Nothing } else { Service::of_health(self.local.health) }
     }
 

@@ -1,4 +1,4 @@
-//! Turns: if the clients of a route have had no service for some seconds, the owner hands over, which gives another
+//! Turns (rule 6 of CHOICE.md): if the clients of a route have had no service for some seconds, the owner hands over, which gives another
 //! member a *turn* at restoring the service. This rule looks only at the result, so it also covers causes that no other
 //! rule detects.
 //!
@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use super::stranded::{RouteState, Target};
 use crate::decide::choice::Facts;
-use crate::decide::choice::eligible::candidates::TargetFilter;
-use crate::decide::choice::evidence::members::MemberState;
+use crate::decide::choice::eligible::objections::TargetFilter;
+use crate::decide::choice::evidence::members::{Departure, MemberState};
 use crate::decide::choice::evidence::service::Service;
-use crate::decide::choice::place::leaving::{HandoverPlan, OwnerState};
+use crate::decide::choice::place::owner::{HandoverPlan, OwnerState, Successor};
 use crate::decide::timing::{READ_LAG, STRANDED_LIMIT};
 use crate::ledger::{Cause, Reason};
 use vipd_model::{Name, RouteKey, Time};
@@ -45,6 +45,11 @@ impl Outage<'_> {
     fn filter(&self) -> TargetFilter {
         if self.only_calls { TargetFilter::Caller } else { TargetFilter::Turn }
     }
+}
+
+/// A turn has compared its target with the owner route by route, so the handover need not compare them again.
+fn turn(name: Name, filter: TargetFilter, reason: Reason) -> HandoverPlan {
+    HandoverPlan { target: Successor { name, filter, departure: Departure::Forced }, reason }
 }
 
 /// The time at which each route became stranded.
@@ -76,11 +81,11 @@ impl Facts<'_> {
     }
 
     /// Returns a handover if routes have been stranded for so long that another member should try to fix them.
-    pub fn next_turn(&self, tenure: &OwnerState<'_>) -> Option<HandoverPlan> {
-        let mut outage = self.outage(&tenure.routes);
+    pub fn next_turn(&self, owner: &OwnerState<'_>) -> Option<HandoverPlan> {
+        let mut outage = self.outage(&owner.routes);
         // Skip a route if only reads that may have lagged show it wrong. Waiting adds no evidence while reads fail.
         outage.stranded.retain(|state| {
-            let has_lasted = |patience| tenure.stranded.has_run(&state.route, self.now, patience);
+            let has_lasted = |patience| owner.stranded.has_run(&state.route, self.now, patience);
             let is_due = if state.may_be_right {
                 has_lasted(READ_LAG)
             } else {
@@ -98,15 +103,11 @@ impl Facts<'_> {
             let leads_there = outage.stranded.iter().find(|state| state.is_right_for_owner(&to));
             let needs_swap = outage.stranded.iter().find(|state| !state.is_at_server());
             let reason = self.why_stranded(leads_there.or(needs_swap).unwrap_or(first), &to);
-            return Some(HandoverPlan { to, filter: outage.filter(), reason });
+            return Some(turn(to, outage.filter(), reason));
         }
         let to = self.detour(&outage)?;
         let why = format!("it has lost touch with a healthy member, and {to} has not");
-        Some(HandoverPlan {
-            to,
-            filter: TargetFilter::Voter,
-            reason: Cause::Unserved.reason(self.me(), &why),
-        })
+        Some(turn(to, TargetFilter::Voter, Cause::Unserved.reason(self.me(), &why)))
     }
 
     /// Collects the routes that can justify a turn. During a pause, this includes only the routes of an
@@ -178,7 +179,7 @@ impl Facts<'_> {
             let is_abler = outage.stranded.iter().any(|state| self.is_abler(member, state));
             let is_costly = (outage.moves_working_route(name) || member.lacks_ec2()) && !is_abler;
             (would_help && !would_harm && self.may_have_turn(name, is_costly))
-                .then(|| (!has_route, self.strikes_of(name), self.merit(member)))
+                .then(|| (!has_route, self.strikes_of(name)))
         })
     }
 

@@ -113,6 +113,16 @@ fn a_member_with_more_proxies_down_is_told_the_key() {
 }
 
 #[test]
+fn status_says_why_the_vip_stays() {
+    let mut scene = Scene::steady();
+    scene.say("az-b", proto::Member { health: "unhealthy".into(), ..standby("az-b") });
+    scene.say("az-c", proto::Member { stopping: true, ..standby("az-c") });
+    scene.step(Event::Health(Health::Unhealthy("down".into()).into()));
+    let warnings = scene.view().status().warnings;
+    assert_eq!(warnings, ["the VIP stays on az-a: az-b is unhealthy; az-c is stopping"]);
+}
+
+#[test]
 fn a_second_haproxy_degrades_the_group() {
     let mut scene = Scene::steady();
     let checkup = vipd_model::Checkup { two_processes: Some([7, 9]), ..Health::Healthy.into() };

@@ -1,0 +1,66 @@
+//! The order in which followers campaign after their leader has died. Two followers that disagree on the order would split
+//! the votes, so it uses only what all of them know alike. It therefore ignores the probes and the applied log index. The
+//! winner may pass the leadership on (`place/elected.rs`).
+
+use std::cmp::Reverse;
+
+use crate::decide::Refusal;
+use crate::decide::choice::Facts;
+use crate::decide::choice::evidence::members::{Access, MemberState};
+use crate::decide::choice::evidence::service::Service;
+use vipd_model::{Name, NoticeUrgency};
+
+/// Fields are compared in order, and the lowest rank campaigns first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank<'a> {
+    cannot_get_clients: bool,
+    service: Service,
+    access: Access,
+    notice: NoticeUrgency,
+    has_sick_disk: bool,
+    priority: Reverse<u32>,
+    name: &'a Name,
+}
+
+fn rank<'a>(member: &MemberState<'a>) -> Rank<'a> {
+    Rank {
+        cannot_get_clients: member.access == Access::NoTable || member.service() == Service::Nothing,
+        service: member.service(),
+        access: member.access,
+        notice: member.outlook(),
+        has_sick_disk: member.disk().is_some(),
+        priority: Reverse(member.agreed.priority),
+        name: member.name(),
+    }
+}
+
+impl Facts<'_> {
+    /// Returns how many other followers should campaign before this member after the leader has died.
+    pub fn place_among_followers(&self) -> usize {
+        let (me, dead_leader) = (&self.members.local, self.raft.leader_name());
+        let is_better = |other: &&MemberState<'_>| {
+            // If `other` has not reported yet, compare only priority and name. Both are part of the Raft membership, so
+            // all followers agree on the order. Reports can be missing if the leader dies before the followers have
+            // exchanged any.
+            if !other.has_reported()
+                && matches!(self.objections(other).first(), Some(Refusal::Unreachable(_)))
+            {
+                return (Reverse(other.agreed.priority), other.name())
+                    < (Reverse(me.agreed.priority), me.name());
+            }
+            self.will_campaign(other) && rank(other) < rank(me)
+        };
+        self.members.others.iter().filter(|other| Some(other.name()) != dead_leader).filter(is_better).count()
+    }
+
+    /// Returns true if `member` is expected to campaign. A member that cannot reach EC2 or lacks a permission still
+    /// campaigns, though with a worse rank, because the group needs a leader even if EC2 rejects all members. A member
+    /// whose log lags also campaigns, in the usual order, because it is unaware of the lag. So does one that is too old.
+    fn will_campaign(&self, member: &MemberState<'_>) -> bool {
+        self.objections(member).iter().all(|objection| match objection {
+            Refusal::CutOff(..) | Refusal::Denied(..) | Refusal::Lagging(..) | Refusal::TooOld(..) => true,
+            Refusal::Unhealthy(..) => member.service() == Service::Partial,
+            _ => false,
+        })
+    }
+}

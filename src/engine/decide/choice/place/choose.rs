@@ -1,0 +1,307 @@
+//! Decides whether clients leave a member, and where they go. [`choose`] is a pure function, and is the same for the VIP, a
+//! route table and an Elastic IP.
+//!
+//! The numbers are those of the rules in CHOICE.md.
+//!
+//! | step | rules | here |
+//! |---|---|---|
+//! | Clients need a motive to leave: a failure, a departure, a notice or a return. | 1, 2, 7 | [`Source::motives`] |
+//! | A lost member counts as down. Trouble with EC2 is no motive. | 4, 6 | [`Source::service`], [`Motive`] |
+//! | A pause or a doubt keeps them, and so does an Elastic IP whose HAProxy answers. | 5 | [`Keep`] |
+//! | The motive sets limits for the target. | 1, 2, 7 | [`Source::limits`] |
+//! | Clients that are being served wait for a member that has just failed. | 7, 8 | [`Source::wait_for`] |
+//! | They go to the best of the remaining members. | 3 | [`Offer::rank`], and then the caller's `tie` |
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use crate::decide::choice::evidence::drawbacks::Difference;
+use crate::decide::choice::evidence::members::Departure;
+use crate::decide::choice::evidence::service::Service;
+use vipd_model::{Name, NoticeUrgency};
+
+/// Decides what happens to the clients of `source`. `offers` are the other members. Among equal offers, the one with the
+/// lowest `tie` wins.
+pub fn choose<'a, T: Ord>(source: &Source, offers: &[Offer<'a>], tie: impl Fn(&Name) -> T) -> Decision<'a> {
+    let decisions = source.motives(offers).map(|motive| decide(source, motive, offers, &tie));
+    decisions.min_by_key(Decision::precedence).unwrap_or(Decision::Stay(Stay::NoMotive))
+}
+
+fn decide<'a, T: Ord>(
+    source: &Source,
+    motive: Motive,
+    offers: &[Offer<'a>],
+    tie: impl Fn(&Name) -> T,
+) -> Decision<'a> {
+    if let (Some(keep), Motive::Failure | Motive::Departure) = (source.keep, motive) {
+        return Decision::Stay(Stay::Kept(keep));
+    }
+    let limits = source.limits(motive);
+    let considered = || offers.iter().filter(|offer| motive != Motive::Return || offer.home.is_some());
+    let acceptable = || considered().filter(|offer| limits.objection_to(offer).is_none());
+    let lasting = acceptable().filter(|offer| !acceptable().any(|other| offer.would_pass_clients_to(other)));
+    let best = lasting.min_by_key(|offer| {
+        let priority = offer.home.filter(|_| motive == Motive::Return).map(|home| home.priority);
+        (Reverse(priority), source.wait_for(offer, motive), offer.rank(), tie(offer.name))
+    });
+    let Some(&to) = best else {
+        let objections = considered().filter_map(|offer| Some((*offer, limits.objection_to(offer)?)));
+        return Decision::Stay(Stay::NoTarget { motive, objections: objections.collect() });
+    };
+    match source.wait_for(&to, motive) {
+        Duration::ZERO => Decision::Move { to, motive },
+        left => Decision::Wait { to, motive, left },
+    }
+}
+
+/// The member that has the clients.
+#[derive(Clone, Copy, Debug)]
+pub struct Source {
+    /// What its clients get. That is nothing if the member is lost (rule 4, `evidence/standing.rs`).
+    pub service: Service,
+    pub departure: Option<Departure>,
+    pub notice: NoticeUrgency,
+    pub obstacle: Obstacle,
+    pub keep: Option<Keep>,
+}
+
+impl Source {
+    /// A source that serves the clients like `service`, and about which nothing else is known.
+    pub const fn serving(service: Service) -> Self {
+        Self { service, departure: None, notice: NoticeUrgency::Stays, obstacle: Obstacle::None, keep: None }
+    }
+
+    /// This source, if it were told to give up its clients now.
+    pub fn leaving(self, departure: Departure) -> Self {
+        Self { departure: Some(departure), keep: None, ..self }
+    }
+
+    fn motives(&self, offers: &[Offer<'_>]) -> impl Iterator<Item = Motive> {
+        let all = [
+            (Motive::Failure, self.service.worst_replacement().is_some()),
+            (Motive::Refusal, self.obstacle == Obstacle::Refused),
+            (Motive::Departure, self.departure.is_some()),
+            (Motive::Notice, self.notice.is_leaving()),
+            (Motive::Return, offers.iter().any(|offer| offer.home.is_some())),
+        ];
+        all.into_iter().filter_map(|(motive, applies)| applies.then_some(motive))
+    }
+
+    /// The worst offer that is still worth a move. The less the clients have to lose, the less they ask.
+    fn limits(&self, motive: Motive) -> Limits {
+        let no_loss =
+            Limits { service: self.service.worst_match(), drawback: Difference::HARMLESS, ..Limits::ANY };
+        match motive {
+            // Rule 1. Only clients that get nothing go to a member that is not known to serve in full.
+            Motive::Failure => Limits {
+                service: self.service.worst_replacement().unwrap_or(Service::Full),
+                obstacle: if self.service == Service::Nothing { Obstacle::Refused } else { self.obstacle },
+                ..Limits::ANY
+            },
+            Motive::Refusal => Limits { obstacle: Obstacle::LastResort, ..Limits::ANY },
+            // Rule 2.
+            Motive::Departure if self.departure == Some(Departure::Planned) && self.service.is_up() => {
+                no_loss
+            }
+            Motive::Departure => Limits::ANY,
+            // The target's host has to stay up longer. With minutes left, a small drawback is better than an outage.
+            Motive::Notice if self.notice == NoticeUrgency::Imminent => Limits {
+                obstacle: Obstacle::None,
+                drawback: Difference::Full,
+                notice: NoticeUrgency::Due,
+                ..no_loss
+            },
+            Motive::Notice => Limits { obstacle: Obstacle::None, notice: NoticeUrgency::Stays, ..no_loss },
+            // Rule 7. Nothing forces a return, so nothing may speak against it.
+            Motive::Return => Limits {
+                obstacle: Obstacle::None,
+                service: self.service,
+                notice: NoticeUrgency::Stays,
+                ..no_loss
+            },
+        }
+    }
+
+    /// Rules 7 and 8: how long the clients wait before they go to `offer`. A wait never prolongs an outage.
+    fn wait_for(&self, offer: &Offer<'_>, motive: Motive) -> Duration {
+        match motive {
+            Motive::Failure if self.service.is_up() => offer.hold,
+            Motive::Notice if self.notice != NoticeUrgency::Imminent => offer.hold,
+            Motive::Return => offer.home.map(|home| home.wait).unwrap_or_default(),
+            Motive::Failure | Motive::Refusal | Motive::Departure | Motive::Notice => Duration::ZERO,
+        }
+    }
+}
+
+/// What the clients would get from another member.
+#[derive(Clone, Copy, Debug)]
+pub struct Offer<'a> {
+    pub name: &'a Name,
+    pub obstacle: Obstacle,
+    pub service: Service,
+    pub drawback: Difference,
+    pub notice: NoticeUrgency,
+    /// The rest of its waiting time, if the member has just failed. `evidence/strikes.rs` doubles that time (rule 8).
+    pub hold: Duration,
+    pub home: Option<Home>,
+}
+
+impl Offer<'_> {
+    /// Rule 3. The parts are compared in order, and lower is better.
+    fn rank(&self) -> impl Ord + use<> {
+        (self.obstacle, self.service, self.drawback, self.notice, !self.hold.is_zero())
+    }
+
+    /// Returns true if a notice from AWS would move the clients on from this member to `other` at once.
+    fn would_pass_clients_to(&self, other: &Self) -> bool {
+        let source = Source { notice: self.notice, ..Source::serving(self.service) };
+        self.notice.is_leaving()
+            && source.limits(Motive::Notice).objection_to(other).is_none()
+            && source.wait_for(other, Motive::Notice).is_zero()
+    }
+}
+
+/// Marks a member to which the clients return (rule 7).
+#[derive(Clone, Copy, Debug)]
+pub struct Home {
+    /// The clients wait for the home with the highest priority, so that they move only once.
+    pub priority: u32,
+    /// How much longer the member has to stay healthy first.
+    pub wait: Duration,
+}
+
+/// What stands between the clients and a member, whatever its health. Variants are ordered from mildest to most severe.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Obstacle {
+    None,
+    /// The move might not work, for example because the member cannot use EC2.
+    LastResort,
+    /// EC2 has refused to point the resource at this member, so other members are tried first.
+    Refused,
+    /// The member gets no clients, but may keep those that it has.
+    Barred,
+}
+
+/// Why clients should leave their member. The member's own trouble with EC2 is no such reason (rule 6). If that trouble
+/// leaves a route wrong, `stuck/turns.rs` lets another member try.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Motive {
+    /// Rule 1: the member fails.
+    Failure,
+    /// EC2 refuses to point the resource at the member, so its clients never arrive.
+    Refusal,
+    /// Rule 2: the member is drained or stopping, or an operator asks for the move.
+    Departure,
+    /// Rule 2: AWS is going to take the member's host down.
+    Notice,
+    /// Rule 7: the clients belong on another member.
+    Return,
+}
+
+/// Why a member keeps its clients in spite of a failure or a departure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Keep {
+    Paused,
+    /// The member might not have failed, or all members might have.
+    InDoubt,
+    /// Rule 5: the member's HAProxy probably still serves an Elastic IP, whose move would reset every connection.
+    /// `Facts::keeps_elastic_ips` in `possible_server.rs` limits the time.
+    ElasticIp,
+    /// The owner has got its turn only to move routes between other members, and has not finished.
+    Calling,
+}
+
+/// The worst value that is acceptable in each part of an [`Offer`].
+#[derive(Clone, Copy)]
+struct Limits {
+    obstacle: Obstacle,
+    service: Service,
+    drawback: Difference,
+    notice: NoticeUrgency,
+}
+
+impl Limits {
+    const ANY: Self = Self {
+        obstacle: Obstacle::Refused,
+        service: Service::Nothing,
+        drawback: Difference::WORST,
+        notice: NoticeUrgency::Imminent,
+    };
+
+    fn objection_to(&self, offer: &Offer<'_>) -> Option<Objection> {
+        if offer.obstacle == Obstacle::Barred {
+            Some(Objection::Obstacle)
+        } else if offer.service > self.service {
+            Some(Objection::Service)
+        } else if offer.obstacle > self.obstacle {
+            Some(Objection::Obstacle)
+        } else if offer.drawback > self.drawback {
+            Some(Objection::Drawback)
+        } else {
+            (offer.notice > self.notice).then_some(Objection::Notice)
+        }
+    }
+}
+
+/// The part of an [`Offer`] that rules it out.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Objection {
+    Obstacle,
+    Service,
+    Drawback,
+    Notice,
+}
+
+#[derive(Clone, Debug)]
+pub enum Decision<'a> {
+    Move { to: Offer<'a>, motive: Motive },
+    Wait { to: Offer<'a>, motive: Motive, left: Duration },
+    Stay(Stay<'a>),
+}
+
+/// Why the clients stay. `reasons.rs` puts it into words.
+#[derive(Clone, Debug)]
+pub enum Stay<'a> {
+    NoMotive,
+    Kept(Keep),
+    NoTarget { motive: Motive, objections: Vec<(Offer<'a>, Objection)> },
+}
+
+impl<'a> Stay<'a> {
+    pub fn objections(&self) -> &[(Offer<'a>, Objection)] {
+        match self {
+            Self::NoTarget { objections, .. } => objections,
+            Self::NoMotive | Self::Kept(_) => &[],
+        }
+    }
+}
+
+impl<'a> Decision<'a> {
+    /// The member to which the clients go at once.
+    pub fn moves_to(&self) -> Option<&'a Name> {
+        match self {
+            Self::Move { to, .. } => Some(to.name),
+            Self::Wait { .. } | Self::Stay(_) => None,
+        }
+    }
+
+    /// The member to which the clients go, now or after a wait.
+    pub fn target(&self) -> Result<Offer<'a>, &Stay<'a>> {
+        match self {
+            Self::Move { to, .. } | Self::Wait { to, .. } => Ok(*to),
+            Self::Stay(stay) => Err(stay),
+        }
+    }
+
+    /// Of several motives, the one that moves the clients soonest decides. If none moves them, an operator who has ordered
+    /// a departure wants to know what stops that.
+    fn precedence(&self) -> (Duration, bool) {
+        match self {
+            Self::Move { .. } => (Duration::ZERO, false),
+            Self::Wait { left, .. } => (*left, false),
+            Self::Stay(stay) => {
+                (Duration::MAX, !matches!(stay, Stay::NoTarget { motive: Motive::Departure, .. }))
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Decides whether the owner hands over by itself. It does if [`choose`](super::choose::choose) moves the VIP, or if another
+//! member should get a turn at correcting a route (`stuck/turns.rs`).
+
+use std::time::Duration;
+
+use super::choose::{Decision, Home, Keep, Motive, Obstacle, Offer, Source};
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::objections::TargetFilter;
+use crate::decide::choice::evidence::members::Departure;
+use crate::decide::choice::evidence::standing::Standings;
+use crate::decide::choice::stuck::stranded::RouteState;
+use crate::decide::choice::stuck::turns::StrandedTimers;
+use crate::ledger::{Cause, Reason};
+use vipd_model::{Health, Name, Time};
+
+/// What the owner has observed since it claimed the VIP.
+pub struct OwnerState<'a> {
+    /// The state of each route. Empty in the steady state, where no route can be stranded.
+    pub routes: Vec<RouteState<'a>>,
+    pub stranded: &'a StrandedTimers,
+    pub standings: &'a Standings,
+    /// When the owner claimed the VIP, or last cancelled a handover. The wait for a return begins no earlier.
+    pub resting_since: Time,
+}
+
+/// A move that is delayed, because its target has not been healthy for long enough.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Waits {
+    pub to: Name,
+    pub left: Duration,
+    pub reason: String,
+}
+
+/// A handover that should start now.
+#[derive(Debug)]
+pub struct HandoverPlan {
+    pub target: Successor,
+    pub reason: Reason,
+}
+
+/// The target of a handover, and the conditions that it must still meet when the transfer is triggered.
+#[derive(Debug)]
+pub struct Successor {
+    pub name: Name,
+    pub filter: TargetFilter,
+    pub departure: Departure,
+}
+
+impl Facts<'_> {
+    /// Returns the handover that the owner should start now, if any. A turn comes before a move whose clients are served.
+    pub fn due_handover(&self, state: &OwnerState<'_>) -> Option<HandoverPlan> {
+        if self.waits_for_other_checks() {
+            return None;
+        }
+        let Decision::Move { to, motive } = self.decide_as_owner(state) else { return self.next_turn(state) };
+        let can_wait = matches!(motive, Motive::Notice | Motive::Return);
+        let turn = if can_wait { self.next_turn(state) } else { None };
+        let target =
+            Successor { name: to.name.clone(), filter: TargetFilter::Server, departure: Departure::Planned };
+        turn.or(Some(HandoverPlan { target, reason: self.reason_for(motive, &to) }))
+    }
+
+    /// Returns the move for which the owner is waiting, if any.
+    pub fn waiting_move(&self, state: &OwnerState<'_>) -> Option<Waits> {
+        let Decision::Wait { to, motive, left } = self.decide_as_owner(state) else { return None };
+        Some(Waits { to: to.name.clone(), left, reason: self.reason_for(motive, &to).text })
+    }
+
+    pub fn decide_as_owner(&self, state: &OwnerState<'_>) -> Decision<'_> {
+        let source = Source { keep: self.why_owner_keeps(state), ..self.local_source() };
+        let mut offers = self.offers(&TargetFilter::Server);
+        for offer in &mut offers {
+            offer.home = self.home(offer, state);
+        }
+        self.choose_owner(&source, &offers)
+    }
+
+    fn why_owner_keeps(&self, state: &OwnerState<'_>) -> Option<Keep> {
+        if self.is_paused() {
+            Some(Keep::Paused)
+        } else if self.waits_for_other_checks() {
+            Some(Keep::InDoubt)
+        } else {
+            (self.local.ineligible.is_none() && self.is_calling_for_others(state)).then_some(Keep::Calling)
+        }
+    }
+
+    /// Returns true if a local health check has just failed, and we are waiting to see whether it fails on the other
+    /// members too.
+    fn waits_for_other_checks(&self) -> bool {
+        self.local.may_share_failure && self.local.ineligible.is_none()
+    }
+
+    /// Returns true if this owner is still moving routes on behalf of other members. That is the case if it was given a
+    /// turn only to make those EC2 calls, and a route that it may change is still unconfirmed.
+    fn is_calling_for_others(&self, state: &OwnerState<'_>) -> bool {
+        let has_turn = self.ledger.last_move().is_some_and(|moved| moved.cause() == Some(Cause::Unserved));
+        let mut unconfirmed = self.ledger.assignment.unconfirmed.keys();
+        let is_unfinished = unconfirmed.any(|resource| !self.members.local.is_denied(resource));
+        has_turn && is_unfinished && self.only_calls(&state.routes)
+    }
+
+    /// The VIP returns to a member with a higher priority if `policy.failback` is on, and to the member that has kept the
+    /// Elastic IPs. The last move has to be finished. The member needs a sound disk, or it might lose the election.
+    fn home(&self, offer: &Offer<'_>, state: &OwnerState<'_>) -> Option<Home> {
+        let member = self.members.get(offer.name)?;
+        let is_move_done = self.ledger.claim.as_ref().is_some_and(|claim| claim.done);
+        if self.is_paused() || !is_move_done || offer.obstacle == Obstacle::Barred || member.disk().is_some()
+        {
+            return None;
+        }
+        let priority = match self.higher_priority(offer.name) {
+            Some(priority) => priority,
+            None if self.has_kept_elastic_ips(offer.name) => 0,
+            None => return None,
+        };
+        let until_healthy = self.wait_left(offer.name, state.standings.get(offer.name)?)?;
+        let until_rested = self.return_wait(offer.name).saturating_sub(self.now.since(state.resting_since));
+        Some(Home { priority, wait: until_healthy.max(until_rested) })
+    }
+
+    /// Returns the priority of `name`, if that is a reason for a failback.
+    fn higher_priority(&self, name: &Name) -> Option<u32> {
+        let theirs = self.members.get(name)?.agreed.priority;
+        (self.settings.tunable.failback && theirs > self.members.local.agreed.priority).then_some(theirs)
+    }
+
+    /// Returns true if the Elastic IPs stayed on `name` when the local member became the owner, and no route is moving.
+    fn has_kept_elastic_ips(&self, name: &Name) -> bool {
+        let is_at_rest = self.ledger.assignment.unconfirmed.is_empty() && !self.ledger.is_out_of_sync();
+        self.has_elastic_ips(name) && !self.has_elastic_ips(self.me()) && is_at_rest
+    }
+
+    /// The reason that the ledger stores for a handover.
+    fn reason_for(&self, motive: Motive, to: &Offer<'_>) -> Reason {
+        let (me, to, local) = (self.me(), to.name, &self.members.local);
+        match (motive, local.notice(), self.higher_priority(to)) {
+            (Motive::Notice, Some(notice), _) => Cause::Notice.reason(me, &notice.to_string()),
+            (Motive::Return, _, Some(theirs)) => {
+                let ours = local.agreed.priority;
+                Cause::Failback.reason(me, &format!("{to} has priority {theirs}, {me} has {ours}"))
+            }
+            (Motive::Return, _, None) => Cause::Failback.reason(me, &format!("{to} serves the Elastic IPs")),
+            _ => self.why_not_serving(),
+        }
+    }
+
+    /// Explains why the local member is not serving clients.
+    pub fn why_not_serving(&self) -> Reason {
+        let (me, local) = (self.me(), &self.local);
+        let reported = self.members.local.health().filter(|_| local.address_problem.is_none());
+        match (&local.ineligible, reported.unwrap_or(local.health), &local.address_problem) {
+            (Some(why), _, _) => Reason::ineligible(me, why),
+            (None, Health::Unhealthy(why), _) => Cause::Health.reason(me, why),
+            (None, _, Some(why)) => Cause::Ineligible.reason(me, why),
+            (None, Health::Unknown(why) | Health::Absent(why), None) => Cause::Health.reason(me, why),
+            (None, Health::Healthy | Health::NotChecked, None) => {
+                Cause::Unserved.reason(me, "the VIP is not on its interface")
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Puts the results of [`choose`](super::choose::choose) into words, for a refused command and for `status`.
+
+use super::choose::{Decision, Keep, Motive, Objection, Obstacle, Offer, Stay, choose};
+use super::owner::OwnerState;
+use super::possible_server::PossibleServer;
+use crate::decide::Refusal;
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::objections::TargetFilter;
+use crate::decide::choice::evidence::drawbacks::{Difference, without_haproxy};
+use crate::decide::choice::evidence::members::MemberState;
+use crate::decide::choice::evidence::standing::Standings;
+use vipd_model::{Health, Name, Resource};
+
+/// Clients that stay on a member although they have a motive to leave it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Staying {
+    pub on: Name,
+    /// Their route tables or Elastic IPs. Empty for the VIP itself.
+    pub resources: Vec<Resource>,
+    /// One short phrase for each other member. `status` shows that member's own problem in a line of its own.
+    pub why: String,
+}
+
+impl Facts<'_> {
+    /// Explains why the owner keeps the VIP, if the VIP has a motive to move.
+    pub fn staying_vip(&self, state: &OwnerState<'_>) -> Option<Staying> {
+        let Decision::Stay(stay) = self.decide_as_owner(state) else { return None };
+        let explain = |offer: &Offer<'_>, objection| {
+            self.explain_for_vip(offer, objection, &TargetFilter::Server).without_quote()
+        };
+        Some(Staying { on: self.me().clone(), resources: Vec::new(), why: why_clients_stay(&stay, explain)? })
+    }
+
+    /// Explains why a route table or an Elastic IP stays on its server, if it has a motive to move.
+    pub(super) fn why_resource_stays(&self, decision: &Decision<'_>) -> Option<String> {
+        match decision {
+            Decision::Move { .. } => None,
+            Decision::Wait { to, .. } => Some(format!(
+                "{} has just failed, and has to stay healthy first (policy.min_hold_s)",
+                to.name
+            )),
+            Decision::Stay(stay) => why_clients_stay(stay, |offer, objection| {
+                self.explain_for_resource(offer, objection).without_quote()
+            }),
+        }
+    }
+
+    /// Explains why a route table on `server` has not returned to `home`, the member in the table's zone.
+    pub fn why_no_return(&self, standings: &Standings, server: &Name, home: &Name) -> String {
+        if let Some(why) = standings.why_not_serving(self, home) {
+            return why;
+        }
+        if self.is_paused() {
+            return "the group is paused".to_owned();
+        }
+        let possible = |name| Some(self.possible_server(name, standings.get(name)?));
+        let (server, home_server) = (possible(server), possible(home));
+        let Some(offer) = home_server.as_ref().and_then(|home| home.return_offer_to(server.as_ref())) else {
+            return format!("{home} does not serve yet");
+        };
+        match choose(&PossibleServer::source(server.as_ref()), &[offer], |_| ()) {
+            Decision::Move { .. } => format!("{home} serves, but has not been given the table"),
+            Decision::Wait { left, .. } => format!("it returns to {home} in {} s", left.as_secs()),
+            Decision::Stay(stay) => self.why_no_substitute(&stay, standings),
+        }
+    }
+
+    /// Explains why no other member can take the VIP, with one reason for each.
+    pub(super) fn why_nobody(&self, stay: &Stay<'_>, filter: &TargetFilter) -> String {
+        list(stay, "; ", |offer, objection| self.explain_for_vip(offer, objection, filter).to_string())
+    }
+
+    /// Explains why no other member can take a route table or an Elastic IP, with one reason for each.
+    pub(super) fn why_no_substitute(&self, stay: &Stay<'_>, standings: &Standings) -> String {
+        list(stay, "; ", |offer, objection| {
+            let problem =
+                standings.why_not_serving(self, offer.name).filter(|_| objection == Objection::Obstacle);
+            problem.unwrap_or_else(|| self.explain_for_resource(offer, objection).to_string())
+        })
+    }
+
+    pub(super) fn explain_for_vip(
+        &self,
+        offer: &Offer<'_>,
+        objection: Objection,
+        filter: &TargetFilter,
+    ) -> Refusal {
+        self.explain(offer, objection, |member| {
+            self.refusal_of(member, filter).or_else(|| self.objections(member).into_iter().next())
+        })
+    }
+
+    fn explain_for_resource(&self, offer: &Offer<'_>, objection: Objection) -> Refusal {
+        self.explain(offer, objection, |member| match offer.obstacle {
+            Obstacle::Refused => Some(Refusal::NoTarget(offer.name.clone(), "EC2 refuses it as the target")),
+            _ => self.why_no_server(member),
+        })
+    }
+
+    /// `obstacle` explains an obstacle, which depends on what is to move.
+    fn explain(
+        &self,
+        offer: &Offer<'_>,
+        objection: Objection,
+        obstacle: impl Fn(&MemberState<'_>) -> Option<Refusal>,
+    ) -> Refusal {
+        let name = offer.name.clone();
+        let Some(member) = self.members.get(&name) else { return Refusal::Unknown(name) };
+        match (objection, member.health()) {
+            (Objection::Obstacle, _) => obstacle(member).unwrap_or(Refusal::NoTarget(
+                name,
+                "it is not ready for those clients, or they cannot reach it",
+            )),
+            (Objection::Service, Some(Health::Unhealthy(why))) => Refusal::Unhealthy(name, why.clone()),
+            (Objection::Service, Some(Health::Absent(why))) => Refusal::Worse(name, without_haproxy(why)),
+            (Objection::Service, Some(Health::Unknown(why))) if offer.service == member.service() => {
+                Refusal::HealthUnknown(name, why.clone())
+            }
+            (Objection::Service | Objection::Drawback, _) => match self.further_denial(member) {
+                Some(why) if offer.drawback == Difference::Denied => Refusal::Denied(name, why.to_owned()),
+                _ => Refusal::Worse(name, offer.drawback.to_string()),
+            },
+            (Objection::Notice, _) => Refusal::NoTarget(name, "AWS is going to take its host down"),
+        }
+    }
+}
+
+/// Returns `None` if the clients have no motive to leave, or if `status` says elsewhere why they stay.
+fn why_clients_stay(stay: &Stay<'_>, explain: impl Fn(&Offer<'_>, Objection) -> String) -> Option<String> {
+    let why = match stay {
+        Stay::NoMotive | Stay::Kept(Keep::Paused) => return None,
+        Stay::Kept(Keep::InDoubt) => "the other members may have the same failure",
+        Stay::Kept(Keep::ElasticIp) => {
+            "HAProxy there may still serve, and a move would reset every connection"
+        }
+        Stay::Kept(Keep::Calling) => "the owner first finishes moving the routes of other members",
+        Stay::NoTarget { motive: Motive::Return, .. } => {
+            return Some(format!("the return waits, because {}", list(stay, ", and ", explain)));
+        }
+        Stay::NoTarget { .. } => return Some(list(stay, "; ", explain)),
+    };
+    Some(why.to_owned())
+}
+
+fn list(stay: &Stay<'_>, separator: &str, explain: impl Fn(&Offer<'_>, Objection) -> String) -> String {
+    let reasons: Vec<String> =
+        stay.objections().iter().map(|(offer, objection)| explain(offer, *objection)).collect();
+    if reasons.is_empty() { "the group has one member".to_owned() } else { reasons.join(separator) }
+}

@@ -1,0 +1,67 @@
+//! Answers a drain, a transfer or a stop: where would the clients go if their member left now? A request does not wait for
+//! a member that has just failed.
+
+use std::time::Duration;
+
+use super::choose::{Decision, Objection, Offer, Stay, choose};
+use super::owner::Successor;
+use super::possible_server::PossibleServer;
+use crate::decide::Refusal;
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::objections::TargetFilter;
+use crate::decide::choice::evidence::members::Departure;
+use crate::decide::choice::evidence::standing::Standings;
+use vipd_model::Name;
+
+impl Facts<'_> {
+    /// Returns the member that gets the VIP from the local one. That is `named`, or else the best member.
+    pub fn successor(&self, named: Option<&Name>, departure: Departure) -> Result<Successor, Refusal> {
+        if let Some(name) = named {
+            let named = Successor { name: name.clone(), filter: TargetFilter::Named, departure };
+            return self.check_successor(&named).map(|()| named);
+        }
+        let filter = TargetFilter::Server;
+        let mut offers = self.offers(&filter);
+        // A requested move takes the Elastic IPs along. So their member comes first even if its vipd has just restarted.
+        for offer in offers.iter_mut().filter(|offer| self.has_elastic_ips(offer.name)) {
+            offer.hold = Duration::ZERO;
+        }
+        match self.give_up_vip(departure, &offers).target() {
+            Ok(to) => Ok(Successor { name: to.name.clone(), filter, departure }),
+            Err(stay) => Err(nobody(stay, self.why_nobody(stay, &filter))),
+        }
+    }
+
+    pub fn check_successor(&self, Successor { name, filter, departure }: &Successor) -> Result<(), Refusal> {
+        let member = self.members.get(name).ok_or_else(|| Refusal::Unknown(name.clone()))?;
+        let decision = self.give_up_vip(*departure, &[self.offer(member, filter)]);
+        let objection = decision.target().err().and_then(|stay| stay.objections().first());
+        objection.map_or(Ok(()), |(offer, objection)| Err(self.explain_for_vip(offer, *objection, filter)))
+    }
+
+    pub(super) fn give_up_vip<'s>(&self, departure: Departure, offers: &[Offer<'s>]) -> Decision<'s> {
+        self.choose_owner(&self.local_source().leaving(departure), offers)
+    }
+
+    /// Checks that the route tables and Elastic IPs of `name` have somewhere to go.
+    pub fn check_substitutes(
+        &self,
+        standings: &Standings,
+        name: &Name,
+        departure: Departure,
+    ) -> Result<(), Refusal> {
+        let servers: Vec<_> =
+            standings.iter().map(|(name, record)| PossibleServer::of(name, record)).collect();
+        let server = servers.iter().find(|server| server.name == *name);
+        let others = servers.iter().filter(|other| other.name != *name);
+        let offers: Vec<_> = others.map(|other| other.offer_to(server)).collect();
+        let decision = choose(&PossibleServer::source(server).leaving(departure), &offers, |_| ());
+        decision.target().map(drop).map_err(|stay| nobody(stay, self.why_no_substitute(stay, standings)))
+    }
+}
+
+/// A forced move overcomes every objection except an obstacle.
+fn nobody(stay: &Stay<'_>, why: String) -> Refusal {
+    let force_would_help = stay.objections().iter().any(|(_, objection)| *objection != Objection::Obstacle);
+    if force_would_help { Refusal::NobodyFit(why) } else { Refusal::Nobody(why) }
+}

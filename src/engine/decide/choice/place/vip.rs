@@ -1,0 +1,126 @@
+//! Describes the members to [`choose`] as places for the VIP. To get the VIP, a member has to become the owner.
+
+use std::cmp::Reverse;
+
+use super::choose::{Decision, Obstacle, Offer, Source, choose};
+use crate::decide::choice::Facts;
+use crate::decide::choice::eligible::objections::TargetFilter;
+use crate::decide::choice::evidence::drawbacks::Difference;
+use crate::decide::choice::evidence::members::{Access, Departure, MemberState};
+use crate::decide::choice::evidence::service::Service;
+use vipd_model::Name;
+
+/// Orders the members that would serve the clients equally well. Fields are compared in order, and lower is better.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Tie<'a> {
+    /// The member is the owner, and has just handed over to the local member.
+    is_giving_up: bool,
+    access: Access,
+    /// The Elastic IPs would have to follow the VIP to such a member, which resets their connections.
+    lacks_elastic_ips: bool,
+    is_too_old: bool,
+    /// A slow or full disk can delay the member's election.
+    has_sick_disk: bool,
+    is_quarantined: bool,
+    priority: Reverse<u32>,
+    applied: Reverse<u64>,
+    name: &'a Name,
+}
+
+impl Facts<'_> {
+    /// Calls [`choose`] for the VIP.
+    pub(super) fn choose_owner<'s>(&self, source: &Source, offers: &[Offer<'s>]) -> Decision<'s> {
+        choose(source, offers, |name| self.members.get(name).map(|member| self.tie(member)))
+    }
+
+    /// The local member, as the one that has the VIP. A drained member has to give the VIP up.
+    pub(super) fn local_source(&self) -> Source {
+        Source {
+            departure: self.local.ineligible.as_ref().map(|_| Departure::Planned),
+            notice: self.members.local.outlook(),
+            ..Source::serving(self.service())
+        }
+    }
+
+    /// The offers of all other members.
+    pub(super) fn offers(&self, filter: &TargetFilter) -> Vec<Offer<'_>> {
+        self.members.others.iter().map(|member| self.offer(member, filter)).collect()
+    }
+
+    pub(super) fn offer<'s>(&self, member: &MemberState<'s>, filter: &TargetFilter) -> Offer<'s> {
+        let obstacle = if self.refusal_of(member, filter).is_some() {
+            Obstacle::Barred
+        } else if member.access == Access::NoTable || member.service() == Service::Nothing {
+            Obstacle::LastResort
+        } else {
+            Obstacle::None
+        };
+        let drawback = self.drawback_of(member);
+        Offer {
+            name: member.name(),
+            obstacle,
+            service: drawback.lowers(member.service()),
+            drawback,
+            notice: member.outlook(),
+            hold: self.hold_left(member.name()),
+            home: None,
+        }
+    }
+
+    /// What the local member's clients would get from `member`.
+    pub fn prospect(&self, member: &MemberState<'_>) -> Service {
+        self.drawback_of(member).lowers(member.service())
+    }
+
+    /// Compares `member` with the local one. If that can have no clients, compares it with the owner, which has had them.
+    fn drawback_of(&self, member: &MemberState<'_>) -> Difference {
+        let can_have_clients = self.service().is_up() && self.local.ineligible.is_none();
+        let owner = self.ledger.owner().and_then(|owner| self.members.get(owner));
+        let source = owner.filter(|_| !can_have_clients).unwrap_or(&self.members.local);
+        let denial = if self.is_denied_more(member) { Difference::Denied } else { Difference::None };
+        self.members.difference(member, source).max(denial)
+    }
+
+    fn tie<'s>(&self, member: &MemberState<'s>) -> Tie<'s> {
+        Tie {
+            is_giving_up: self.was_chosen() && self.ledger.owner() == Some(member.name()),
+            access: member.access,
+            lacks_elastic_ips: !self.has_elastic_ips(member.name()),
+            is_too_old: member.too_old().is_some(),
+            has_sick_disk: member.disk().is_some(),
+            is_quarantined: member.is_quarantined(),
+            priority: Reverse(member.agreed.priority),
+            applied: Reverse(member.applied()),
+            name: member.name(),
+        }
+    }
+
+    /// Returns the best member that passes `filter`, for a leader that has to pass the leadership on.
+    pub fn best(&self, filter: &TargetFilter) -> Option<Name> {
+        self.best_where(filter, |_| true)
+    }
+
+    /// Like [`Self::best`], but only among the members that are `wanted`.
+    pub fn best_where(
+        &self,
+        filter: &TargetFilter,
+        wanted: impl Fn(&MemberState<'_>) -> bool,
+    ) -> Option<Name> {
+        self.best_by(filter, |member| wanted(member).then_some(()))
+    }
+
+    /// Like [`Self::best`], but only among the members with the lowest `key`. A member without a key is skipped.
+    pub fn best_by<K: Ord>(
+        &self,
+        filter: &TargetFilter,
+        key: impl Fn(&MemberState<'_>) -> Option<K>,
+    ) -> Option<Name> {
+        let passing = self.members.others.iter().filter(|member| self.refusal_of(member, filter).is_none());
+        let keyed: Vec<_> = passing.filter_map(|member| Some((key(member)?, member))).collect();
+        let lowest = keyed.iter().map(|(key, _)| key).min()?;
+        let first = keyed.iter().filter(|(key, _)| key == lowest);
+        let offers: Vec<_> = first.map(|(_, member)| self.offer(member, filter)).collect();
+        let source = Source::serving(Service::Full).leaving(Departure::Forced);
+        self.choose_owner(&source, &offers).moves_to().cloned()
+    }
+}

@@ -1,0 +1,141 @@
+//! The function that decides every move, with one test for each rule of CHOICE.md. The other members are b and c, and b wins a
+//! tie.
+
+use super::world::*;
+use crate::decide::choice::evidence::drawbacks::Difference;
+use crate::decide::choice::evidence::members::Departure;
+use crate::decide::choice::evidence::service::Service::{self, *};
+use crate::decide::choice::place::choose::*;
+use vipd_model::NoticeUrgency::{Due, Imminent, Stays};
+
+type Change = fn(&mut Offer<'_>);
+
+const FIT: Change = |_| {};
+const BARRED: Change = |offer| offer.obstacle = Obstacle::Barred;
+const LAST_RESORT: Change = |offer| offer.obstacle = Obstacle::LastResort;
+const UNKNOWN: Change = |offer| offer.service = Unknown;
+const AT_MAXCONN: Change = |offer| offer.drawback = Difference::Full;
+const DENIED: Change = |offer| offer.drawback = Difference::Denied;
+const NOTICE: Change = |offer| offer.notice = Due;
+const JUST_FAILED: Change = |offer| offer.hold = secs(7);
+const HOME: Change = |offer| offer.home = Some(Home { priority: 1, wait: secs(0) });
+
+/// Describes the decision for the clients of `source`. Each member starts as a flawless offer, which the changes alter.
+fn decision(source: Source, of_b: &[Change], of_c: &[Change]) -> String {
+    let names = [name("b"), name("c")];
+    let offer = |name, changes: &[Change]| {
+        let (obstacle, drawback) = (Obstacle::None, Difference::None);
+        let mut offer =
+            Offer { name, obstacle, service: Full, drawback, notice: Stays, hold: secs(0), home: None };
+        changes.iter().for_each(|change| change(&mut offer));
+        offer
+    };
+    match choose(&source, &[offer(&names[0], of_b), offer(&names[1], of_c)], Clone::clone) {
+        Decision::Move { to, motive } => format!("{} for {motive:?}", to.name),
+        Decision::Wait { to, left, .. } => format!("{} in {left:?}", to.name),
+        Decision::Stay(Stay::NoTarget { objections, .. }) => {
+            format!("{:?}", objections.iter().map(|(_, objection)| objection).collect::<Vec<_>>())
+        }
+        Decision::Stay(stay) => format!("{stay:?}"),
+    }
+}
+
+fn serving(service: Service) -> Source {
+    Source::serving(service)
+}
+
+#[test]
+fn clients_leave_a_failing_member_for_a_better_one() {
+    for (service, other, expected) in [
+        (Full, FIT, "NoMotive"),
+        (Unknown, FIT, "NoMotive"),
+        (Partial, AT_MAXCONN, "b for Failure"),
+        (Partial, UNKNOWN, "[Service, Obstacle]"),
+        (Partial, LAST_RESORT, "[Obstacle, Obstacle]"),
+        (Absent, UNKNOWN, "[Service, Obstacle]"),
+        (Nothing, |offer| offer.service = Absent, "b for Failure"),
+        (Nothing, |offer| offer.service = Nothing, "[Service, Obstacle]"),
+        (Nothing, LAST_RESORT, "b for Failure"),
+    ] {
+        assert_eq!(decision(serving(service), &[other], &[BARRED]), expected, "{service:?}");
+    }
+}
+
+#[test]
+fn a_planned_departure_accepts_no_loss() {
+    let [planned, forced] = [Departure::Planned, Departure::Forced].map(|how| serving(Full).leaving(how));
+    let partial: Change = |offer| offer.service = Partial;
+    assert_eq!(decision(planned, &[UNKNOWN], &[BARRED]), "b for Departure");
+    assert_eq!(decision(planned, &[partial], &[AT_MAXCONN]), "[Service, Drawback]");
+    assert_eq!(decision(forced, &[partial], &[AT_MAXCONN]), "c for Departure");
+    assert_eq!(decision(forced, &[BARRED], &[BARRED]), "[Obstacle, Obstacle]");
+}
+
+#[test]
+fn a_refusal_names_what_stops_the_departure() {
+    let source = serving(Partial).leaving(Departure::Planned);
+    assert_eq!(decision(source, &[UNKNOWN, AT_MAXCONN], &[BARRED]), "[Drawback, Obstacle]");
+}
+
+#[test]
+fn an_imminent_notice_lowers_the_demands() {
+    for (other, when_due, when_imminent) in [
+        (FIT, "b for Notice", "b for Notice"),
+        (NOTICE, "[Notice, Obstacle]", "b for Notice"),
+        (AT_MAXCONN, "[Drawback, Obstacle]", "b for Notice"),
+        (JUST_FAILED, "b in 7s", "b for Notice"),
+        (DENIED, "[Drawback, Obstacle]", "[Drawback, Obstacle]"),
+        (LAST_RESORT, "[Obstacle, Obstacle]", "[Obstacle, Obstacle]"),
+    ] {
+        let decide = |notice| decision(Source { notice, ..serving(Full) }, &[other], &[BARRED]);
+        assert_eq!([decide(Due), decide(Imminent)], [when_due, when_imminent]);
+    }
+}
+
+#[test]
+fn the_best_offer_wins() {
+    let worst_first = [LAST_RESORT, UNKNOWN, DENIED, AT_MAXCONN, NOTICE, JUST_FAILED, FIT];
+    for pair in worst_first.windows(2) {
+        assert_eq!(decision(serving(Nothing), &pair[..1], &pair[1..]), "c for Failure");
+    }
+}
+
+#[test]
+fn clients_skip_a_member_that_would_pass_them_on() {
+    assert_eq!(decision(serving(Nothing), &[NOTICE], &[UNKNOWN]), "c for Failure");
+    assert_eq!(decision(serving(Nothing), &[NOTICE], &[UNKNOWN, JUST_FAILED]), "b for Failure");
+}
+
+#[test]
+fn only_a_notice_overrides_a_pause() {
+    let paused = |source| Source { keep: Some(Keep::Paused), ..source };
+    assert_eq!(decision(paused(serving(Nothing)), &[], &[]), "Kept(Paused)");
+    assert_eq!(decision(paused(serving(Full).leaving(Departure::Forced)), &[], &[]), "Kept(Paused)");
+    assert_eq!(decision(paused(Source { notice: Due, ..serving(Full) }), &[], &[]), "b for Notice");
+}
+
+#[test]
+fn clients_return_only_to_a_flawless_home() {
+    for (flaw, expected) in [
+        (FIT, "c for Return"),
+        (UNKNOWN, "[Service]"),
+        (AT_MAXCONN, "[Drawback]"),
+        (NOTICE, "[Notice]"),
+        (LAST_RESORT, "[Obstacle]"),
+    ] {
+        assert_eq!(decision(serving(Full), &[], &[HOME, flaw]), expected);
+    }
+}
+
+#[test]
+fn clients_wait_for_the_best_home() {
+    let best: Change = |offer| offer.home = Some(Home { priority: 2, wait: secs(3) });
+    assert_eq!(decision(serving(Full), &[HOME], &[best]), "c in 3s");
+}
+
+#[test]
+fn only_served_clients_wait() {
+    assert_eq!(decision(serving(Partial), &[JUST_FAILED], &[BARRED]), "b in 7s");
+    assert_eq!(decision(serving(Partial), &[JUST_FAILED], &[AT_MAXCONN]), "c for Failure");
+    assert_eq!(decision(serving(Nothing), &[JUST_FAILED], &[BARRED]), "b for Failure");
+}

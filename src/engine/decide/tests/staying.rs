@@ -1,0 +1,82 @@
+//! The owner says why clients stay on a member that they have a motive to leave.
+
+use super::host_notices::notice;
+use super::world::*;
+use super::zonal::dead;
+use crate::decide::*;
+use crate::ledger::Command;
+use vipd_model::*;
+
+fn staying(w: &World) -> Vec<String> {
+    let line = |Staying { on, resources, why }| {
+        let ids: Vec<String> = resources.iter().map(Resource::to_string).collect();
+        format!("[{}] on {on}: {why}", ids.join(", "))
+    };
+    w.engine.staying(w.now).into_iter().map(line).collect()
+}
+
+fn serves_some(peer: &mut Peer) {
+    dead(peer);
+    peer.serves_some = true;
+}
+
+#[test]
+fn a_healthy_group_needs_no_explanation() {
+    assert!(staying(&World::steady()).is_empty() && staying(&World::in_zones()).is_empty());
+}
+
+#[test]
+fn an_unhealthy_owner_names_each_objection() {
+    let mut w = World::steady();
+    w.peer("b", dead);
+    w.apply(Term(2), &Command::Drain { member: name("c") });
+    w.unhealthy();
+    assert_eq!(staying(&w), ["[] on a: b is unhealthy; c is drained"]);
+    w.apply(Term(2), &Command::Pause { at: WallMs(1) });
+    assert!(staying(&w).is_empty(), "status reports the pause itself");
+}
+
+#[test]
+fn an_owner_with_a_notice_names_each_objection() {
+    let mut w = World::steady();
+    w.peer("b", |peer| peer.notice = Some(notice(NoticeKind::Termination)));
+    w.peer("c", |peer| peer.denied = [(table("rtb-2"), "not allowed".to_owned())].into());
+    w.gets_notice(notice(NoticeKind::SpotInterruption));
+    let why = "b cannot take the clients: AWS is going to take its host down; c may not change every route";
+    assert_eq!(staying(&w), [format!("[] on a: {why}")]);
+}
+
+#[test]
+fn a_failback_names_the_drawback() {
+    let mut w =
+        World::failed_over_with(|setup| (setup.tunable.failback, setup.members[1].priority) = (true, 200));
+    w.peer("b", |peer| peer.is_full = true);
+    w.run(secs(15));
+    let why = "the return waits, because b would serve the clients worse: its HAProxy is at maxconn";
+    assert_eq!((staying(&w), w.transfers()), (vec![format!("[] on a: {why}")], vec![]));
+}
+
+#[test]
+fn a_table_names_each_objection() {
+    let mut w = World::in_zones();
+    w.event(Event::Health(Health::Unknown("permission denied".into()).into()));
+    w.apply(Term(1), &Command::Drain { member: name("c") });
+    w.reports("b", serves_some);
+    w.run(secs(2));
+    assert_eq!(staying(&w), ["[rtb-2, rtb-3] on b: the health of a is unknown; c is drained"]);
+}
+
+#[test]
+fn a_partly_served_table_waits_for_a_member_that_has_just_failed() {
+    let mut w = World::in_zones();
+    w.event(Event::Health(Health::Unknown("permission denied".into()).into()));
+    w.reports("c", dead);
+    w.run(secs(1));
+    w.reports("b", serves_some);
+    w.reports("c", |_| {});
+    w.run(secs(9));
+    let why = "c has just failed, and has to stay healthy first (policy.min_hold_s)";
+    assert_eq!((w.targets(), staying(&w)), ("abb".into(), vec![format!("[rtb-2, rtb-3] on b: {why}")]));
+    w.run(secs(2));
+    assert_eq!((w.targets(), staying(&w)), ("acc".into(), vec![]));
+}

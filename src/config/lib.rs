@@ -286,7 +286,12 @@ impl Timing {
     /// How long a member must wait after startup before it votes or campaigns. The actual wait is longer if the store
     /// shows that the member granted a longer lease before it restarted (FENCING.md, hole 2).
     pub fn quarantine(&self) -> Duration {
-        self.lease() + self.margin()
+        self.quarantine_for(self.lease())
+    }
+
+    /// The quarantine of a member whose earlier process may have granted a lease of this length.
+    pub fn quarantine_for(&self, lease: Duration) -> Duration {
+        lease + self.margin()
     }
 
     /// The worst-case delay until the first vote request if the leader dies without closing its connections.

@@ -71,7 +71,7 @@ use self::store::{Applied, DurableState, LedgerStateMachine, StoreError};
 use self::types::{Node, Raft, TypeConfig};
 use vipd_api::proto;
 use vipd_config::{Config, Member, Timing};
-use vipd_engine::decide::{Change, Event, Gate, Promise, RaftView, Refusal, Role};
+use vipd_engine::decide::{Change, Event, Gate, Promise, RaftView, Refusal, Role, Voter};
 use vipd_engine::ledger::Command;
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Incarnation, Name, Term, Time};
@@ -175,6 +175,17 @@ impl Shared {
         self.promise.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Calls `decide` with what the fence needs to know for a vote or a campaign.
+    fn as_voter<T>(&self, decide: impl FnOnce(&Voter<'_>) -> T) -> T {
+        let (permit, promise) = (self.gate.current(), self.promise());
+        decide(&Voter {
+            now: clock::now(),
+            promise: &promise,
+            quarantined_until: self.quarantine.until(),
+            permit,
+        })
+    }
+
     /// Returns all nodes in the membership, including learners.
     fn nodes(&self) -> BTreeMap<Incarnation, Node> {
         let Some(raft) = self.raft.get() else { return BTreeMap::new() };
@@ -266,7 +277,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
             contacts: Contacts::new(config.timing.election_min),
             promise: Mutex::default(),
             lifelines: Registry::default(),
-            quarantine: Quarantine::new(config.timing.lease() + config.timing.margin()),
+            quarantine: Quarantine::new(config.timing.quarantine()),
             inclusion: removed::Inclusion::default(),
             applied: applied.clone(),
             review: Notify::new(),
@@ -324,7 +335,7 @@ impl<S: RaftLogStorage<TypeConfig> + DurableState + Clone> Starting<S> {
         shared.store.raise_longest_lease_ms(shared.lease_ms).await?;
         fault!(wait "raft.lease.saved");
         let quarantine =
-            if fresh { Duration::ZERO } else { Duration::from_millis(longest) + self.timing.margin() };
+            if fresh { Duration::ZERO } else { self.timing.quarantine_for(Duration::from_millis(longest)) };
         let until = self.began + quarantine;
         shared.quarantine.set(until);
 

@@ -18,7 +18,7 @@ use super::codec::{AppendAnswer, SnapshotPush, TransferAnswer, Wire, in_reach};
 use super::links::{CallError, Client};
 use super::types::{Node, Snapshot, TypeConfig, Vote};
 use vipd_api::proto;
-use vipd_engine::decide::Event;
+use vipd_engine::decide::{Ballot, Event};
 use vipd_model::disk::{SLOW_SYNC, STALLED_SYNC};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Incarnation, Term};
@@ -74,9 +74,7 @@ impl Network {
         Some(self.shared.envelope(self.to))
     }
 
-    /// Builds a vote request. Fails while this member is bound by its promise to a leader, because campaigning means
-    /// voting for itself. The promise no longer binds once it has expired, the leader has exited, or the leader has
-    /// asked this member to campaign.
+    /// Builds a vote request. Fails while this member may not campaign.
     fn to_vote_request(&self, rpc: &VoteRequest<TypeConfig>, pre_vote: bool) -> Rpc<proto::VoteRequest> {
         if self.shared.copies.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
@@ -84,13 +82,13 @@ impl Network {
         if self.shared.clones.is_clone() {
             return Err(unreachable("this host is a clone of a member"));
         }
-        let promise = self.shared.promise();
-        let now = clock::now();
-        if rpc.leadership_transfer_from.is_none() && !promise.may_ask(now) {
-            return Err(unreachable("this member is bound to its leader"));
-        }
-        let ended_term = promise.ended_term(now).0;
-        drop(promise);
+        let is_transfer = rpc.leadership_transfer_from.is_some();
+        let ended = self
+            .shared
+            .as_voter(|voter| voter.may_campaign(is_transfer).then(|| voter.promise.ended_term(voter.now)));
+        let Some(Term(ended_term)) = ended else {
+            return Err(unreachable("this member is bound to its leader, or in quarantine"));
+        };
         self.shared.contacts.note_campaign(pre_vote);
         let request = rpc.to_proto().map_err(unreachable)?;
         Ok(proto::VoteRequest { envelope: self.envelope(), ended_term, ..request })
@@ -105,8 +103,9 @@ impl Network {
         if self.shared.copies.is_reverted() {
             return Err(unreachable("this member's data directory is an older copy"));
         }
-        let may = self.shared.promise().may_vote(clock::now(), Term(answer.ended_term));
-        if answer.granted && rpc.leadership_transfer_from.is_none() && !may {
+        let ballot =
+            Ballot { is_transfer: rpc.leadership_transfer_from.is_some(), ended: Term(answer.ended_term) };
+        if answer.granted && !self.shared.as_voter(|voter| voter.is_free(ballot)) {
             return Err(unreachable("the voter has not seen the leader's end"));
         }
         Ok(())

@@ -17,7 +17,7 @@ use super::types::{Raft, Snapshot, TypeConfig, Vote};
 use super::{Delegated, Shared, Who, takeover};
 use vipd_api::proto;
 use vipd_api::proto::peer_server::Peer;
-use vipd_engine::decide::AppendVerdict;
+use vipd_engine::decide::{Abstention, AppendVerdict, Ballot};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{GroupId, Incarnation, Name, Term};
 use vipd_runtime as runtime;
@@ -179,29 +179,22 @@ impl PeerService {
         Ok(raft)
     }
 
-    /// Checks whether this member may vote at all. It must not vote while in quarantine, after its removal, or while it
-    /// holds a valid permit. A leader gives up its permit before a leadership transfer, so it can still vote for the
-    /// target.
+    /// Checks whether this member may vote at all. A removed member must not.
     fn may_vote(&self) -> Result<(), Status> {
-        let now = clock::now();
-        if now < self.0.quarantine.until() && !mutant::on(Mutant::QuarantineVote) {
-            return Err(Status::unavailable("in quarantine after a start: no vote yet"));
+        match self.0.as_voter(|voter| voter.may_vote()) {
+            Err(Abstention::Quarantine) => {
+                Err(Status::unavailable("in quarantine after a start: no vote yet"))
+            }
+            _ if self.0.inclusion.removed_at().is_some() => {
+                Err(Status::failed_precondition("the group has removed this member: no vote"))
+            }
+            Err(Abstention::Leading) => Err(Status::unavailable("this member leads and its lease is valid")),
+            Ok(()) => Ok(()),
         }
-        if self.0.inclusion.removed_at().is_some() {
-            return Err(Status::failed_precondition("the group has removed this member: no vote"));
-        }
-        let leads = !mutant::on(Mutant::VoteWhileLeading)
-            && self.0.gate.current().is_some_and(|p| now < p.deadline());
-        if leads {
-            return Err(Status::unavailable("this member leads and its lease is valid"));
-        }
-        Ok(())
     }
 
-    /// Returns true if no promise to a leader prevents this member from voting. This is always true in a leadership
-    /// transfer, because the leader itself has released the promise.
-    fn is_free(&self, ended_term: u64, leadership_transfer: bool) -> bool {
-        leadership_transfer || self.0.promise().may_vote(clock::now(), Term(ended_term))
+    fn is_free(&self, ended_term: u64, is_transfer: bool) -> bool {
+        self.0.as_voter(|voter| voter.is_free(Ballot { is_transfer, ended: Term(ended_term) }))
     }
 
     /// Adds vipd's own fields to a vote response. `ended_term` is the term of a leader that this member has seen exit.

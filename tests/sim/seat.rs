@@ -459,7 +459,8 @@ impl Daemon {
         let gate = Arc::new(Gate::new(config.timing.margin()));
         let me = store.incarnation();
         let longest = Duration::from_millis(store.longest_lease_ms()).max(config.timing.lease());
-        let quarantine = if store.is_fresh() { Duration::ZERO } else { longest + config.timing.margin() };
+        let quarantine =
+            if store.is_fresh() { Duration::ZERO } else { config.timing.quarantine_for(longest) };
         referee.begins(
             index,
             Life {

@@ -81,9 +81,11 @@ pub use event::{
     Answer, Directive, Effect, Event, Notice, Now, Peer, RaftView, Refusal, Request, RequestId, Requested,
     RequestedBy, Role, TransferMode, WhilePaused,
 };
+pub use fence::leader::Leader;
 pub use fence::lease::Lease;
 pub use fence::permit::{Gate, Permit};
 pub use fence::promise::{AppendVerdict, Promise};
+pub use fence::voter::{Abstention, Ballot, Voter};
 pub use membership::{Change, MEMBERS_MAX, MemberChange};
 pub use permissions::{Denied, Permission};
 pub use presence::absent_after;
@@ -254,29 +256,28 @@ impl Engine {
             }
     }
 
-    /// Returns a permit to change routes, if this member is in the `Owning` stage and its lease is valid.
+    /// Returns a permit to change routes, if this member is the owner and may act.
     fn permit(&self, now: Time) -> Option<Permit> {
         let epoch = match &self.stage {
             Stage::Owning(owning) => owning.epoch(),
-            Stage::HandingOver(_) | Stage::Transferred { .. } if mutant::on(Mutant::ClosedBeforeTransfer) => {
-                self.ledger.claim.as_ref()?.epoch
-            }
-            Stage::Idle | Stage::Claiming(_) | Stage::HandingOver(_) | Stage::Transferred { .. } => {
-                return None;
-            }
+            Stage::HandingOver(_) | Stage::Transferred { .. } => self.ledger.claim.as_ref()?.epoch,
+            Stage::Idle | Stage::Claiming(_) => return None,
         };
         self.permit_for(epoch, now)
     }
 
     fn permit_for(&self, epoch: Epoch, now: Time) -> Option<Permit> {
-        let deadline = self.lease_deadline()?;
-        let newest =
-            self.ledger.claim.as_ref().is_some_and(|c| {
-                c.epoch == epoch && c.member == self.settings.me && c.term == self.raft.term
-            });
-        let newest = newest || mutant::on(Mutant::NewestClaim);
-        (newest && now + self.settings.margin < deadline)
-            .then(|| Permit::mint(self.raft.term, epoch, deadline))
+        let own_claim = self.ledger.claim.as_ref().filter(|claim| claim.member == self.settings.me);
+        let leader = Leader {
+            now,
+            term: self.term(),
+            own_claim: own_claim.map(|claim| (claim.term, claim.epoch)),
+            lease_end: self.lease_deadline(),
+            margin: self.settings.margin,
+            is_handing_over: matches!(self.stage, Stage::HandingOver(_) | Stage::Transferred { .. }),
+            is_term_spent: self.transfers.were_triggered_in(self.term()),
+        };
+        leader.may_own(epoch).map(|deadline| Permit::mint(self.term(), epoch, deadline))
     }
 
     /// The end of the lease. `None` if this member does not lead, or if no quorum has acknowledged.

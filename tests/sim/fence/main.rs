@@ -211,7 +211,7 @@ fn each_guard_is_needed() {
         (Mutant::SendTime, short(CALM), ONE_PERMIT),
         (Mutant::OwnPromise, short(CALM), ONE_PERMIT),
         (Mutant::VoteShutsGate, short(CALM), ONE_PERMIT),
-        (Mutant::OwnClaim, short(CALM), CLAIMED),
+        (Mutant::NewestClaim, short(CALM), CLAIMED),
         (Mutant::GateEpoch, Bounds { ticks: 0, ..CALM }, RISING),
         (Mutant::QuarantineVote, short(CRASH), ONE_PERMIT),
         (Mutant::QuarantineCampaign, short(CRASH), ONE_PERMIT),

@@ -1,4 +1,4 @@
-//! Three members around the shipped `Lease`, `Promise`, `Permit` and `Gate`.
+//! Three members that run the shipped `Voter`, `Leader`, `Lease`, `Promise` and `Gate`.
 //!
 //! Raft is reduced to its guarantees: a member's term is on disk and never falls, it votes once in a term, and a majority
 //! elects and commits. Each step names the shipped code whose calls it restates.
@@ -6,13 +6,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use vipd_engine::decide::{AppendVerdict, Gate, Lease, Permit, Promise};
+use vipd_config::Timing;
+use vipd_engine::decide::{AppendVerdict, Ballot, Gate, Leader, Lease, Permit, Promise, Voter};
 use vipd_model::mutant::{self, Mutant};
 use vipd_model::{Epoch, Incarnation, Term, Time};
 
 /// Half of the second for which a member believes that a leader has died, so that this time can end within the bounds.
 const LEASE: Duration = Duration::from_millis(500);
-const MARGIN: Duration = Duration::from_millis(25);
+/// The source of the margin and the quarantine. The model has no timers that would use the other two fields.
+const TIMING: Timing = Timing { election_max: LEASE, election_min: LEASE, heartbeat: LEASE };
 
 pub type Seat = usize;
 pub const SEATS: [Seat; 3] = [0, 1, 2];
@@ -95,10 +97,19 @@ struct Member {
 
 impl Member {
     fn gate(&self) -> Gate {
-        let gate = Gate::new(MARGIN);
+        let gate = Gate::new(TIMING.margin());
         gate.set(self.permit);
         gate.voted(self.voted);
         gate
+    }
+
+    fn voter(&self, now: Time) -> Voter<'_> {
+        Voter {
+            now,
+            promise: &self.promise,
+            quarantined_until: self.quarantined_until,
+            permit: self.gate().current(),
+        }
     }
 }
 
@@ -135,7 +146,7 @@ fn deadline(lease: &Lease, leader: Seat) -> Option<Time> {
 /// Whether the gate would let a call pass under a lease with this deadline.
 fn is_usable(deadline: Option<Time>, now: Time) -> bool {
     let (gate, permit) =
-        (Gate::new(MARGIN), deadline.map(|deadline| Permit::for_tests(Term(0), Epoch(0), deadline)));
+        (Gate::new(TIMING.margin()), deadline.map(|deadline| Permit::for_tests(Term(0), Epoch(0), deadline)));
     gate.set(permit);
     permit.is_some_and(|permit| gate.check(&permit, now).is_ok())
 }
@@ -239,7 +250,7 @@ impl World {
             Step::Campaign(seat) => next.campaign(bounds, seat, false)?,
             Step::TakeOver(seat) => next.take_over(bounds, seat)?,
             Step::LearnTerm(seat) => next.learn_term(seat)?,
-            Step::ApplyClaim(seat) => next.apply_claim(seat)?,
+            Step::ApplyClaim(seat) => next.apply_claim(bounds, seat)?,
             Step::Transfer { from, to } => next.transfer(bounds, from, to)?,
             Step::Restart(seat) => next.restart(bounds, seat)?,
             Step::SeeEnd(seat) => next.see_end(bounds, seat)?,
@@ -293,7 +304,7 @@ impl World {
                 match member.promise.hear(term, now) {
                     AppendVerdict::Heard => {}
                     AppendVerdict::Ended => return None,
-                    AppendVerdict::Lives => member.quarantined_until = now + LEASE + MARGIN,
+                    AppendVerdict::Lives => member.quarantined_until = now + TIMING.quarantine(),
                 }
                 (member.term, member.role) = (term, Role::Follower);
                 if member.promise.acknowledge(term, now + LEASE)
@@ -305,12 +316,11 @@ impl World {
             Message::Acknowledgement { from, term, sent } => {
                 let sent = if mutant::on(Mutant::SendTime) { self.tick } else { sent };
                 member.reign.as_mut()?.lease.acknowledge(term, id(from), bounds.slow(sent), LEASE);
-                self.publish_permit(seat)?;
+                self.publish_permit(bounds, seat, false)?;
             }
             Message::VoteRequest { from, term, ended, is_transfer } => {
-                let is_quarantined = now < member.quarantined_until && !mutant::on(Mutant::QuarantineVote);
-                let leads = member.gate().current().is_some_and(|permit| now < permit.deadline());
-                if is_quarantined || leads || !(is_transfer || member.promise.may_vote(now, ended)) {
+                let voter = member.voter(now);
+                if voter.may_vote().is_err() || !voter.is_free(Ballot { is_transfer, ended }) {
                     return None;
                 }
                 (member.term, member.role, member.voted) = (term, Role::Follower, term);
@@ -323,9 +333,8 @@ impl World {
                 });
             }
             Message::Vote { ended, .. } => {
-                let counts = member.role == Role::Candidate { is_transfer: true }
-                    || member.promise.may_vote(now, ended);
-                counts.then(|| self.win(seat))?;
+                let is_transfer = member.role == Role::Candidate { is_transfer: true };
+                member.voter(now).is_free(Ballot { is_transfer, ended }).then(|| self.win(seat))?;
             }
             Message::Transfer { term, .. } => {
                 (now >= member.quarantined_until).then(|| member.promise.release(term))?
@@ -354,9 +363,8 @@ impl World {
     /// `raft/network.rs`. Without pre-votes and timeouts, a member campaigns whenever it may.
     fn campaign(&mut self, bounds: &Bounds, seat: Seat, is_transfer: bool) -> Option<()> {
         let (now, member) = (bounds.fast(self.tick), &mut self.members[seat]);
-        let is_quarantined = now < member.quarantined_until && !mutant::on(Mutant::QuarantineCampaign);
-        let is_free = is_transfer || member.promise.may_ask(now);
-        if is_quarantined || !is_free || member.role == Role::Leader || member.term.0 == bounds.terms {
+        let may_campaign = member.voter(now).may_campaign(is_transfer);
+        if !may_campaign || member.role == Role::Leader || member.term.0 == bounds.terms {
             return None;
         }
         let term = Term(member.term.0 + 1);
@@ -381,22 +389,29 @@ impl World {
     }
 
     /// The claim is committed once another member has acknowledged the leader.
-    fn apply_claim(&mut self, seat: Seat) -> Option<()> {
+    fn apply_claim(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
         let reign = self.members[seat].reign.as_ref()?;
         SEATS.into_iter().find_map(|voter| reign.lease.acknowledged(id(voter)))?;
         self.committed.insert(epoch_of(reign.term));
-        self.publish_permit(seat)
+        self.publish_permit(bounds, seat, false)
     }
 
-    /// `Engine::permit`.
-    fn publish_permit(&mut self, seat: Seat) -> Option<()> {
+    /// `Engine::permit`. Unlike the engine, a member asks for a permit in every stage, so only `Leader::may_own` stops it.
+    fn publish_permit(&mut self, bounds: &Bounds, seat: Seat, is_handing_over: bool) -> Option<()> {
         let member = &mut self.members[seat];
         let Reign { term, ref lease, is_transferred } = *member.reign.as_ref()?;
-        let has_claim = self.committed.contains(&epoch_of(term));
-        let may_own =
-            (has_claim || mutant::on(Mutant::OwnClaim)) && (!is_transferred || mutant::on(Mutant::SpentTerm));
-        let deadline = deadline(lease, seat).filter(|_| may_own);
-        member.permit = deadline.map(|deadline| Permit::for_tests(term, epoch_of(term), deadline));
+        let mut own_claims = member.led.iter().map(|term| (*term, epoch_of(*term)));
+        let leader = Leader {
+            now: bounds.slow(self.tick),
+            term,
+            own_claim: own_claims.rfind(|(_, epoch)| self.committed.contains(epoch)),
+            lease_end: deadline(lease, seat),
+            margin: TIMING.margin(),
+            is_handing_over,
+            is_term_spent: is_transferred,
+        };
+        let epoch = epoch_of(term);
+        member.permit = leader.may_own(epoch).map(|deadline| Permit::for_tests(term, epoch, deadline));
         Some(())
     }
 
@@ -408,18 +423,16 @@ impl World {
             .as_mut()
             .filter(|_| member.role == Role::Leader && self.transfers < bounds.transfers)?;
         reign.is_transferred = true;
-        if !mutant::on(Mutant::ClosedBeforeTransfer) {
-            member.permit = None;
-        }
         self.network.insert(Message::Transfer { from, to, term: reign.term });
         self.transfers += 1;
-        Some(())
+        self.publish_permit(bounds, from, true)
     }
 
     /// Only the term is on disk (`raft/quarantine.rs`).
     fn restart(&mut self, bounds: &Bounds, seat: Seat) -> Option<()> {
         self.crashes = Some(self.crashes + 1).filter(|crashes| *crashes <= bounds.crashes)?;
-        let (term, quarantined_until) = (self.members[seat].term, bounds.fast(self.tick) + LEASE + MARGIN);
+        let (term, quarantined_until) =
+            (self.members[seat].term, bounds.fast(self.tick) + TIMING.quarantine());
         let crashed = std::mem::replace(
             &mut self.members[seat],
             Member { term, quarantined_until, ..Member::default() },
